@@ -71,6 +71,8 @@ interface Admin @0xb94f1c8e60d7a253 {
   # Reports this node's operation counts and latencies over the last hour.
   regions @30 (request :JsonRequest) -> (reply :JsonReply);
   # Adds, removes or promotes a region, or reports on all of them.
+  bucketOptions @31 (request :JsonRequest) -> (reply :JsonReply);
+  # Lists the quotas, eviction and compression of buckets, or changes those of one (schema/src/bucket_options.rs).
 }
 
 struct JsonRequest @0xf2a85c1d709be463 {

@@ -77,7 +77,7 @@ struct Put @0x93cd47a1e6085bf2 {
   # Write only if the key has no value, else fail with `conflict`. Only strong buckets can promise that; others refuse it.
   waiter @13 :Waiter;
   # With `ifAbsent`: the caller waits for a lock. The put also fails while another caller has waited longer, and the
-  # error's `retryAfterMs` says when to try again.
+  # error's `retryAfterMs` says when to try again. A bucket that evicts refuses it.
   attempt @14 :Attempt;
 }
 

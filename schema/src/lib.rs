@@ -17,5 +17,7 @@ generated!(kv_capnp, "generated/kv_capnp.rs");
 generated!(node_capnp, "generated/node_capnp.rs");
 generated!(peer_capnp, "generated/peer_capnp.rs");
 
+pub mod bucket_options;
 pub mod bucket_report;
 pub mod convert;
+pub mod units;

@@ -176,9 +176,10 @@ fn edit(rest: &mut Bytes) -> Result<Edit, Malformed> {
     })
 }
 
-fn ensure_bucket(conflict_rule: Option<String>, level: Option<Level>) -> RequestKind {
-    match conflict_rule.as_deref().map(bridge::parse_conflict_rule).transpose() {
-        Ok(conflict_rule) => RequestKind::Call(Request::Bucket(BucketCall::Ensure { conflict_rule, level })),
+fn ensure_bucket(conflict_rule: Option<String>, level: Option<Level>, options: [Option<String>; 3]) -> RequestKind {
+    let rule = conflict_rule.as_deref().map(bridge::parse_conflict_rule).transpose();
+    match rule.and_then(|rule| BucketCall::ensure(rule, level, options)) {
+        Ok(call) => RequestKind::Call(Request::Bucket(call)),
         Err(error) => RequestKind::Refused(error),
     }
 }

@@ -56,6 +56,12 @@ export interface BucketInfo {
   readonly r: number;
   /** The number of replicas that a write waits for; 0 for the level's count. */
   readonly w: number;
+  /** The quota on each node, if there is one. Only the bucket's owners see it. */
+  readonly maxBytes?: number;
+  /** Present if the bucket evicts entries at its quota. */
+  readonly whenFull?: 'evict';
+  /** Present if nodes compress the bucket's records. */
+  readonly compression?: 'zstd';
 }
 
 /** The events that a client emits. */
@@ -164,6 +170,7 @@ export class Client extends Bucket {
    *
    * Fails with `ConflictError` if the bucket has another `conflictRule` or `level`; only those that you set are compared.
    * A bucket that has keys but was never created has the default properties. Creating needs the `owner` permission.
+   * So does changing `maxBytes`, `whenFull` or `compression`, which are applied to an existing bucket too.
    */
   ensureBucket(name: string, options?: EnsureBucketOptions & NoCodec): Promise<Bucket>;
   /** Creates a bucket unless it exists, and returns a handle whose values pass through a codec. */
@@ -171,18 +178,27 @@ export class Client extends Bucket {
   async ensureBucket<T>(name: string, options: EnsureBucketOptions<T> = {}): Promise<Bucket<T>> {
     ENSURE_BUCKET_OPTIONS.check(options);
     const bucket = new Bucket(this.bridge, name, options);
-    const rule = options.conflictRule === undefined ? undefined : text('conflictRule', options.conflictRule);
+    const names = ['conflictRule', 'whenFull', 'compression'] as const;
+    const [rule, whenFull, compression] = names.map((option) => (options[option] === undefined ? undefined : text(option, options[option])));
+    const maxBytes = options.maxBytes === undefined ? undefined : String(options.maxBytes);
     // The handle's timeout is meant for single keys, and may be too short for a change of the ring.
     const settings = { ...settingsOf(bucket.defaults, undefined), timeoutMs: 0 };
-    await this.bridge.ask(Opcode.EnsureBucket, settings, [rule], readValues, options.signal);
+    await this.bridge.ask(Opcode.EnsureBucket, settings, [rule, maxBytes, whenFull, compression], readValues, options.signal);
     return bucket;
   }
 
-  /** Lists the buckets that have properties of their own, by name. It reads no keys, so other buckets are not listed. */
+  /** Lists the buckets that have properties of their own, evict or compress, by name. It reads no keys, so other buckets are not listed. */
   async buckets(options?: WaitOptions): Promise<BucketInfo[]> {
     const [json] = await this.#manage(Opcode.Buckets, this.name, options);
-    const listed: Array<Omit<BucketInfo, 'conflictRule'> & { conflict_rule: ConflictRule }> = JSON.parse(String(json));
-    return listed.map(({ name, conflict_rule: conflictRule, level, r, w }) => ({ name, conflictRule, level, r, w }));
+    type Listed = Omit<BucketInfo, 'conflictRule'> & { conflict_rule: ConflictRule; max_bytes?: number; when_full?: 'evict' };
+    const listed: Listed[] = JSON.parse(String(json));
+    return listed.map(({ name, conflict_rule: conflictRule, max_bytes: maxBytes, when_full: whenFull, ...rest }) => ({
+      name,
+      conflictRule,
+      ...rest,
+      ...(maxBytes !== undefined && { maxBytes }),
+      ...(whenFull !== undefined && { whenFull }),
+    }));
   }
 
   /**
@@ -194,7 +210,7 @@ export class Client extends Bucket {
     return Number(String(keys));
   }
 
-  /** Empties a bucket and resets its properties. A strong bucket stays strong. Needs the `owner` permission. */
+  /** Empties a bucket and resets its properties and storage options. A strong bucket stays strong. Needs the `owner` permission. */
   async dropBucket(name: string, options?: WaitOptions): Promise<void> {
     await this.#manage(Opcode.DropBucket, name, options, EMPTY_BUCKET_OPTIONS);
   }

@@ -13,13 +13,21 @@ import { EventEmitter } from 'node:events';
 
 import type { Bucket } from './bucket.js';
 import { Client } from './client.js';
+import { QuorateError } from './errors.js';
 import { bucketInUrl, inBatches, Namespace, lazyStrongBucket } from './namespace.js';
 import { wrongType } from './options.js';
+
+/** A full cache skips every write, which must not flood the log. */
+const WARNING_INTERVAL_MS = 60_000;
 
 /** Options for {@link KeyvQuorate}. */
 export interface KeyvQuorateOptions {
   /** The strong bucket to use, which is created if necessary. The default is the URL's bucket, or else `keyv`. */
   readonly bucket?: string | undefined;
+  /** The bucket's quota on each node: bytes, or a size such as `'2GiB'`. */
+  readonly maxBytes?: number | string | undefined;
+  /** What the bucket does at its quota. With `maxBytes`, the default is `evict`. */
+  readonly whenFull?: 'reject' | 'evict' | undefined;
 }
 
 /** An entry for `setMany`. The TTL is in milliseconds. */
@@ -40,6 +48,7 @@ export class KeyvQuorate extends EventEmitter {
   namespace: string | undefined = undefined;
   readonly #ownClient: Client | undefined;
   readonly #bucket: () => Promise<Bucket>;
+  #nextWarningMs = 0;
 
   /** Takes a `quorate://` URL, or a client that the caller remains responsible for closing. */
   constructor(cluster: string | Client, options: KeyvQuorateOptions = {}) {
@@ -49,7 +58,8 @@ export class KeyvQuorate extends EventEmitter {
       throw wrongType('KeyvQuorate', 'a quorate:// URL or a Client', client);
     }
     this.#ownClient = client === cluster ? undefined : client;
-    this.#bucket = lazyStrongBucket(client, options.bucket ?? bucketInUrl(client) ?? 'keyv');
+    const { maxBytes, whenFull = maxBytes ? 'evict' : undefined } = options;
+    this.#bucket = lazyStrongBucket(client, options.bucket ?? bucketInUrl(client) ?? 'keyv', { maxBytes, whenFull });
   }
 
   // Keyv 6 detects an adapter's abilities by its methods being `async`, so all of them must be.
@@ -70,15 +80,17 @@ export class KeyvQuorate extends EventEmitter {
     return inBatches(keys, (key) => this.has(key));
   }
 
+  /** If the entry does not fit, deletes the old one and emits a process warning instead of failing. */
   async set(key: string, value: string, ttl?: number): Promise<void> {
-    await this.#keys.put({ key, value, ttlMs: ttl === 0 || ttl === Infinity ? undefined : ttl });
+    await this.#store({ key, value, ttl });
   }
 
   /** Stores the entries, not atomically. If a key is repeated, its last entry wins. */
   async setMany(entries: KeyvQuorateEntry[]): Promise<boolean[]> {
     const latest = new Map(entries.map((entry) => [entry.key, entry]));
-    await inBatches([...latest.values()], ({ key, value, ttl }) => this.set(key, value, ttl));
-    return entries.map(() => true);
+    const results = await inBatches([...latest.values()], (entry) => this.#store(entry));
+    const stored = new Set([...latest.keys()].filter((_, index) => results[index]));
+    return entries.map(({ key }) => stored.has(key));
   }
 
   /** Returns whether the key had a value. */
@@ -104,6 +116,24 @@ export class KeyvQuorate extends EventEmitter {
   /** Closes the client, if this adapter created it. */
   async disconnect(): Promise<void> {
     await this.#ownClient?.close();
+  }
+
+  /** Returns false if the write was skipped. */
+  async #store({ key, value, ttl }: KeyvQuorateEntry): Promise<boolean> {
+    try {
+      await this.#keys.put({ key, value, ttlMs: ttl === 0 || ttl === Infinity ? undefined : ttl });
+      return true;
+    } catch (error) {
+      if (!(error instanceof QuorateError && ['storage_full', 'too_large'].includes(error.code))) {
+        throw error;
+      }
+      if (performance.now() >= this.#nextWarningMs) {
+        this.#nextWarningMs = performance.now() + WARNING_INTERVAL_MS;
+        process.emitWarning(`the cache skipped a write: ${error.message}`, 'QuorateWarning');
+      }
+      await this.delete(key);
+      return false;
+    }
   }
 
   get #keys(): Namespace {

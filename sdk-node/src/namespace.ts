@@ -6,6 +6,7 @@ import type { Bucket } from './bucket.js';
 import type { Client } from './client.js';
 import { ConflictError, QuorateError } from './errors.js';
 import { wrongType } from './options.js';
+import type { EnsureBucketOptions } from './options.js';
 
 /** The cluster's limit on the length of a key. */
 const KEY_BYTES_MAX = 1024;
@@ -29,10 +30,14 @@ export function bucketInUrl(client: Client): string | undefined {
 }
 
 /** Returns a function that creates the strong bucket at its first call, and tries again at the next if that fails. */
-export function lazyStrongBucket(client: Client, name: string): () => Promise<Bucket> {
+export function lazyStrongBucket(
+  client: Client,
+  name: string,
+  options: Pick<EnsureBucketOptions, 'maxBytes' | 'whenFull'> = {},
+): () => Promise<Bucket> {
   let bucket: Promise<Bucket> | undefined;
   return () => {
-    bucket ??= client.ensureBucket(name, { conflictRule: 'strong' }).catch((error: unknown) => {
+    bucket ??= client.ensureBucket(name, { ...options, conflictRule: 'strong' }).catch((error: unknown) => {
       bucket = undefined;
       throw error;
     });

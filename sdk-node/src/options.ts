@@ -232,10 +232,16 @@ export interface BucketOptions<T = Buffer> {
   readonly maxStalenessMs?: number | undefined;
 }
 
-/** Options for `ensureBucket`. `conflictRule` and `level` are stored in the cluster; the rest are the handle's defaults. */
+/** Options for `ensureBucket`. Those declared here and `level` are stored in the cluster; the rest are the handle's defaults. */
 export interface EnsureBucketOptions<T = Buffer> extends BucketOptions<T> {
   /** The conflict rule that the bucket must have. A new bucket gets `siblings` by default. */
   readonly conflictRule?: ConflictRule | undefined;
+  /** The quota on each node: bytes, or a size such as `'2GiB'`. 0 removes it. An operator's lower quota still applies. */
+  readonly maxBytes?: number | string | undefined;
+  /** What the bucket does at its quota. With `evict`, nodes delete entries to stay within it, and refuse locks. */
+  readonly whenFull?: 'reject' | 'evict' | undefined;
+  /** How nodes compress the bucket's records on disk. */
+  readonly compression?: 'none' | 'zstd' | undefined;
   /** Cancels the call. The bucket may still be created. */
   readonly signal?: AbortSignal | undefined;
 }

@@ -50,7 +50,7 @@ const CALLS: Record<string, string[]> = {
   ranking: ['key', 'call', 'member', 'by', 'limit', 'after'],
   scan: ['values', 'prefix', 'segment', 'after', 'limit'],
   scan_all: ['values', 'prefix', 'segment', 'after', 'limit'],
-  ensure_bucket: ['conflict_rule'],
+  ensure_bucket: ['conflict_rule', 'max_bytes', 'when_full', 'compression'],
   buckets: [],
   empty_bucket: [],
   drop_bucket: [],
@@ -258,7 +258,10 @@ export class Scenario {
       trim: () => whole.group(pattern.data(step.group)).trim({ ...options, keepLast: Number(step.keep_last) }),
       clear: () => whole.group(pattern.data(step.group)).clear(options),
       ranking: () => this.#ranking(whole.ranking(pattern.data(step.key)), step, options),
-      ensure_bucket: () => client.ensureBucket(whole.name, { ...options, conflictRule: step.conflict_rule as ConflictRule | undefined }).then(done),
+      ensure_bucket: () => {
+        const storage: object = { maxBytes: step.max_bytes, whenFull: step.when_full, compression: step.compression };
+        return client.ensureBucket(whole.name, { ...options, ...storage, conflictRule: step.conflict_rule as ConflictRule | undefined }).then(done);
+      },
       buckets: async () => valued((await client.buckets(options)).find((info) => info.name === whole.name)?.conflictRule ?? null),
       empty_bucket: async () => valued(await client.emptyBucket(whole.name, options)),
       drop_bucket: () => client.dropBucket(whole.name, options).then(done),

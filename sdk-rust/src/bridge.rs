@@ -61,7 +61,7 @@ use crate::{
 };
 
 pub use crate::{
-    buckets::parse_conflict_rule,
+    buckets::{OptionChange, parse_conflict_rule},
     driver::Lease,
     entry::{DeleteEntry, PutEntry},
     events::Event,

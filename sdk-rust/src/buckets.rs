@@ -5,12 +5,13 @@
 
 mod empty;
 mod ensure;
+mod options;
 mod properties;
 mod survey;
 mod tour;
 mod usage;
 
-use std::{pin::Pin, time::Duration};
+use std::{collections::BTreeSet, pin::Pin, time::Duration};
 
 use dynamo::{
     ident::is_bucket_name,
@@ -22,8 +23,12 @@ use crate::{Bucket, Client, Error, deadline};
 
 pub use empty::{count_all_keys, empty, remove};
 pub(crate) use ensure::{Wanted, ensure};
+pub use options::{check_options, list_options, set_options};
 pub use properties::{effective, level_name, parse_conflict_rule, prepare_change, rule_name, set_properties};
-pub use schema::bucket_report::Usage;
+pub use schema::{
+    bucket_options::{Compression, OptionChange, Options, WhenFull},
+    bucket_report::Usage,
+};
 pub use survey::{Survey, overlapping_level};
 pub use usage::{Contents, count};
 
@@ -47,6 +52,12 @@ pub struct BucketInfo {
     pub r: u8,
     /// How many replicas a write waits for; 0 for the level's count.
     pub w: u8,
+    /// The quota on each node. Only the bucket's owners see it.
+    pub max_bytes: Option<u64>,
+    /// What the bucket does at its quota. Users who may not read the bucket see the default.
+    pub when_full: WhenFull,
+    /// How nodes compress its records. Users who may not read the bucket see the default.
+    pub compression: Compression,
 }
 
 /// A request for a bucket with certain properties, created by [`Client::ensure_bucket`]. Resolves to a handle.
@@ -65,6 +76,9 @@ impl Client {
     /// needed. Creating it needs the `owner` permission. If it has other properties, the call fails with
     /// [`Error::Conflict`]; a bucket that has keys but was never created has the default properties.
     ///
+    /// The storage options (`max_bytes`, `when_full` and `compression`) are applied to an existing bucket too. Changing
+    /// them needs the `owner` permission.
+    ///
     /// ```no_run
     /// # async fn example(db: quorate::Client) -> Result<(), quorate::Error> {
     /// let names = db.ensure_bucket("names").conflict_rule(quorate::ConflictRule::Strong).await?;
@@ -76,8 +90,8 @@ impl Client {
         EnsureBucket { bucket: self.bucket(name), wanted: Wanted::default() }
     }
 
-    /// Lists the buckets that have properties of their own, sorted by name. It reads no keys, so buckets with the
-    /// default properties are not listed.
+    /// Lists the buckets that have properties of their own, evict or compress, sorted by name. It reads no keys, so
+    /// other buckets are not listed.
     pub async fn buckets(&self) -> Result<Vec<BucketInfo>, Error> {
         on_io_thread(self.own_bucket(), async |client| list(&client).await).await
     }
@@ -91,8 +105,8 @@ impl Client {
             .await
     }
 
-    /// Like [`Client::empty_bucket`], and then resets the bucket's properties. A strong bucket stays strong, and limits
-    /// are kept. Needs the `owner` permission.
+    /// Like [`Client::empty_bucket`], and then resets the bucket's properties and storage options. A strong bucket stays
+    /// strong, and an operator's limits are kept. Needs the `owner` permission.
     pub async fn drop_bucket(&self, name: &str) -> Result<(), Error> {
         let work = async |client: Self| remove(&client, client.own_bucket().name(), |_, _| ()).await.map(drop);
         on_io_thread(&self.bucket(name), work).await
@@ -111,6 +125,26 @@ impl EnsureBucket {
         self.wanted.level = Some(level);
         self
     }
+
+    /// Sets how much the bucket may store on each node; 0 removes this quota. If an operator has set a lower one, that
+    /// applies.
+    pub fn max_bytes(mut self, bytes: u64) -> Self {
+        self.wanted.options.max_bytes = Some(bytes);
+        self
+    }
+
+    /// Sets what the bucket does at its quota. [`WhenFull::Evict`] needs a quota, and lets nodes delete any of the
+    /// bucket's keys, including those that it already has.
+    pub fn when_full(mut self, policy: WhenFull) -> Self {
+        self.wanted.options.when_full = Some(policy);
+        self
+    }
+
+    /// Sets how nodes compress the bucket's records on disk.
+    pub fn compression(mut self, compression: Compression) -> Self {
+        self.wanted.options.compression = Some(compression);
+        self
+    }
 }
 
 impl IntoFuture for EnsureBucket {
@@ -125,13 +159,17 @@ impl IntoFuture for EnsureBucket {
 }
 
 pub(crate) async fn list(client: &Client) -> Result<Vec<BucketInfo>, Error> {
-    Survey::with_newest_layout(client).await?;
+    // This also fetches the newest layout.
+    let options = list_options(client, false).await?;
     let layout = client.cached_ring();
     let info = |name: &String| {
         let BucketProperties { level, r, w, conflict_rule } = effective(&layout, name);
-        BucketInfo { name: name.clone(), conflict_rule, level, r, w }
+        let Options { max_bytes, when_full, compression, .. } = options.get(name).copied().unwrap_or_default();
+        let max_bytes = (max_bytes > 0).then_some(max_bytes);
+        BucketInfo { name: name.clone(), conflict_rule, level, r, w, max_bytes, when_full, compression }
     };
-    Ok(layout.buckets.keys().map(info).collect())
+    let with_options = options.iter().filter(|(_, options)| !options.is_plain()).map(|(name, _)| name);
+    Ok(layout.buckets.keys().chain(with_options).collect::<BTreeSet<_>>().into_iter().map(info).collect())
 }
 
 /// Runs `work` where there are timers, with `bucket` as its client's own, until the returned future is dropped.

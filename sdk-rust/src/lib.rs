@@ -97,7 +97,7 @@ mod view;
 mod watch;
 
 pub use bucket::Bucket;
-pub use buckets::{BucketInfo, EnsureBucket};
+pub use buckets::{BucketInfo, Compression, EnsureBucket, WhenFull};
 pub use builder::Builder;
 pub use bytes_in::IntoBytes;
 pub use client::Client;

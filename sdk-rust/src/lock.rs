@@ -59,7 +59,8 @@ pub struct LockHandle {
 struct AbandonOnDrop(Option<LockHandle>);
 
 impl Bucket {
-    /// Acquires an exclusive lock on a key, held until it is released or `ttl` expires. Requires a strong bucket.
+    /// Acquires an exclusive lock on a key, held until it is released or `ttl` expires. Requires a strong bucket
+    /// that does not evict.
     ///
     /// ```no_run
     /// # use std::time::Duration;

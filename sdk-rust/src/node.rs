@@ -12,6 +12,7 @@ use dynamo::{
     staging::Change,
     upgrade::ClusterVersion,
 };
+use schema::bucket_options::{OptionsReply, OptionsRequest};
 use schema::convert::{
     self, ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, HistoryEntry, HotKeys,
     JsonMethod, ReapCheck, ReapManyRequest, RepairRun, RepairStatus, SetBucket, StagedPlan, Status, Transfers, Users,
@@ -339,6 +340,15 @@ impl Node {
         let malformed = |error: serde_json::Error| Error::internal(format!("{method:?}: malformed JSON ({error})"));
         let reply = self.call_json(method, serde_json::to_vec(request).map_err(malformed)?).await?;
         serde_json::from_slice(&reply).map_err(malformed)
+    }
+
+    /// It has no [`JsonMethod`], because that enum is released and exhaustive.
+    pub(crate) async fn bucket_options(&self, request: &OptionsRequest) -> Result<OptionsReply, Error> {
+        let malformed = |error: serde_json::Error| Error::internal(format!("bucket options: malformed JSON ({error})"));
+        let json = serde_json::to_vec(request).map_err(malformed)?;
+        let reply =
+            admin_call!(self, bucket_options_request => convert::decode_json_reply, |wire| wire.set_json(&json));
+        serde_json::from_slice(&reply?).map_err(malformed)
     }
 
     pub(crate) async fn id(&self) -> Result<NodeId, Error> {

@@ -8,6 +8,7 @@ mod delegation;
 mod full_buckets;
 mod pending;
 mod rates;
+mod storage;
 
 use std::sync::{
     Arc, PoisonError, RwLock,
@@ -93,6 +94,7 @@ impl Access {
     pub fn open(store: Arc<Store>, membership: Arc<Membership>, config: &Config) -> Result<Self, OpenError> {
         let table = Table::new(load_table(&store)?);
         let snapshot = Snapshot::new(table.get(), 1);
+        store.set_compressed_buckets(storage::compressed_buckets(&snapshot.table));
         Ok(Self {
             version: AtomicU64::new(snapshot.version),
             is_open: AtomicBool::new(snapshot.is_open),
@@ -296,6 +298,7 @@ impl Access {
         if table.lacks_operator() && !before.table.lacks_operator() {
             tracing::error!("{NO_OPERATOR}");
         }
+        self.store.set_compressed_buckets(storage::compressed_buckets(&table));
         let snapshot = Snapshot::new(table, before.version + 1);
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&snapshot);
         self.is_open.store(snapshot.is_open, Ordering::Release);

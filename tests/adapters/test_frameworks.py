@@ -69,6 +69,76 @@ def test_every_adapter_reads_what_it_wrote(url):
     assert asyncio.run(store.read("smoke", 60)) == b"ann"
 
 
+def test_a_cache_skips_an_oversized_write_but_a_session_does_not(url, caplog):
+    cache, huge = quorate.django.Cache(url, {}), bytes(2**20 + 1)
+    cache.set_many({"one": "old", "two": "old"})
+    cache.set("one", huge)
+    assert cache.set_many({"two": huge, "three": "new"}) == ["two"]
+    assert not cache.add("three", huge)
+    assert cache.get_many(["one", "two", "three"]) == {"three": "new"}
+    assert caplog.text.count("skipped a write") == 1
+
+    with pytest.raises(quorate.TooLargeError):
+        quorate.cachelib.SessionCache(url).add("huge", huge)
+    with pytest.raises(TypeError, match="max_bytes"):
+        quorate.cachelib.SessionCache(url, max_bytes="1GB")
+
+
+@long
+@pytest.mark.parametrize("nodes_down", [0, 1])
+def test_a_full_cache_skips_every_kind_of_write(nodes_down):
+    with Cluster(3) as cluster:
+        url = f"quorate://{cluster.endpoints}?timeout=30s"
+        cache = quorate.django.Cache(url, {})
+        cache.set_many(dict.fromkeys(["set", "many", "touch", "incr", "add"], 1))
+        if nodes_down:
+            cluster.nodes[0].kill()
+        full = quorate.django.Cache(url, {"OPTIONS": {"MAX_BYTES": 1, "WHEN_FULL": "reject"}})
+        assert any(not full.add(number, 1) for number in range(10_000))
+
+        full.set("set", 2)
+        assert full.set_many({"many": 2, "absent": 2}) == ["many", "absent"]
+        assert (full.touch("touch"), full.incr("incr"), full.add("add", 2)) == (False, 2, False)
+        assert full.get_or_set("absent", 3) == 3
+        full.set("absent", 2, 0)
+        full.delete_many(["absent"])
+        assert not full.delete("absent")
+        assert full.get_many(["set", "many", "touch", "incr", "add", "absent"]) == {"add": 1}
+
+
+@long
+@pytest.mark.parametrize("nodes_down", [0, 1])
+def test_ten_times_its_quota_passes_through_a_cache_beside_sessions_and_carts(nodes_down):
+    quota, page = 8 << 20, bytes(32 << 10)
+    with (
+        Cluster(3) as cluster,
+        quorate.connect(url := f"quorate://{cluster.endpoints}?timeout=30s") as db,
+        override_settings(SESSION_QUORATE_URL=url),
+    ):
+        cache, carts = quorate.django.Cache(url, {"OPTIONS": {"max_bytes": quota}}), db.bucket("carts")
+        sessions, stored, hits = [], [], 0
+        while len(stored) * len(page) < 10 * quota:
+            number = len(sessions)
+            assert number * len(page) < 50 * quota, "the cache makes no room"
+            if nodes_down and number == 1:
+                cluster.nodes[0].kill()
+            session = quorate.django.sessions.SessionStore()
+            session["user"] = number
+            session.save()
+            sessions.append(session.session_key)
+            carts.put(str(number), "tea", ttl=3600)
+            cache.set(number, page, 7200)
+            if cache.has_key(number):
+                stored.append(number)
+                hits += cache.get(stored[-10:][0]) == page
+
+        assert hits > 0.9 * len(stored)
+        assert sum(map(cache.has_key, stored)) * len(page) < 2 * quota
+        for number, key in enumerate(sessions):
+            assert quorate.django.sessions.SessionStore(key)["user"] == number
+            assert carts.get(str(number)).value == b"tea"
+
+
 @long
 def test_the_package_imports_no_framework():
     program = "import quorate, sys; assert not {'django', 'cachelib', 'starsessions'} & set(sys.modules)"

@@ -101,8 +101,8 @@ fn decode(opcode: Opcode, rest: &mut Bytes, options: &CallOptions, level: Option
             RequestKind::from(Request::Group(GroupCall::Top(limit, after)))
         }
         Opcode::EnsureBucket => {
-            let (conflict_rule,) = (list(rest, string)?.pop(),);
-            RequestKind::from(ensure_bucket(conflict_rule, level))
+            let (conflict_rule, max_bytes, when_full, compression,) = (list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(),);
+            RequestKind::from(ensure_bucket(conflict_rule, level, [max_bytes, when_full, compression]))
         }
         Opcode::Scan => {
             let (range, segment, values, all_buckets,) = (range(rest)?, segment(rest)?, count(rest)? != 0, count(rest)? != 0,);

@@ -29,7 +29,7 @@ export interface Arguments {
     [Opcode.RankingRank]: [member: string];
     [Opcode.RankingCount]: [];
     [Opcode.RankingTop]: [limit: number, after: Key];
-    [Opcode.EnsureBucket]: [conflict_rule: string | undefined];
+    [Opcode.EnsureBucket]: [conflict_rule: string | undefined, max_bytes: string | undefined, when_full: string | undefined, compression: string | undefined];
     [Opcode.Scan]: [range: Range, segment: string, values: boolean, all_buckets: boolean];
     [Opcode.Watch]: [prefix: Key, since: Key, segment: string, resync: boolean, all_buckets: boolean];
     [Opcode.Lock]: [entry: Put, wait: number, auto_renew: boolean];
@@ -133,8 +133,11 @@ export const ENCODERS: { readonly [O in Opcode]: (request: RequestWriter, args: 
         request.count(limit);
         request.text(after);
     },
-    [Opcode.EnsureBucket](request, [conflict_rule]) {
+    [Opcode.EnsureBucket](request, [conflict_rule, max_bytes, when_full, compression]) {
         request.optional(conflict_rule, (rule) => request.text(rule));
+        request.optional(max_bytes, (word) => request.text(word));
+        request.optional(when_full, (word) => request.text(word));
+        request.optional(compression, (word) => request.text(word));
     },
     [Opcode.Scan](request, [range, segment, values, all_buckets]) {
         request.range(range);

@@ -6,11 +6,14 @@ It imports no framework.
 from __future__ import annotations
 
 import hashlib
+import logging
+import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
-from quorate import Bucket, Client, ConflictError, Context, connect, from_env
+from quorate import Bucket, Client, ConflictError, Context, QuorateError, connect, from_env
+from quorate._types import WhenFull
 
 KEY_BYTES_MAX = 1024
 """The longest key that nodes accept."""
@@ -21,6 +24,9 @@ LOGGED_OUT = b""
 LOGGED_OUT_SECONDS = 24 * 3600
 """How long `LOGGED_OUT` stays. It must outlast every request that loaded the session before the logout."""
 
+_LOG_INTERVAL_SECONDS = 60
+"""A full cache skips every write, which must not flood the log."""
+
 _SERIALIZED = b"!"
 _COUNTER_RANGE = range(-(2**63), 2**63)
 
@@ -29,18 +35,31 @@ class LoggedOut(Exception):
     """Aborts the update of a session that was removed."""
 
 
-class Storage:
-    """A strong bucket. Nothing is sent until its first use."""
+class CacheOptions(NamedTuple):
+    """The options of a cache's bucket. `max_bytes` implies eviction."""
 
-    def __init__(self, client: Client, name: str) -> None:
-        self._client, self._name = client, name
+    max_bytes: int | str | None
+    when_full: WhenFull | None
+
+
+class Storage:
+    """A strong bucket. Nothing is sent until its first use.
+
+    A cache skips a write that does not fit, and deletes the value that it would have replaced. Sessions never skip.
+    """
+
+    def __init__(self, client: Client, name: str, cache: CacheOptions | None) -> None:
+        self._client, self._name, self._cache = client, name, cache
         self._exists = False
+        self._next_log = time.monotonic()
 
     @property
     def bucket(self) -> Bucket:
         # Threads may race here, which is harmless. A lock could be inherited in its locked state by a forked child.
         if not self._exists:
-            self._client.ensure_bucket(self._name, conflict_rule="strong")
+            max_bytes, when_full = self._cache or (None, None)
+            when_full = when_full or ("evict" if max_bytes else None)
+            self._client.ensure_bucket(self._name, conflict_rule="strong", max_bytes=max_bytes, when_full=when_full)
             self._exists = True
         return self._client.bucket(self._name)
 
@@ -50,59 +69,110 @@ class Storage:
             return not self.bucket.exists(key)
         try:
             self.bucket.put(key, value, context=Context.ABSENT, ttl=ttl)
-        except ConflictError:
-            return False
+        except QuorateError as error:
+            if isinstance(error, ConflictError) or self._skips(error):
+                return False
+            raise
         return True
 
-    def set(self, key: bytes, value: bytes, ttl: float | None) -> None:
-        """Writes a value, or deletes the key if `ttl` is not positive."""
-        if is_over(ttl):
-            self.bucket.delete(key)
-        else:
-            self.bucket.put(key, value, ttl=ttl)
+    def set(self, key: bytes, value: bytes, ttl: float | None) -> bool:
+        """Writes a value, or deletes the key if `ttl` is not positive. Returns false if the write was skipped."""
+        try:
+            if is_over(ttl):
+                self.bucket.delete(key)
+            else:
+                self.bucket.put(key, value, ttl=ttl)
+        except QuorateError as error:
+            self._skip_or_raise(key, error)
+            return is_over(ttl)
+        return True
 
     def set_many(self, entries: list[tuple[bytes, bytes]], ttl: float | None) -> list[bool]:
         """Like `set`, in one batch. Returns whether each write succeeded."""
         if is_over(ttl):
-            results = self.bucket.delete_many(key for key, _ in entries)
-        else:
-            results = self.bucket.put_many(entries, ttl=ttl)
+            return [error is None for error in self.delete_many([key for key, _ in entries])]
+        results = self.bucket.put_many(entries, ttl=ttl)
+        if skipped := [key for (key, _), result in zip(entries, results, strict=True) if self._skips(result)]:
+            self.delete_many(skipped)
         return [not isinstance(result, Exception) for result in results]
 
     def replace(self, key: bytes, value: bytes | None, ttl: float | None) -> bool:
         """Like `set`, but only if the key has a value, and returns whether it had. `None` keeps the value."""
-        bucket = self.bucket
-        while (found := bucket.get(key)) is not None:
-            with suppress(ConflictError):
-                if is_over(ttl):
-                    bucket.delete(key, context=found.context)
-                else:
-                    bucket.put(key, found.value if value is None else value, context=found.context, ttl=ttl)
-                return True
+        if is_over(ttl):
+            return self.delete(key)
+        while (found := self.bucket.get(key)) is not None:
+            try:
+                self.bucket.put(key, found.value if value is None else value, context=found.context, ttl=ttl)
+            except ConflictError:
+                continue
+            except QuorateError as error:
+                self._skip_or_raise(key, error)
+                return False
+            return True
         return False
+
+    def increment(self, key: bytes, delta: int, ttl: float | None) -> int:
+        """Returns the sum. If the write is skipped, it is as if the sum had been evicted at once."""
+        try:
+            return self.bucket.increment(key, delta, ttl=ttl)
+        except QuorateError as error:
+            if not self._skips(error):
+                raise
+        return int(self._take(key) or 0) + delta
 
     def delete(self, key: bytes) -> bool:
         """Deletes a key and returns whether it had a value."""
-        return self.replace(key, None, 0)
+        return self._take(key) is not None
+
+    def delete_many(self, keys: list[bytes]) -> list[Exception | None]:
+        """Returns each key's error, if any. A full bucket refuses to delete an absent key, which is not an error."""
+        errors = [result if isinstance(result, Exception) else None for result in self.bucket.delete_many(keys)]
+        for index, error in enumerate(errors):
+            if self._skips(error):
+                with suppress(QuorateError):
+                    self.delete(keys[index])
+                    errors[index] = None
+        return errors
 
     def clear(self) -> None:
         self._client.empty_bucket(self.bucket.name)
 
+    def _take(self, key: bytes) -> bytes | None:
+        while (found := self.bucket.get(key)) is not None:
+            with suppress(ConflictError):
+                self.bucket.delete(key, context=found.context)
+                return found.value
+        return None
 
-_storages: dict[tuple[str | None, str], Storage] = {}
+    def _skip_or_raise(self, key: bytes, error: QuorateError) -> None:
+        if not self._skips(error):
+            raise error
+        self.delete(key)
+
+    def _skips(self, result: object) -> bool:
+        """Whether this is a cache and a write did not fit, which it logs."""
+        if not (self._cache and isinstance(result, QuorateError) and result.code in ("storage_full", "too_large")):
+            return False
+        if (now := time.monotonic()) >= self._next_log:
+            self._next_log = now + _LOG_INTERVAL_SECONDS
+            logging.getLogger("quorate.cache").warning("the cache %s skipped a write: %s", self._name, result)
+        return True
 
 
-def storage(url: str | None, default_bucket: str) -> Storage:
+_storages: dict[tuple[str | None, str, CacheOptions | None], Storage] = {}
+
+
+def storage(url: str | None, default_bucket: str, cache: CacheOptions | None = None) -> Storage:
     """Returns the process's storage for a URL, or for the environment's cluster if there is none.
 
     Django creates a backend for every thread and asyncio task, and they must not each open connections. A bucket in
     `QUORATE_URL` is the application's own, so it is never used.
     """
-    key = (url, default_bucket)
+    key = (url, default_bucket, cache)
     if key not in _storages:
         client = connect(url, lazy=True) if url else from_env(lazy=True)
         name = client.name if url and client.name != "default" else default_bucket
-        _storages.setdefault(key, Storage(client, name))
+        _storages.setdefault(key, Storage(client, name, cache))
     return _storages[key]
 
 

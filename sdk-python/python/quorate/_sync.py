@@ -14,7 +14,7 @@ from quorate import _contents, _native
 from quorate._sync_datatypes import Counter, Map, Set
 from quorate._sync_ranking import Ranking
 from quorate._native import Absent, Context, Found, Scanned, Session, Stored
-from quorate._types import BucketDefaults, ConflictRule, Data, Duration, Entries, EntriesOf, Level, Merge, Resolver, T
+from quorate._types import BucketDefaults, Compression, ConflictRule, Data, Duration, Entries, EntriesOf, Level, Merge, Resolver, T, WhenFull
 from quorate.codecs import Codec
 from quorate.errors import ForkedClientError, InvalidRequestError, QuorateError
 from quorate.values import BucketInfo, Change, Explanation, Page, Ring, Stats
@@ -811,11 +811,13 @@ class Client(Bucket[bytes]):
     @overload
     def ensure_bucket(
         self, name: str, *, conflict_rule: ConflictRule | None = None, level: Level | None = None, codec: None = None,
+        max_bytes: int | str | None = None, when_full: WhenFull | None = None, compression: Compression | None = None,
         resolver: Resolver | None = None, **defaults: Unpack[BucketDefaults],
     ) -> Bucket[bytes]: ...
     @overload
     def ensure_bucket(
         self, name: str, *, conflict_rule: ConflictRule | None = None, level: Level | None = None, codec: Codec[_V],
+        max_bytes: int | str | None = None, when_full: WhenFull | None = None, compression: Compression | None = None,
         resolver: Callable[[list[_V]], _V] | None = None, **defaults: Unpack[BucketDefaults],
     ) -> Bucket[_V]: ...
     def ensure_bucket(
@@ -824,6 +826,9 @@ class Client(Bucket[bytes]):
         *,
         conflict_rule: ConflictRule | None = None,
         level: Level | None = None,
+        max_bytes: int | str | None = None,
+        when_full: WhenFull | None = None,
+        compression: Compression | None = None,
         codec: Codec[Any] | None = None,
         resolver: Callable[[list[Any]], Any] | None = None,
         **defaults: Unpack[BucketDefaults],
@@ -833,16 +838,21 @@ class Client(Bucket[bytes]):
         `conflict_rule` and `level` are stored in the cluster, and only those that are given are compared. If the bucket
         has other properties, this raises `ConflictError`. Creating a bucket needs the `owner` permission.
 
+        The storage options are applied to an existing bucket too. `max_bytes` is its quota on each node, as a number or a
+        size such as `"2GiB"`; an operator's lower quota still applies. With `when_full="evict"`, nodes delete entries to
+        stay within the quota, and refuse locks. `compression="zstd"` compresses the records on disk.
+
         >>> names = db.ensure_bucket("strong", conflict_rule="strong")
         """
         bucket: Bucket[Any] = self.bucket(name, level=level, codec=codec, resolver=resolver, **defaults)
-        bucket._calls.ensure_bucket(conflict_rule, level)
+        size = None if max_bytes is None else str(max_bytes)
+        bucket._calls.ensure_bucket(conflict_rule, level, size, when_full, compression)
         return bucket
 
     def buckets(self, *, timeout: Duration | None = None) -> list[BucketInfo]:
-        """Lists the buckets that have properties of their own. It reads no keys, so it omits all other buckets."""
+        """Lists the buckets that have properties of their own, evict or compress. It reads no keys, so it omits all other buckets."""
         (listed,) = self._calls.buckets(timeout)
-        return [BucketInfo(each["name"], each["conflict_rule"], each["level"], each["r"], each["w"]) for each in json.loads(listed)]
+        return [BucketInfo(**each) for each in json.loads(listed)]
 
     def empty_bucket(self, name: str, *, timeout: Duration | None = None) -> int:
         """Deletes all keys and groups of a bucket, and returns the number of keys and items.
@@ -853,7 +863,7 @@ class Client(Bucket[bytes]):
         return int(count)
 
     def drop_bucket(self, name: str, *, timeout: Duration | None = None) -> None:
-        """Like `empty_bucket`, and then resets the bucket's properties. A strong bucket stays strong."""
+        """Like `empty_bucket`, and then resets the bucket's properties and storage options. A strong bucket stays strong."""
         self.bucket(name)._calls.drop_bucket(timeout)
 
     def scan_all(

@@ -27,13 +27,22 @@ else:
     Entries = Mapping | Iterable
     EntriesOf = Mapping[str, T] | Iterable[tuple[Data, T]]
 
-__all__ = ["AsyncMerge", "BucketDefaults", "ConflictRule", "Data", "Duration", "Entries", "EntriesOf", "Level", "Merge", "Resolver", "T"]
+__all__ = [
+    "AsyncMerge", "BucketDefaults", "Compression", "ConflictRule", "Data", "Duration", "Entries", "EntriesOf", "Level", "Merge",
+    "Resolver", "T", "WhenFull",
+]
 
 Duration: TypeAlias = float | timedelta
 """A number of seconds, or a `timedelta`."""
 
 ConflictRule: TypeAlias = Literal["siblings"] | Literal["last-writer-wins"] | Literal["strong"]
 """What a bucket does with concurrent writes."""
+
+WhenFull: TypeAlias = Literal["reject"] | Literal["evict"]
+"""What a bucket does at its quota."""
+
+Compression: TypeAlias = Literal["none"] | Literal["zstd"]
+"""How nodes compress a bucket's records on disk."""
 
 Level: TypeAlias = Literal["one"] | Literal["available"] | Literal["quorum"] | Literal["atomic"] | Literal["each_quorum"] | Literal["all"]
 """The consistency level of a call, which determines how many replicas must respond."""

@@ -13,6 +13,7 @@ from quorate import Found
 from quorate._adapter import (
     LOGGED_OUT,
     LOGGED_OUT_SECONDS,
+    CacheOptions,
     LoggedOut,
     decode,
     encode,
@@ -21,6 +22,7 @@ from quorate._adapter import (
     stored_key,
     unless_logged_out,
 )
+from quorate._types import WhenFull
 
 __all__ = ["Cache", "SessionCache"]
 
@@ -35,10 +37,14 @@ class Cache(BaseCache):
 
     Without a URL, it uses the cluster of `quorate.from_env`. A timeout of 0 means no expiry. If the cluster is
     unavailable, calls raise `QuorateError`, except that `set_many` and `delete_many` report the keys that succeeded.
+
+    With `max_bytes`, the bucket evicts entries at that size per node, unless `when_full` is `reject`. A write that does
+    not fit is skipped and logged.
     """
 
     serializer = BaseSerializer()
     _default_bucket = "cachelib"
+    _holds_sessions = False
 
     def __init__(
         self,
@@ -47,10 +53,15 @@ class Cache(BaseCache):
         *,
         key_prefix: str | None = None,
         ignore_delete_many_errors: bool = True,
+        max_bytes: int | str | None = None,
+        when_full: WhenFull | None = None,
     ) -> None:
         super().__init__(default_timeout, ignore_delete_many_errors)
         self.key_prefix = key_prefix or ""
-        self._storage = storage(url, self._default_bucket)
+        options = CacheOptions(max_bytes, when_full)
+        if self._holds_sessions and options != (None, None):
+            raise TypeError("SessionCache takes neither max_bytes nor when_full, because eviction would end sessions")
+        self._storage = storage(url, self._default_bucket, None if self._holds_sessions else options)
 
     def get(self, key: str) -> Any:
         return self._decode(self._storage.bucket.get(self._key(key)))
@@ -65,8 +76,7 @@ class Cache(BaseCache):
         return self._storage.add(self._key(key), self._encode(value), self._ttl(timeout))
 
     def set(self, key: str, value: Any, timeout: _Timeout = None) -> bool:
-        self._storage.set(self._key(key), self._encode(value), self._ttl(timeout))
-        return True
+        return self._storage.set(self._key(key), self._encode(value), self._ttl(timeout))
 
     def set_many(self, mapping: dict[str, Any], timeout: _Timeout = None) -> list[Any]:
         entries = [(self._key(key), self._encode(value)) for key, value in mapping.items()]
@@ -77,7 +87,7 @@ class Cache(BaseCache):
         return self._storage.delete(self._key(key))
 
     def delete_many(self, *keys: str) -> list[Any]:
-        results = list(zip(keys, self._storage.bucket.delete_many(map(self._key, keys)), strict=True))
+        results = zip(keys, self._storage.delete_many([self._key(key) for key in keys]), strict=True)
         errors = {key: result for key, result in results if isinstance(result, Exception)}
         if errors and not self.ignore_delete_many_errors:
             raise RuntimeError(f"these keys may not have been deleted: {list(errors)}") from next(iter(errors.values()))
@@ -97,7 +107,7 @@ class Cache(BaseCache):
 
     def inc(self, key: str, delta: int = 1) -> int:
         """Adds atomically. A new counter gets the default timeout, and an existing one keeps its expiry."""
-        return self._storage.bucket.increment(self._key(key), delta, ttl=self._ttl(None))
+        return self._storage.increment(self._key(key), delta, self._ttl(None))
 
     def dec(self, key: str, delta: int = 1) -> int:
         return self.inc(key, -delta)
@@ -129,6 +139,7 @@ class SessionCache(Cache):
     """
 
     _default_bucket = "flask-sessions"
+    _holds_sessions = True
 
     def has(self, key: str) -> bool:
         return self.get(key) is not None

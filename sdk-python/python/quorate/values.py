@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Generic, Literal
 
-from quorate._types import ConflictRule, Level, T
+from quorate._types import Compression, ConflictRule, Level, T, WhenFull
 
 if TYPE_CHECKING:
     from quorate._native import Scanned
@@ -132,6 +132,12 @@ class BucketInfo:
     """How many replicas a read waits for, or 0 for the level's count."""
     w: int = 0
     """How many replicas a write waits for, or 0 for the level's count."""
+    max_bytes: int | None = field(default=None, compare=False)
+    """The quota on each node. Only the bucket's owners see it, so comparisons ignore it."""
+    when_full: WhenFull = "reject"
+    """What the bucket does at its quota."""
+    compression: Compression = "none"
+    """How nodes compress its records."""
 
 
 @dataclass(frozen=True, slots=True)

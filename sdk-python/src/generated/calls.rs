@@ -407,18 +407,24 @@ macro_rules! with_calls {
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
-            #[pyo3(signature = (conflict_rule, level, /))]
+            #[pyo3(signature = (conflict_rule, level, max_bytes, when_full, compression, /))]
             #[allow(clippy::too_many_arguments)]
             fn ensure_bucket<'py>(
                 this: &Bound<'py, Self>,
                 conflict_rule: Optional<'_, 'py>,
                 level: Optional<'_, 'py>,
+                max_bytes: Optional<'_, 'py>,
+                when_full: Optional<'_, 'py>,
+                compression: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
                 let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
                 let conflict_rule = conflict_rule.map(argument::conflict_rule).transpose()?;
                 let level = level.map(argument::level_by_name).transpose()?.and_then(|asked| asked.level);
-                let request = Request::Bucket(BucketCall::Ensure { conflict_rule, level });
+                let max_bytes = max_bytes.map(|word| argument::text(word, "max_bytes")).transpose()?;
+                let when_full = when_full.map(|word| argument::text(word, "when_full")).transpose()?;
+                let compression = compression.map(|word| argument::text(word, "compression")).transpose()?;
+                let request = Request::Bucket(BucketCall::ensure(conflict_rule, level, [max_bytes, when_full, compression]).map_err(|cause| error::raised(this.py(), &cause))?);
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 

@@ -9,7 +9,7 @@ use tokio::time::timeout_at;
 use super::Answer;
 use crate::{
     Bucket, BucketInfo, Client, Error,
-    buckets::{self, Wanted},
+    buckets::{self, Compression, OptionChange, Wanted, WhenFull},
     deadline,
 };
 
@@ -27,15 +27,29 @@ pub enum BucketCall {
         level: Option<Level>,
     },
     /// [`Client::buckets`], on any bucket: one value, a JSON array of objects such as
-    /// `{"name":"carts","conflict_rule":"last-writer-wins","level":"quorum","r":0,"w":0}`.
+    /// `{"name":"carts","conflict_rule":"last-writer-wins","level":"quorum","r":0,"w":0}`. `max_bytes`, `when_full` and
+    /// `compression` are present unless they have their defaults.
     List,
     /// [`Client::empty_bucket`]: one value, the number of deleted keys as decimal text.
     Empty,
     /// [`Client::drop_bucket`]: no values.
     Drop,
+    /// [`Self::Ensure`] with storage options.
+    EnsureWith(Option<ConflictRule>, Option<Level>, OptionChange),
 }
 
 impl BucketCall {
+    /// [`Self::EnsureWith`], from the text of `max_bytes`, `when_full` and `compression`.
+    pub fn ensure(
+        rule: Option<ConflictRule>,
+        level: Option<Level>,
+        options: [Option<String>; 3],
+    ) -> Result<Self, Error> {
+        let [max_bytes, when_full, compression] = options;
+        let options = OptionChange::parse(max_bytes.as_deref(), when_full.as_deref(), compression.as_deref());
+        Ok(Self::EnsureWith(rule, level, options.map_err(Error::invalid)?))
+    }
+
     pub(super) async fn run(self, bucket: Bucket, limit: Option<Duration>) -> Result<Answer, Error> {
         let client = Client::of(&limit.into_iter().fold(bucket, Bucket::timeout));
         let name = client.default_bucket().name();
@@ -44,7 +58,12 @@ impl BucketCall {
         let work = async {
             match self {
                 Self::Ensure { conflict_rule, level } => {
-                    buckets::ensure(&client, name, Wanted { conflict_rule, level }).await.map(|()| None)
+                    buckets::ensure(&client, name, Wanted { conflict_rule, level, ..Wanted::default() })
+                        .await
+                        .map(|()| None)
+                }
+                Self::EnsureWith(conflict_rule, level, options) => {
+                    buckets::ensure(&client, name, Wanted { conflict_rule, level, options }).await.map(|()| None)
                 }
                 Self::List => {
                     let listed = buckets::list(&client).await?;
@@ -61,7 +80,17 @@ impl BucketCall {
 }
 
 fn as_json(bucket: &BucketInfo) -> Value {
-    let BucketInfo { name, conflict_rule, level, r, w } = bucket;
+    let BucketInfo { name, conflict_rule, level, r, w, max_bytes, when_full, compression } = bucket;
     let (conflict_rule, level) = (buckets::rule_name(*conflict_rule), buckets::level_name(*level));
-    json!({ "name": name, "conflict_rule": conflict_rule, "level": level, "r": r, "w": w })
+    let mut info = json!({ "name": name, "conflict_rule": conflict_rule, "level": level, "r": r, "w": w });
+    if max_bytes.is_some() {
+        info["max_bytes"] = json!(max_bytes);
+    }
+    if *when_full != WhenFull::default() {
+        info["when_full"] = json!(when_full);
+    }
+    if *compression != Compression::default() {
+        info["compression"] = json!(compression);
+    }
+    info
 }

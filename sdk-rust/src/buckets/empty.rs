@@ -18,7 +18,7 @@ use schema::{
 use tokio::time::sleep;
 
 use super::{
-    NODE_TIMEOUT_MIN, Survey, check_name, overlapping_level,
+    NODE_TIMEOUT_MIN, Survey, check_name, options, overlapping_level,
     properties::{Keys, await_regions, commit_properties},
     retrying, timeout,
     tour::{Concurrency, Tour},
@@ -62,6 +62,7 @@ pub async fn remove(client: &Client, name: &str, on_progress: impl FnMut(u32, u6
     if is_lww && !covers_losers {
         delete_losers(client, name, level).await.map_err(Error::with_something_applied)?;
     }
+    options::reset(client, name).await.map_err(|error| error.in_context(&format!("{name} was only emptied")))?;
     let usual = |before: BucketProperties| {
         // The tombstones of a strong bucket are registers, which no other rule can continue.
         let conflict_rule = match before.conflict_rule {

@@ -11,7 +11,12 @@ use schema::convert::SetBucket;
 use tokio::time::sleep;
 
 use super::{
-    Survey, check_name, effective, level_name, properties::propose, retrying, rule_name, tour::Tour, usage::count_on,
+    OptionChange, Survey, check_name, effective, level_name,
+    options::{check_options, set_on},
+    properties::propose,
+    retrying, rule_name,
+    tour::Tour,
+    usage::count_on,
 };
 use crate::{Client, Error};
 
@@ -21,16 +26,18 @@ const ROLLOUT_WAIT: Duration = Duration::from_secs(1);
 
 const ROLLOUT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The properties that the caller has named.
+/// The properties and options that the caller has named.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Wanted {
     pub(crate) conflict_rule: Option<ConflictRule>,
     pub(crate) level: Option<Level>,
+    pub(crate) options: OptionChange,
 }
 
 pub(crate) async fn ensure(client: &Client, name: &str, wanted: Wanted) -> Result<(), Error> {
     check_name(name)?;
     let properties = wanted.for_new_bucket()?;
+    check_options(client, name, wanted.options).await?;
     let mut survey = retrying(client, async || {
         let survey = Survey::with_newest_layout(client).await?;
         if wanted.is_met(&client.cached_ring(), name)? {
@@ -53,6 +60,9 @@ pub(crate) async fn ensure(client: &Client, name: &str, wanted: Wanted) -> Resul
     while !survey.all_have(epoch) && began.elapsed() < ROLLOUT_WAIT {
         sleep(ROLLOUT_POLL_INTERVAL).await;
         survey = Survey::with_newest_layout(client).await?;
+    }
+    if !wanted.options.is_empty() {
+        set_on(client, &survey, name, wanted.options).await?;
     }
     Ok(())
 }

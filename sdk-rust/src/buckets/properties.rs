@@ -82,7 +82,7 @@ pub(super) async fn await_regions(client: &Client, name: &str) -> Result<bool, E
     }
 }
 
-fn no_node() -> Error {
+pub(super) fn no_node() -> Error {
     Error::unavailable("the ring has no node to send the request to; nothing was sent")
 }
 

@@ -11,9 +11,11 @@ use dynamo::{
     access::{Role, User},
     layout::{BucketProperties, ConflictRule, Layout},
 };
-use futures_util::future::join;
-use quorate::buckets::{Contents, Usage, count};
-pub use quorate::buckets::{effective as properties, level_name as level_word};
+use futures_util::future::join3;
+pub use quorate::buckets::{
+    Compression, OptionChange, Options, WhenFull, effective as properties, level_name as level_word,
+};
+use quorate::buckets::{Contents, Usage, count, list_options};
 use serde_json::{Value, json};
 
 use crate::{
@@ -22,10 +24,10 @@ use crate::{
     users::limits_as_json,
 };
 
-/// Buckets with their contents and limits.
+/// Buckets with their contents, limits and storage options.
 #[derive(Debug)]
 pub struct Listing {
-    pub buckets: BTreeMap<String, (Usage, Limits)>,
+    pub buckets: BTreeMap<String, (Usage, Limits, Options)>,
     /// See [`Contents::is_restricted`].
     pub is_restricted: bool,
     /// See [`Contents::is_keys_only`].
@@ -39,7 +41,8 @@ pub async fn list(
     on_progress: impl FnMut(u32, u64),
 ) -> Result<Listing, AdminError> {
     let users = connection.ask_in_turn(async |node| node.users(UsersRequest::List).await);
-    let (counted, users) = join(count(connection.client(), name, on_progress), users).await;
+    let client = connection.client();
+    let (counted, users, options) = join3(count(client, name, on_progress), users, list_options(client, true)).await;
     // Only operators and a bucket's owners may see its limits.
     let (counted, users) = (counted.map_err(AdminError::from), users.ok());
     let layout = connection.layout();
@@ -55,10 +58,13 @@ pub async fn list(
         None => layout.buckets.keys().chain(limits.keys()).cloned().collect(),
     };
     names.extend(contents.buckets.keys().cloned());
+    let options = options?;
+    names.extend(options.iter().filter(|(_, it)| name.is_none() && !it.is_plain()).map(|(name, _)| name.clone()));
     let entry = |name: String| {
         let usage = contents.buckets.get(&name).copied().unwrap_or_default();
         let limits = limits.get(&name).copied().unwrap_or_default();
-        (name, (usage, limits))
+        let options = options.get(&name).copied().unwrap_or_default();
+        (name, (usage, limits, options))
     };
     let buckets = names.into_iter().map(entry).collect();
     Ok(Listing { buckets, is_restricted: contents.is_restricted, is_keys_only: contents.is_keys_only })
@@ -85,13 +91,14 @@ async fn count_each(connection: &ClusterConnection, names: &BTreeSet<String>) ->
 
 pub fn list_as_json(listing: &Listing, layout: &Layout, name: Option<&str>) -> Value {
     let known = |number: u64| (!listing.is_keys_only).then_some(number);
-    let as_json = |(name, (usage, limits)): (&String, &(Usage, Limits))| {
+    let as_json = |(name, (usage, limits, options)): (&String, &(Usage, Limits, Options))| {
         let BucketProperties { level, r, w, conflict_rule } = properties(layout, name);
         json!({
             "bucket": name, "keys": usage.keys, "value_bytes": usage.value_bytes, "live_bytes": known(usage.live_bytes),
             "dead_records": known(usage.dead_records), "dead_bytes": known(usage.dead_bytes),
             "level": level_word(level), "r": r, "w": w, "conflict_rule": rule_word(conflict_rule),
-            "limits": limits_as_json(limits),
+            "limits": limits_as_json(limits), "when_full": options.when_full, "compression": options.compression,
+            "compression_ratio": options.ratio(),
         })
     };
     let mut buckets: Vec<Value> = listing.buckets.iter().map(as_json).collect();

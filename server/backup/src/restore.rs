@@ -5,7 +5,7 @@ use std::time::Duration;
 use admin::{
     AdminError,
     backup::{self, BackupAction, BackupReport},
-    bucket::create::{is_empty, replace_limits, set_properties},
+    bucket::create::{is_empty, replace_limits, set, set_properties},
     client::{ClusterConnection, Limits, UsersRequest, clock_now, wall_ms},
     format, upgrade, users,
 };
@@ -14,7 +14,7 @@ use dynamo::{
     layout::{BucketProperties, ConflictRule},
     upgrade::{ClusterVersion, Feature},
 };
-use quorate::buckets::rule_name;
+use quorate::buckets::{Compression, OptionChange, Options, WhenFull, rule_name};
 use serde::Serialize;
 
 use crate::{
@@ -135,7 +135,8 @@ impl Restore<'_> {
             let lacks_properties = saved != current && current == BucketProperties::default();
             let limits = Some(users.bucket_limits(bucket)).filter(|limits| *limits != Limits::default());
             let lacking_limits = limits.filter(|_| limited.iter().all(|(name, _)| name != target));
-            let is_recreated = (lacks_properties || lacking_limits.is_some()) && is_empty(connection, target).await?;
+            let has_settings = lacks_properties || lacking_limits.is_some() || users.bucket_storage(bucket).compresses;
+            let is_recreated = has_settings && is_empty(connection, target).await?;
             if saved.conflict_rule != current.conflict_rule && !(is_recreated && lacks_properties) {
                 let [saved, current] = [saved.conflict_rule, current.conflict_rule].map(rule_name);
                 let message = format!("bucket {target} has the conflict rule {current}, but the backup has {saved}");
@@ -149,6 +150,14 @@ impl Restore<'_> {
             }
             if let Some(limits) = lacking_limits {
                 replace_limits(connection, target, limits).await?;
+            }
+            // Eviction comes back only with the quota that it was chosen for.
+            let saved = Options::of(&users, bucket);
+            let when_full = lacking_limits.map(|_| saved.when_full).filter(|policy| *policy != WhenFull::default());
+            let compression = Some(saved.compression).filter(|method| *method != Compression::default());
+            let options = OptionChange::new(when_full.map(|_| saved.max_bytes), when_full, compression);
+            if !options.is_empty() {
+                set(connection, target, Ok, false, options).await?;
             }
         }
         let written = self.source.overwrite(connection, self.options.wait).await;

@@ -5,7 +5,7 @@ mod empty;
 mod old_clients;
 
 use admin::{
-    bucket::{self, level_word, list_as_json, properties, rule_word},
+    bucket::{self, Compression, Options, WhenFull, level_word, list_as_json, properties, rule_word},
     coverage,
     users::limits_as_json,
 };
@@ -65,7 +65,7 @@ pub struct Describe {
 #[derive(Debug, Args)]
 #[command(
     after_help = "Any limit you omit is removed. A bucket that reaches its storage limit rejects new values, but \
-        reads and deletes still work.
+        reads and deletes still work. --stored replaces the bucket's --max-bytes, and removing the quota ends eviction.
 
 Examples:
   quorate bucket limit logs --operations 2000 --bytes 5MB --stored 100GB
@@ -126,10 +126,11 @@ async fn show_on(connection: &ClusterConnection, format: Output, name: Option<&s
         output::print_json(&list_as_json(&found, &layout, name))?;
         return Ok(Exit::Done);
     }
-    let mut rows = Rows::new("BUCKET | >KEYS | >VALUES | >DEAD RECORDS | >DEAD BYTES | LEVEL | CONFLICTS | LIMITS");
+    let mut rows =
+        Rows::new("BUCKET | >KEYS | >VALUES | >DEAD RECORDS | >DEAD BYTES | LEVEL | CONFLICTS | LIMITS | STORAGE");
     let is_keys_only = found.is_keys_only;
     let known = |cell: String| if is_keys_only { "-".to_owned() } else { cell };
-    for (name, (content, limits)) in found.buckets {
+    for (name, (content, limits, options)) in found.buckets {
         let BucketProperties { level, r, w, conflict_rule } = properties(&layout, &name);
         let replicas = [("r", r), ("w", w)].into_iter().filter(|(_, count)| *count > 0);
         let replicas: String = replicas.map(|(what, count)| format!(" {what}={count}")).collect();
@@ -142,10 +143,19 @@ async fn show_on(connection: &ClusterConnection, format: Output, name: Option<&s
             format!("{}{replicas}", level_word(level)),
             rule_word(conflict_rule).to_owned(),
             limits_text(&limits),
+            storage_text(&options),
         ]);
     }
     rows.print()?;
     Ok(Exit::Done)
+}
+
+/// Such as "evict, zstd 3.1x". Defaults are left out.
+fn storage_text(options: &Options) -> String {
+    let ratio = options.ratio().map(|ratio| format!(" {ratio:.1}x")).unwrap_or_default();
+    let evict = (options.when_full == WhenFull::Evict).then(|| "evict".to_owned());
+    let zstd = (options.compression == Compression::Zstd).then(|| format!("zstd{ratio}"));
+    evict.into_iter().chain(zstd).collect::<Vec<_>>().join(", ")
 }
 
 fn partition_progress(doing: &'static str, connection: &ClusterConnection) -> Progress {

@@ -17,7 +17,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use admin::bucket::{create::ensure, rule_word};
+use admin::bucket::{OptionChange, create::ensure, rule_word};
 use clap::Args;
 use dynamo::layout::ConflictRule;
 use serde_json::{Value, json};
@@ -131,7 +131,7 @@ impl Testkit {
         if !buckets.is_empty() && (!cluster.is_new() || is_overridden) {
             let connection = client::connect(&arguments_for(cluster.url(), cluster.identity())).await?;
             for (name, rule) in &buckets {
-                ensure(&connection, name, Some(*rule), None).await?;
+                ensure(&connection, name, Some(*rule), None, OptionChange::default()).await?;
             }
         }
         Ok(cluster)

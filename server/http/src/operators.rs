@@ -296,6 +296,9 @@ pub(super) async fn one_bucket(
 struct Properties {
     conflict_rule: Option<String>,
     level: Option<String>,
+    max_bytes: Option<fields::Size>,
+    when_full: Option<bucket::WhenFull>,
+    compression: Option<bucket::Compression>,
 }
 
 /// Creates a bucket unless it exists.
@@ -306,13 +309,15 @@ pub(super) async fn ensure_bucket(
     request: Request<Body>,
 ) -> Answer {
     let name = bucket_of(&name)?;
-    let (head, Properties { conflict_rule, level }) = read(&gateway, &origin, request).await?;
+    let (head, Properties { conflict_rule, level, max_bytes, when_full, compression }) =
+        read(&gateway, &origin, request).await?;
+    let options = bucket::OptionChange::new(fields::size("max_bytes", max_bytes)?, when_full, compression);
     let rule = conflict_rule.as_deref().map(parse_conflict_rule).transpose()?;
     let level = level.as_deref().map(parameters::level).transpose();
     let level =
         level.map_err(|_| Problem::invalid("level: expected one, available, quorum or all; nothing was done"))?;
     let ensure = move |connection: Arc<ClusterConnection>| async move {
-        bucket::create::ensure(&connection, &name, rule, level).await
+        bucket::create::ensure(&connection, &name, rule, level, options).await
     };
     ask(&gateway, &origin, (&head.uri, &head.headers), ensure).await
 }

@@ -78,6 +78,7 @@ pub const ADMIN: Rules = &[
     ("autopilot", Rule::Operator),
     ("load", Rule::User),
     ("regions", Rule::Operator),
+    ("bucketOptions", Rule::User),
 ];
 
 /// The gate in front of an interface.

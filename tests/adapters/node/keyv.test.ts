@@ -2,7 +2,7 @@
 
 import Keyv5 from 'keyv';
 import Keyv6 from 'keyv6';
-import { Client, ClientClosedError, ConflictError, TooLargeError } from 'quorate';
+import { Client, ClientClosedError, ConflictError } from 'quorate';
 import { KeyvQuorate } from 'quorate/keyv';
 import { afterAll, describe, expect, inject, it, onTestFinished } from 'vitest';
 
@@ -104,11 +104,17 @@ it('keeps the last entry of a repeated key, and deletes one whose TTL is over', 
   expect(await store.has('key')).toBe(false);
 });
 
-it('refuses an oversized value and keeps the old one', async () => {
+it('skips an oversized value and deletes the old one', async () => {
   const store = adapter('large');
   await store.set('key', 'old');
-  await expect(store.set('key', 'x'.repeat(1024 * 1024 + 1))).rejects.toThrow(TooLargeError);
-  expect(await store.get('key')).toBe('old');
+  await store.set('key', 'x'.repeat(1024 * 1024 + 1));
+  expect(await store.get('key')).toBeUndefined();
+});
+
+it('makes its bucket evict if it has a size', async () => {
+  await new KeyvQuorate(client, { bucket: 'sized', maxBytes: '2MB' }).set('key', 'value');
+  const info = (await client.buckets()).find(({ name }) => name === 'sized');
+  expect(info).toMatchObject({ maxBytes: 2_000_000, whenFull: 'evict' });
 });
 
 it("uses the URL's bucket, and closes only a client of its own", async () => {

@@ -97,3 +97,23 @@ fn commands_that_scan_say_when_keys_may_be_missing() {
     cluster.run(&["kv", "scan", "--level", "available"]).expect(0);
     assert!(cluster.run(&["bucket", "list"]).expect(0).err.contains("keys may be missing"));
 }
+
+#[test]
+fn storage_options_are_set_shown_and_dropped() {
+    let cluster = Cluster::start(1);
+    let run = |command: &str| cluster.run(&command.split(' ').collect::<Vec<_>>());
+    let options = || {
+        let bucket = cluster.ask(&["bucket", "describe", "pages"]);
+        format!("{} {} {}", bucket["limits"]["stored_bytes"], bucket["when_full"], bucket["compression"])
+    };
+    assert!(run("bucket create pages --conflict-rule strong --when-full evict").err.contains("needs a quota"));
+    run("bucket create pages --conflict-rule strong --when-full evict --max-bytes 2MB").expect(0);
+    assert_eq!(options(), r#"2000000 "evict" "none""#);
+    run("bucket limit pages --stored 3MB").expect(0);
+    assert!(run("bucket set pages --max-bytes 4MB --compression zstd").expect(0).err.contains("operator's quota"));
+    assert_eq!(options(), r#"3000000 "evict" "zstd""#);
+    assert!(run("bucket list").expect(0).out.contains("evict, zstd"));
+    run("bucket drop pages --yes").expect(0);
+    run("bucket ensure pages --max-bytes 1MB").expect(0);
+    assert_eq!(options(), r#"1000000 "reject" "none""#);
+}

@@ -143,6 +143,9 @@ describe('administration in the console', { timeout: 600_000 }, () => {
     await submit({ Operations: '5000' });
     const { conflict_rule: rule, limits } = await json('bucket', 'describe', 'logs');
     assert.deepEqual([rule, limits.stored_bytes, limits.operations_per_second], ['lww', 123_456_789, 5_000]);
+    await button('Settings: logs').click();
+    await submit({ 'When full': ['evict'] });
+    await page.getByRole('cell', { name: 'evict' }).waitFor();
   });
 
   it('finds a hot key and links to it', async () => {

@@ -14,6 +14,7 @@ from cluster import Cluster, Node
 RESTRICTED = [
     ("POST", "/v1/buckets", {"bucket": "logs", "properties": {"level": "all"}}),
     ("PATCH", "/v1/buckets/logs", {"level": "all"}),
+    ("PATCH", "/v1/buckets/logs", {"max_bytes": "1MB", "when_full": "evict"}),
     ("PUT", "/v1/buckets/shop-carts/limits", {"stored_bytes": 1}),
     ("POST", "/v1/users", {"name": "new"}),
     ("PATCH", "/v1/users/owner", {"grant": [{"role": "operator", "buckets": "*"}]}),
@@ -71,6 +72,7 @@ def test_reports_for_all_users_still_need_a_user(api: Api, path: str) -> None:
         ("POST", "/v1/hot-keys", {"duration": "31s"}, 400, "at most 30s"),
         ("PATCH", "/v1/buckets/b", {"conflict_rule": "strong"}, 400, "?confirm=b"),
         ("PATCH", "/v1/buckets/b", {"w": 200}, 400, "r and w"),
+        ("PUT", "/v1/buckets/b", {"when_full": "evict"}, 400, "needs a quota"),
         ("PUT", "/v1/buckets/b/limits", {"stored": 1}, 400, "stored_bytes"),
         ("PUT", "/v1/buckets/b/limits", {"stored_bytes": -1}, 400, "10MB"),
         ("POST", "/v1/users", {"name": "a b"}, 400, "name"),

@@ -13,7 +13,7 @@ from typing import Any
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
-from quorate._adapter import decode, encode, is_counter, storage, stored_key
+from quorate._adapter import CacheOptions, decode, encode, is_counter, storage, stored_key
 
 __all__ = ["Cache"]
 
@@ -24,12 +24,16 @@ _TTL_MIN = 0.001
 class Cache(BaseCache):
     """Keeps pickled values in a strong bucket: the one in the URL's path, or `django-cache`.
 
-    Without `LOCATION`, it uses the cluster of `quorate.from_env`. Entries are never culled.
+    Without `LOCATION`, it uses the cluster of `quorate.from_env`. With `max_bytes` in `OPTIONS`, the bucket evicts
+    entries at that size per node, unless `when_full` is `reject`. A write that does not fit is skipped and logged.
     """
 
     def __init__(self, location: str | Sequence[str], params: dict[str, Any]) -> None:
         super().__init__(params)
-        self._storage = storage(location if isinstance(location, str) else ",".join(location), "django-cache")
+        # Django's own options are in upper case, and those of its Redis and Memcached backends in lower case.
+        options = {name.lower(): value for name, value in params.get("OPTIONS", {}).items()}
+        url = location if isinstance(location, str) else ",".join(location)
+        self._storage = storage(url, "django-cache", CacheOptions(options.get("max_bytes"), options.get("when_full")))
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         key = self._key(key, version)
@@ -54,8 +58,8 @@ class Cache(BaseCache):
         return self._storage.delete(self._key(key, version))
 
     def incr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
-        name, bucket = self._key(key, version), self._storage.bucket
-        found = bucket.get(name)
+        name = self._key(key, version)
+        found = self._storage.bucket.get(name)
         if found is None:
             raise ValueError(f"Key {key!r} not found")
         if not is_counter(found.value):
@@ -63,7 +67,7 @@ class Cache(BaseCache):
         # If the key expires after the read, the increment must not create a counter that stays for ever.
         end = found.expires_at
         ttl = None if end is None else max((end - datetime.now(UTC)).total_seconds(), _TTL_MIN)
-        return bucket.increment(name, delta, ttl=ttl)
+        return self._storage.increment(name, delta, ttl)
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         names = {key: self._key(key, version) for key in keys}
@@ -76,9 +80,9 @@ class Cache(BaseCache):
         return [key for key, is_stored in results if not is_stored]
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
-        for result in self._storage.bucket.delete_many([self._key(key, version) for key in keys]):
-            if isinstance(result, Exception):
-                raise result
+        for error in self._storage.delete_many([self._key(key, version) for key in keys]):
+            if error is not None:
+                raise error
 
     def clear(self) -> None:
         self._storage.clear()

@@ -1,7 +1,7 @@
-//! Gives a bucket its properties and limits. Properties are a change of the ring that is committed by itself.
+//! Gives a bucket its properties, options and limits. Properties are a change of the ring that is committed by itself.
 
 use dynamo::layout::{BucketProperties, ConflictRule, Level};
-use quorate::buckets::{self, EnsureBucket};
+use quorate::buckets::{self, EnsureBucket, OptionChange, Options, WhenFull};
 use serde_json::{Value, json};
 
 use crate::{
@@ -9,9 +9,10 @@ use crate::{
     client::{ClusterConnection, CommitResult, Limits, UsersRequest},
 };
 
-/// Fails if the bucket has properties or keys.
+/// Fails if the bucket has properties or keys, or if it evicts or compresses.
 pub async fn check_absent(connection: &ClusterConnection, name: &str) -> Result<(), AdminError> {
-    if connection.layout().buckets.contains_key(name) || !is_empty(connection, name).await? {
+    let options = buckets::list_options(connection.client(), false).await?.remove(name).unwrap_or_default();
+    if connection.layout().buckets.contains_key(name) || !options.is_plain() || !is_empty(connection, name).await? {
         return Err(exists(name));
     }
     Ok(())
@@ -27,7 +28,13 @@ pub async fn create(
     name: &str,
     properties: &BucketProperties,
     limits: Limits,
+    mut options: OptionChange,
 ) -> Result<CommitResult, AdminError> {
+    // The node that takes the options may not have the limits yet.
+    if options.when_full == Some(WhenFull::Evict) && limits.stored_bytes > 0 {
+        options.max_bytes.get_or_insert(limits.stored_bytes);
+    }
+    buckets::check_options(connection.client(), name, options).await?;
     // First, because the owner of a bucket may not. Those that an operator has set beforehand stay.
     let replaced = if limits == Limits::default() { None } else { replace_limits(connection, name, limits).await? };
     let first = |before| if before == BucketProperties::default() { Ok(properties.clone()) } else { Err(exists(name)) };
@@ -37,7 +44,50 @@ pub async fn create(
     {
         replace_limits(connection, name, replaced).await?;
     }
+    // With a node down, a strong bucket is created but not confirmed.
+    let is_unconfirmed = |error: &AdminError| error.kind == ErrorKind::MaybeApplied;
+    if !options.is_empty() && set.as_ref().err().is_none_or(is_unconfirmed) {
+        buckets::set_options(connection.client(), name, options).await?;
+    }
     set
+}
+
+/// What [`set`] has done.
+pub struct Changed {
+    /// `None` if only options were given.
+    pub decision: Option<CommitResult>,
+    /// The options in effect, if any were given.
+    pub options: Option<Options>,
+}
+
+/// Changes the properties and then the options of a bucket. Options alone need no change of the ring.
+pub async fn set(
+    connection: &ClusterConnection,
+    name: &str,
+    change: impl Fn(BucketProperties) -> Result<BucketProperties, AdminError>,
+    names_properties: bool,
+    options: OptionChange,
+) -> Result<Changed, AdminError> {
+    let mut changed = Changed { decision: None, options: None };
+    if names_properties || options.is_empty() {
+        buckets::check_options(connection.client(), name, options).await?;
+        changed.decision = Some(set_properties(connection, name, change).await?);
+    }
+    if !options.is_empty() {
+        changed.options = Some(buckets::set_options(connection.client(), name, options).await?);
+    }
+    Ok(changed)
+}
+
+impl Changed {
+    /// The report of the ring change, if there was one, with the options.
+    pub fn as_json(&self, report: fn(&CommitResult) -> Value) -> Value {
+        let mut report = self.decision.as_ref().map_or_else(|| json!({}), report);
+        if let Some(Options { max_bytes, when_full, compression, .. }) = self.options {
+            report["options"] = json!({"max_bytes": max_bytes, "when_full": when_full, "compression": compression});
+        }
+        report
+    }
 }
 
 fn exists(name: &str) -> AdminError {
@@ -91,8 +141,12 @@ pub async fn ensure(
     name: &str,
     rule: Option<ConflictRule>,
     level: Option<Level>,
+    options: OptionChange,
 ) -> Result<Value, AdminError> {
     let request = rule.into_iter().fold(connection.client().ensure_bucket(name), EnsureBucket::conflict_rule);
+    let request = options.max_bytes.into_iter().fold(request, EnsureBucket::max_bytes);
+    let request = options.when_full.into_iter().fold(request, EnsureBucket::when_full);
+    let request = options.compression.into_iter().fold(request, EnsureBucket::compression);
     let ensured = level.into_iter().fold(request, EnsureBucket::level).await;
     ensured.map_err(|error| AdminError::from(error).next(format!("quorate bucket describe {name}")))?;
     let BucketProperties { level, r, w, conflict_rule } = buckets::effective(&connection.layout(), name);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use dynamo::layout::{BucketProperties, ConflictRule, Layout};
+use quorate::buckets::{Options, list_options};
 use serde_json::{Value, json};
 
 use super::{create::checked, level_word, properties, readable_names, rule_word};
@@ -16,17 +17,26 @@ use crate::{
 pub async fn list(connection: &ClusterConnection) -> Result<Value, AdminError> {
     let users = connection.ask_in_turn(async |node| node.users(UsersRequest::List).await).await?;
     let (layout, limits) = (connection.layout(), users.buckets.iter().cloned().collect::<BTreeMap<_, _>>());
-    let names = match users.users.is_empty() {
+    let options = list_options(connection.client(), false).await?;
+    let mut names = match users.users.is_empty() {
         true => layout.buckets.keys().chain(limits.keys()).cloned().collect(),
         false => readable_names(&users, &layout),
     };
-    Ok(names.iter().map(|name| as_json(&layout, name, &limits.get(name).copied().unwrap_or_default())).collect())
+    names.extend(options.keys().cloned());
+    let entry = |name: &String| {
+        let (limits, options) = (limits.get(name).copied(), options.get(name).copied());
+        as_json(&layout, name, &limits.unwrap_or_default(), &options.unwrap_or_default())
+    };
+    Ok(names.iter().map(entry).collect())
 }
 
-fn as_json(layout: &Layout, name: &str, limits: &Limits) -> Value {
+fn as_json(layout: &Layout, name: &str, limits: &Limits, options: &Options) -> Value {
     let BucketProperties { level, r, w, conflict_rule } = properties(layout, name);
     let (level, rule) = (level_word(level), rule_word(conflict_rule));
-    json!({"bucket": name, "level": level, "r": r, "w": w, "conflict_rule": rule, "limits": limits_as_json(limits)})
+    json!({
+        "bucket": name, "level": level, "r": r, "w": w, "conflict_rule": rule, "limits": limits_as_json(limits),
+        "when_full": options.when_full, "compression": options.compression,
+    })
 }
 
 /// The properties after a change, and whether it makes the bucket strong. That resets the others and can't be undone.

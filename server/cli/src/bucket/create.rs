@@ -3,7 +3,8 @@
 use admin::{
     AdminError,
     bucket::{
-        create::{check_absent, checked, create, ensure, set_properties},
+        Compression, OptionChange, WhenFull,
+        create::{check_absent, checked, create, ensure, set},
         settings::changed,
     },
     ring::commit,
@@ -11,7 +12,7 @@ use admin::{
 use clap::Args;
 use dynamo::layout::{BucketProperties, ConflictRule, Level};
 
-use super::{old_clients, show_on};
+use super::{old_clients, show_on, storage_text};
 use crate::{
     arguments::{self, Cluster},
     auth::LimitArguments,
@@ -21,7 +22,7 @@ use crate::{
     ring::PropertyArguments,
 };
 
-/// Create a bucket with its own consistency level, conflict rule and limits.
+/// Create a bucket with its own consistency level, conflict rule, storage options and limits.
 #[derive(Debug, Args)]
 #[command(
     after_help = "A bucket with default properties does not need to be created: it exists as soon as you write to \
@@ -32,7 +33,8 @@ Every node must confirm a strong bucket. If one does not respond, the exit code 
 
 Examples:
   quorate bucket create carts --level quorum
-  quorate bucket create logs --conflict-rule last-writer-wins --stored 100GB"
+  quorate bucket create logs --conflict-rule last-writer-wins --stored 100GB --compression zstd
+  quorate bucket create pages --max-bytes 2GiB --when-full evict"
 )]
 pub struct Create {
     /// Bucket name.
@@ -46,6 +48,9 @@ pub struct Create {
     limits: LimitArguments,
 
     #[command(flatten)]
+    options: OptionArguments,
+
+    #[command(flatten)]
     cluster: Cluster,
 }
 
@@ -53,7 +58,8 @@ pub struct Create {
 #[derive(Debug, Args)]
 #[command(
     after_help = "Only the properties that you give are compared. If the bucket has others, nothing changes and \
-    the exit code is 8. Any number of scripts may run this concurrently.
+    the exit code is 8. Storage options are applied to an existing bucket too. \
+    Any number of scripts may run this concurrently.
 
 Example:
   quorate bucket ensure names --conflict-rule strong"
@@ -72,10 +78,13 @@ pub struct Ensure {
     conflict_rule: Option<ConflictRule>,
 
     #[command(flatten)]
+    options: OptionArguments,
+
+    #[command(flatten)]
     cluster: Cluster,
 }
 
-/// Change the consistency level or the conflict rule of a bucket.
+/// Change the consistency level, the conflict rule or the storage options of a bucket.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Properties you omit are unchanged. While ring changes are staged, only a bucket with default properties can be changed.
@@ -97,7 +106,32 @@ pub struct Set {
     yes: bool,
 
     #[command(flatten)]
+    options: OptionArguments,
+
+    #[command(flatten)]
     cluster: Cluster,
+}
+
+/// How a bucket is stored. What is not given stays as it is.
+#[derive(Debug, Args)]
+struct OptionArguments {
+    /// The bucket's own quota on each node, such as 2GiB; 0 removes it. A lower quota from `bucket limit` still applies.
+    #[arg(long, value_name = "SIZE", value_parser = arguments::size)]
+    max_bytes: Option<u64>,
+
+    /// What happens at the quota: reject (writes fail) or evict (nodes delete entries).
+    #[arg(long, value_name = "POLICY")]
+    when_full: Option<WhenFull>,
+
+    /// How records are compressed on disk: zstd or none.
+    #[arg(long, value_name = "METHOD")]
+    compression: Option<Compression>,
+}
+
+impl OptionArguments {
+    fn change(&self) -> OptionChange {
+        OptionChange::new(self.max_bytes, self.when_full, self.compression)
+    }
 }
 
 impl Create {
@@ -107,7 +141,7 @@ impl Create {
         client::with_connection(&self.cluster, async |connection| {
             check_absent(connection, name).await?;
             old_clients::warn(connection, &properties).await;
-            create(connection, name, &properties, limits).await?;
+            create(connection, name, &properties, limits, self.options.change()).await?;
             show_on(connection, self.cluster.output, Some(name)).await
         })
     }
@@ -116,7 +150,7 @@ impl Create {
 impl Ensure {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         let report = client::with_connection(&self.cluster, async |connection| {
-            Ok(ensure(connection, &self.name, self.conflict_rule, self.level).await?)
+            Ok(ensure(connection, &self.name, self.conflict_rule, self.level, self.options.change()).await?)
         })?;
         self.cluster.output.print(&report, &format!("bucket {} is ready", self.name))
     }
@@ -133,14 +167,30 @@ impl Set {
             }
             Ok(properties)
         };
-        let decision = client::with_connection(&self.cluster, async |connection| {
+        let done = client::with_connection(&self.cluster, async |connection| {
             old_clients::warn(connection, &self.properties.apply(BucketProperties::default())).await;
-            Ok(set_properties(connection, name, change).await?)
+            Ok(set(connection, name, change, !self.properties.is_empty(), self.options.change()).await?)
         })?;
-        match self.cluster.output {
-            Output::Json => output::print_json(&commit::as_json(&decision))?,
-            Output::Table if decision.changes.is_empty() => output::say!("{name} already has these properties")?,
-            Output::Table => decision.changes.iter().try_for_each(output::print_line)?,
+        if self.cluster.output == Output::Json {
+            output::print_json(&done.as_json(commit::as_json))?;
+            return Ok(Exit::Done);
+        }
+        match done.decision {
+            Some(decision) if decision.changes.is_empty() => output::say!("{name} already has these properties")?,
+            Some(decision) => decision.changes.iter().try_for_each(output::print_line)?,
+            None => {}
+        }
+        if let Some(options) = done.options {
+            let quota = match options.max_bytes {
+                0 => "no quota".to_owned(),
+                bytes => format!("{} on each node", output::bytes(bytes)),
+            };
+            let rest =
+                if options.is_plain() { "no eviction or compression".to_owned() } else { storage_text(&options) };
+            output::say!("{name}: {quota}, {rest}")?;
+            if self.options.max_bytes.is_some_and(|wanted| wanted != options.max_bytes) {
+                eprintln!("warning: an operator's quota applies; change it with `quorate bucket limit`");
+            }
         }
         Ok(Exit::Done)
     }

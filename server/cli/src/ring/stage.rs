@@ -308,6 +308,10 @@ impl Bucket {
 }
 
 impl PropertyArguments {
+    pub(crate) fn is_empty(&self) -> bool {
+        matches!(self, Self { level: None, r: None, w: None, conflict_rule: None })
+    }
+
     pub(crate) fn apply(&self, mut properties: BucketProperties) -> BucketProperties {
         properties.level = self.level.unwrap_or(properties.level);
         properties.r = self.r.unwrap_or(properties.r);

@@ -2,6 +2,7 @@
 
 mod autopilot;
 mod backups;
+mod bucket_options;
 mod reaping;
 mod regions;
 mod ring_changes;
@@ -367,6 +368,7 @@ impl admin::Server for Admin {
     json_methods! {
         autopilot(AutopilotParams, AutopilotResults): decode_json_request => answer_autopilot,
         backups(BackupsParams, BackupsResults): decode_long_json_request => answer_backups,
+        bucket_options(BucketOptionsParams, BucketOptionsResults): decode_json_request => answer_bucket_options,
         bucket_usage(BucketUsageParams, BucketUsageResults): decode_json_request => buckets.count,
         compact(CompactParams, CompactResults): decode_json_request => answer_compact,
         drop_bucket(DropBucketParams, DropBucketResults): decode_json_request => buckets.delete,

@@ -86,9 +86,9 @@ fn guarded(nodes: usize) -> Cluster {
     cluster
 }
 
-/// `bucketUsage` and `dropBucket`, which check the rights to the bucket in their request (`cli::bucket_contents`),
+/// `bucketUsage`, `dropBucket` and `bucketOptions`, which check the rights to the bucket in their request,
 /// and `load`, which every user may read.
-const FOR_USERS: [u16; 3] = [22, 23, 29];
+const FOR_USERS: [u16; 4] = [22, 23, 29, 31];
 
 /// How many methods an interface has.
 fn methods(schema: &str) -> u16 {

@@ -18,6 +18,7 @@ const LEVELS = { one: 'one', available: 'available', quorum: 'quorum', all: 'all
 
 /** @type {Properties} */
 const DEFAULTS = { conflict_rule: 'siblings', level: 'available', r: 0, w: 0 };
+const STORAGE = { when_full: 'reject', compression: 'none' };
 
 /** @type {View} */
 export const buckets = { title: 'Buckets', needs: (app) => (isOwner(app) ? ['bucketSettings'] : []), draw };
@@ -68,7 +69,7 @@ function recount(app) {
 function merged({ feeds, local }) {
   const settings = feeds.bucketSettings.data;
   // A bucket is not among the settings if they have been reset since it was counted.
-  const reset = settings && { ...DEFAULTS, limits: NO_LIMITS };
+  const reset = settings && { ...DEFAULTS, ...STORAGE, limits: NO_LIMITS };
   const all = new Map(local.counts?.data?.map((one) => [one.bucket, { ...one, ...reset }]));
   for (const one of settings ?? []) {
     all.set(one.bucket, { ...all.get(one.bucket), ...one });
@@ -89,6 +90,7 @@ function columns(app) {
     ['Dead bytes', (one) => known(one.dead_bytes, bytes), 'number'],
     ['Level', ({ level, r, w }) => [level, r > 0 && ` r=${r}`, w > 0 && ` w=${w}`]],
     ['Conflicts', (one) => RULES[one.conflict_rule]],
+    ['Storage', storageCell],
   ];
   if (isOwner(app)) {
     shown.push(
@@ -99,12 +101,18 @@ function columns(app) {
   return shown;
 }
 
+/** @param {Bucket} bucket */
+function storageCell({ when_full: whenFull, compression, compression_ratio: ratio }) {
+  const zstd = ratio ? `zstd ${ratio.toFixed(1)}×` : 'zstd';
+  return [whenFull === 'evict' && 'evict', compression === 'zstd' && zstd].filter(Boolean).join(', ') || '–';
+}
+
 /** @type {(app: App, bucket: Bucket) => HTMLElement} */
 const actions = (app, one) =>
   el(
     'div.buttons',
     {},
-    one.conflict_rule !== 'strong' && rowAction('Settings', one.bucket, () => configure(app, one)),
+    rowAction('Settings', one.bucket, () => configure(app, one)),
     isOperator(app) && rowAction('Limits', one.bucket, () => limit(app, one)),
     rowAction('Drop', one.bucket, () => drop(app, one.bucket)),
   );
@@ -146,15 +154,31 @@ function propertyFields({ conflict_rule: rule, level, r, w }) {
   return [choice('Concurrent writes', { name: 'rule', value: rule, onchange }, RULES), consistency, warning];
 }
 
+/** @param {typeof STORAGE} storage */
+const storageFields = ({ when_full: whenFull, compression }) =>
+  el(
+    'fieldset',
+    {},
+    el('legend', {}, 'Storage'),
+    field('Maximum size', { name: 'size', placeholder: 'unchanged' }, 'Per node, such as 2GiB'),
+    choice('When full', { name: 'full', value: whenFull }, { reject: 'Reject writes', evict: 'Evict entries' }),
+    choice('Compression', { name: 'compression', value: compression }, { none: 'none', zstd: 'zstd' }),
+  );
+
 /**
  * Only the properties that the user has edited, so that someone else's concurrent change to another one is kept.
  * @param {Values} values
  * @param {Record<string, unknown>} before
  */
 function edited(values, before) {
-  const rule = values('rule');
+  const rule = values('rule') || before.conflict_rule;
   const consistency = rule !== 'strong' && { level: values('level'), r: Number(values('r')), w: Number(values('w')) };
-  const entered = Object.entries({ conflict_rule: rule, ...consistency });
+  const storage = {
+    max_bytes: values('size') || undefined,
+    when_full: values('full'),
+    compression: values('compression'),
+  };
+  const entered = Object.entries({ conflict_rule: rule, ...consistency, ...storage });
   return Object.fromEntries(entered.filter(([name, value]) => value !== before[name]));
 }
 
@@ -163,6 +187,7 @@ function create(app) {
   const content = [
     field('Name', { name: 'bucket', ...NAME }, isOperator(app) ? undefined : `You own ${owned(app).join(', ')}`),
     propertyFields(DEFAULTS),
+    storageFields(STORAGE),
     isOperator(app) && limitFields(NO_LIMITS),
   ];
   dialog({ title: 'New bucket', content, confirm: 'Create' }, async (values) => {
@@ -170,7 +195,8 @@ function create(app) {
     if (!owns(app, bucket)) {
       throw new Problem({ detail: `You can’t create ${bucket}, because you own only ${owned(app).join(', ')}` });
     }
-    await send('POST', '/v1/buckets', { bucket, properties: edited(values, DEFAULTS), limits: limitsFrom(values) });
+    const properties = edited(values, { ...DEFAULTS, ...STORAGE });
+    await send('POST', '/v1/buckets', { bucket, properties, limits: limitsFrom(values) });
     await app.refresh('bucketSettings');
     const created = app.feeds.bucketSettings.data?.find((one) => one.bucket === bucket);
     if (created) {
@@ -188,7 +214,8 @@ function create(app) {
  * @param {Bucket} bucket
  */
 function configure(app, { bucket, ...before }) {
-  dialog({ title: `Settings of ${bucket}`, content: propertyFields(before), confirm: 'Save' }, async (values) => {
+  const content = [before.conflict_rule !== 'strong' && propertyFields(before), storageFields(before)];
+  dialog({ title: `Settings of ${bucket}`, content, confirm: 'Save' }, async (values) => {
     await send('PATCH', confirmedPath(bucket), edited(values, before));
     notify('ok', `Saved the settings of ${bucket}.`);
     await app.refresh('bucketSettings');

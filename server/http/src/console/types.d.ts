@@ -11,6 +11,9 @@ export type Properties = { conflict_rule: string; level: string; r: number; w: n
 export interface Bucket extends Properties {
   bucket: string;
   limits: Limits;
+  when_full: string;
+  compression: string;
+  compression_ratio?: number | null;
   keys?: number;
   live_bytes?: number | null;
   dead_records?: number | null;

@@ -2,7 +2,7 @@
 
 use admin::{
     AdminError,
-    bucket::{create, settings},
+    bucket::{Compression, OptionChange, WhenFull, create, settings},
     client::{UsersRequest, parse_conflict_rule},
     ring::commit,
     users,
@@ -18,7 +18,7 @@ use serde_json::json;
 
 use super::{
     Answer, Caller, Node, ask,
-    fields::{LimitFields, invalid},
+    fields::{LimitFields, Size, invalid, size},
     query, read,
 };
 use crate::{
@@ -43,6 +43,9 @@ struct PropertyFields {
     level: Option<String>,
     r: Option<u8>,
     w: Option<u8>,
+    max_bytes: Option<Size>,
+    when_full: Option<WhenFull>,
+    compression: Option<Compression>,
 }
 
 pub(crate) async fn list(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
@@ -51,11 +54,12 @@ pub(crate) async fn list(State(gateway): Node, origin: Caller, uri: Uri, headers
 
 pub(crate) async fn create(State(gateway): Node, origin: Caller, request: Request<Body>) -> Answer {
     let (head, NewBucket { bucket, properties, limits }) = read(&gateway, &origin, request).await?;
+    let options = properties.options()?;
     let (name, apply, limits) = (bucket_of(&bucket)?, properties.parse()?, limits.parse()?);
     ask(&gateway, &origin, (&head.uri, &head.headers), move |connection| async move {
         let properties = create::checked(apply(BucketProperties::default()))?;
         create::check_absent(&connection, &name).await?;
-        Ok(commit::as_json(&create::create(&connection, &name, &properties, limits).await?))
+        Ok(commit::as_json(&create::create(&connection, &name, &properties, limits, options).await?))
     })
     .await
 }
@@ -67,6 +71,8 @@ pub(crate) async fn set(
     request: Request<Body>,
 ) -> Answer {
     let (head, properties): (_, PropertyFields) = read(&gateway, &origin, request).await?;
+    let options = properties.options()?;
+    let is_named = !matches!(properties, PropertyFields { conflict_rule: None, level: None, r: None, w: None, .. });
     let (name, apply) = (bucket_of(&name)?, properties.parse()?);
     let is_confirmed = Parameters::of(&head.uri, &["confirm"])?.confirm.as_ref() == Some(&name);
     ask(&gateway, &origin, (&Uri::default(), &head.headers), move |connection| async move {
@@ -76,7 +82,7 @@ pub(crate) async fn set(
             ))),
             (properties, _) => Ok(properties),
         };
-        Ok(commit::as_json(&create::set_properties(&connection, &name, change).await?))
+        Ok(create::set(&connection, &name, change, is_named, options).await?.as_json(commit::as_json))
     })
     .await
 }
@@ -97,9 +103,13 @@ pub(crate) async fn limit(
 }
 
 impl PropertyFields {
+    fn options(&self) -> Result<OptionChange, Problem> {
+        Ok(OptionChange::new(size("max_bytes", self.max_bytes.clone())?, self.when_full, self.compression))
+    }
+
     /// A function that changes the given properties and keeps the others.
     fn parse(self) -> Result<impl Fn(BucketProperties) -> BucketProperties, Problem> {
-        let Self { conflict_rule, level, r, w } = self;
+        let Self { conflict_rule, level, r, w, .. } = self;
         let rule = conflict_rule.as_deref().map(parse_conflict_rule).transpose()?;
         let level = level.as_deref().map(parameters::level).transpose();
         let level = level.map_err(|_| invalid("level", "expected one, available, quorum or all"))?;

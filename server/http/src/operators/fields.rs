@@ -17,26 +17,29 @@ pub(super) struct LimitFields {
     stored_bytes: Option<Size>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(untagged, expecting = "expected a number of bytes, or a size such as \"10MB\"")]
-enum Size {
+pub(super) enum Size {
     Bytes(u64),
     Text(String),
 }
 
 impl LimitFields {
     pub(super) fn parse(self) -> Result<Limits, Problem> {
-        let size = |field, size| match size {
-            None => Ok(0),
-            Some(Size::Bytes(bytes)) => Ok(bytes),
-            Some(Size::Text(text)) => parse_bytes(&text).map_err(|why| invalid(field, why)),
-        };
         Ok(Limits {
             operations: self.operations_per_second,
-            bytes: size("bytes_per_second", self.bytes_per_second)?,
-            stored_bytes: size("stored_bytes", self.stored_bytes)?,
+            bytes: size("bytes_per_second", self.bytes_per_second)?.unwrap_or(0),
+            stored_bytes: size("stored_bytes", self.stored_bytes)?.unwrap_or(0),
         })
     }
+}
+
+pub(super) fn size(field: &str, size: Option<Size>) -> Result<Option<u64>, Problem> {
+    let bytes = |size| match size {
+        Size::Bytes(bytes) => Ok(bytes),
+        Size::Text(text) => parse_bytes(&text).map_err(|why| invalid(field, why)),
+    };
+    size.map(bytes).transpose()
 }
 
 pub(super) fn duration(field: &str, text: Option<&str>) -> Result<Option<Duration>, Problem> {

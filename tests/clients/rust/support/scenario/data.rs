@@ -131,13 +131,22 @@ impl Scenario<'_> {
     }
 
     pub(super) async fn manage(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
-        self.check_call(step, &["conflict_rule"])?;
+        self.check_call(step, &["conflict_rule", "max_bytes", "when_full", "compression"])?;
         let done = |_| json!({ "is": "done" });
         Ok(match name {
             "ensure_bucket" => {
                 let mut ensure = client.ensure_bucket(bucket.name());
                 if let Some((_, rule)) = RULES.iter().find(|(name, _)| step["conflict_rule"] == *name) {
                     ensure = ensure.conflict_rule(*rule);
+                }
+                if let Some(bytes) = step["max_bytes"].as_u64() {
+                    ensure = ensure.max_bytes(bytes);
+                }
+                if let Some(policy) = step["when_full"].as_str() {
+                    ensure = ensure.when_full(policy.parse()?);
+                }
+                if let Some(method) = step["compression"].as_str() {
+                    ensure = ensure.compression(method.parse()?);
                 }
                 level(step)?.into_iter().fold(ensure, |ensure, level| ensure.level(level)).await.map(drop).map(done)
             }

@@ -1,0 +1,99 @@
+//! The storage options of buckets: quota, eviction and compression. They are kept with the limits, not in the layout, so
+//! any node takes a change and passes it on.
+
+use futures_util::future::join_all;
+use schema::bucket_options::{ChangeMode, Compression, OptionChange, Options, OptionsReply, OptionsRequest, WhenFull};
+
+use super::{NODE_TIMEOUT_MIN, Survey, properties::no_node, retrying, timeout};
+use crate::{Client, Error};
+
+/// The options of the buckets that the caller may read. Sizes are totals over the nodes that respond.
+pub async fn list_options(client: &Client, with_sizes: bool) -> Result<OptionsReply, Error> {
+    let (survey, request) = (Survey::with_newest_layout(client).await?, OptionsRequest::List { with_sizes });
+    let ask = async |node| client.node(node).timeout(timeout(client)).bucket_options(&request).await;
+    let (mut replies, mut last) = (Vec::new(), no_node());
+    for reply in join_all(survey.proposers().into_iter().map(ask)).await {
+        match reply {
+            Ok(reply) => replies.push(reply),
+            // A cluster with such a node has no options.
+            Err(error) if error.code() == "unsupported" => replies.push(OptionsReply::new()),
+            Err(error) => last = error,
+        }
+    }
+    let mut listed = replies.first().cloned().ok_or(last)?;
+    for (name, options) in &mut listed {
+        let sizes = replies.iter().filter_map(|reply| reply.get(name)?.sizes);
+        options.sizes = sizes.reduce(|sum, (plain, stored)| (sum.0 + plain, sum.1 + stored));
+    }
+    Ok(listed)
+}
+
+/// Fails as [`set_options`] would, but changes nothing. Options are set after properties, so that a bucket which turns
+/// out to be someone else's never evicts; this check comes before both.
+pub async fn check_options(client: &Client, name: &str, change: OptionChange) -> Result<(), Error> {
+    if change.is_empty() {
+        return Ok(());
+    }
+    let survey = Survey::with_newest_layout(client).await?;
+    ask_in_turn(client, &survey, name, change, ChangeMode::Check).await.map(drop)
+}
+
+/// Sets options on all nodes that respond, and returns those that are then in effect.
+pub async fn set_options(client: &Client, name: &str, change: OptionChange) -> Result<Options, Error> {
+    set_on(client, &Survey::with_newest_layout(client).await?, name, change).await
+}
+
+/// Restores the default options. An operator's quota stays.
+pub(super) async fn reset(client: &Client, name: &str) -> Result<(), Error> {
+    let defaults = OptionChange::new(Some(0), Some(WhenFull::Reject), Some(Compression::None));
+    match set_options(client, name, defaults).await {
+        Err(error) if error.code() != "unsupported" => Err(error),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+pub(super) async fn set_on(
+    client: &Client,
+    survey: &Survey,
+    name: &str,
+    change: OptionChange,
+) -> Result<Options, Error> {
+    let reaches_all = survey.silent.is_empty() && !client.shared().layout_and_rules().1.is_linked;
+    let mode = if reaches_all { ChangeMode::Apply } else { ChangeMode::Override };
+    let options = ask_in_turn(client, survey, name, change, mode).await?;
+    // Most nodes have heard of the change by now, and do nothing. One that fails here gets it from the others.
+    let request = OptionsRequest::Change { bucket: name.to_owned(), change, mode: ChangeMode::Apply };
+    let tell = async |node| client.node(node).timeout(timeout(client)).bucket_options(&request).await;
+    for error in join_all(survey.proposers().into_iter().map(tell)).await.into_iter().filter_map(Result::err) {
+        tracing::warn!(bucket = name, "a node has not confirmed the bucket's options: {}", error.message());
+    }
+    if change.max_bytes.is_some_and(|wanted| (1..wanted).contains(&options.max_bytes)) {
+        tracing::warn!(bucket = name, "an operator's quota of {} bytes applies, not max_bytes", options.max_bytes);
+    }
+    Ok(options)
+}
+
+/// Asks one node after the other until one accepts the change or refuses it for good. The request is idempotent.
+async fn ask_in_turn(
+    client: &Client,
+    survey: &Survey,
+    name: &str,
+    change: OptionChange,
+    mode: ChangeMode,
+) -> Result<Options, Error> {
+    let (request, mut is_in_doubt) = (OptionsRequest::Change { bucket: name.to_owned(), change, mode }, false);
+    let round = async || {
+        let mut last = no_node();
+        for node in survey.proposers() {
+            match client.node(node).timeout(timeout(client).max(NODE_TIMEOUT_MIN)).bucket_options(&request).await {
+                Ok(mut reply) => return Ok(Ok(reply.remove(name).unwrap_or_default())),
+                Err(error) if error.code() == "unsupported" || !error.retryable() => return Ok(Err(error)),
+                Err(error) => last = error,
+            }
+            is_in_doubt |= mode != ChangeMode::Check && matches!(last.code(), "timeout" | "connection_lost");
+        }
+        Err(last)
+    };
+    let answer = retrying(client, round).await.flatten();
+    answer.map_err(|error| error.with_doubt(is_in_doubt).in_context(&format!("cannot set the options of {name}")))
+}

@@ -1,0 +1,93 @@
+//! `Admin.bucketOptions`. Whoever may read a bucket sees its options, and its owners may change them.
+
+use std::sync::Arc;
+
+use control::upgrade;
+use dynamo::{
+    access::{AccessError, OWNED_BUCKETS_MAX, Role, StorageChange},
+    ident::is_bucket_name,
+    operation::Failure,
+    upgrade::Feature,
+};
+use reports::autopilot::refused;
+use schema::bucket_options::{ChangeMode, Compression, OptionChange, Options, OptionsReply, OptionsRequest};
+use serde_json::json;
+use server::membership::unblocked;
+
+use super::Admin;
+use crate::host::NodeHost;
+
+/// A table with options for this many buckets gets no new entry merely as a precaution, because entries are permanent.
+const PRECAUTIONS_MAX: usize = OWNED_BUCKETS_MAX / 2;
+
+impl Admin {
+    pub(super) async fn answer_bucket_options(&self, request: OptionsRequest) -> Result<OptionsReply, Failure> {
+        match request {
+            OptionsRequest::List { with_sizes } => self.list_options(with_sizes).await,
+            OptionsRequest::Change { bucket, change, mode } => {
+                self.change_options(bucket.clone(), change, mode).await?;
+                Ok(OptionsReply::from([self.options_of(&bucket)]))
+            }
+        }
+    }
+
+    async fn list_options(&self, with_sizes: bool) -> Result<OptionsReply, Failure> {
+        let (snapshot, store) = (self.driver.node.access.snapshot(), Arc::clone(&self.driver.node.store));
+        let limited = snapshot.table.limited_buckets().map(|(name, _)| name);
+        let names = limited.chain(snapshot.table.bucket_storages().map(|(name, _)| name));
+        let mut listed: OptionsReply =
+            names.filter(|name| self.may(Role::Read, name)).map(|name| self.options_of(name)).collect();
+        if !with_sizes {
+            return Ok(listed);
+        }
+        let _turn = self.turn.lock().await;
+        unblocked(move || {
+            for (name, options) in listed.iter_mut().filter(|(_, options)| options.compression != Compression::None) {
+                options.sizes = store.compression(name);
+            }
+            Ok(listed)
+        })
+        .await
+    }
+
+    async fn change_options(&self, bucket: String, asked: OptionChange, mode: ChangeMode) -> Result<(), Failure> {
+        if !is_bucket_name(bucket.as_bytes()) {
+            return Err(refused(AccessError::Name(bucket)));
+        }
+        let (node, change) = (&self.driver.node, StorageChange::from(asked));
+        let table = Arc::clone(&node.access.snapshot().table);
+        let known = table.buckets_with_options();
+        let is_known = known.contains(bucket.as_str());
+        let overrides = mode == ChangeMode::Override
+            && change.evicts == Some(false)
+            && self.may(Role::Owner, &bucket)
+            && node.membership.own_versions().cluster >= Feature::Fences.since()
+            && (is_known || known.len() < PRECAUTIONS_MAX);
+        let is_user = self.may(Role::Read, &bucket) || self.may(Role::Write, &bucket);
+        if is_user && table.has_storage(&bucket, change) && !overrides {
+            return Ok(());
+        }
+        self.caller.as_ref().map_or(Ok(()), |caller| caller.check(Role::Owner, &bucket))?;
+        let owned = || known.iter().filter(|name| self.may(Role::Owner, name)).count();
+        if !is_known && !self.may(Role::Operator, "*") && owned() >= OWNED_BUCKETS_MAX {
+            return Err(refused(format!("an owner can set options for at most {OWNED_BUCKETS_MAX} bucket names")));
+        }
+        // A change in a closed region might never reach the others.
+        node.membership.regions.role().check_open()?;
+        upgrade::require(&NodeHost::new(node), Feature::Fences, false).await?;
+        if mode == ChangeMode::Check {
+            return node.access.check_storage(&bucket, change);
+        }
+        let (access, action) = (Arc::clone(&node.access), format!("change bucket {bucket}: {}", json!(asked)));
+        unblocked(move || access.set_storage(&bucket, change)).await.inspect(|()| self.audit(Some(action)))
+    }
+
+    fn options_of(&self, bucket: &str) -> (String, Options) {
+        let options = Options::of(&self.driver.node.access.snapshot().table, bucket);
+        (bucket.to_owned(), if self.may(Role::Owner, bucket) { options } else { Options { max_bytes: 0, ..options } })
+    }
+
+    fn may(&self, role: Role, bucket: &str) -> bool {
+        self.caller.as_ref().is_none_or(|caller| caller.may(role, bucket))
+    }
+}
