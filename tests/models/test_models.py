@@ -12,7 +12,11 @@ pytestmark = [pytest.mark.long, pytest.mark.skipif(not shutil.which("spin"), rea
 FOLDER = Path(__file__).parent
 
 # The scenarios of each model. A safeguard is removed in the first, unless it is listed below.
-SCENARIOS = {"promotion": ("THERE_AND_BACK", "CANCELLED", "TAKEOVER"), "audit": ("THREE_REGIONS",)}
+SCENARIOS = {
+    "promotion": ("THERE_AND_BACK", "CANCELLED", "TAKEOVER"),
+    "audit": ("THREE_REGIONS",),
+    "strip": ("TWO_REGIONS",),
+}
 SCENARIO_OF_FLAG = {
     "NO_PASS_PER_TERM": "CANCELLED",
     "NO_LOST_EPOCHS": "TAKEOVER",

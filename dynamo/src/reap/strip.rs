@@ -2,7 +2,8 @@
 //!
 //! A stripped version keeps its dot and its clock, and wins over the full one in a merge
 //! ([`crate::version::Object::strip`]). So owners converge whichever of them strip, and all that a node needs from the
-//! others is their agreement on the time.
+//! others is their agreement on the time. A copy that a touch has extended wins over both, in whichever region it is
+//! (`tests/models/strip.pml`).
 
 use alloc::{collections::VecDeque, vec, vec::Vec};
 use core::mem;
@@ -34,7 +35,7 @@ pub struct Strip {
     after: Option<StoreKey>,
     /// The records that are being stripped.
     page: Vec<Candidate>,
-    /// Whether other regions may have extended a value, and whether they are being asked about the page.
+    /// Whether other regions must agree, and whether they are being asked about the page.
     is_linked: bool,
     is_asking: bool,
     tally: Tally,
@@ -62,9 +63,10 @@ impl Strip {
         }
     }
 
+    /// Asks the other regions about each value, as nodes do before cluster version 4.
     #[must_use]
     pub fn in_region(self, role: RegionRole) -> Self {
-        Self { is_linked: role.is_linked && !bug::is_on(Bug::StripAsksOneRegion), ..self }
+        Self { is_linked: role.is_linked, ..self }
     }
 
     /// The time that the nodes have agreed on, once they have.
@@ -126,7 +128,7 @@ impl Strip {
         {
             return Ok(Some(vec![write]));
         }
-        let filter = Filter { scope: Scope::All, horizon, purpose: Purpose::Strip };
+        let filter = Filter::new(Scope::All, horizon, Purpose::Strip);
         Ok(self.views.front().map(|&view| vec![Ask::Scan { view, after: self.after, filter }]))
     }
 }

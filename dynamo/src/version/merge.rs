@@ -163,11 +163,14 @@ impl Object {
     }
 }
 
-/// Two versions with one dot are the same write, though one may be stripped. If an actor ever broke this rule, the choice
-/// must at least be the same at every replica.
+/// Two versions with one dot are the same write, though one may be touched or stripped. The later expiry comes first,
+/// because nodes strip copies that have missed a touch. If an actor ever reused a dot, the choice must at least be the
+/// same at every replica.
 fn same_dot(ours: Version, theirs: &Version) -> Version {
     let rank = |version: &Version| {
-        (version.clock, version.op_id, version.expires, version.is_stripped(), version.content.digest())
+        let expires =
+            if bug::is_on(Bug::StrippedBeatsTouch) && version.is_stripped() { u64::MAX } else { version.expires };
+        (version.clock, version.op_id, expires, version.is_stripped(), version.content.digest())
     };
     if rank(&ours) >= rank(theirs) { ours } else { theirs.clone() }
 }

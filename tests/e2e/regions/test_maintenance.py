@@ -1,11 +1,13 @@
 """Reaping, stripping and backups with regions."""
 
-import time
+import os
 from pathlib import Path
 
 import pytest
 from region_clusters import EXIT_INCOMPLETE, EXIT_REFUSED, EXIT_UNAVAILABLE, Regions, wait_for, wait_for_replication
 from workloads import STRONG, fill, missing
+
+import quorate
 
 pytestmark = pytest.mark.long
 
@@ -51,11 +53,25 @@ def test_a_value_that_an_absent_region_has_touched_survives(world: Regions, *, t
     with us.cut_off():
         assert toucher.db.touch(key, 3600)
         wait_for(lambda: not other.db.exists(key))
-        # Long enough for a lone ring to strip it.
-        time.sleep(10)
-        assert other.metric("reap_stripped_records_total") == 0
+        wait_for(lambda: other.metric("reap_stripped_records_total"))
     wait_for_replication(eu)
     assert missing(eu, values) == missing(us, values) == 0
+
+
+def test_a_full_bucket_recovers_while_another_region_is_down(world: Regions) -> None:
+    eu, us = world.linked(eu=1, us=1)
+    eu.run("bucket limit cache --stored 1MB")
+    us.kill()
+
+    def put() -> str:
+        try:
+            eu.db.bucket("cache").put(os.urandom(8).hex(), os.urandom(300_000), ttl=2)
+        except quorate.QuorateError as error:
+            return error.code
+        return "stored"
+
+    wait_for(put, lambda result: result == "storage_full")
+    wait_for(put, lambda result: result == "stored")
 
 
 def test_all_regions_strip_while_one_node_is_down(world: Regions) -> None:

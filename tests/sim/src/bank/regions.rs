@@ -21,7 +21,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         Bug::LocalWriteAwaitsStream | Bug::FullQueueBlocks => (tiny, &[(Fault::RegionCut, 1_000)]),
         Bug::ImportMints | Bug::ImportIsStreamed => (tiny, &[]),
         Bug::SkipEqualContext => (touching, &[]),
-        Bug::StripAsksOneRegion => (stripping, &[(Fault::RegionCut, 4_000)]),
+        Bug::StrippedBeatsTouch => (stripping, &[]),
         Bug::UnalignedSumOmitsRange => (syncing, &[]),
         Bug::PassAsksOneOwner => (syncing, &[(Fault::Isolate, 1_500)]),
         Bug::PassSurvivesViewChange => (syncing, &[(Fault::Replace, 2_000), (Fault::Join, 2_000)]),
@@ -76,7 +76,7 @@ fn touching(plan: &mut Plan, regions: &mut Regions) {
 }
 
 fn stripping(plan: &mut Plan, regions: &mut Regions) {
-    touching(plan, regions);
+    (plan.keys, regions.script, regions.rings) = (1, Some(Script::TouchWhileCutOff), vec![SINGLE_NODE; 2]);
     plan.reaping = Reaping { after_ms: Some(500), nearly_full: Some(0), ..Reaping::OFF };
 }
 

@@ -152,7 +152,7 @@ const SEEDS: &[(Bug, u64)] = &[
     (Bug::BatchHasNoMark, 13),
     (Bug::ImportNotNoted, 11),
     (Bug::RemovedRegionAccepted, 20),
-    (Bug::StripAsksOneRegion, 0),
+    (Bug::StrippedBeatsTouch, 0),
     (Bug::FrameLimitOfOneRing, 1),
     (Bug::RemovedNodeStreams, 5),
     (Bug::ReadTrustsOldTerm, 0),

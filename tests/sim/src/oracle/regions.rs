@@ -315,7 +315,7 @@ impl RegionOracle {
             let extends = |(sibling, touch): &(Sibling, Acknowledgement)| {
                 let is_timely =
                     !version.is_expired(self.latest_clock(touch.at_us)) && !self.rings[touch.ring].is_doomed;
-                let is_stale_copy = after.is_some() && touch.ring == ring;
+                let is_stale_copy = after.is_some() && version.expires < sibling.expires;
                 is_timely
                     && sibling.clock == version.clock
                     && sibling.expires > now
@@ -403,6 +403,13 @@ impl RegionOracle {
             |it: &Minted| object.context.covers(it.version.dot) && (it.is_replaced || !it.is_replaced_in(&object));
         if let Some((op_id, write)) = history.missing(survives, is_kept) {
             return self.broken(Invariant::I1, format!("{op_id:?} of key {key} is lost: {write:?}"));
+        }
+        let is_undone = |(sibling, touch): &&(Sibling, Acknowledgement)| {
+            let copies = || object.versions.iter().filter(|version| version.clock == sibling.clock);
+            copies().any(Version::is_stripped) && copies().all(|it| it.expires < sibling.expires) && survives(touch)
+        };
+        if let Some((_, touch)) = history.touches.iter().find(is_undone) {
+            return self.broken(Invariant::I16, format!("stripping has undone a touch of key {key}: {touch:?}"));
         }
         let kind = match history.kind {
             KeyKind::Counter => Kind::Counter,

@@ -47,6 +47,7 @@ pub enum Script {
     VoteAfterPromotions,
     OldCopies,
     LosePrimaryDuringRemoval,
+    TouchWhileCutOff,
     MissTouch,
     CallDepartedGateway,
     LoseReplacedAcceptor,

@@ -93,6 +93,7 @@ pub fn run(plan: &Plan, regions: &Regions, is_shown: bool) -> Run {
             Some(Script::OldCopies) => return globe.start_from_old_copies().await,
             Some(Script::VoteAfterPromotions) => globe.vote_after_promotions().await,
             Some(Script::LosePrimaryDuringRemoval) => globe.lose_primary_during_removal().await,
+            Some(Script::TouchWhileCutOff) => globe.touch_while_cut_off().await,
             Some(Script::MissTouch) => globe.miss_touch().await,
             Some(Script::CallDepartedGateway) => globe.call_departed_gateway().await,
             Some(Script::OnlyAcceptorLeaves) => globe.remove_only_acceptor().await,

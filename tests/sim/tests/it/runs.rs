@@ -377,6 +377,13 @@ fn an_owner_that_missed_a_touch_may_strip_its_copy() {
     assert!(run.figures.exemptions.contains_key(&Exemption::StaleCopyStripped));
 }
 
+#[test]
+fn a_touch_survives_although_another_region_has_stripped_the_value() {
+    let reaping = Reaping { after_ms: Some(500), nearly_full: Some(0), ..Reaping::OFF };
+    let run = sound(Plan { reaping, ..scripted(0, Script::TouchWhileCutOff, &[1, 1]) });
+    assert!(run.figures.exemptions.contains_key(&Exemption::StaleCopyStripped));
+}
+
 fn lagging(seed: u64) -> Plan {
     let mut plan = Plan { accepts_loss: true, faults: Faults::NONE, ..Plan::changing(seed) };
     plan.reaping = Reaping { hides_removals: true, lagging: Some(1), ..Reaping::OFF };

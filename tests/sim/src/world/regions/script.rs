@@ -70,17 +70,30 @@ impl Globe {
         self.sleep(100).await;
         self.ring(0).nodes[2].is_full = true;
         self.ring(1).nodes[0].is_full = true;
+        self.touch().await;
+        self.sleep(5 * TTL_MS).await;
+        self.ring(0).nodes[2].is_full = false;
+        self.ring(1).nodes[0].is_full = false;
+        self.sleep(4 * TTL_MS).await;
+        self.assert_found(0).await;
+    }
+
+    /// Two single-node regions can't reach each other from before a touch until long after the former expiry.
+    pub(super) async fn touch_while_cut_off(&self) {
+        self.link_and_put(TTL_MS).await;
+        self.cut_replicator(Place { ring: 0, node: 0 });
+        self.touch().await;
+        self.sleep(5 * TTL_MS).await;
+    }
+
+    /// Extends the first key in the first region, beyond the end of the run.
+    async fn touch(&self) {
         let touch = Action::Touch { op_id: OpId { client: 1, sequence: 2 }, seen_clock: 0, ttl_ms: 1_000 * TTL_MS };
         let quorum = Consistency { level: Some(Level::Quorum), ..Consistency::default() };
         let operation = Operation { address: self.regions.address(0), consistency: quorum, action: touch };
         let outcome = self.run_command(Place { ring: 0, node: 0 }, 0, operation.into()).await;
         let Outcome::Found { siblings, .. } = outcome else { panic!("{outcome:?}") };
         self.oracle().touched(0, 0, &siblings);
-        self.sleep(5 * TTL_MS).await;
-        self.ring(0).nodes[2].is_full = false;
-        self.ring(1).nodes[0].is_full = false;
-        self.sleep(4 * TTL_MS).await;
-        self.assert_found(0).await;
     }
 
     /// The last of four nodes of the second region leaves and keeps running, while the primary has it as its gateway.
