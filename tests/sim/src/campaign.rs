@@ -21,7 +21,8 @@ use crate::{
 const SEEDS_PER_BRANCH: u64 = 100;
 
 /// Branches that few of thousands of runs take; some of them have tests of their own.
-const RARE_BRANCHES: [&str; 13] = [
+const RARE_BRANCHES: [&str; 14] = [
+    "collapsed_states",
     "retired_unaware",
     "views_skipped",
     "region_own_users",
@@ -65,7 +66,7 @@ const EXTENDED_BRANCHES: [&str; 7] =
 const PLAIN_BRANCHES: &str = "siblings bound_reads deleted expired twins recognised late_attempts pin_overflows \
     without_own_disk repairs fetches upgrades witnessed local_gets levelled slow_disk_avoided bereft forsaken abandoned \
     unlingered fallbacks minted_by_fallback hints_kept hints_delivered hints_overflowed kept_for_notes stripped \
-    rotten_hints";
+    rotten_hints collapsed";
 
 /// With fewer seeds than this, a branch can be missed by chance.
 const SEEDS_TO_JUDGE: u64 = 440;
@@ -144,6 +145,7 @@ impl Campaign {
         let is_possible = |name: &str| {
             !RARE_BRANCHES.contains(&name)
                 && (!self.is_strong || PLAIN_BRANCHES.split(' ').all(|plain| plain != name))
+                && (self.is_strong || !name.starts_with("strong_"))
                 && (self.total.sometimes.region_joins > 0) == name.starts_with("region_")
                 // Plans with the autopilot get no tiny bounds for pins.
                 && (name != "pin_overflows" || !has_autopilot)

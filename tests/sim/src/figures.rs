@@ -164,6 +164,18 @@ sometimes! {
     stripped,
     /// Of those, hints.
     stripped_hints,
+    /// Rounds that stripped a strong value.
+    strong_stripped,
+    /// Rounds that outbid an abandoned promise.
+    strong_settled,
+    /// Records whose hidden values were dropped.
+    collapsed,
+    /// Sets and maps that were collapsed because concurrent updates had emptied them.
+    collapsed_states,
+    /// Entries that were evicted from caches.
+    evicted,
+    /// Records that were removed early, under space pressure.
+    reaped_under_pressure,
     /// Replaced nodes that a reaper locked out.
     locked_out,
     /// Commits that were refused because the staged changes no longer gave the reviewed plan.
@@ -256,6 +268,8 @@ sometimes! {
     region_reaped,
     /// Records that were stripped while regions were linked.
     region_stripped,
+    /// Entries that were evicted in a region.
+    region_evicted,
     /// Retries of clients.
     retries,
 }

@@ -71,6 +71,8 @@ pub enum Invariant {
     I30,
     /// A commit that succeeds has decided the plan that its operator reviewed.
     I31,
+    /// An eviction deletes only a key of a cache bucket, and only the entry that it has sampled.
+    I32,
     /// The code under test never panics.
     Panic,
 }
@@ -109,6 +111,7 @@ impl Invariant {
             Self::I29 => "sequential puts leave no siblings",
             Self::I30 => "a lock-out is never early, and all nodes store it",
             Self::I31 => "only the reviewed plan is committed",
+            Self::I32 => "an eviction deletes only the sampled entry of a cache",
             Self::Panic => "the code under test never panics",
         }
     }

@@ -144,7 +144,7 @@ quorate-sim                    2,000 seeds and a table of their figures
 
     pub fn plan(&self, seed: u64) -> Plan {
         if self.has_regions {
-            return self.limited(Plan::with_regions(seed).with_retries());
+            return self.limited(Plan::with_regions(seed).with_retries().with_caches());
         }
         let plan = match (self.is_strong, self.is_ring || self.has_autopilot) {
             (true, changes_ring) => Plan::strong(seed, changes_ring),
@@ -152,7 +152,7 @@ quorate-sim                    2,000 seeds and a table of their figures
             (false, false) => Plan::new(seed),
         };
         let plan = if self.has_autopilot { plan.with_autopilot() } else { plan };
-        self.limited(if self.is_extended { plan.extend() } else { plan }.with_retries())
+        self.limited(if self.is_extended { plan.extend() } else { plan }.with_retries().with_caches())
     }
 
     pub fn limited(&self, mut plan: Plan) -> Plan {

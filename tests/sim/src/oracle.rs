@@ -154,6 +154,8 @@ struct KeyTruth {
     dead: Dots,
     /// Expired values that some replica has stripped.
     stripped: Dots,
+    /// Hidden values that some replica has dropped, and states that it has emptied.
+    collapsed: Dots,
     /// All dots known to records that were reaped.
     forgotten: Dots,
     /// The highest fence of those records.
@@ -218,6 +220,7 @@ impl Oracle {
             buried: Dots::default(),
             dead: Dots::default(),
             stripped: Dots::default(),
+            collapsed: Dots::default(),
             forgotten: Dots::default(),
             reaped_fence: 0,
             abandoned: Dots::default(),

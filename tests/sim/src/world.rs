@@ -31,6 +31,7 @@ mod clients;
 #[path = "../../../dynamo/tests/support/disk.rs"]
 pub mod disk;
 mod ending;
+mod evicting;
 mod executor;
 mod extended;
 mod faults;
@@ -121,6 +122,8 @@ pub struct World {
     scheduled_fetches: BTreeSet<(usize, u64, u64)>,
     /// The grace period of each audit, by the clock of its removals. Only the oracle uses it.
     graces_ms: BTreeMap<u64, u64>,
+    /// By the same clock: the latest clock of a delete outside a cache that the audit may remove.
+    deletes_due: BTreeMap<u64, u64>,
     /// The number of events at this instant so far.
     instant: u64,
     /// The number of client operations that have started.
@@ -166,6 +169,7 @@ impl World {
             incarnations: ring_number(&plan) << 32,
             scheduled_fetches: BTreeSet::new(),
             graces_ms: BTreeMap::new(),
+            deletes_due: BTreeMap::new(),
             instant: 0,
             begun: 0,
             next_outage_us: 0,

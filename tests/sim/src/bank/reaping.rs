@@ -75,6 +75,26 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             (plan.expiring, plan.keys) = (800, 40);
             &[(Fault::Crash, 3_000)]
         }
+        // An owner has missed the write that replaced its expired value.
+        Bug::StripTrustsStaleCopy => {
+            plan.reaping = Reaping { after_ms: Some(500), nearly_full: Some(0), ..Reaping::OFF };
+            (plan.is_strong, plan.strong.has_numbers, plan.expiring) = (true, true, 1_000);
+            (plan.keys, plan.think_ms) = (20, 600);
+            &[(Fault::Isolate, 3_000), (Fault::Delay, 200)]
+        }
+        Bug::ReapHiddenAtOnce => {
+            plan.mix = Mix { beside: 30, delete: 0, delete_over: 50, ..plan.mix };
+            &[]
+        }
+        Bug::PressureReapsDeletes => {
+            plan.reaping = Reaping { after_ms: Some(60_000), nearly_full: Some(0), ..Reaping::OFF };
+            plan.keys = 80;
+            &[]
+        }
+        Bug::EvictOtherBuckets | Bug::EvictReplacedEntry => {
+            plan.reaping = Reaping { after_ms: Some(3_000), caches: &["default"], quota_per_key: 40, ..Reaping::OFF };
+            &[(Fault::Delay, 100)]
+        }
         Bug::EarlyLockOut | Bug::DepartureSkipped => {
             plan.reaping = Reaping { after_ms: Some(3_000), lock_out_after_ms: 4_000, ..Reaping::OFF };
             (plan.nodes, plan.think_ms) = (6, 400);

@@ -9,7 +9,7 @@ use dynamo::{
     hlc,
     ident::OpId,
     operation::{Action, Consistency, Operation, Outcome, Sibling},
-    version::{Dot, Version},
+    version::{Dot, EXPIRES_EMPTIED, Version},
 };
 
 use super::{ClientResult, Demand, Entitled, KeyNumber, Oracle, Request, states::History};
@@ -150,6 +150,9 @@ impl Oracle {
             let promises = promises.filter(|promise| promise.dot == Some(minting.dot) && promise.at_us < began_us);
             life.low = promises.map(|promise| promise.until).fold(life.low, u64::max);
         }
+        if truth.states.is_some() && truth.collapsed.contains(number) {
+            life.low = EXPIRES_EMPTIED;
+        }
         life
     }
 
@@ -221,6 +224,9 @@ impl Oracle {
     pub(super) fn note_register(&mut self, key: KeyNumber, record: &Bytes) {
         for version in self.object(key, record).map(|object| object.versions).unwrap_or_default() {
             self.check_expiry(key, &version);
+            if version.is_stripped() {
+                self.check_expired(key, &version, "stripped");
+            }
             self.keys[key].expiries.latest = self.keys[key].expiries.latest.max(version.clock);
         }
     }

@@ -187,8 +187,11 @@ impl Oracle {
         let Some(known) = self.open(key, context) else { return };
         let expected = self.expected(key, &known);
         let truth = &self.keys[key];
-        let is_value =
-            |number: usize| self.ops[truth.minted[number].op].value.is_some() && !truth.stripped.contains(number);
+        let is_value = |number: usize| {
+            self.ops[truth.minted[number].op].value.is_some()
+                && !truth.stripped.contains(number)
+                && !truth.collapsed.contains(number)
+        };
         let is_other = |number: &usize| truth.minted[*number].op != op && is_value(*number);
         let unseen = expected.must.iter().find(is_other);
         if let Some(number) = unseen {

@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+
 pub const EPOCH: i64 = 1_000_000;
 
 /// What a client asks for.
@@ -197,6 +199,11 @@ impl Numbers {
     }
 }
 
+/// A value that expires is padded, because short ones are not stripped.
+pub fn encode(number: i64, ttl_ms: u64) -> Bytes {
+    if ttl_ms > 0 { format!("{number:<40}") } else { number.to_string() }.into()
+}
+
 pub fn parse(value: &[u8]) -> Option<i64> {
-    str::from_utf8(value).ok()?.parse().ok()
+    str::from_utf8(value).ok()?.trim_end().parse().ok()
 }

@@ -1,12 +1,14 @@
-//! Checks removals and stripping: neither may lose a live value (I1), and no value that a removed record had replaced
-//! may be stored by a member of the ring afterwards (I3).
+//! Checks removals, stripping and collapsing: none may lose a live value (I1), and no value that a removed record had
+//! replaced may be stored by a member of the ring afterwards (I3).
 //!
 //! There is one exception. A write in doubt or without a limit that arrives after its key was reaped is a new write, with
 //! a new dot. That is allowed only after the grace period of the audit.
 
 use bytes::Bytes;
 use dynamo::{
-    hlc, record,
+    hlc,
+    layout::ConflictRule,
+    record,
     replica::Write,
     version::{Object, Version},
 };
@@ -80,6 +82,41 @@ impl Oracle {
         self.check_knowledge(key, after, &known, "stripping");
     }
 
+    /// A replica has released pins or collapsed a record, in an audit at this clock. Later reads are still judged by the
+    /// original versions.
+    pub fn rewritten(&mut self, key: KeyNumber, before: &Bytes, after: &Bytes, clock: u64) {
+        let Some((full, left)) = self.object(key, before).zip(self.object(key, after)) else {
+            return self.broken(Invariant::I10, || format!("a record of key {key} that does not verify was rewritten"));
+        };
+        let mut changed = full.clone();
+        changed.versions.retain(|version| !left.versions.contains(version));
+        if changed.versions.is_empty() {
+            return;
+        }
+        let (known, changed) = (self.understand(key, before).unwrap_or_default(), self.standing(key, &changed));
+        let winner = full.versions.iter().max_by_key(|version| (version.clock, version.dot));
+        if self.kind(key).is_some() {
+            self.seen.collapsed_states += 1;
+            let now = clock.min(hlc::clock_of(self.witnesses.confirmed_ms));
+            self.judge_state(key, (&self.lives(key, &full), now), &known, (None, 0));
+        } else if let Some(winner) = winner.filter(|winner| left.versions.contains(winner))
+            && self.keys[key].rule == ConflictRule::LastWriterWins
+        {
+            self.seen.collapsed += 1;
+            winner.content.bytes().into_iter().for_each(|_| self.check_expired(key, winner, "collapsed"));
+            self.keys[key].history.reaped();
+        } else {
+            self.broken(Invariant::I1, || format!("a collapse of key {key} drops a version that nothing hides"));
+        }
+        self.keys[key].collapsed.unite(&changed);
+        self.check_knowledge(key, after, &known, "a collapse");
+    }
+
+    /// Whether a read of this record would find nothing.
+    pub fn is_dead(&self, key: KeyNumber, record: &Bytes, wall_ms: u64) -> bool {
+        self.object(key, record).is_some_and(|it| it.siblings(self.keys[key].rule, hlc::clock_of(wall_ms)).is_empty())
+    }
+
     /// Checks a record or a hint that a member of the ring has on its disk.
     pub fn check_buried(&mut self, node: usize, key: KeyNumber, record: &Bytes) {
         if self.keys[key].buried.is_empty() {
@@ -112,7 +149,7 @@ impl Oracle {
         }
     }
 
-    fn check_expired(&mut self, key: KeyNumber, version: &Version, what: &str) {
+    pub(super) fn check_expired(&mut self, key: KeyNumber, version: &Version, what: &str) {
         if !version.is_expired(hlc::clock_of(self.witnesses.confirmed_ms)) {
             self.broken(Invariant::I1, || format!("{version:?} of key {key} was {what} before it expired"));
         }

@@ -108,6 +108,7 @@ impl Oracle {
         }
         let expected = self.expected(key, known);
         let returned = stands.iter().find(|number| expected.gone.contains(*number));
+        stands.unite(&self.keys[key].collapsed);
         let missing = expected.must.iter().find(|number| !stands.contains(*number));
         let describe = |oracle: &Self, number: usize| oracle.text(oracle.keys[key].minted[number].op);
         if let Some(number) = returned {
@@ -124,6 +125,9 @@ impl Oracle {
     fn check_origin(&mut self, key: KeyNumber, version: &Version) -> Option<usize> {
         let truth = &self.keys[key];
         let number = truth.numbers.get(&version.dot).copied();
+        if version.is_emptied() && number.is_some_and(|number| truth.collapsed.contains(number)) {
+            return number;
+        }
         let is_sound = number.is_some_and(|number| {
             let minting = &truth.minted[number];
             (minting.value.as_ref() == version.content.bytes()

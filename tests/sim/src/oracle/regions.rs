@@ -286,7 +286,13 @@ impl RegionOracle {
     }
 
     pub fn committed(&mut self, (ring, node): (usize, usize), key: KeyNumber, record: &Bytes) {
-        let Some(object) = self.keys[key].plain(record) else { return };
+        let Some(object) = self.keys[key].plain(record) else {
+            let versions = record::decode_of(&self.keys[key].address, record).unwrap_or_default().versions;
+            if let Some(live) = versions.iter().find(|it| it.is_stripped() && !self.may_have_expired(it)) {
+                self.broken(Invariant::I16, format!("r{ring} strips {live:?} of key {key}, which is live"));
+            }
+            return;
+        };
         self.keys[key].calls.observe(&object);
         for minted in self.keys[key].minted.iter_mut().filter(|minted| object.context.covers(minted.version.dot)) {
             minted.holders[ring] |= 1 << node;

@@ -206,12 +206,19 @@ impl Oracle {
         before: &[Bytes],
         minted: &Minted,
     ) -> Option<usize> {
-        self.kind(key).filter(|_| write.update.is_none() && write.basis == MintBasis::Local)?;
+        let is_eviction = matches!(self.ops[op].entitled, Entitled::Context(_));
+        self.kind(key).filter(|_| write.update.is_none() && (write.basis == MintBasis::Local || is_eviction))?;
         let mut object = write.fencing.read.as_deref().cloned().unwrap_or_default();
         before.iter().filter_map(|record| self.object(key, record)).for_each(|other| object.merge(&other));
+        let after = self.object(key, &minted.record)?;
+        if is_eviction {
+            // It leaves the states that its read did not find.
+            object.versions.retain(|version| !after.versions.contains(version));
+            self.may_take_writer(minter.node);
+        }
         let (number, lives) = (self.keys[key].minted.len(), self.lives(key, &object));
         let (before, effects) = (self.all_of(key, &lives), Effects::of(&[Change::Clear]));
-        let (delete, follows) = (op, self.follows(key, op));
+        let (delete, follows) = (op, if is_eviction { BTreeMap::new() } else { self.follows(key, op) });
         // Each attempt of the delete removes on its own.
         let (entitled, dots, status) = (Entitled::State, Dots::default(), WriteStatus::Unclear);
         self.ops.push(Written { entitled, dots, status, acknowledged: false, ..self.ops[op].clone() });
@@ -221,7 +228,6 @@ impl Oracle {
         self.check_late_removal(key, delete);
         self.keys[key].expiries.cuts.push((number, u64::MAX));
 
-        let after = self.object(key, &minted.record)?;
         let Version { dot, clock, expires, content, .. } =
             after.live().find(|it| !self.dots.contains_key(&it.dot))?.clone();
         self.dots.insert(dot, (key, number));
@@ -237,7 +243,7 @@ impl Oracle {
     }
 
     /// The versions that were minted as states, whatever a replica has done to them since.
-    fn lives(&self, key: KeyNumber, object: &Object) -> Vec<(usize, Lifetime)> {
+    pub(super) fn lives(&self, key: KeyNumber, object: &Object) -> Vec<(usize, Lifetime)> {
         let truth = &self.keys[key];
         let life = |version: &Version| Some((*truth.numbers.get(&version.dot)?, Lifetime::exactly(version.expires)));
         object.versions.iter().filter_map(life).filter(|(number, _)| truth.minted[*number].value.is_some()).collect()

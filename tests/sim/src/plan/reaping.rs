@@ -1,9 +1,10 @@
 //! How a run reaps. The numbers are from a stream of their own, so the rest of a plan does not depend on them.
 
-use super::{Fault, Plan};
+use super::{Fault, KeyKind, Plan};
 use crate::random::Random;
 
 const STREAM: u64 = 0x4ea9;
+const CACHE_STREAM: u64 = 0xcac4e;
 
 /// Longer than any outage that ends, because a lock-out loses the writes that only its node has.
 const LOCK_OUT_AFTER_MS: u64 = 30_000;
@@ -24,8 +25,12 @@ pub struct Reaping {
     pub delays_removals: bool,
     /// A node whose clock is off by so many milliseconds.
     pub wrong_clock: Option<(usize, i64)>,
-    /// A node that is short of space, so that it strips values soon after they expire.
+    /// A node that is short of space, so that it frees values soon after they expire, and shrinks its caches.
     pub nearly_full: Option<usize>,
+    /// The buckets that evict, in the order of their names.
+    pub caches: &'static [&'static str],
+    /// The quota of a cache on each node, in bytes for each key of its bucket.
+    pub quota_per_key: u64,
     /// How many of a thousand drains are followed by a restart of the node, in runs with crashes.
     pub restarts: u32,
     /// Whether force-removed nodes keep working as members until the faults end, because they get no newer layout.
@@ -44,6 +49,8 @@ impl Reaping {
         delays_removals: false,
         wrong_clock: None,
         nearly_full: None,
+        caches: &[],
+        quota_per_key: 0,
         restarts: 0,
         hides_removals: false,
         lagging: None,
@@ -55,6 +62,25 @@ impl Plan {
     pub fn reaps(&self) -> bool {
         let is_on = self.reaping.after_ms.or(self.reaping.operator_every_ms).is_some();
         is_on && !(self.strong.has_numbers && self.strong.old_clients > 0)
+    }
+
+    /// Turns some buckets into caches with tiny quotas, in a share of the seeds.
+    #[must_use]
+    pub fn with_caches(mut self) -> Self {
+        let random = &mut Random::new(self.seed ^ CACHE_STREAM);
+        // The models of chained registers, and of counters and sets in regions, have no deletes.
+        let choices: &[&[&str]] = match &self.regions {
+            Some(regions) if regions.kinds.contains(&KeyKind::Counter) => &[&["strong"]],
+            Some(_) => &[&["default"], &["default", "strong"]],
+            None if self.strong.has_numbers => &[&["strong"]],
+            None => &[&["default"], &["lww"], &["default", "lww"]],
+        };
+        if random.chance(250) {
+            self.reaping.caches = choices[random.index(choices.len())];
+            self.reaping.quota_per_key = random.between(40, 400);
+            self.reaping.nearly_full = self.reaping.nearly_full.or(random.chance(200).then_some(0));
+        }
+        self
     }
 
     pub(super) fn draw_reaping(&mut self) {

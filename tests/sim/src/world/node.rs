@@ -27,6 +27,7 @@ use super::{
     WALL_MS, World,
     background::is_read,
     disk::Disk,
+    evicting::Evictions,
     hint_store::HintStore,
     hints::Keeping,
     host::{Control, Tables},
@@ -95,6 +96,7 @@ pub(super) struct Process {
     pub(super) maintenance_due: Option<Tick>,
     pub(super) control: Rc<Control>,
     pub(super) audits: Audits,
+    pub(super) evictions: Evictions,
     /// Unreadable records that were not reported to maintenance yet.
     pub(super) corrupt: Vec<StoreKey>,
     /// A commit failed: no more commits until the next start.
@@ -235,6 +237,7 @@ impl World {
             scheduler,
             control: Rc::new(Control::load(self, node)),
             audits: Audits::default(),
+            evictions: Evictions::default(),
             corrupt: Vec::new(),
             has_failed: false,
             armed_us: None,

@@ -1,13 +1,12 @@
 //! Clients of strong keys that hold numbers: they put, increment, delete and take locks ([`crate::oracle::numbers`]).
 
-use bytes::Bytes;
 use dynamo::operation::{Action, Basis, Consistency, Increment, Operation, Outcome, Reply, Waiter};
 use quorate::Error;
 
 use super::World;
 use crate::{
     invariant::Invariant,
-    oracle::numbers::{EPOCH, Intent, parse},
+    oracle::numbers::{EPOCH, Intent, encode, parse},
 };
 
 impl World {
@@ -16,7 +15,7 @@ impl World {
         let op_id = self.op_id(client);
         let ttl_ms = if self.random.chance(self.plan.expiring) { self.random.between(1, 20_000) } else { 0 };
         let put = |number: i64, basis, ttl_ms| Action::Put {
-            value: Bytes::from(number.to_string()),
+            value: encode(number, ttl_ms),
             hash: None,
             basis,
             op_id,
@@ -25,7 +24,7 @@ impl World {
         };
         let start = self.oracle.numbers(key).next_epoch() * EPOCH;
         let if_absent = |waiter| {
-            let value = Bytes::from(start.to_string());
+            let value = encode(start, ttl_ms);
             Action::PutIfAbsent { value, hash: None, waiter, op_id, seen_clock: 0, ttl_ms }
         };
         let is_old = client < self.plan.strong.old_clients;

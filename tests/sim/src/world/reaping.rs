@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, rc::Rc};
 
+use bytes::Bytes;
 use control::{ClusterState, reaper, ring::commit};
 use dynamo::{
     departures::{Departure, Departures},
@@ -13,7 +14,7 @@ use dynamo::{
     record,
     staging::Change,
     tick::Tick,
-    version::Object,
+    version::{Object, Version},
 };
 
 use super::{
@@ -26,6 +27,9 @@ use crate::{invariant::Invariant, oracle::KeyNumber, plan::Fault};
 
 /// How long the last audits of a run may take.
 const LAST_AUDITS_MS: u64 = 60_000;
+
+/// Longer than reapers pause after an audit before they outbid abandoned promises.
+const IDLE_MS: u64 = 1_500;
 
 /// What the simulator tracks of the audits of one process.
 #[derive(Debug, Default)]
@@ -91,11 +95,30 @@ impl World {
     }
 
     pub(super) fn audit_requested(&mut self, node: usize, request: &Request) {
-        if let Request::Start { step: Step::Sweep { horizon, .. }, .. } = request
+        if let Request::Start { step: Step::Sweep { horizon, scope, .. }, .. } = request
             && let Some((grace_ms, _)) = self.running(node).audits.current
         {
             let lowest_ms = self.graces_ms.entry(horizon.expired).or_insert(grace_ms);
             *lowest_ms = grace_ms.min(*lowest_ms);
+            let cut_ms = self.plan.reaping.after_ms.unwrap_or(0).saturating_sub(grace_ms);
+            let due = match scope {
+                Scope::Pressure { .. } => horizon.expired - hlc::clock_of(cut_ms),
+                Scope::All | Scope::Bucket(_) | Scope::Key(_) => u64::MAX,
+            };
+            let latest = self.deletes_due.entry(horizon.expired).or_default();
+            *latest = due.max(*latest);
+        }
+    }
+
+    /// A replica has removed a record. Outside caches, space pressure must not shorten the grace period of a delete.
+    pub(super) fn judge_grace(&mut self, key: KeyNumber, record: &Bytes, clock: u64) {
+        let Some(&due) = self.deletes_due.get(&clock).filter(|due| **due < u64::MAX) else { return };
+        self.figures.sometimes.reaped_under_pressure += 1;
+        let object = record::decode_of(self.oracle.address(key), record).unwrap_or_default();
+        // The tombstone that stands for a removed register has no operation.
+        let is_delete = |it: &&Version| it.is_emptied() || it.expires == 0 && !it.op_id.is_none();
+        if object.versions.iter().filter(is_delete).any(|delete| delete.clock > due) && !self.is_cached(key) {
+            self.oracle.broken(Invariant::I3, || format!("a delete of key {key} was reaped within its grace period"));
         }
     }
 
@@ -206,12 +229,12 @@ impl World {
         }
     }
 
-    /// A tombstone is not due while its fence is far ahead. Instead of waiting, this sets the clocks to the first moment
+    /// A record is not due while its fence is far ahead. Instead of waiting, this sets the clocks to the first moment
     /// at which all are due.
     pub(super) fn approach_fences(&mut self) {
         let records = self.nodes.iter().flat_map(|node| &node.disk.records);
         let objects = records.filter_map(|(key, bytes)| Some(record::decode(key, bytes).ok()?.object));
-        let fence = objects.filter(is_deleted).map(|object| object.fence()).max().unwrap_or(0);
+        let fence = objects.map(|object| object.fence()).max().unwrap_or(0);
         let due_ms = hlc::wall_ms_of(fence.saturating_sub(reap::FENCE_AHEAD_MAX)) + 1;
         for node in 0..self.plan.nodes {
             let behind_ms = due_ms.saturating_sub(self.nodes[node].wall_ms(self.now_us));
@@ -261,7 +284,8 @@ impl Simulation {
         true
     }
 
-    /// At the end of a run, an operator's audit must remove every tombstone, unless a member is away or has hints.
+    /// At the end of a run, an operator's audits must remove every key that reads don't find, unless a member is away
+    /// or has hints. A key with an abandoned promise needs a second audit.
     pub fn reap_at_last(&mut self) {
         let is_ready = |node: usize| self.nodes[node].process.is_some() && self.nodes[node].hint_store.hints.is_empty();
         let members = self.audited();
@@ -274,21 +298,23 @@ impl Simulation {
             return self.reap_at_last();
         }
         self.approach_fences();
-        self.request_audit_at(leader, Scope::All, false);
-        self.run_tasks();
-        let until_us = self.now_us + LAST_AUDITS_MS * 1_000;
-        while self.is_reaping() && self.now_us < until_us && self.oracle.violation().is_none() {
-            self.run_for(100);
+        let wall_ms = members.iter().map(|node| self.nodes[*node].wall_ms(self.now_us)).min().unwrap_or(0);
+        for _ in 0..=usize::from(self.plan.is_strong) {
+            self.request_audit_at(leader, Scope::All, false);
+            let until_us = self.now_us + LAST_AUDITS_MS * 1_000;
+            let mut busy_us = self.now_us;
+            while self.now_us < until_us.min(busy_us + IDLE_MS * 1_000) && self.violation().is_none() {
+                self.run_for(100);
+                busy_us = if self.is_reaping() { self.now_us } else { busy_us };
+            }
         }
         for key in 0..self.plan.keys {
-            let address = self.oracle.address(key);
             let is_due = |owner: &usize| {
-                let record = self.nodes[*owner].disk.records.get(&address.store_key);
-                let object = record.and_then(|record| record::decode_of(address, record).ok());
-                object.is_some_and(|object| object.is_settled() && is_deleted(&object))
+                let record = self.nodes[*owner].disk.records.get(&self.oracle.address(key).store_key);
+                record.is_some_and(|record| self.oracle.is_dead(key, record, wall_ms))
             };
-            if self.oracle.owners(key).iter().all(is_due) && !self.has_lost_owners() {
-                self.oracle.broken(Invariant::I9, || format!("the last audit has left the tombstone of key {key}"));
+            if self.oracle.owners(key).iter().any(is_due) && !self.has_lost_owners() {
+                self.oracle.broken(Invariant::I9, || format!("the last audits have left the dead key {key}"));
             }
         }
     }

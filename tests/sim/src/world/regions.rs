@@ -172,6 +172,9 @@ impl Globe {
             Notice::Sync(keys) => {
                 drop(self.run_on(place, async |it| keys.into_iter().for_each(|key| it.stream(key, None))))
             }
+            Notice::Evicting(key, action, outcome) => {
+                self.spawn(async move |globe| globe.judge_eviction(ring, key, action, outcome).await);
+            }
             Notice::Minted(key, record) => self.oracle().minted(key, &record),
             Notice::Removed { key, before, after } => self.oracle().removed(ring, key, &before, after.as_ref()),
             Notice::Committed(key, record) => {

@@ -184,6 +184,9 @@ impl World {
             return self.oracle.may_take_writer(node);
         }
         let key = self.oracle.number(&operation.store_key());
+        if let (WriteOperation::Reap { clock, .. }, Some(before), None) = (operation, before, after) {
+            self.judge_grace(key, before, *clock);
+        }
         if self.is_region() {
             return self.report_to_regions(node, key, note);
         }
@@ -226,6 +229,10 @@ impl World {
                 let grace_ms = self.graces_ms.get(clock).copied().unwrap_or(0);
                 before.iter().for_each(|before| self.oracle.reaped(key, before, grace_ms));
                 self.check_copies(key);
+            }
+            (WriteOperation::Reap { clock, .. }, _) if before != after => {
+                self.trace.line(self.now_us, || format!("n{node} collapses key {key}, or releases its pins"));
+                before.iter().zip(after).for_each(|(before, after)| self.oracle.rewritten(key, before, after, *clock));
             }
             (WriteOperation::Strip { .. }, _) if before != after => {
                 self.trace.line(self.now_us, || format!("n{node} strips key {key}"));

@@ -24,7 +24,7 @@ use dynamo::{
     },
 };
 
-use super::{World, ring::number};
+use super::{World, evicting::strips_at, ring::number};
 use crate::{exemption::Exemption, invariant::Invariant, oracle::Request, random::Random};
 
 /// Watchers of all keys. One more watches a segment.
@@ -181,6 +181,9 @@ impl World {
     /// Notes a coordinator's reply: watches owe a write that a majority of the owners has acknowledged.
     pub(super) fn note_for_watches(&mut self, node: usize, request: &Request, reply: &Reply) {
         let Outcome::Stored { clock, .. } = reply.outcome else { return };
+        if strips_at(&request.operation.action).is_some() {
+            return;
+        }
         let replicas = usize::from(reply.receipt.replicas).max(self.newest().owners(0).count());
         // What a force-removed node acknowledges before it learns of its removal is given up with it.
         let counts =

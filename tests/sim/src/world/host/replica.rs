@@ -1,20 +1,22 @@
 //! The records, hints and replication of a simulated process, for its reaper.
 
 use bytes::Bytes;
-use control::{Replica, state::reaping::ReapState};
+use control::{Cache, ClusterState, Host, Replica, state::reaping::ReapState};
 use dynamo::{
+    command::{Attempt, Attempts, Command, MARGIN_MS},
     hint::{HintKey, HintOperation},
     ident::{NodeId, StoreKey},
     layout::View,
     maintenance::Input,
-    operation::Failure,
+    operation::{Failure, Operation, Outcome},
     peer::TreePath,
     reap::{Answer, Filter, Notes, RegionAsk, Reply},
     replica::{ReplicaReply, ReplicaRequest, WriteOperation},
 };
+use futures_util::future::join_all;
 
 use super::NodeHost;
-use crate::world::{World, executor::Promise, node::Process, regions::Notice, store::Origin};
+use crate::world::{World, executor::Promise, node::Process, regions::Notice, serving::Asker, store::Origin};
 
 /// Most records of a page: few, so that partitions have several.
 const PAGE_RECORDS: usize = 2;
@@ -22,7 +24,40 @@ const PAGE_RECORDS: usize = 2;
 /// The first and the longest pause between two checks of a condition.
 const POLL_US: (u64, u64) = (1_000, 100_000);
 
+/// Attempts of a reaper's operation: enough for a timeout and a refusal by a fence.
+const ATTEMPTS_MAX: usize = 3;
+
 impl NodeHost {
+    /// Like the server, it uses the node's own coordinator, and retries an operation in doubt under the same id.
+    async fn execute_one(self, operation: Operation) -> Outcome {
+        let (node, issued) = (self.node, self.world().issue(self.node, operation));
+        let (operation, mut attempts, mut left) = (&issued.operation, Attempts::default(), ATTEMPTS_MAX);
+        let (has_limit, mut is_in_doubt) = (operation.action.op_id().is_some_and(|id| !id.is_stamped()), false);
+        let mut reply = loop {
+            let reply = self.start(|world, reply| {
+                let wall_ms = world.nodes[node].wall_ms(world.now_us);
+                let attempt = if has_limit { attempts.next(wall_ms, MARGIN_MS) } else { Attempt::default() };
+                let command = Command { operation: operation.clone(), attempt };
+                world.request(node, Asker::Task(reply), command, 0, world.plan.timeout_ms);
+            });
+            let reply = reply.await;
+            let Outcome::Failed(failure) = &reply.outcome else { break reply };
+            (left, is_in_doubt) = (left - 1, is_in_doubt || failure.maybe_applied);
+            if failure.maybe_applied {
+                attempts.note_doubt();
+            }
+            if left == 0 || !(attempts.note_refusal(failure) || failure.maybe_applied) {
+                break reply;
+            }
+            self.timer(1_000 * attempts.wait_ms(operation, &self.layout(), self.wall_ms())).await;
+        };
+        if let Outcome::Failed(failure) = &mut reply.outcome {
+            failure.maybe_applied = is_in_doubt;
+        }
+        self.world().issued_ended(node, issued, &reply);
+        reply.outcome
+    }
+
     fn with_process<T>(&self, access: impl FnOnce(&mut Process) -> T) -> T {
         access(self.world().running(self.node))
     }
@@ -67,6 +102,34 @@ impl Replica for NodeHost {
         Promise::all(operations.into_iter().map(submit)).await.into_iter().map(Ok).collect()
     }
 
+    /// Like a store without a bucket index, it visits the records of all buckets.
+    fn scan_bucket(
+        &self,
+        bucket: &str,
+        view: &View,
+        after: Option<StoreKey>,
+        mut visit: impl FnMut(&StoreKey, &Bytes),
+    ) -> Option<StoreKey> {
+        let (mut world, path) = (self.world(), TreePath::of_partition(view.prefix, view.bits));
+        let mut records = world.nodes[self.node].disk.records.range(path.first_key()..=path.last_key());
+        let (store_key, stored) = records.find(|(key, _)| Some(**key) > after).map(|(key, it)| (*key, it.clone()))?;
+        world.sampled(self.node, bucket, &store_key, &stored);
+        visit(&store_key, &stored);
+        Some(store_key)
+    }
+
+    async fn execute(&self, operations: Vec<Operation>) -> Vec<Outcome> {
+        join_all(operations.into_iter().map(|operation| self.fork().execute_one(operation))).await
+    }
+
+    fn is_store_crowded(&self) -> bool {
+        self.is_short_of_space()
+    }
+
+    fn caches(&self) -> Vec<Cache> {
+        self.world().caches(self.node)
+    }
+
     fn is_short_of_space(&self) -> bool {
         let world = self.world();
         world.nodes[self.node].is_full || world.plan.reaping.nearly_full == Some(self.node)
@@ -91,7 +154,7 @@ impl Replica for NodeHost {
 
     /// Calls leave at once here, so there are no queues to wait for.
     async fn drain(&self) -> Result<(), Failure> {
-        let (since, task) = (control::Host::now(self), self.with_process(|process| process.scheduler.latest_task()));
+        let (since, task) = (self.now(), self.with_process(|process| process.scheduler.latest_task()));
         self.until(|process| {
             process.coordinator.oldest_begun().is_none_or(|begun| begun > since)
                 && !process.scheduler.runs_task_up_to(task)

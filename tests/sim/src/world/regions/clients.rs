@@ -23,7 +23,7 @@ use crate::{
     oracle::{
         KeyNumber,
         history::{Call, History},
-        numbers::{EPOCH, Intent},
+        numbers::{EPOCH, Intent, encode},
     },
     plan::{Fault, KeyKind},
     world::{WALL_MS, serving::Asker},
@@ -39,6 +39,9 @@ const ATTEMPTS_MAX: usize = 4;
 const STALL_MS_MAX: u64 = 10_000;
 
 const TTL_MS_MAX: u64 = 6_000;
+
+/// Short, so that some values are stripped before they are replaced.
+const STRONG_TTL_MS: u64 = 500;
 
 pub(super) const GET: Action = Action::Get { without_values: false };
 
@@ -61,6 +64,20 @@ impl Globe {
         let client =
             |globe, id| Client { globe, id, sequence: 0, stamp: 0, contexts: contexts.clone(), abandoned: Vec::new() };
         Promise::all((1..=self.plan.clients as u64).map(|id| self.spawn(|globe| client(globe, id).run()))).await;
+    }
+
+    pub(super) async fn judge_eviction(&self, ring: usize, key: KeyNumber, action: Action, outcome: Promise<Outcome>) {
+        let (began_us, is_strong) = (self.now_us(), self.regions.kind(key) == KeyKind::Strong);
+        self.oracle().client_history(key).begin(&action, began_us, false);
+        let number = (is_strong && action.is_write()).then(|| self.oracle().numbers(key).begin(Intent::Delete));
+        let outcome = outcome.await;
+        let call = Call { began_us, ended_us: self.now_us(), ring, is_quorum: true, has_majority: true };
+        let mut oracle = self.oracle();
+        oracle.client_history(key).end(&action, call, &outcome).expect("only reads of values can fail");
+        oracle.seen.region_evicted += u64::from(matches!(outcome, Outcome::Stored { .. }));
+        if let Some(number) = number.filter(|_| oracle.listed().contains(&ring)) {
+            oracle.strong_ended(key, (number, began_us), &outcome);
+        }
     }
 
     /// Sends one attempt to a node of a ring.
@@ -211,7 +228,7 @@ impl Client {
         let (op_id, epoch) = (OpId::stamped(self.id, self.stamp), globe.oracle().numbers(key).next_epoch());
         let intent = match globe.below(10) {
             _ if globe.chance(globe.regions.deletes / 2) => Intent::Delete,
-            0..3 => Intent::Put { epoch, if_absent: false, expires: false },
+            0..3 => Intent::Put { epoch, if_absent: false, expires: globe.plan.expiring > 0 && epoch % 2 == 0 },
             3..6 => Intent::Increment(None),
             _ => Intent::Read,
         };
@@ -279,7 +296,10 @@ pub(super) fn strong_action(intent: Intent, op_id: OpId) -> Action {
     let increment = Increment { by: 1, magnitude_max: 0, resets_ttl: false };
     match intent {
         Intent::Read => GET,
-        Intent::Put { epoch, .. } => put((epoch * EPOCH).to_string().into(), Basis::Local, op_id, 0),
+        Intent::Put { epoch, expires, .. } => {
+            let ttl_ms = if expires { STRONG_TTL_MS } else { 0 };
+            put(encode(epoch * EPOCH, ttl_ms), Basis::Local, op_id, ttl_ms)
+        }
         Intent::Delete => Action::Delete { basis: Basis::Local, op_id, seen_clock: 0 },
         Intent::Increment(_) => Action::Increment { increment, op_id, seen_clock: 0, ttl_ms: 0 },
     }

@@ -9,7 +9,7 @@ use dynamo::{
     coordinator::RegionWork,
     ident::StoreKey,
     layout::NodeIndex,
-    operation::{ErrorCode, Failure},
+    operation::{Action, ErrorCode, Failure, Outcome},
     peer::MoveAnswer,
     reap::{RegionAsk, Reply},
     region_role::RegionRole,
@@ -54,6 +54,8 @@ pub(in crate::world) enum Notice {
     Ask(RegionAsk, Promise<Result<Reply, Failure>>),
     Drain(Promise<()>),
     Sync(Vec<StoreKey>),
+    /// The read or the delete of an eviction has begun.
+    Evicting(KeyNumber, Action, Promise<Outcome>),
     Minted(KeyNumber, Bytes),
     Committed(KeyNumber, Bytes),
     /// A record was reaped or stripped.

@@ -1,0 +1,145 @@
+//! The operations that reapers issue: evictions from cache buckets, and rounds that strip or settle strong keys. The
+//! oracles judge an eviction like a client's read and delete. This adds the check that it takes the right entry (I32).
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use control::Cache;
+use dynamo::{
+    hlc,
+    ident::{OpId, StoreKey},
+    layout::bucket_of,
+    operation::{Action, Basis, Operation, Outcome, Reply, Sibling},
+    record, token,
+    version::Object,
+};
+
+use super::{World, executor::Promise, regions::Notice};
+use crate::{
+    invariant::Invariant,
+    oracle::{ClientResult, KeyNumber, numbers::Intent},
+};
+
+/// What the evictor of one process has last seen of each key.
+#[derive(Debug, Default)]
+pub(super) struct Evictions {
+    sampled: BTreeMap<StoreKey, Object>,
+    /// With the read's context.
+    found: BTreeMap<StoreKey, (Vec<Sibling>, Bytes)>,
+}
+
+/// An operation of a reaper that is in flight.
+pub(super) struct Issued {
+    pub(super) operation: Operation,
+    key: KeyNumber,
+    began_us: u64,
+    /// The number of its call, if it evicts a strong key.
+    call: Option<usize>,
+    /// For the oracle of all regions.
+    outcome: Promise<Outcome>,
+}
+
+impl World {
+    /// Eviction ends with the faults, so that replicas can be compared.
+    pub(super) fn caches(&self, node: usize) -> Vec<Cache> {
+        let cache = |name: &&str| {
+            let records = self.nodes[node].disk.records.values().filter(|stored| is_in(name, stored));
+            let bytes = records.map(|stored| stored.len() as u64).sum();
+            let keys =
+                (0..self.plan.keys).filter(|key| bucket_of(&self.oracle.address(*key).bucket) == name.as_bytes());
+            let bytes_max = keys.count().max(1) as u64 * self.plan.reaping.quota_per_key;
+            Cache { name: (*name).to_owned(), bytes, bytes_max }
+        };
+        self.plan.reaping.caches.iter().filter(|_| self.is_stormy).map(cache).collect()
+    }
+
+    pub(super) fn is_cached(&self, key: KeyNumber) -> bool {
+        self.plan.reaping.caches.iter().any(|name| bucket_of(&self.oracle.address(key).bucket) == name.as_bytes())
+    }
+
+    pub(super) fn sampled(&mut self, node: usize, bucket: &str, store_key: &StoreKey, stored: &Bytes) {
+        if let Some(record) = record::decode(store_key, stored).ok().filter(|_| is_in(bucket, stored)) {
+            self.running(node).evictions.sampled.insert(*store_key, record.object);
+        }
+    }
+
+    /// Gives a delete its id, and announces an eviction. No oracle hears of the other deletes: they must change no read.
+    pub(super) fn issue(&mut self, node: usize, mut operation: Operation) -> Issued {
+        let (key, outcome, mut call) = (self.oracle.number(&operation.address.store_key), Promise::new(), None);
+        let (client, now) = (self.random.draw() | 1, hlc::clock_of(self.nodes[node].wall_ms(self.now_us)));
+        let is_strong = self.newest().is_strong(&String::from_utf8_lossy(&operation.address.bucket));
+        operation.action.set_op_id(if is_strong { OpId::stamped(client, now) } else { OpId { client, sequence: 1 } });
+        if strips_at(&operation.action).is_none() {
+            if let Action::Delete { basis, .. } = &operation.action {
+                self.judge_eviction(node, key, basis);
+                self.oracle.asked(&operation);
+                self.oracle.client_history(key).begin(&operation.action, self.now_us, false);
+                call = self.plan.is_strong.then(|| self.oracle.numbers(key).begin(Intent::Delete));
+            }
+            self.notify(node, Notice::Evicting(key, operation.action.clone(), outcome.clone()));
+        }
+        Issued { operation, key, began_us: self.now_us, call, outcome }
+    }
+
+    fn judge_eviction(&mut self, node: usize, key: KeyNumber, basis: &Basis) {
+        self.trace.line(self.now_us, || format!("n{node} evicts key {key}"));
+        let (store_key, is_cached) = (self.oracle.address(key).store_key, self.is_cached(key));
+        let Evictions { sampled, found } = &self.running(node).evictions;
+        let versions = || sampled.get(&store_key).into_iter().flat_map(|object| &object.versions);
+        let is_newer = |sibling: &Sibling| {
+            // An expiry of 0 is the latest.
+            let mut expiries = versions().filter_map(|it| it.content.bytes().and(Some(it.expires.wrapping_sub(1))));
+            versions().all(|it| it.clock < sibling.clock) || expiries.all(|it| it < sibling.expires.wrapping_sub(1))
+        };
+        let problem = match found.get(&store_key).filter(|(_, context)| context == token::of(basis)) {
+            _ if !is_cached => "is in no cache",
+            None => "it has not read with this context",
+            Some((siblings, _)) if siblings.iter().any(is_newer) => "was replaced or touched after it was sampled",
+            Some(_) => return,
+        };
+        self.oracle.broken(Invariant::I32, || format!("n{node} evicts key {key}, which {problem}"));
+    }
+
+    pub(super) fn issued_ended(&mut self, node: usize, issued: Issued, reply: &Reply) {
+        let Issued { operation, key, began_us, call, outcome } = issued;
+        let (store_key, found) = (operation.address.store_key, &mut self.running(node).evictions.found);
+        match (reply.outcome.clone(), strips_at(&operation.action)) {
+            (Outcome::Found { siblings, context }, _) => drop(found.insert(store_key, (siblings, context))),
+            (Outcome::NotFound { context }, _) => drop(found.insert(store_key, (Vec::new(), context))),
+            (Outcome::Stored { .. }, None) => self.figures.sometimes.evicted += 1,
+            (Outcome::Stored { .. }, Some(0)) => self.figures.sometimes.strong_settled += 1,
+            (Outcome::Stored { .. }, Some(_)) => self.figures.sometimes.strong_stripped += 1,
+            (Outcome::Failed(_), _) => {}
+        }
+        outcome.set(reply.outcome.clone());
+        let result = match &reply.outcome {
+            Outcome::Failed(failure) if failure.maybe_applied => ClientResult::Unclear,
+            Outcome::Failed(_) => ClientResult::Denied,
+            _ => ClientResult::Stored,
+        };
+        match (call, &reply.outcome) {
+            (Some(call), _) if result == ClientResult::Denied => self.oracle.numbers(key).deny(call),
+            (Some(call), Outcome::Stored { clock, .. }) => {
+                if let Err(what) = self.oracle.numbers(key).succeed(call, None, *clock) {
+                    self.oracle.broken(Invariant::I13, || format!("key {key}: {what}"));
+                }
+            }
+            _ if result == ClientResult::Stored && !self.plan.is_strong && !self.is_region() => {
+                self.oracle.confirmed(&operation.action, 0, false);
+                self.oracle.succeeded(&operation, began_us, reply);
+            }
+            _ => {}
+        }
+        operation.action.op_id().iter().for_each(|op_id| self.oracle.told(op_id, result));
+    }
+}
+
+/// The clock of a delete that only strips a strong value, or settles its key.
+pub(super) fn strips_at(action: &Action) -> Option<u64> {
+    let Action::Delete { basis, .. } = action else { return None };
+    token::expiry_of(token::of(basis))
+}
+
+fn is_in(bucket: &str, stored: &Bytes) -> bool {
+    record::bucket(stored).map(bucket_of) == Some(bucket.as_bytes())
+}
