@@ -124,7 +124,7 @@ class Storage:
         """Deletes a key and returns whether it had a value."""
         return self._take(key) is not None
 
-    def delete_many(self, keys: list[bytes]) -> list[Exception | None]:
+    def delete_many(self, keys: list[bytes]) -> list[QuorateError | None]:
         """Returns each key's error, if any. A full bucket refuses to delete an absent key, which is not an error."""
         errors = [result if isinstance(result, Exception) else None for result in self.bucket.delete_many(keys)]
         for index, error in enumerate(errors):

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use control::upgrade;
+use control::{ClusterState, upgrade};
 use dynamo::{
     access::{AccessError, OWNED_BUCKETS_MAX, Role, StorageChange},
     ident::is_bucket_name,
