@@ -649,3 +649,31 @@ fn a_clock_that_is_far_ahead_loses_nothing_after_it_has_raised_the_clocks_of_ver
     increment(&mut object, &mut ahead, 100, 1_000_020, 1_000_120);
     assert_eq!(total_at(&object, 130).map(|(total, _)| total), Some(Value::Counter(111)));
 }
+
+#[test]
+fn a_concurrently_emptied_set_stays_empty_through_a_partial_collapse_or_removal() {
+    let rule = crate::layout::ConflictRule::Siblings;
+    let of_set = |changes: &[Change]| Update { kind: Kind::Set, changes: changes.to_vec() };
+    for (first, second) in [(0, 0), (0, 900), (800, 900)] {
+        let ([mut a, mut b], mut original) = (replicas(Bounds::DEFAULT), Object::new());
+        mint(&mut original, &mut a, &of_set(&[Change::Add(text("a")), Change::Add(text("b"))]), 10, 0);
+        let mut other = original.clone();
+        mint(&mut original, &mut a, &of_set(&[Change::Remove(text("a"))]), 20, first);
+        mint(&mut other, &mut b, &of_set(&[Change::Remove(text("b"))]), 20, second);
+        assert!(!original.is_hidden(rule, 50));
+        original.merge(&other);
+        assert!(original.is_hidden(rule, 50));
+        let mut collapsed = original.clone();
+        collapsed.collapse(50);
+        assert!(collapsed.versions.iter().all(Version::is_emptied));
+        for (mut merged, other) in [(original.clone(), &collapsed), (collapsed.clone(), &original)] {
+            merged.merge(other);
+            assert!([50, 850, 950].iter().all(|now| merged.siblings(rule, *now).is_empty()));
+        }
+        // An owner that has removed the record writes again, which covers only its own old version.
+        let mut reborn = Object::new();
+        mint(&mut reborn, &mut a, &of_set(&[Change::Add(text("c"))]), 60, 0);
+        collapsed.merge(&reborn);
+        assert_eq!(Joined::of(&collapsed, 70).state.value(Kind::Set), Joined::of(&reborn, 70).state.value(Kind::Set));
+    }
+}

@@ -2,6 +2,7 @@
 
 mod codec;
 mod ring;
+mod space;
 
 use alloc::{collections::BTreeMap, string::ToString, sync::Arc, vec, vec::Vec};
 

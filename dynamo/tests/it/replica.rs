@@ -692,3 +692,18 @@ fn an_aborted_rebuild_or_reap_leaves_row_and_tree_as_they_were() {
     node.mint(put(&address, "x"));
     assert_eq!(node.row(&address).records, 1);
 }
+
+#[test]
+fn a_hidden_value_does_not_return_from_an_owner_that_missed_its_removal() {
+    let (address, mut node, mut peer) = (address("k"), Node::new(1), Node::new(2));
+    node.merge(&address, &stamped(&address, 1));
+    assert_eq!(refused(node.apply(reap(&address, !digest(&node, &address), 2))), ErrorCode::InvalidRequest);
+    node.merge(&address, &peer.mint(delete(&address)).record);
+    assert_eq!(shown(&node.object(&address)), ["theirs"]);
+    let original = node.record(&address).unwrap();
+    assert_eq!(node.apply(reap(&address, !digest(&node, &address), 2)), ReplicaReply::Stored);
+    node.merge(&address, &original);
+    assert_eq!(node.object(&address).live().count(), 0);
+    assert_eq!(node.apply(reap(&address, digest(&node, &address), 2)), ReplicaReply::Stored);
+    assert_eq!(node.record(&address), None);
+}

@@ -336,7 +336,8 @@ fn a_full_bucket_recovers_when_its_values_expire() {
     cluster.run(&["bucket", "limit", BUCKET, "--stored", "1MB"]).expect(0);
     // Reaping starts a moment after the nodes of a new cluster have agreed on its version.
     wait_until("the error says when there will be room", || fill(&cluster).contains("after they expire"));
-    wait_until("values are stripped", || (0..3).any(|node| counter(&cluster, node, "reap_stripped") > 0));
+    let freed = |node| counter(&cluster, node, "reap_stripped") + counter(&cluster, node, "reap_removed");
+    wait_until("values are stripped, unless an audit is faster", || (0..3).any(|node| freed(node) > 0));
     wait_until("there is room again", || cluster.run(&["kv", "put", "new", "value", "--bucket", BUCKET]).code == 0);
 }
 

@@ -122,3 +122,30 @@ fn a_register_gets_no_lanes_while_an_older_node_may_have_to_read_it() {
     assert_eq!(value.register.as_ref().unwrap().applied, [put.op_id]);
     assert_eq!(run(&mut value, RULES, &[put]), [STORED], "it is still recognised after the upgrade");
 }
+
+#[test]
+fn a_strip_keeps_the_version_and_spares_a_value_that_was_touched_or_replaced() {
+    assert_noticed(Bug::StripTrustsStaleCopy, || {
+        let at = |ms| clock_of(WALL_MS + ms);
+        let change = |mutation, expires| Change { mutation, op_id: OpId::NONE, seen_clock: 0, expires };
+        for (meanwhile, agreed_ms, own_ms, is_stripped) in [
+            (None, 10, 10, true),
+            (None, 9, 10, false),
+            (None, 10, 9, false),
+            (Some(change(Mutation::Touch, at(11))), 10, 10, false),
+            (Some(set(2, NOW, "b", Expected::Anything)), 10, 10, false),
+        ] {
+            let mut value = Object::new();
+            run(&mut value, RULES, &[Change { expires: at(10), ..set(1, NOW, "a", Expected::Anything) }]);
+            run(&mut value, RULES, meanwhile.as_slice());
+            let (mut expected, strip) = (value.versions.clone(), [change(Mutation::Strip(at(agreed_ms)), 0)]);
+            let rules = Rules { wall_ms: WALL_MS + own_ms, ..RULES };
+            assert_eq!(run(&mut value, Rules { is_chosen: false, ..rules }, &strip), [None]);
+            run(&mut value, rules, &strip);
+            if is_stripped {
+                expected[0].content = Content::Tombstone;
+            }
+            assert_eq!(value.versions, expected);
+        }
+    });
+}

@@ -164,3 +164,26 @@ fn a_refusal_that_hides_an_earlier_proposal_is_noticed() {
         assert!(failure.stale_stamp.is_some() && failure.maybe_applied, "{failure:?}");
     });
 }
+
+#[test]
+fn the_reaper_outbids_the_promise_of_a_rebuilt_owner_that_no_majority_needs() {
+    for rebuilt in 0..NODES {
+        let mut voting = Voting::new();
+        voting.desk.coordinator.set_version(crate::upgrade::ClusterVersion::FENCES);
+        let delete = |voting: &mut Voting, basis| {
+            voting.desk.ask(Level::Quorum, Action::Delete { basis, op_id: OpId::NONE, seen_clock: 0 });
+            assert!(matches!(voting.decide(&[0, 1, 2]), Outcome::Stored { .. }));
+            // The last owner votes after the reply.
+            while !voting.desk.effects.is_empty() {
+                let (_, node, record) = voting.proposal();
+                voting.acceptors[node].vote(&record::decode_of(&address(), &record).unwrap());
+            }
+        };
+        delete(&mut voting, Basis::Local);
+        let deleted = voting.acceptors[rebuilt].clone();
+        voting.acceptors[rebuilt] = deleted.clone().with_lost_promise(&layout(3, 3).view(0));
+        assert!(!voting.acceptors[rebuilt].is_settled());
+        delete(&mut voting, token::expired_at(0));
+        assert!(voting.acceptors.iter().all(|it| it.is_settled() && it.versions == deleted.versions));
+    }
+}
