@@ -7,6 +7,7 @@ mod cli {
     mod bucket_contents;
     mod certificates;
     mod compact;
+    mod compression;
     mod data_types;
     mod dev;
     mod dump;

@@ -82,6 +82,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "tokio",
             "tracing",
             "xxhash-rust",
+            "zstd",
         ],
     ),
     // A file format and its I/O: it knows nothing of what the records say.

@@ -15,7 +15,8 @@ use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
-    BODY_AT, CHECKSUM_AT, COUNTS_AT, EXPIRES_BYTES, FLAGS, FORMAT, KIND_EXPIRES, KIND_VALUE, SPENT_BYTES,
+    ACCEPTOR_BYTES, BODY_AT, CHECKSUM_AT, COUNTS_AT, EXPIRES_BYTES, FLAGS, FLAGS_REGISTER, FORMAT, KIND_EXPIRES,
+    KIND_VALUE, SPENT_BYTES,
     decode::{Parts, pair, take_version},
 };
 
@@ -25,9 +26,40 @@ const PACKED: u8 = 0x80;
 /// A longer record would lose less than a tenth, and hashing its value at every read would cost more.
 const RECORD_BYTES_MAX: usize = 512;
 
+/// The same limit for a record that is about to be compressed, and may then be short.
+const SPLIT_BYTES_MAX: usize = 16 << 10;
+
+/// A record or its packed form in consecutive pieces, so that a store can compress the values alone.
+#[derive(Clone, Copy, Debug)]
+pub struct Split<'r> {
+    pub head: &'r [u8],
+    /// The value of a packed record, or else all versions.
+    pub values: &'r [u8],
+    pub bucket: &'r [u8],
+    pub key: &'r [u8],
+    pub acceptor: &'r [u8],
+}
+
+/// Splits a record, after packing it into `buffer` if possible. `None` if it is malformed.
+pub fn split<'r>(record: &'r [u8], buffer: &'r mut Vec<u8>) -> Option<Split<'r>> {
+    let Parts { mut versions, bucket, key, .. } = Parts::of(record.get(..BODY_AT).and(Some(record))?)?;
+    let (form, values) = match pack_within(record, buffer, SPLIT_BYTES_MAX) {
+        Some(packed) => (packed, take_version(&mut versions)?.value.map_or(&[][..], |(value, _)| value)),
+        None => (record, versions),
+    };
+    let acceptor_bytes = if record[1] == FLAGS_REGISTER { ACCEPTOR_BYTES } else { 0 };
+    let (rest, acceptor) = form.split_at(form.len() - acceptor_bytes);
+    let head = &rest[..rest.len() - values.len() - bucket.len() - key.len()];
+    (record[0] == FORMAT).then_some(Split { head, values, bucket, key, acceptor })
+}
+
 /// Replaces the content of `packed` by the dense form of a record; `None` if it has none and is stored as it is.
 pub fn pack<'p>(record: &[u8], packed: &'p mut Vec<u8>) -> Option<&'p [u8]> {
-    if !(BODY_AT..=RECORD_BYTES_MAX).contains(&record.len()) || record[..CHECKSUM_AT] != [FORMAT, FLAGS] {
+    pack_within(record, packed, RECORD_BYTES_MAX)
+}
+
+fn pack_within<'p>(record: &[u8], packed: &'p mut Vec<u8>, bytes_max: usize) -> Option<&'p [u8]> {
+    if !(BODY_AT..=bytes_max).contains(&record.len()) || record[..CHECKSUM_AT] != [FORMAT, FLAGS] {
         return None;
     }
     let mut parts = Parts::of(record).filter(|parts| parts.version_count == 1)?;
@@ -65,11 +97,16 @@ pub fn pack<'p>(record: &[u8], packed: &'p mut Vec<u8>) -> Option<&'p [u8]> {
 /// Replaces the content of `record` by the record that was packed. `None` if `stored` is to be read as it is: it was never
 /// packed, or is so damaged that it fails as a record, too.
 pub fn unpack<'r>(stored: &[u8], record: &'r mut Vec<u8>) -> Option<&'r [u8]> {
+    if stored.len() > RECORD_BYTES_MAX { None } else { unpack_joined(stored, record) }
+}
+
+/// The same for the concatenated pieces of a [`Split`], which may be longer.
+pub fn unpack_joined<'r>(stored: &[u8], record: &'r mut Vec<u8>) -> Option<&'r [u8]> {
     /// What packing saves of a record with one or two actors.
     const SAVED_BYTES: usize = 64;
     let (first, mut rest) = stored.split_first()?;
     let kind = first ^ PACKED;
-    if kind & !(KIND_VALUE | KIND_EXPIRES) != 0 || stored.len() > RECORD_BYTES_MAX {
+    if kind & !(KIND_VALUE | KIND_EXPIRES) != 0 {
         return None;
     }
     record.clear();

@@ -3,6 +3,7 @@
 mod cluster_state;
 mod compaction_schedule;
 pub(crate) mod compactor;
+mod compression;
 pub(crate) mod disk_usage;
 pub(crate) mod listing;
 mod open_snapshots;

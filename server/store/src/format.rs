@@ -4,6 +4,7 @@
 pub(crate) mod block;
 pub(crate) mod changeset;
 mod changeset_codec;
+pub(crate) mod compressed;
 pub(crate) mod key;
 pub(crate) mod partitioning;
 mod sorted_entries;

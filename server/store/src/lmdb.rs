@@ -3,7 +3,10 @@
 
 mod audit;
 pub(crate) mod carving;
+pub(crate) mod compression;
+mod compression_state;
 pub(crate) mod cursor;
+pub(crate) mod dictionaries;
 mod file_state;
 pub(crate) mod guard;
 mod header;

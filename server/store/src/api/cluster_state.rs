@@ -128,13 +128,16 @@ impl Store {
     /// Prepares the directory for a higher, supported version, durably: older releases refuse it from now on.
     pub fn prepare(&self, version: ClusterVersion) -> Result<(), OpenError> {
         self.directory.prepare(version)?;
-        self.enable_indexes(version);
+        self.enable_formats(version);
         Ok(())
     }
 
-    pub(super) fn enable_indexes(&self, prepared: ClusterVersion) {
+    pub(super) fn enable_formats(&self, prepared: ClusterVersion) {
         if prepared >= ClusterVersion::FENCES {
-            self.shards().for_each(|shard| shard.indexes.is_enabled.store(true, std::sync::atomic::Ordering::Release));
+            for shard in self.shards() {
+                shard.indexes.is_enabled.store(true, std::sync::atomic::Ordering::Release);
+                shard.tables.current().mapping.state.compression.selection().is_allowed = true;
+            }
         }
     }
 }

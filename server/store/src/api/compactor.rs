@@ -45,6 +45,7 @@ pub struct CompactionStatus {
     pub copied_bytes: u64,
     /// An estimate of what there is to copy.
     pub total_bytes: u64,
+    /// By how much the files have shrunk together.
     pub freed_bytes: u64,
     /// Why files were not compacted, one message for each.
     pub errors: Vec<String>,
@@ -157,9 +158,13 @@ impl Shared {
         }
         self.control.copied_bytes.store(0, Ordering::Relaxed);
         self.lock().status.total_bytes = total_bytes;
+        let mut net_bytes = 0;
         for file in chosen {
             match self.compact(file) {
-                Ok(freed_bytes) => self.lock().status.freed_bytes += freed_bytes,
+                Ok(freed_bytes) => {
+                    net_bytes += freed_bytes;
+                    self.lock().status.freed_bytes = u64::try_from(net_bytes).unwrap_or(0);
+                }
                 Err(error) => self.lock().status.errors.push(format!("{}: {error}", file.file.label())),
             }
         }
@@ -175,7 +180,7 @@ impl Shared {
         }
     }
 
-    fn compact(&self, file: &mut ScheduledFile) -> Result<u64, String> {
+    fn compact(&self, file: &mut ScheduledFile) -> Result<i64, String> {
         let (part, began) = (file.file.label(), Instant::now());
         // A panic is a bug. It must not leave a request running forever.
         let compacted = panic::catch_unwind(AssertUnwindSafe(|| file.file.compact(&self.control)))
@@ -183,7 +188,7 @@ impl Shared {
         match &compacted {
             Ok(freed_bytes) => {
                 file.schedule.compacted();
-                self.freed_bytes.fetch_add(*freed_bytes, Ordering::Relaxed);
+                self.freed_bytes.fetch_add(u64::try_from(*freed_bytes).unwrap_or(0), Ordering::Relaxed);
                 let took_ms = began.elapsed().as_millis() as u64;
                 tracing::info!(%part, freed_bytes = *freed_bytes, took_ms, "compacted a data file");
             }

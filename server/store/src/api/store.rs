@@ -119,7 +119,7 @@ impl Store {
         }
         store.directory.raise_format()?;
         store.shards().for_each(Shard::find_indexes);
-        store.enable_indexes(store.prepared_at_open());
+        store.enable_formats(store.prepared_at_open());
         store.recent.load(&store.directory.data(), store.shards().map(Shard::position))?;
         for (shard, journal) in store.shards.iter().zip(journals) {
             let writer =

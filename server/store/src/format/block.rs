@@ -8,8 +8,9 @@
 //! Its records have their own checksums, so damage to one leaves the others readable; and they have their names, from
 //! which damaged keys are reconstructed.
 
-use dynamo::record;
 use xxhash_rust::xxh3::xxh3_64;
+
+use super::compressed::verified_key;
 
 /// What a page of 4 KiB has room for.
 pub(crate) const BLOCK_BYTES_MAX: usize = 4_096 - 16;
@@ -36,10 +37,8 @@ impl<'k, 'b: 'k> Block<'k, 'b> {
     pub(crate) fn read(last: &[u8], bytes: &'b [u8], repaired: &'k mut Vec<u8>) -> Option<Self> {
         let (mut block, stored) = Self::parse(bytes)?;
         if stored != checksum(block.keys.as_flattened()) {
-            let mut buffer = Vec::new();
             let claimed = |(key, stored): Entry<'_>| {
-                let record = record::unpacked(stored, &mut buffer);
-                let claimed = record::claimed_key(record).filter(|claimed| record::verify(claimed, record).is_ok());
+                let claimed = verified_key(stored);
                 (claimed.map_or(*key, |claimed| claimed.0), claimed.is_some())
             };
             let (keys, are_verified): (Vec<BlockKey>, Vec<bool>) = block.entries().map(claimed).unzip();

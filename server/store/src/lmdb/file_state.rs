@@ -2,9 +2,13 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, atomic::AtomicBool},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, RwLock,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
+use super::compression_state::{CompressionState, DictionaryCache};
 use crate::{error::PageError, format::key::Key};
 
 /// The most changed keys that a compaction may fall behind: some tens of megabytes of memory.
@@ -24,6 +28,9 @@ pub(crate) struct FileState {
     pub(super) seal: Mutex<Option<(u64, u64)>>,
     /// Whether a compacted copy has taken the file's place. Open snapshots may still read the file.
     pub(crate) is_replaced: AtomicBool,
+    /// Whether the file is a copy that is being filled, mostly in key order. No client waits for its transactions.
+    pub(crate) is_copy: AtomicBool,
+    pub(crate) compression: CompressionState,
     /// While the file is being compacted, the changes that the copy lacks.
     changed: Mutex<Option<ChangedKeys>>,
 }
@@ -39,6 +46,7 @@ pub(super) struct Roots {
     pub(super) free: Tree,
     pub(super) main: Tree,
     pub(super) tables: Vec<(Vec<u8>, Tree)>,
+    pub(super) dictionaries: DictionaryCache,
 }
 
 /// Where the pages of a table begin.
@@ -68,6 +76,12 @@ pub(crate) struct Findings {
 impl FileState {
     pub(crate) fn new(findings: Findings) -> Self {
         Self { findings, ..Self::default() }
+    }
+
+    /// To be called for a new file, before the entries of `original` are written to it.
+    pub(crate) fn begin_copy(&self, original: &Self) {
+        self.is_copy.store(true, Ordering::Relaxed);
+        self.compression.follow(&original.compression);
     }
 
     /// Starts or stops tracking which entries change.

@@ -1,24 +1,26 @@
 //! How the tables hold records. Long ones are entries of the table `records`. Short ones are packed
 //! ([`dynamo::record::pack`]) and share the entries of the table `blocks` ([`crate::format::block`]). A key is in only
 //! one of both: a record that was long once, or is of an earlier format, stays where it is, so that deleting it takes
-//! no new page.
+//! no new page. A [compressed](super::compression) record counts with its stored length.
 //!
 //! That happens on their way into LMDB and is undone on their way out, so that the journal, the overlays, the cache and
 //! all readers know only records, and one table of them.
 
 use std::{borrow::Cow, collections::VecDeque, ops::ControlFlow};
 
-use dynamo::record;
-
 use super::{
     cursor::{Cursor, Visit},
+    dictionaries,
     pages::Pages,
     schema::{BLOCKS, RECORDS, STAMP_IN_BLOCKS, STAMPS},
     stamps::stamp_content,
 };
 use crate::{
     error::PageError,
-    format::block::{Block, BlockKey},
+    format::{
+        block::{Block, BlockKey},
+        compressed::claimed_key,
+    },
 };
 
 /// A block has room for seven such records. With fewer it could not be kept fuller than LMDB's pages.
@@ -62,7 +64,7 @@ pub(crate) fn find<'p>(pages: &'p Pages<'_>, key: &[u8]) -> Result<Option<Stored
         // the others.
         let other = neighbour.key()?.unwrap_or_default();
         if other.chunks(4).zip(key.chunks(4)).any(|(left, right)| left == right) {
-            let claimed = record::claimed_key(record::unpacked(&neighbour.value()?, &mut Vec::new()));
+            let claimed = claimed_key(&neighbour.value()?);
             if claimed.is_none_or(|claimed| claimed.0[..] != *other) {
                 return Err(PageError::Content("a record is stored under the wrong key"));
             }
@@ -102,13 +104,20 @@ fn ask_block<'p>(cursor: &Cursor<'p>, key: &[u8]) -> Result<ControlFlow<Option<S
 }
 
 /// Visits the entries of a table in the order of their keys, all or from `from` on, until `visit` stops. Returns
-/// whether it reached the end.
+/// whether it reached the end. Records are visited in their plain form, so the stamps of compression are left out.
 pub(crate) fn walk(
     pages: &Pages<'_>,
     table: &'static str,
     from: Option<&[u8]>,
     visit: &mut Visit<'_>,
 ) -> Result<bool, PageError> {
+    if table == STAMPS {
+        return pages.seek(STAMPS, from.unwrap_or_default())?.for_each(|cursor| {
+            let name = cursor.key()?.unwrap_or_default();
+            let is_hidden = name.starts_with(dictionaries::PREFIX.as_bytes());
+            Ok(if is_hidden { ControlFlow::Continue(()) } else { visit(name, &cursor.value()?) })
+        });
+    }
     if table != RECORDS {
         return pages.walk(&pages.table(table)?, from, visit);
     }
@@ -118,7 +127,7 @@ pub(crate) fn walk(
     let mut goes_on = Ok(true);
     pages.walk(&pages.table(RECORDS)?, from, &mut |key, stored| {
         let visit_long = |ahead: &mut BlockReadAhead<'_, '_>, visit: &mut Visit<'_>| {
-            visit(key, record::unpacked(stored, &mut ahead.unpacked)).is_continue()
+            visit(key, dictionaries::unpacked(pages, stored, &mut ahead.unpacked)).is_continue()
         };
         goes_on = ahead.visit_before(Some(key), visit).map(|goes_on| goes_on && visit_long(&mut ahead, visit));
         if matches!(goes_on, Ok(true)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -141,7 +150,7 @@ impl BlockReadAhead<'_, '_> {
                 if end == Some(&key) {
                     continue;
                 }
-                if visit(&key, record::unpacked(stored, &mut self.unpacked)).is_break() {
+                if visit(&key, dictionaries::unpacked(self.pages, stored, &mut self.unpacked)).is_break() {
                     return Ok(false);
                 }
             }

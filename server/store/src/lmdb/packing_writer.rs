@@ -2,10 +2,10 @@
 //! neighbours, and only when both are full do they become three (as in a B*-tree). So blocks are four fifths full on
 //! average, where LMDB's own pages, which split in two, are less than two thirds full.
 
-use std::ops::Range;
+use std::{ops::Range, sync::atomic::Ordering};
 
 use dynamo::record;
-use heed::RwTxn;
+use heed::{MdbError, PutFlags, RwTxn};
 
 use super::{
     packing::{SHORT_BYTES_MAX, counted},
@@ -60,7 +60,7 @@ impl RecordChanges {
         {
             self.changes.push((block_key, Some(self.short.len()..self.short.len() + stored.len())));
             self.short.extend_from_slice(stored);
-        } else if !replace(&table, transaction, key, stored)? {
+        } else if !put(tables, &table, transaction, key, stored)? {
             self.changes.extend(block_key.map(|key| (key, None)));
         }
         Ok(())
@@ -104,7 +104,7 @@ impl RecordChanges {
             for part in block::divide(&entries) {
                 let (last, _) = part[part.len() - 1];
                 block::encode(part, &mut encoded);
-                replace(&blocks, transaction, last, &encoded)?;
+                put(tables, &blocks, transaction, last, &encoded)?;
                 replaced = replaced.map(|old| old.filter(|old| *old != last));
             }
             replaced.into_iter().flatten().try_for_each(|old| blocks.delete(transaction, old).map(drop))?;
@@ -160,6 +160,24 @@ impl Taken {
         self.bytes.extend_from_slice(Some(bytes).filter(|bytes| bytes.len() <= BLOCK_BYTES_MAX)?);
         Block::read(last, &self.bytes, &mut self.repaired)
     }
+}
+
+/// Stores a value, and returns whether there was one before. A copy appends where it can: LMDB then starts a new page
+/// instead of splitting a full one, whose halves would never be filled.
+pub(crate) fn put(
+    tables: &impl Journalled,
+    table: &Table,
+    transaction: &mut RwTxn<'_>,
+    key: &[u8],
+    value: &[u8],
+) -> heed::Result<bool> {
+    if tables.mapping().state.is_copy.load(Ordering::Relaxed) {
+        match table.put_with_flags(transaction, PutFlags::APPEND, key, value) {
+            Err(heed::Error::Mdb(MdbError::KeyExist)) => {}
+            appended => return appended.map(|()| false),
+        }
+    }
+    replace(table, transaction, key, value)
 }
 
 fn is_readable((last, bytes): &StoredBlock<'_>) -> bool {

@@ -233,7 +233,8 @@ impl Roots {
             ControlFlow::Continue(())
         })?;
         let transaction = long(header, TRANSACTION_AT);
-        if is_whole { Ok(Self { transaction, pages, written_pages, free, main, tables }) } else { Err(malformed) }
+        let roots = Self { transaction, pages, written_pages, free, main, tables, dictionaries: Default::default() };
+        if is_whole { Ok(roots) } else { Err(malformed) }
     }
 }
 

@@ -8,7 +8,7 @@
 //! | shard | `changes` | position u64 big-endian | changes of the hash trees up to this position ([`crate::merkle::change_log`]) |
 //! | shard | `trees` | bits u8, prefix u64 big-endian | stored copy of a hash tree's node ([`dynamo::merkle`]) |
 //! | shard | `trees` | from `0x80` on | [indexes](crate::index::entries) of groups and buckets |
-//! | shard | `stamps` | name | stamp: the shard's number and directory, where it was closed, the journal's position, the number of records in blocks, and the bytes of each bucket |
+//! | shard | `stamps` | name | stamp: the shard's number and directory, where it was closed, the journal's position, the number of records in blocks, the bytes of each bucket, and [compression dictionaries](super::dictionaries) |
 //! | node | `stamps` | name | stamp: the node's identity, its layouts, and what else it stores of the cluster's state |
 //!
 //! A *stamp* is a small value with a name and a checksum that describes the node, the directory or a shard. The tables

@@ -10,7 +10,7 @@ use std::{
 use heed::{CommitOrAbort, Env, EnvFlags, EnvOpenOptions, WithoutTls, types};
 
 use super::{
-    audit,
+    audit, compression,
     file_state::{FileState, Findings},
     guard, header,
     lock_file::{READERS_MAX, ReaderTable},
@@ -121,6 +121,7 @@ impl Tables {
         let mapping = Mapping::of(&env, &path, state, None);
         let tables = Self { env, records, blocks, partitions, changes, trees, stamps, mapping, file: Arc::new(file) };
         guard::seal(&tables);
+        compression::open(&tables);
         Ok(tables)
     }
 }

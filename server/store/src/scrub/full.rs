@@ -10,7 +10,7 @@ use crate::{
     format::partitioning::{first_key, last_key},
     lmdb::{
         cursor::Visit,
-        packing,
+        dictionaries, packing,
         pages::Pages,
         schema::{PARTITIONS, RECORDS, parse_partition_key, partition_key},
         tables::Tables,
@@ -84,6 +84,15 @@ pub(crate) fn verify_if_marked(shard: &Shard) {
 }
 
 pub(crate) fn audit(shard: &Shard) -> Option<String> {
+    // Unreadable stamps are a finding of the audit.
+    let damaged = Pages::copied(&*shard.tables.for_reading()).ok().and_then(|pages| dictionaries::scrub(&pages).ok());
+    for bucket in damaged.into_iter().flatten() {
+        tracing::warn!(
+            shard = shard.number,
+            bucket,
+            "a copy of a compression dictionary is damaged; check the disk, then run `quorate node compact`"
+        );
+    }
     shard.tables.audit().map(|error| shard.damaged(error.to_string()))
 }
 

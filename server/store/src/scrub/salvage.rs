@@ -18,7 +18,7 @@ use crate::{
     format::{block::Block, changeset::Changeset},
     lmdb::{
         carving::Candidate,
-        packing,
+        dictionaries, packing,
         pages::Pages,
         schema::{CHANGES, DATA_FILE, PARTITIONS, RECORDS, STAMP_IN_BLOCKS, STAMPS},
         tables::Tables,
@@ -91,6 +91,7 @@ fn copy(shard: &Shard, folder: &Path) -> Result<(), Box<dyn Error>> {
         return Err("the repair needs free disk space of twice the file's size; free some and restart the node".into());
     }
     let new = Tables::create(folder, old.env.info().map_size as u64)?;
+    new.mapping.state.begin_copy(&old.mapping.state);
     let mut batches = Batches { tables: &new, batch: Changeset::default(), written: Ok(()) };
     records(shard, &pages, source, &mut |key, _, record| batches.put(RECORDS, &key.0, record))?;
     // The hash trees are left out, and rebuilt from the records. The new blocks have their own count.
@@ -126,7 +127,7 @@ fn is_complete(shard: &Shard, pages: &Pages<'_>, source: Source) -> bool {
 fn records(shard: &Shard, pages: &Pages<'_>, source: Source, found: &mut RecordVisitor<'_>) -> Result<(), PageError> {
     let journalled = shard.tables.overlays.active(Changeset::clone);
     for record in journalled.table(RECORDS).filter_map(|(_, record)| record.as_ref()) {
-        recognise_record(record, found);
+        recognise_record(pages, record, found);
     }
     let stored: &mut RecordVisitor<'_> = &mut |key, digest, record| {
         if journalled.get(RECORDS, &key.0).is_none() {
@@ -135,30 +136,30 @@ fn records(shard: &Shard, pages: &Pages<'_>, source: Source, found: &mut RecordV
     };
     match source {
         Source::Tables => packing::walk(pages, RECORDS, None, &mut |_, record| {
-            recognise_record(record, stored);
+            recognise_record(pages, record, stored);
             ControlFlow::Continue(())
         })
         .map(drop),
         Source::Pages => {
             pages.carve(&mut |candidate, bytes| match candidate {
-                Candidate::Page => recognise_block(bytes, stored),
-                Candidate::Inline => recognise_record(bytes, stored) || recognise_block(bytes, stored),
-                Candidate::Large => recognise_record(bytes, stored),
+                Candidate::Page => recognise_block(pages, bytes, stored),
+                Candidate::Inline => recognise_record(pages, bytes, stored) || recognise_block(pages, bytes, stored),
+                Candidate::Large => recognise_record(pages, bytes, stored),
             });
             Ok(())
         }
     }
 }
 
-fn recognise_block(bytes: &[u8], found: &mut RecordVisitor<'_>) -> bool {
+fn recognise_block(pages: &Pages<'_>, bytes: &[u8], found: &mut RecordVisitor<'_>) -> bool {
     let Some(block) = Block::unchecked(bytes) else { return false };
-    block.entries().filter(|(_, stored)| recognise_record(stored, found)).count() > 0
+    block.entries().filter(|(_, stored)| recognise_record(pages, stored, found)).count() > 0
 }
 
 /// The key is made from the names in the record, because the stored one may be damaged.
-fn recognise_record(stored: &[u8], found: &mut RecordVisitor<'_>) -> bool {
+fn recognise_record(pages: &Pages<'_>, stored: &[u8], found: &mut RecordVisitor<'_>) -> bool {
     let mut buffer = Vec::new();
-    let record = record::unpacked(stored, &mut buffer);
+    let record = dictionaries::unpacked(pages, stored, &mut buffer);
     let Some(key) = record::claimed_key(record) else { return false };
     let Ok(digest) = record::verify(&key, record) else { return false };
     found(key, digest, record);

@@ -29,9 +29,10 @@ use crate::{
         key::{Key, NewValue},
     },
     lmdb::{
+        compression::{self, StoredChange},
         guard,
-        packing_writer::RecordChanges,
-        schema::{RECORDS, STAMP_IN_BLOCKS, STAMPS, replace},
+        packing_writer::{RecordChanges, put},
+        schema::{RECORDS, STAMP_IN_BLOCKS, STAMPS},
         space::{NoSpace, Space, SpaceNeeded, SpaceUsage},
         stamps::{encode_stamp, stamp},
         traits::Journalled,
@@ -310,15 +311,20 @@ pub(crate) fn store_part<'c, T: Journalled>(
     let entries: Vec<_> = entries.collect();
     let keys = entries.iter().filter(|(name, ..)| *name == RECORDS).filter_map(|(_, key, _)| key[..].try_into().ok());
     read_ahead::fetch_if_missing(tables, &keys.map(StoreKey).collect::<Vec<_>>());
-    let changes = entries.iter().map(|(name, key, changed)| (*name, &key[..], changed.as_deref().map(<[u8]>::len)));
+    let mut stored: Vec<StoredChange<'_>> = entries
+        .iter()
+        .map(|&(name, key, changed)| (name, key[..].into(), changed.as_deref().map(Into::into)))
+        .collect();
+    compression::compress(tables, &mut stored)?;
+    let changes = stored.iter().map(|(name, key, changed)| (*name, &key[..], changed.as_deref().map(<[u8]>::len)));
     let stamps = [STAMP_IN_BLOCKS, STAMP_JOURNAL].map(|name| (STAMPS, name.as_bytes(), None));
     guard::check_before_write(tables, changes.chain(stamps))?;
     let mut transaction = tables.env().write_txn()?;
     let mut records = RecordChanges::default();
-    for &(name, key, changed) in &entries {
+    for (name, key, changed) in &stored {
         match changed {
-            _ if name == RECORDS => records.add(tables, &mut transaction, key, changed.as_deref())?,
-            Some(value) => drop(replace(&tables.table(name), &mut transaction, key, value)?),
+            _ if *name == RECORDS => records.add(tables, &mut transaction, key, changed.as_deref())?,
+            Some(value) => drop(put(tables, &tables.table(name), &mut transaction, key, value)?),
             None => drop(tables.table(name).delete(&mut transaction, key)?),
         }
     }

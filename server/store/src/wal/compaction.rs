@@ -6,6 +6,9 @@
 //! the content of the file, including the journal's position, so the journal and the overlays are valid for both, and a
 //! crash may leave either one in place. Open snapshots keep reading the old file.
 //!
+//! Records are copied in their plain form, so the copy compresses the buckets that are selected now, with new
+//! dictionaries. A copy that is larger than the file is discarded, unless it has decompressed a bucket.
+//!
 //! The old file is read through [`crate::lmdb::pages`] alone. Every record is verified, and together they must match
 //! the metadata, so that damage never ends up in a file that looks sound.
 
@@ -35,7 +38,7 @@ use crate::{
     error::OpenError,
     format::{changeset::Changeset, key::NewValue},
     lmdb::{
-        packing,
+        compression, dictionaries, packing,
         pages::Pages,
         schema::{BLOCKS, RECORDS, STAMP_IN_BLOCKS, STAMPS},
         traits::{Journalled, Reopen},
@@ -104,8 +107,8 @@ pub(crate) trait DataFile: Send + Sync {
     /// Brings all committed writes into the file.
     fn checkpoint(&self);
 
-    /// Returns the bytes that were freed.
-    fn compact(&self, control: &Control) -> Result<u64, String>;
+    /// Returns the bytes that were freed. They are negative if decompressing a bucket has made the file grow.
+    fn compact(&self, control: &Control) -> Result<i64, String>;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -165,7 +168,7 @@ impl<C: Compactable> DataFile for C {
         self.wait_for_checkpoint();
     }
 
-    fn compact(&self, control: &Control) -> Result<u64, String> {
+    fn compact(&self, control: &Control) -> Result<i64, String> {
         let old = self.tables().current();
         let folder = old.mapping().path.with_file_name(FOLDER);
         old.mapping().state.track_changes(true);
@@ -198,10 +201,11 @@ impl<'c, C: Compactable> Compaction<'c, C> {
         if let Some(damage) = owner.tables().audit() {
             return Err(format!("the file is damaged ({damage})").into());
         }
-        let live_bytes = size_of_file(old)?.live_bytes;
+        let live_bytes = size_of_file(old)?.live_bytes + compression::bytes_to_decompress(old)?;
         check_space(old, live_bytes + live_bytes / 4)?;
         let directory = folder.join(COPIES.fetch_add(1, Ordering::Relaxed).to_string());
         let new = C::create_copy(&directory, old.env().info().map_size as u64, &old.mapping().path)?;
+        new.mapping().state.begin_copy(&old.mapping().state);
         let remaining = Self::copied_tables().collect();
         Ok(Self { owner, control, old, new, remaining, next: None, batch: Changeset::default(), count: 0, sum: 0 })
     }
@@ -211,11 +215,12 @@ impl<'c, C: Compactable> Compaction<'c, C> {
         <C::Tables as Journalled>::TABLES.iter().copied().filter(|table| *table != BLOCKS)
     }
 
-    fn run(mut self) -> Outcome<u64> {
+    fn run(mut self) -> Outcome<i64> {
         while let Some(table) = self.remaining.last().copied() {
             self.catch_up()?;
             self.copy_batch(table)?;
         }
+        self.new.mapping().state.is_copy.store(false, Ordering::Relaxed);
         let mut rounds = 0;
         while self.catch_up()? > CATCH_UP_MAX {
             rounds += 1;
@@ -255,8 +260,10 @@ impl<'c, C: Compactable> Compaction<'c, C> {
         if is_end.map_err(|damage| format!("the file is damaged ({damage})"))? {
             self.remaining.pop();
         }
-        self.control.copied_bytes.fetch_add(self.batch.bytes() as u64, Ordering::Relaxed);
-        self.flush()
+        let before = end_bytes(&self.new);
+        self.flush()?;
+        self.control.copied_bytes.fetch_add(end_bytes(&self.new).abs_diff(before), Ordering::Relaxed);
+        Ok(())
     }
 
     /// Copies the entries again that have changed since they were copied. Returns how long that took.
@@ -319,6 +326,10 @@ impl<'c, C: Compactable> Compaction<'c, C> {
         for table in Self::copied_tables() {
             is_complete &= match table {
                 RECORDS => packing::records(&new)? == count,
+                STAMPS => {
+                    new.table(table)?.entries + dictionaries::stamp_count(&old)?
+                        == old.table(table)?.entries + dictionaries::stamp_count(&new)?
+                }
                 _ => new.table(table)?.entries == old.table(table)?.entries,
             };
         }
@@ -326,15 +337,21 @@ impl<'c, C: Compactable> Compaction<'c, C> {
     }
 
     /// Puts the copy in the file's place, while the writer is paused. Returns the bytes that this frees.
-    fn swap(self) -> Outcome<u64> {
+    fn swap(self) -> Outcome<i64> {
         let Self { owner, old, new, .. } = self;
+        let freed_bytes = end_bytes(old) - end_bytes(&new);
+        if freed_bytes < 0 && compression::bytes_to_decompress(old)? == 0 {
+            return Ok(0);
+        }
+        if freed_bytes < 0 && !compression::has_room(&new) {
+            return Err("decompressing would nearly fill the store; add space, or turn compression on again".into());
+        }
         let path = &old.mapping().path;
         let (directory, name) = path.parent().zip(path.file_name()).ok_or("the data file has no directory")?;
         // Opened first, so that nothing but the disk can fail after the rename.
         let directory = fs::File::open(directory)?;
         new.file().sync_all()?;
         fs::rename(new.env().path().join(name), path)?;
-        let freed_bytes = filesystem::occupied_bytes(old.file()).saturating_sub(filesystem::occupied_bytes(new.file()));
         old.mapping().state.is_replaced.store(true, Ordering::Release);
         owner.tables().replace(new);
         if let Err(error) = directory.sync_all() {
@@ -344,6 +361,12 @@ impl<'c, C: Compactable> Compaction<'c, C> {
         }
         Ok(freed_bytes)
     }
+}
+
+/// Where the last page of a file ends. Space that is reserved behind it does not count, because a new file reserves it
+/// again.
+fn end_bytes(tables: &impl Journalled) -> i64 {
+    ((tables.env().info().last_page_number + 1) * tables.mapping().page_bytes) as i64
 }
 
 fn read<T: Journalled>(tables: &T, table: &'static str, key: &[u8]) -> Outcome<NewValue> {

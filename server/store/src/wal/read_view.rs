@@ -8,7 +8,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use dynamo::record;
 
 use super::{
     overlay::{Layers, first_of, merge},
@@ -20,7 +19,7 @@ use crate::{
     format::key::{Key, NewValue},
     lmdb::{
         cursor::{Cursor, Visit},
-        packing,
+        dictionaries, packing,
         pages::{Access, Pages},
         schema::RECORDS,
         traits::Journalled,
@@ -132,7 +131,7 @@ impl<'t, T: Journalled> View<'t, T> {
         }
         let Some(stored) = packing::find(&self.pages, key)? else { return Ok(None) };
         let mut unpacked = Vec::new();
-        let is_packed = record::unpack(&stored, &mut unpacked).is_some();
+        let is_packed = dictionaries::unpack(&self.pages, &stored, &mut unpacked).is_some();
         Ok(Some(if is_packed { Value::Owned(unpacked.into()) } else { stored.into() }))
     }
 

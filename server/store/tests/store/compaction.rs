@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use dynamo::replica::ReplicaReply;
+use dynamo::{random::Random, replica::ReplicaReply};
 use store::{CompactionScope, CompactionStatus, Store, StoreConfig};
 
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
     disk::{Disk, fill_file},
     harness::TEST_TIMEOUT,
     hints,
-    support::{Worker, config, delete, is_stored, open, put, read_of, trees_agree, values},
+    support::{Worker, config, delete, is_stored, open, open_compressed, put, read_of, trees_agree, values},
 };
 
 const KEPT: usize = 300;
@@ -136,7 +136,50 @@ fn an_open_snapshot_stays_valid_and_puts_nothing_outdated_into_the_cache() {
 }
 
 #[test]
+fn records_and_hints_are_packed_into_full_pages() {
+    const COUNT: usize = 1_000;
+    let directory = tempfile::tempdir().unwrap();
+    let config = one_shard(directory.path());
+    let store = open(&config);
+    let (mut worker, names) = (Worker::new(&store), || (0..COUNT).map(name));
+    assert!(worker.run(names().map(|key| put(&key, vec![7; 1_400])).collect()).iter().all(is_stored));
+    let minted = names().map(|key| hints::mint(hints::A, &key, vec![7; 1_400])).collect();
+    assert!(hints::run(&mut worker, minted).iter().all(is_stored));
+    compact_all(&store);
+    for file in [data_file(&config), config.directory.join("data/hints/data.mdb")] {
+        let bytes = fs::metadata(&file).unwrap().len() / COUNT as u64;
+        assert!(bytes <= 2_500, "{bytes} bytes for each value in {file:?}");
+    }
+}
+
+#[test]
+fn a_copy_that_is_larger_than_its_file_is_discarded() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = one_shard(directory.path());
+    let (store, mut random) = (open(&config), Random::new(1));
+    let noise = |number| put(&name(number), (0..1_400).map(|_| random.next_u64() as u8).collect::<Vec<_>>());
+    assert!(Worker::new(&store).run((0..KEPT).map(noise).collect()).iter().all(is_stored));
+    compact_all(&store);
+    // This adds a dictionary to the copy, and saves next to nothing.
+    store.prepare(dynamo::upgrade::ClusterVersion::FENCES).unwrap();
+    store.set_compressed_buckets(["default".to_owned()].into());
+    let length = || fs::metadata(data_file(&config)).unwrap().len();
+    let (before, freed_bytes) = (length(), compact_all(&store));
+    assert!(length() + freed_bytes <= before, "{before} bytes, then {}, with {freed_bytes} freed", length());
+}
+
+#[test]
 fn writes_and_checkpoints_during_compactions_reach_the_new_file() {
+    write_during_compactions(open);
+}
+
+#[test]
+#[ignore = "long"]
+fn writes_during_compactions_of_a_compressed_bucket_reach_the_new_file() {
+    write_during_compactions(open_compressed);
+}
+
+fn write_during_compactions(open: fn(&StoreConfig) -> Store) {
     let directory = tempfile::tempdir().unwrap();
     // A size limit makes checkpoints frequent. Without a cache, every read sees the tables.
     let config = StoreConfig { max_bytes: Some(96 << 20), cache_bytes: 0, ..one_shard(directory.path()) };

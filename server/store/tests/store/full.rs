@@ -12,7 +12,7 @@ use store::{Health, Pressure, Store, StoreConfig};
 
 use crate::{
     disk::{Disk, fill_file},
-    support::{Worker, config, delete, is_stored, open, put, values},
+    support::{Worker, config, delete, is_stored, open, open_compressed, put, values},
 };
 
 const VALUE_BYTES: usize = 1_500;
@@ -99,6 +99,22 @@ fn a_store_that_has_used_its_budget_refuses_keeps_and_deletes() {
         let length = fs::metadata(&file).unwrap().len();
         assert!(length <= max_bytes + (256 << 10), "{length} bytes of a budget of {max_bytes}");
     }
+}
+
+#[test]
+#[ignore = "long"]
+fn a_compressed_bucket_holds_more_within_the_budget_and_is_deleted_from_when_full() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open_compressed(&StoreConfig { max_bytes: Some(2 << 20), shards: Some(1), ..config(directory.path()) });
+    let stored = fill(&store, 0);
+    assert!(stored.len() * VALUE_BYTES > 2 << 20, "{} values", stored.len());
+    for group in stored[..200].chunks(50) {
+        assert!(
+            Worker::new(&store).run(group.iter().map(|number| delete(&name(*number))).collect()).iter().all(is_stored)
+        );
+    }
+    assert!(store.verify().is_sound());
+    check_held(&store, &stored.iter().enumerate().map(|(at, number)| (*number, at >= 200)).collect());
 }
 
 #[test]

@@ -3,13 +3,13 @@
 
 use std::path::Path;
 
-use dynamo::replica::ReplicaReply;
+use dynamo::{random::Random, replica::ReplicaReply};
 use store::{Health, OpenError, Store, StoreConfig};
 
 use crate::{
     damage::copy_directory,
     pages::{Harm, Kind, damage},
-    support::{Worker, config, is_stored, open, put, read_of, values},
+    support::{Worker, config, is_stored, open, open_compressed, put, read_of, values},
 };
 
 /// So many that the blocks need a branch.
@@ -22,14 +22,15 @@ fn name(number: usize) -> String {
     format!("key {number}")
 }
 
-/// Most share blocks, some share leaves, and some have pages of their own.
+/// Most share blocks, some share leaves, and some have pages of their own, compressed or not.
 fn content(number: usize) -> Vec<u8> {
     let length = match number % 40 {
         0 => 5_000,
         1 | 2 => 900,
         _ => 350,
     };
-    vec![number as u8; length]
+    let mut random = Random::new(number as u64);
+    (0..length).map(|at| if at < length * 3 / 4 { random.next_u64() as u8 } else { 0 }).collect()
 }
 
 fn uncached(directory: &Path) -> StoreConfig {
@@ -42,7 +43,7 @@ fn write(store: &Store, numbers: std::ops::Range<usize>) -> Vec<usize> {
     numbers.zip(outcomes).filter(|(_, outcome)| is_stored(outcome)).map(|(number, _)| number).collect()
 }
 
-fn prepared() -> tempfile::TempDir {
+fn prepared(open: fn(&StoreConfig) -> Store) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     let store = open(&uncached(directory.path()));
     for first in (0..KEYS).step_by(100) {
@@ -99,8 +100,8 @@ fn check(original: &Path, kind: Kind, harm: Harm, is_open: bool) {
 }
 
 /// Checks one of every so many cases. The step must share no factor with the number of harms.
-fn check_every(step: usize) {
-    let original = prepared();
+fn check_every(step: usize, create: fn(&StoreConfig) -> Store) {
+    let original = prepared(create);
     let cases = Kind::OF_SHARD.into_iter().flat_map(|kind| Harm::ALL.map(|harm| (kind, harm)));
     // An open store notices a page number that leads to an old copy only with its next checkpoint or scrub.
     let open = cases.clone().filter(|(_, harm)| *harm != Harm::Pointer).map(|case| (case, true));
@@ -111,18 +112,26 @@ fn check_every(step: usize) {
 
 #[test]
 fn damage_in_any_kind_of_page_is_never_taken_for_absence() {
-    check_every(5);
+    check_every(5, open);
 }
 
 #[test]
 #[ignore = "long"]
 fn no_kind_of_damage_in_any_kind_of_page_is_taken_for_absence() {
-    check_every(1);
+    check_every(1, open);
+    check_every(1, open_compressed);
+}
+
+#[test]
+fn a_destroyed_page_of_a_dictionary_loses_nothing_and_does_not_prevent_salvage() {
+    let directory = prepared(open_compressed);
+    damage(&directory.path().join("data/shard-0/data.mdb"), Kind::Overflow("stamps"), Harm::Zeros);
+    check(directory.path(), Kind::Leaf("blocks"), Harm::Count, true);
 }
 
 #[test]
 fn a_leaf_of_blocks_that_has_lost_entries_is_repaired_with_what_only_the_journal_has() {
-    let original = prepared();
+    let original = prepared(open);
     for is_open in [false, true] {
         check(original.path(), Kind::Leaf("blocks"), Harm::Count, is_open);
     }
@@ -132,7 +141,7 @@ fn a_leaf_of_blocks_that_has_lost_entries_is_repaired_with_what_only_the_journal
 
 #[test]
 fn a_shard_that_has_lost_records_stays_damaged_after_a_restart() {
-    let directory = prepared();
+    let directory = prepared(open);
     damage(&directory.path().join("data/shard-0/data.mdb"), Kind::Overflow("blocks"), Harm::Zeros);
     let (config, numbers) = (uncached(directory.path()), (0..KEYS).collect::<Vec<_>>());
     let lost = unreadable(&open(&config), &numbers, "before");

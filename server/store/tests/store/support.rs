@@ -17,6 +17,7 @@ use dynamo::{
     peer::{TreeAnswer, TreePath, TreeQuery, TreeRequest, TreeSum},
     record,
     replica::{MintBasis, ReplicaAction, ReplicaReply, ReplicaRequest, Write, WriteOperation},
+    upgrade::ClusterVersion,
     version::Content,
 };
 use store::{Completion, CompletionQueue, Progress, Store, StoreConfig, Submission};
@@ -40,6 +41,14 @@ pub(crate) fn config(directory: &Path) -> StoreConfig {
 pub(crate) fn open(config: &StoreConfig) -> Store {
     let store = Store::open(config).unwrap();
     store.create_partitions((0..1 << BITS).map(view_of_prefix)).unwrap();
+    store
+}
+
+/// The same, with the bucket of [`address`] compressed.
+pub(crate) fn open_compressed(config: &StoreConfig) -> Store {
+    let store = open(config);
+    store.prepare(ClusterVersion::FENCES).unwrap();
+    store.set_compressed_buckets(["default".to_owned()].into());
     store
 }
 

@@ -1,0 +1,33 @@
+//! Selects the buckets that are compressed ([`crate::lmdb::compression`]), and reports how well that works.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use super::store::Store;
+use crate::{
+    lmdb::{dictionaries, pages::Pages},
+    shard::bucket_sizes::bucket_stamp_name,
+};
+
+impl Store {
+    /// Selects the buckets whose records checkpoints and compactions compress, once the directory has format 7. Until the
+    /// first call, those that have compressed records stay selected. Does not block.
+    pub fn set_compressed_buckets(&self, names: BTreeSet<String>) {
+        let names = Arc::new(names);
+        for shard in self.shards() {
+            shard.tables.current().mapping.state.compression.selection().requested = Some(Arc::clone(&names));
+        }
+    }
+
+    /// The plain and the stored bytes of a bucket's records; `None` if none of them is compressed. Records that await
+    /// their checkpoint count as plain. Reads two stamps of each shard.
+    pub fn compression(&self, bucket: &str) -> Option<(u64, u64)> {
+        let (mut plain_bytes, mut saved_bytes) = (0, 0);
+        for shard in self.shards() {
+            let usage = dictionaries::usage(&Pages::mapped(&*shard.tables.for_reading()).ok()?, bucket);
+            plain_bytes +=
+                shard.bucket_bytes(&bucket_stamp_name(bucket.as_bytes())).unwrap_or(0).max(usage.plain_bytes);
+            saved_bytes += usage.plain_bytes.saturating_sub(usage.stored_bytes);
+        }
+        (saved_bytes > 0).then_some((plain_bytes, plain_bytes - saved_bytes))
+    }
+}

@@ -1,0 +1,156 @@
+//! Compresses records on their way into the tables. Each transaction uses only dictionaries of which it finds, or itself
+//! stores, two sound copies. So no record is durable before its dictionary, and none refers to one that is already lost.
+
+use std::{
+    borrow::Cow,
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+};
+
+use dynamo::record;
+
+use super::{
+    dictionaries::{self, Copies, Usage, bucket_name, usage_name},
+    packing,
+    pages::Pages,
+    schema::{BLOCKS, RECORDS, STAMPS},
+    stamps::encode_stamp,
+    traits::Journalled,
+};
+use crate::{
+    disk::filesystem,
+    format::compressed::{Compressed, Encoder},
+};
+
+/// One damaged page must not make thousands of records unreadable.
+const COPIES: usize = 2;
+
+/// No space is reserved for dictionaries, so they are added only while the disk has this much that is not reserved.
+const SPARE_BYTES: u64 = 4 << 20;
+
+/// A change as LMDB gets it: the table, the key, and the value unless the key is deleted.
+pub(crate) type StoredChange<'c> = (&'static str, Cow<'c, [u8]>, Option<Cow<'c, [u8]>>);
+
+/// The changes of one bucket.
+#[derive(Default)]
+struct BucketChanges {
+    /// The positions of the records to compress.
+    records: Vec<usize>,
+    /// The compressed records that are overwritten or removed.
+    replaced: Usage,
+}
+
+/// Notes which buckets are compressed in a file that was just opened. If its stamps can't be read, nothing can be written
+/// to it either.
+pub(super) fn open(tables: &impl Journalled) {
+    let buckets = Pages::mapped(tables).ok().and_then(|pages| dictionaries::buckets(&pages).ok());
+    *tables.mapping().state.compression.stored() = Arc::new(buckets.unwrap_or_default());
+}
+
+/// Compresses the records among the changes of a transaction, and adds the stamps that they need.
+pub(crate) fn compress(tables: &impl Journalled, changes: &mut Vec<StoredChange<'_>>) -> heed::Result<()> {
+    let buckets = by_bucket(tables, changes)?;
+    if buckets.is_empty() {
+        return Ok(());
+    }
+    let (pages, mut encoder, mut stamps) = (Pages::mapped(tables)?, Encoder::default(), Vec::new());
+    let (state, has_room) = (&*tables.mapping().state, has_room(tables));
+    for (bucket, BucketChanges { records, replaced }) in buckets {
+        if !records.is_empty() {
+            let train = || {
+                let records = records.iter().filter_map(|at| changes[*at].2.as_deref());
+                state.compression.trainer().train(&bucket, records, !state.is_copy.load(Ordering::Relaxed))
+            };
+            let Copies { names, mut sound } = dictionaries::copies(&pages, &bucket)?;
+            let missing = COPIES.saturating_sub(sound.iter().filter(|copy| Some(*copy) == sound.last()).count());
+            let dictionary = if missing == 0 || has_room { sound.pop().or_else(train) } else { None };
+            if let Some(dictionary) = &dictionary {
+                let numbered = (0_u32..).map(|number| format!("{}{number}", usage_name(&bucket)));
+                let unused = numbered.filter(|name| !names.contains(name));
+                stamps.extend(unused.take(missing).map(|name| stamp(name, dictionary)));
+            }
+            encoder.set_dictionary(dictionary.as_deref());
+        }
+        let before = dictionaries::usage(&pages, &bucket);
+        let mut plain_bytes = before.plain_bytes.saturating_sub(replaced.plain_bytes);
+        let mut stored_bytes = before.stored_bytes.saturating_sub(replaced.stored_bytes);
+        for at in records {
+            if let Some(record) = &mut changes[at].2
+                && let Some(compressed) = encoder.compress(record)
+            {
+                plain_bytes += record.len() as u64;
+                stored_bytes += compressed.len() as u64;
+                *record = compressed.into();
+            }
+        }
+        if before != (Usage { plain_bytes, stored_bytes }) {
+            stamps.push(stamp(usage_name(&bucket), [plain_bytes, stored_bytes].map(u64::to_le_bytes).as_flattened()));
+            let mut stored = state.compression.stored();
+            if !stored.contains(&bucket) {
+                Arc::make_mut(&mut stored).insert(bucket);
+            }
+        }
+    }
+    changes.append(&mut stamps);
+    Ok(())
+}
+
+/// The plain bytes of the compressed records that a copy of this file would store plain.
+pub(crate) fn bytes_to_decompress(tables: &impl Journalled) -> heed::Result<u64> {
+    let (pages, selected) = (Pages::copied(tables)?, tables.mapping().state.compression.selected());
+    Ok(dictionaries::buckets(&pages)?
+        .difference(&selected)
+        .map(|bucket| dictionaries::usage(&pages, bucket).plain_bytes)
+        .sum())
+}
+
+/// Whether a file is far from full. A quarter of its size limit is more than the pending checkpoints can need.
+pub(crate) fn has_room(tables: &impl Journalled) -> bool {
+    let info = tables.env().info();
+    info.last_page_number * tables.mapping().page_bytes <= info.map_size / 4 * 3
+        && filesystem::available_bytes(tables.file()) >= SPARE_BYTES
+}
+
+/// Finds the changes that compression concerns.
+fn by_bucket(tables: &impl Journalled, changes: &[StoredChange<'_>]) -> heed::Result<BTreeMap<String, BucketChanges>> {
+    let (state, mut buckets) = (&tables.mapping().state.compression, BTreeMap::<String, BucketChanges>::new());
+    let selected = state.selected();
+    let stored = Arc::clone(&state.stored());
+    if selected.is_empty() && stored.is_empty() {
+        return Ok(buckets);
+    }
+    let pages = Pages::mapped(tables)?;
+    for (at, (_, key, record)) in changes.iter().enumerate().filter(|(_, (table, ..))| *table == RECORDS) {
+        let bucket = record.as_deref().and_then(record::bucket).and_then(bucket_name);
+        if let Some(bucket) = bucket.filter(|bucket| selected.contains(*bucket)) {
+            buckets.entry(bucket.to_owned()).or_default().records.push(at);
+        }
+        if bucket.is_none_or(|bucket| stored.contains(bucket))
+            && let Some(old) = stored_record(&pages, key)
+            && let Some(compressed) = Compressed::parse(&old)
+            && let Some(bucket) = bucket_name(compressed.bucket())
+        {
+            let replaced = &mut buckets.entry(bucket.to_owned()).or_default().replaced;
+            replaced.plain_bytes += compressed.plain_bytes() as u64;
+            replaced.stored_bytes += old.len() as u64;
+        }
+    }
+    Ok(buckets)
+}
+
+/// Unlike [`packing::find`], it does not prove absence, and leaves damage to the checks before the write.
+fn stored_record<'p>(pages: &'p Pages<'_>, key: &[u8]) -> Option<Cow<'p, [u8]>> {
+    let long = pages.seek(RECORDS, key).ok()?;
+    if long.key().ok()? == Some(key) {
+        return long.value().ok();
+    }
+    packing::find_in_blocks(&pages.seek(BLOCKS, key).ok()?, key).ok()?
+}
+
+fn stamp(name: String, content: &[u8]) -> StoredChange<'static> {
+    let stamp = encode_stamp(&name, content);
+    (STAMPS, name.into_bytes().into(), Some(stamp.into()))
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

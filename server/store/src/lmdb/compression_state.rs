@@ -1,0 +1,220 @@
+//! What compression keeps in memory for a data file: which buckets it applies to, samples for training dictionaries,
+//! and decoded dictionaries. None of it is needed to read the file.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    fmt,
+    num::NonZeroU32,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock},
+    time::{Duration, Instant},
+};
+
+use xxhash_rust::xxh3::xxh3_64;
+use zstd::zstd_safe::DDict;
+
+use crate::format::compressed::eligible;
+
+/// Four pages, less the headers. Twice as much shrinks JSON values by only 2% more.
+const DICTIONARY_BYTES: usize = (16 << 10) - 64;
+
+/// A bucket with less data would not win back the space of its dictionary.
+const SAMPLE_BYTES_MIN: usize = if cfg!(test) { 8 << 10 } else { 128 << 10 };
+
+/// Training on this much takes some tens of milliseconds, and more gains nothing.
+const SAMPLE_BYTES_MAX: usize = 256 << 10;
+
+/// A dictionary helps only with the beginning of a long value.
+const SAMPLED_VALUE_BYTES_MAX: usize = 4 << 10;
+
+/// The samples of all buckets of a file: enough for 16 at a time.
+const SAMPLES_BYTES_MAX: usize = 2 << 20;
+
+/// Older samples are dropped first, so that idle buckets do not keep others from being sampled.
+const SAMPLE_STALE_AFTER: Duration = Duration::from_secs(600);
+
+/// After a training, checkpoints do none for this multiple of its duration.
+const TRAINING_PAUSE_FACTOR: u32 = 9;
+
+/// About 3 MiB. Decoding a dictionary again takes some microseconds.
+const CACHED_DICTIONARIES_MAX: usize = 64;
+
+type Buckets = Arc<BTreeSet<String>>;
+type Dictionary = Arc<DDict<'static>>;
+
+#[derive(Debug, Default)]
+pub(crate) struct CompressionState {
+    /// Shared with the copies that replace the file.
+    selection: OnceLock<Arc<Mutex<Selection>>>,
+    /// The buckets that have had compressed records in the file.
+    stored: Mutex<Buckets>,
+    trainer: Mutex<Trainer>,
+}
+
+/// The buckets whose records are compressed when they are written.
+#[derive(Debug)]
+pub(crate) struct Selection {
+    /// Whether the format of the directory allows compression.
+    pub(crate) is_allowed: bool,
+    pub(crate) requested: Option<Buckets>,
+    /// Those that were compressed when the file was opened. They apply until there is a request.
+    initial: Buckets,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Trainer {
+    samples: BTreeMap<String, Sample>,
+    sampled_bytes: usize,
+    /// The buckets for which zstd found no dictionary.
+    failed: BTreeSet<String>,
+    paused_until: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Sample {
+    values: Vec<u8>,
+    lengths: Vec<usize>,
+    began: Instant,
+}
+
+/// The dictionaries that the readers of one commit have decoded, by id and bucket.
+#[derive(Default)]
+pub(super) struct DictionaryCache(RwLock<VecDeque<(NonZeroU32, String, Dictionary)>>);
+
+impl CompressionState {
+    pub(crate) fn selection(&self) -> MutexGuard<'_, Selection> {
+        self.shared_selection().lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn selected(&self) -> Buckets {
+        let selection = self.selection();
+        Arc::clone(selection.requested.as_ref().filter(|_| selection.is_allowed).unwrap_or(&selection.initial))
+    }
+
+    /// Makes a new file compress the same buckets as `original`, from now on.
+    pub(super) fn follow(&self, original: &Self) {
+        self.selection.get_or_init(|| Arc::clone(original.shared_selection()));
+    }
+
+    pub(super) fn stored(&self) -> MutexGuard<'_, Buckets> {
+        self.stored.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn trainer(&self) -> MutexGuard<'_, Trainer> {
+        self.trainer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn shared_selection(&self) -> &Arc<Mutex<Selection>> {
+        let initial = || Selection { is_allowed: false, requested: None, initial: Arc::clone(&self.stored()) };
+        self.selection.get_or_init(|| Arc::new(Mutex::new(initial())))
+    }
+}
+
+impl Trainer {
+    /// Samples records of a bucket, and returns a new dictionary once there are enough. With `is_paced`, training takes
+    /// at most a tenth of the time.
+    pub(super) fn train<'r>(
+        &mut self,
+        bucket: &str,
+        records: impl Iterator<Item = &'r [u8]>,
+        is_paced: bool,
+    ) -> Option<Vec<u8>> {
+        if self.failed.contains(bucket) {
+            return None;
+        }
+        let (began, mut buffer) = (Instant::now(), Vec::new());
+        let mut sample = self.take(bucket).unwrap_or(Sample { values: Vec::new(), lengths: Vec::new(), began });
+        for record in records {
+            if sample.values.len() + SAMPLED_VALUE_BYTES_MAX <= SAMPLE_BYTES_MAX
+                && let Some(split) = eligible(record, &mut buffer)
+            {
+                let length = split.values.len().min(SAMPLED_VALUE_BYTES_MAX);
+                sample.values.extend_from_slice(&split.values[..length]);
+                sample.lengths.push(length);
+            }
+        }
+        if sample.values.len() < SAMPLE_BYTES_MIN || is_paced && self.paused_until.is_some_and(|until| began < until) {
+            self.keep(bucket, sample);
+            return None;
+        }
+        let trained = zstd::dict::from_continuous(&sample.values, &sample.lengths, DICTIONARY_BYTES);
+        self.paused_until = Some(Instant::now() + began.elapsed() * TRAINING_PAUSE_FACTOR);
+        let Ok(mut dictionary) = trained else {
+            self.failed.insert(bucket.to_owned());
+            return None;
+        };
+        // The id that zstd assigns ignores the entropy tables, so a lost dictionary could share it with its successor.
+        let id = (xxh3_64(&dictionary) as u32).max(1);
+        dictionary[4..8].copy_from_slice(&id.to_le_bytes());
+        Some(dictionary)
+    }
+
+    fn take(&mut self, bucket: &str) -> Option<Sample> {
+        self.samples.remove(bucket).inspect(|sample| self.sampled_bytes -= sample.values.len())
+    }
+
+    /// Beyond the memory limit it drops the smallest samples, so that some are completed however many buckets compete.
+    fn keep(&mut self, bucket: &str, sample: Sample) {
+        self.sampled_bytes += sample.values.len();
+        self.samples.insert(bucket.to_owned(), sample);
+        if self.sampled_bytes > SAMPLES_BYTES_MAX {
+            let mut samples: Vec<_> = std::mem::take(&mut self.samples).into_iter().collect();
+            samples
+                .sort_by_cached_key(|(_, sample)| (sample.began.elapsed() < SAMPLE_STALE_AFTER, sample.values.len()));
+            for (bucket, sample) in samples {
+                // With some slack, so that this is rare.
+                if self.sampled_bytes > SAMPLES_BYTES_MAX - SAMPLE_BYTES_MAX {
+                    self.sampled_bytes -= sample.values.len();
+                } else {
+                    self.samples.insert(bucket, sample);
+                }
+            }
+        }
+    }
+}
+
+impl DictionaryCache {
+    pub(super) fn get(
+        &self,
+        bucket: &str,
+        id: NonZeroU32,
+        load: impl FnOnce() -> Option<DDict<'static>>,
+    ) -> Option<Dictionary> {
+        let cached = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        if let Some((.., dictionary)) = cached.iter().find(|(other, name, _)| *other == id && name == bucket) {
+            return Some(Arc::clone(dictionary));
+        }
+        drop(cached);
+        let dictionary = Arc::new(load()?);
+        let mut cached = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        cached.push_front((id, bucket.to_owned(), Arc::clone(&dictionary)));
+        cached.truncate(CACHED_DICTIONARIES_MAX);
+        Some(dictionary)
+    }
+
+    pub(super) fn clear(&self) {
+        self.0.write().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+}
+
+impl fmt::Debug for DictionaryCache {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("DictionaryCache").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{SAMPLES_BYTES_MAX, Trainer};
+    use crate::lmdb::compression::tests::{json, record_with};
+
+    #[test]
+    fn thousands_of_buckets_are_sampled_within_the_memory_limit_and_still_get_dictionaries() {
+        let mut trainer = Trainer::default();
+        let trained = (0..10).find_map(|round| {
+            let record = record_with(round, &[json(round)]);
+            assert!(trainer.samples.values().map(|sample| sample.values.len()).sum::<usize>() <= SAMPLES_BYTES_MAX);
+            (0..5_000).find_map(|bucket| trainer.train(&bucket.to_string(), [&record[..]].into_iter(), true))
+        });
+        assert!(trained.is_some());
+    }
+}

@@ -1,0 +1,122 @@
+//! Reads compression dictionaries, and the records that need them. They are stamps of the file that has those records:
+//!
+//! | name | content |
+//! |---|---|
+//! | `zstd/BUCKET/` | the plain and the stored bytes of the bucket's compressed records, 2 × u64 |
+//! | `zstd/BUCKET/NUMBER` | one copy of a zstd dictionary, which contains its id |
+//!
+//! A copy is never changed or deleted, so LMDB never follows its pages. A compaction or a salvage leaves all these stamps
+//! behind, and the new file gets its own.
+
+use std::{collections::BTreeSet, ops::ControlFlow};
+
+use dynamo::{layout::bucket_of, record};
+use zstd::zstd_safe::{self, DDict};
+
+use super::{cursor::Cursor, page::Result, pages::Pages, schema::STAMPS, stamps::stamp_content};
+use crate::format::compressed::Compressed;
+
+/// Sorts after all other stamps, so that no lookup of those meets a damaged dictionary.
+pub(super) const PREFIX: &str = "zstd/";
+
+/// What the compressed records of a bucket take in a file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Usage {
+    pub(crate) plain_bytes: u64,
+    pub(crate) stored_bytes: u64,
+}
+
+/// The copies of a bucket's dictionaries.
+#[derive(Default)]
+pub(super) struct Copies {
+    /// The stamps of all, including the damaged ones.
+    pub(super) names: Vec<String>,
+    pub(super) sound: Vec<Vec<u8>>,
+}
+
+/// Like [`record::unpack`], for compressed records too.
+pub(crate) fn unpack<'r>(pages: &Pages<'_>, stored: &[u8], record: &'r mut Vec<u8>) -> Option<&'r [u8]> {
+    let Some(compressed) = Compressed::parse(stored) else { return record::unpack(stored, record) };
+    let dictionary = compressed.dictionary_id().zip(bucket_name(compressed.bucket())).and_then(|(id, bucket)| {
+        pages.roots.dictionaries.get(bucket, id, || {
+            let sound = copies(pages, bucket).ok()?.sound;
+            DDict::try_create(sound.iter().find(|copy| zstd_safe::get_dict_id_from_dict(copy) == Some(id))?)
+        })
+    });
+    compressed.decompress(dictionary.as_deref(), record);
+    Some(record)
+}
+
+/// The record that is stored as these bytes, in `buffer` if they are packed or compressed.
+pub(crate) fn unpacked<'r>(pages: &Pages<'_>, stored: &'r [u8], buffer: &'r mut Vec<u8>) -> &'r [u8] {
+    unpack(pages, stored, buffer).unwrap_or(stored)
+}
+
+/// The buckets that have a damaged copy. Readers load dictionaries from the file again, so that a scrub then finds the
+/// records that a restart would lose.
+pub(crate) fn scrub(pages: &Pages<'_>) -> Result<BTreeSet<String>> {
+    pages.roots.dictionaries.clear();
+    let mut buckets = buckets(pages)?;
+    buckets.retain(|bucket| !copies(pages, bucket).is_ok_and(|copies| copies.sound.len() == copies.names.len()));
+    Ok(buckets)
+}
+
+/// Zero if the stamp is absent or damaged: no record depends on it.
+pub(crate) fn usage(pages: &Pages<'_>, bucket: &str) -> Usage {
+    let name = usage_name(bucket);
+    let read = || {
+        let cursor = pages.seek(STAMPS, name.as_bytes()).ok()?;
+        cursor.key().ok()?.filter(|key| *key == name.as_bytes())?;
+        let stamp = cursor.value().ok()?;
+        let [plain, stored] = stamp_content(&name, &stamp)?.as_chunks().0 else { return None };
+        Some(Usage { plain_bytes: u64::from_le_bytes(*plain), stored_bytes: u64::from_le_bytes(*stored) })
+    };
+    read().unwrap_or_default()
+}
+
+/// The number of stamps that this module describes.
+pub(crate) fn stamp_count(pages: &Pages<'_>) -> Result<u64> {
+    let mut count = 0;
+    visit_stamps(pages, PREFIX, |_, _| count += 1)?;
+    Ok(count)
+}
+
+/// The buckets that have had compressed records in a file.
+pub(super) fn buckets(pages: &Pages<'_>) -> Result<BTreeSet<String>> {
+    let mut buckets = BTreeSet::new();
+    visit_stamps(pages, PREFIX, |name, _| {
+        buckets.extend(name[PREFIX.len()..].rsplit_once('/').map(|(bucket, _)| bucket.to_owned()));
+    })?;
+    Ok(buckets)
+}
+
+pub(super) fn copies(pages: &Pages<'_>, bucket: &str) -> Result<Copies> {
+    let (prefix, mut copies) = (usage_name(bucket), Copies::default());
+    visit_stamps(pages, &prefix, |name, cursor| {
+        if name != prefix {
+            copies.names.push(name.to_owned());
+            copies.sound.extend(cursor.value().ok().and_then(|stamp| stamp_content(name, &stamp).map(<[u8]>::to_vec)));
+        }
+    })?;
+    Ok(copies)
+}
+
+pub(super) fn usage_name(bucket: &str) -> String {
+    format!("{PREFIX}{bucket}/")
+}
+
+/// The bucket that a record names. The items of groups share its dictionary.
+pub(super) fn bucket_name(in_record: &[u8]) -> Option<&str> {
+    str::from_utf8(bucket_of(in_record)).ok()
+}
+
+fn visit_stamps(pages: &Pages<'_>, prefix: &str, mut visit: impl FnMut(&str, &Cursor<'_>)) -> Result<()> {
+    let visited = pages.seek(STAMPS, prefix.as_bytes())?.for_each(|cursor| {
+        let Some(name) = cursor.key()?.filter(|name| name.starts_with(prefix.as_bytes())) else {
+            return Ok(ControlFlow::Break(()));
+        };
+        visit(&String::from_utf8_lossy(name), cursor);
+        Ok(ControlFlow::Continue(()))
+    });
+    visited.map(drop)
+}
