@@ -175,12 +175,12 @@ const STORE_RANKS: &[(&str, u8)] = &[
 /// The modules inside each layer of the store, lowest first: a module may use only those before it.
 const STORE_MODULES: &[(&str, &str)] = &[
     ("disk", "filesystem directory_lock ballast health"),
-    ("format", "partitioning block key sorted_entries changeset changeset_codec"),
+    ("format", "partitioning compressed block key sorted_entries changeset changeset_codec"),
     ("group_commit", "latency polling completion queue replies"),
     (
         "lmdb",
-        "schema stamps lock_file file_state mapping traits page header cursor pages audit carving packing \
-         packing_writer guard space tables raw",
+        "schema stamps lock_file compression_state file_state mapping traits page header cursor pages audit carving \
+         dictionaries packing compression packing_writer guard space tables raw",
     ),
     ("wal", "record_cache overlay shared_tables read_view edit read_ahead abort_reason commit_log compaction"),
     ("index", "entries jobs sorted ranking"),
@@ -194,7 +194,7 @@ const STORE_MODULES: &[(&str, &str)] = &[
     ("scrub", "full incremental salvage"),
     (
         "api",
-        "open_snapshots compaction_schedule compactor store cluster_state disk_usage partitions sampling status tree_queries snapshot scan listing rankings sweep scrub",
+        "open_snapshots compaction_schedule compactor store compression cluster_state disk_usage partitions sampling status tree_queries snapshot scan listing rankings sweep scrub",
     ),
 ];
 

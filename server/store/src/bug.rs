@@ -1,6 +1,6 @@
 //! The bug bank of the storage engine: mistakes that one with a journal, overlays, a cache and indexes can make, each
 //! behind a failpoint where it would be made. Only the tests of this crate switch them on (`wal/commit_log/bugs.rs`,
-//! `index/tests/bugs.rs`), to show that they notice every one.
+//! `index/tests/bugs.rs`, `lmdb/compression/tests.rs`), to show that they notice every one.
 
 /// Defines the mistakes, one line each: what goes wrong, its name. Each list has its own test.
 macro_rules! bugs {
@@ -60,6 +60,20 @@ bugs! {
     ForgetSelected,
     /// A scrub does not have the dead index rebuilt.
     ScrubKeepsDeadIndex,
+
+    [COMPRESSION]
+    /// A transaction uses a new dictionary without storing it.
+    RecordBeforeDictionary,
+    /// A salvage does not decompress the records that it finds in pages.
+    SalvageWithoutDictionary,
+    /// A scan, such as an offline dump, does not decompress records.
+    ScanWithoutDictionary,
+    /// The length in a damaged record is allocated.
+    AllocateDamagedLength,
+    /// A record that can't be decompressed reads as absent.
+    UndecodableIsAbsent,
+    /// A group reserves only what it would take if it were compressible.
+    ReserveCompressedSize,
 
     [COMMIT_LOG]
     /// A group is acknowledged before its record is flushed.

@@ -17,6 +17,8 @@ use dynamo::{
 use xxhash_rust::xxh3::xxh3_64;
 use zstd::zstd_safe::{self, CCtx, CDict, DCtx, DDict};
 
+use crate::bug::{self, Bug};
+
 /// In the first byte, where a record has its format.
 const COMPRESSED: u8 = 0x40;
 const CHECKED_AT: usize = 5;
@@ -60,8 +62,9 @@ impl<'s> Compressed<'s> {
     pub(crate) fn parse(stored: &'s [u8]) -> Option<Self> {
         let pieces = pieces(stored)?;
         let values_bytes = usize::try_from(zstd_safe::get_frame_content_size(pieces.values).ok()??).ok()?;
-        let is_sound = stored[1..CHECKED_AT] == checksum(&stored[CHECKED_AT..]) && values_bytes <= VALUES_BYTES_MAX;
-        is_sound.then_some(Self { pieces, values_bytes })
+        let is_sound = stored[1..CHECKED_AT] == checksum(&stored[CHECKED_AT..]);
+        let is_trusted = is_sound || bug::is_on(Bug::AllocateDamagedLength);
+        (is_trusted && values_bytes <= VALUES_BYTES_MAX).then_some(Self { pieces, values_bytes })
     }
 
     pub(crate) fn bucket(&self) -> &'s [u8] {

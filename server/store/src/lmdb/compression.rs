@@ -18,6 +18,7 @@ use super::{
     traits::Journalled,
 };
 use crate::{
+    bug::{self, Bug},
     disk::filesystem,
     format::compressed::{Compressed, Encoder},
 };
@@ -64,7 +65,7 @@ pub(crate) fn compress(tables: &impl Journalled, changes: &mut Vec<StoredChange<
             let Copies { names, mut sound } = dictionaries::copies(&pages, &bucket)?;
             let missing = COPIES.saturating_sub(sound.iter().filter(|copy| Some(*copy) == sound.last()).count());
             let dictionary = if missing == 0 || has_room { sound.pop().or_else(train) } else { None };
-            if let Some(dictionary) = &dictionary {
+            if let Some(dictionary) = dictionary.as_ref().filter(|_| !bug::is_on(Bug::RecordBeforeDictionary)) {
                 let numbered = (0_u32..).map(|number| format!("{}{number}", usage_name(&bucket)));
                 let unused = numbered.filter(|name| !names.contains(name));
                 stamps.extend(unused.take(missing).map(|name| stamp(name, dictionary)));

@@ -16,6 +16,7 @@ use super::{
     stamps::stamp_content,
 };
 use crate::{
+    bug::{self, Bug},
     error::PageError,
     format::{
         block::{Block, BlockKey},
@@ -150,7 +151,8 @@ impl BlockReadAhead<'_, '_> {
                 if end == Some(&key) {
                     continue;
                 }
-                if visit(&key, dictionaries::unpacked(self.pages, stored, &mut self.unpacked)).is_break() {
+                let record = dictionaries::unpacked(self.pages, stored, &mut self.unpacked);
+                if visit(&key, if bug::is_on(Bug::ScanWithoutDictionary) { stored } else { record }).is_break() {
                     return Ok(false);
                 }
             }

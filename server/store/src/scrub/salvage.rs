@@ -13,6 +13,7 @@ use dynamo::{ident::StoreKey, record};
 
 use super::full::verify_partition;
 use crate::{
+    bug::{self, Bug},
     disk::filesystem,
     error::PageError,
     format::{block::Block, changeset::Changeset},
@@ -160,6 +161,7 @@ fn recognise_block(pages: &Pages<'_>, bytes: &[u8], found: &mut RecordVisitor<'_
 fn recognise_record(pages: &Pages<'_>, stored: &[u8], found: &mut RecordVisitor<'_>) -> bool {
     let mut buffer = Vec::new();
     let record = dictionaries::unpacked(pages, stored, &mut buffer);
+    let record = if bug::is_on(Bug::SalvageWithoutDictionary) { stored } else { record };
     let Some(key) = record::claimed_key(record) else { return false };
     let Ok(digest) = record::verify(&key, record) else { return false };
     found(key, digest, record);

@@ -394,7 +394,8 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
         self.is_direct = false;
         self.overlay_max =
             OverlayMax::of(usage.capacity_bytes, self.tables.overlays.cache_bytes_max()).within(self.memory_bytes);
-        let group = SpaceNeeded { bytes: need.bytes + need.writes * WRITE_OVERHEAD_BYTES, ..*need };
+        let bytes = if bug::is_on(Bug::ReserveCompressedSize) { need.bytes / 8 } else { need.bytes };
+        let group = SpaceNeeded { bytes: bytes + need.writes * WRITE_OVERHEAD_BYTES, ..*need };
         let pending = SpaceNeeded {
             writes: group.writes + self.active.entries + self.frozen.entries,
             bytes: group.bytes + self.active.bytes + self.frozen.bytes,

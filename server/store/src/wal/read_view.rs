@@ -16,7 +16,10 @@ use super::{
 use crate::{
     bug::{self, Bug},
     error::{PageError, StorageErrorKind},
-    format::key::{Key, NewValue},
+    format::{
+        compressed::verified_key,
+        key::{Key, NewValue},
+    },
     lmdb::{
         cursor::{Cursor, Visit},
         dictionaries, packing,
@@ -132,6 +135,9 @@ impl<'t, T: Journalled> View<'t, T> {
         let Some(stored) = packing::find(&self.pages, key)? else { return Ok(None) };
         let mut unpacked = Vec::new();
         let is_packed = dictionaries::unpack(&self.pages, &stored, &mut unpacked).is_some();
+        if bug::is_on(Bug::UndecodableIsAbsent) && is_packed && verified_key(&unpacked).is_none() {
+            return Ok(None);
+        }
         Ok(Some(if is_packed { Value::Owned(unpacked.into()) } else { stored.into() }))
     }
 
