@@ -435,8 +435,8 @@ bugs! {
     ImportNotNoted,
     /// A removed region may still send records.
     RemovedRegionAccepted,
-    /// An expired value is stripped without asking the other regions, which may have extended it.
-    StripAsksOneRegion,
+    /// A stripped version wins a merge with a copy that a touch has extended.
+    StrippedBeatsTouch,
     /// The limit of a record counts the owners of one region only.
     FrameLimitOfOneRing,
     /// A node that was removed from its ring, and so missed an audit, still sends its queue to other regions.
@@ -463,7 +463,7 @@ bugs! {
     OldRegionReplicates,
     /// Tombstones are reaped before the regions have recorded each other's generations.
     ReapKeepsGeneration,
-    /// A node leaves the ring before the acceptors have its region's generations.
+    /// A layout is proposed before its acceptors have the region's generations.
     LeavesWithGeneration,
     /// A gateway asks only a partition's former owners for its view, even if they are gone.
     GatewayAsksFormerOwners,

@@ -42,6 +42,8 @@ pub enum Feature {
     Regions,
     /// Fences and pins in records, and canceled updates in counters, sets and maps: older nodes can't read them.
     Fences,
+    /// Eviction, compression and a bucket's own quota: older nodes can't read a table that has them.
+    StorageOptions,
 }
 
 /// What a node reports about itself: `cluster <= prepared <= supported`.
@@ -112,7 +114,7 @@ impl Feature {
             | Self::Restores
             | Self::Autopilot
             | Self::Regions => ClusterVersion::SETTINGS,
-            Self::Fences => ClusterVersion::FENCES,
+            Self::Fences | Self::StorageOptions => ClusterVersion::FENCES,
         }
     }
 }
@@ -185,6 +187,7 @@ impl fmt::Display for Feature {
             Self::DataTypes => "counters, sets, maps, groups and touch",
             Self::Autopilot => "automatic ring changes",
             Self::Regions => "regions",
+            Self::StorageOptions => "the bucket options max_bytes, when_full and compression",
             Self::Fences => "write fences",
         })
     }

@@ -9,7 +9,7 @@ use dynamo::{
     bug::{self, Bug},
     ident::{OpId, StoreKey},
     layout::{Level, View, bucket_of},
-    operation::{Action, Basis, Consistency, ErrorCode, Operation, Outcome},
+    operation::{Action, Basis, Consistency, Operation, Outcome},
     reap::{Entry, Sample, needs_eviction},
     record,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
@@ -22,8 +22,16 @@ use crate::{Cache, ClusterState, Host};
 /// How long a full cache waits for an audit to remove its tombstones. Ring changes and hints can prevent that.
 const AUDIT_WAIT: Duration = Duration::from_secs(8);
 
-/// While the store is nearly full, caches shrink at this interval. It takes a checkpoint to show the freed space.
-const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
+/// While the store is nearly full, a cache's limit falls to its size at this interval: it takes a checkpoint to show the
+/// freed space. Afterward, the limit grows by this fraction at each interval.
+const RESIZE_INTERVAL: Duration = Duration::from_secs(1);
+const GROWTH_DIVISOR: u64 = 32;
+
+/// The lowest limit for lack of space, from which it can grow again in minutes.
+const LIMIT_BYTES_MIN: u64 = 256 << 10;
+
+/// Time for the deletes of other owners to arrive.
+const PEER_WAIT: Duration = Duration::from_millis(10);
 
 /// The pause after a pass that evicted nothing: a multiple of the time spent sampling, and its minimum.
 const IDLE_FACTOR: u32 = 4;
@@ -34,46 +42,60 @@ const IDLE_MIN: Duration = Duration::from_millis(50);
 struct Evictor {
     /// Where the next sample begins: a partition, and a key in it.
     cursor: (u32, Option<StoreKey>),
-    /// Since when the cache has needed eviction and no audit has helped.
-    waiting_since: Option<Duration>,
-    /// Its size at the last pass, if that evicted nothing.
-    idle_bytes: u64,
+    /// Since when it has been waiting for an audit, and this node's mark then. Each audit that removes records raises that.
+    waiting: Option<(Duration, u64)>,
+    /// When its limit last fell and grew.
+    shrunk_at: Duration,
+    grown_at: Duration,
     next_pass: Duration,
 }
 
 /// Never returns.
 pub(super) async fn evict(host: &impl Host) {
-    let (mut evictors, mut shrunk_at) = (BTreeMap::<String, Evictor>::new(), host.uptime());
+    let (mut evictors, mut checked_at) = (BTreeMap::<String, Evictor>::new(), host.uptime());
     loop {
-        let mut caches = host.caches();
-        if !caches.is_empty() && host.elapsed(shrunk_at) >= SHRINK_INTERVAL {
-            shrunk_at = host.uptime();
-            if host.is_store_crowded() {
-                caches.iter_mut().for_each(|cache| cache.bytes_max = cache.bytes_max.min(cache.bytes));
-            }
-        }
+        let caches = host.caches();
         evictors = caches.iter().map(|it| (it.name.clone(), evictors.remove(&it.name).unwrap_or_default())).collect();
         host.reaping().progress().caches.retain(|name, _| evictors.contains_key(name));
-        let passes = evictors.values_mut().zip(&caches).map(|(evictor, cache)| evictor.pass(host, cache));
+        if !caches.is_empty() && host.elapsed(checked_at) >= IDLE_MIN {
+            let is_crowded = host.is_store_crowded();
+            evictors.values_mut().zip(&caches).for_each(|(evictor, cache)| evictor.resize(host, cache, is_crowded));
+            checked_at = host.uptime();
+        }
+        let passes = evictors.values_mut().zip(caches).map(|(evictor, cache)| evictor.pass(host, cache));
         if !join_all(passes).await.contains(&true) {
+            host.sleep(PAUSE_MIN).await;
             host.timeout(host.tuning().reaper_poll, host.reaping().cache_filled.notified()).await;
         }
     }
 }
 
 impl Evictor {
+    /// Lowers the limit of a cache whose quota is more than the store has room for.
+    fn resize(&mut self, host: &impl Host, cache: &Cache, is_crowded: bool) {
+        let (now, mut progress) = (host.uptime(), host.reaping().progress());
+        let limit = &mut progress.cache(&cache.name).limit;
+        if is_crowded && (limit.is_none() || now >= self.shrunk_at + RESIZE_INTERVAL) {
+            *limit = Some(cache.bytes.min(limit.unwrap_or(u64::MAX)).max(LIMIT_BYTES_MIN));
+            (self.shrunk_at, self.grown_at) = (now, now);
+        } else if !is_crowded && now >= self.grown_at + RESIZE_INTERVAL {
+            *limit = limit.map(|bytes| bytes + bytes / GROWTH_DIVISOR).filter(|bytes| *bytes < cache.bytes_max);
+            self.grown_at = now;
+        }
+    }
+
     /// Returns whether it has deleted anything.
-    async fn pass(&mut self, host: &impl Host, cache: &Cache) -> bool {
-        let (began, is_due) = (host.uptime(), needs_eviction(cache.bytes, cache.bytes_max));
-        // It has room, or something else is making some.
-        if !is_due || cache.bytes < self.idle_bytes {
-            (self.waiting_since, self.idle_bytes) = (None, 0);
+    async fn pass(&mut self, host: &impl Host, mut cache: Cache) -> bool {
+        let (began, mark) = (host.uptime(), host.reaping().mark());
+        cache.bytes_max = host.reaping().cache_limit(&cache.name, cache.bytes_max);
+        let is_due = needs_eviction(cache.bytes, cache.bytes_max);
+        if self.waiting.take_if(|(_, before)| !is_due || *before != mark).is_some() {
             host.reaping().progress().cache(&cache.name).is_exhausted = false;
         }
         if !is_due || began < self.next_pass {
             return false;
         }
-        let can_reap = host.reaping().can_audit() && began - *self.waiting_since.get_or_insert(began) < AUDIT_WAIT;
+        let can_reap = began - self.waiting.get_or_insert((began, mark)).0 < AUDIT_WAIT && host.reaping().can_audit();
         let rows = host.partition_statuses();
         let views = rows.iter().filter(|row| !row.is_moved).map(|row| (row.view.prefix, row.view)).collect();
         let (sample, took) = (self.sample(host, &cache.name, &views).await, host.elapsed(began));
@@ -83,10 +105,9 @@ impl Evictor {
         let victims = sample.victims(cache.bytes, cache.bytes_max, can_reap);
         let has_evicted = evict_all(host, &cache.name, victims, &views).await;
         host.reaping().progress().cache(&cache.name).is_exhausted = !has_evicted && !can_reap;
-        (self.idle_bytes, self.next_pass) = match has_evicted {
-            true => (0, began),
-            false => (cache.bytes, host.uptime() + IDLE_MIN.max(took * IDLE_FACTOR)),
-        };
+        if !has_evicted {
+            self.next_pass = host.uptime() + IDLE_MIN.max(took * IDLE_FACTOR);
+        }
         has_evicted
     }
 
@@ -119,49 +140,53 @@ impl Evictor {
     }
 }
 
-/// Returns whether any of the entries is gone. The other owners tend to choose the same ones at the same time, so this
-/// node takes its own share first, and then what they have left.
+/// Returns whether any of the entries is gone here. The other owners tend to choose the same ones at the same time, so
+/// this node takes its own share first, and then what they have left.
 async fn evict_all(host: &impl Host, name: &str, victims: Vec<Entry>, views: &BTreeMap<u32, View>) -> bool {
     let layout = host.layout();
     let partition = |entry: &Entry| layout.partition(&entry.address.store_key.id());
     let (own, others): (Vec<_>, Vec<_>) = victims.into_iter().partition(|entry| is_first(host, partition(entry)));
-    let mut is_any_gone = false;
-    for share in [own, others] {
+    let is_gone = |entry: &Entry| {
+        let (store_key, action) = (entry.address.store_key, ReplicaAction::Digest);
+        match views.get(&partition(entry)).map(|&view| host.reader()(&ReplicaRequest { view, store_key, action })) {
+            Some(ReplicaReply::Digest(digest)) => digest != entry.digest,
+            reply => reply == Some(ReplicaReply::Absent),
+        }
+    };
+    for share in [&own, &others].into_iter().filter(|share| !share.is_empty()) {
         let (mut batch, mut bytes) = (Vec::new(), 0);
-        for entry in share {
-            let Some(&view) = views.get(&partition(&entry)) else { continue };
-            let request = ReplicaRequest { view, store_key: entry.address.store_key, action: ReplicaAction::Digest };
-            if matches!(host.reader()(&request), ReplicaReply::Digest(digest) if digest != entry.digest) {
-                is_any_gone = true;
-                continue;
-            }
+        for entry in share.iter().filter(|entry| !is_gone(entry)) {
             bytes += entry.bytes;
             batch.push(entry);
             if batch.len() >= BATCH_OPERATIONS_MAX || bytes >= BATCH_BYTES_MAX {
                 // Without a majority, every batch would wait for its timeout. The next pass takes another sample.
-                if !evict_batch(host, name, mem::take(&mut batch)).await {
-                    return is_any_gone;
+                if !evict_batch(host, name, mem::take(&mut batch), is_gone).await {
+                    break;
                 }
-                (is_any_gone, bytes) = (true, 0);
+                bytes = 0;
             }
         }
-        is_any_gone |= evict_batch(host, name, batch).await;
+        evict_batch(host, name, batch, is_gone).await;
+        host.sleep(PEER_WAIT).await;
     }
-    is_any_gone
+    own.iter().chain(&others).any(is_gone)
 }
 
-async fn evict_batch(host: &impl Host, name: &str, entries: Vec<Entry>) -> bool {
+/// Returns whether to go on.
+async fn evict_batch(host: &impl Host, name: &str, entries: Vec<&Entry>, is_gone: impl Fn(&Entry) -> bool) -> bool {
     let quorum = Consistency { level: Some(Level::Quorum), ..Consistency::default() };
     let consistency = quorum.in_bucket(name.as_bytes(), &host.layout());
     let of = |entry: &Entry, action| Operation { address: entry.address.clone(), consistency, action };
     let reads = entries.iter().map(|entry| of(entry, Action::Get { without_values: true })).collect();
     let (mut deletes, mut sizes) = (Vec::new(), Vec::new());
-    for (entry, read) in entries.iter().zip(host.execute(reads).await) {
+    let reads = host.execute(reads).await;
+    let is_answered = reads.iter().any(|read| !matches!(read, Outcome::Failed(_)));
+    for (entry, read) in entries.iter().zip(reads) {
         let (context, size) = match read {
             Outcome::Found { siblings, context } if entry.covers(&siblings) => (context, Some(entry.bytes)),
             // It has expired, which is no eviction, but still takes space.
-            Outcome::NotFound { context } => (context, None),
-            Outcome::Found { .. } | Outcome::Stored { .. } | Outcome::Failed(_) => continue,
+            Outcome::NotFound { context } if !is_gone(entry) => (context, None),
+            Outcome::Found { .. } | Outcome::NotFound { .. } | Outcome::Stored { .. } | Outcome::Failed(_) => continue,
         };
         deletes.push(of(entry, Action::Delete { basis: Basis::Context(context), op_id: OpId::NONE, seen_clock: 0 }));
         sizes.push(size);
@@ -171,15 +196,13 @@ async fn evict_batch(host: &impl Host, name: &str, entries: Vec<Entry>) -> bool 
         return false;
     }
     let outcomes = host.execute(deletes).await;
-    let (mut progress, mut is_any_gone) = (host.reaping().progress(), false);
+    let mut progress = host.reaping().progress();
     let cache = progress.cache(name);
     for (outcome, size) in outcomes.into_iter().zip(sizes) {
-        // After a conflict, another owner has evicted it, or a client has replaced it.
-        is_any_gone |= !matches!(&outcome, Outcome::Failed(failure) if failure.code != ErrorCode::Conflict);
         if let (Outcome::Stored { .. }, Some(bytes)) = (outcome, size) {
             cache.evicted += 1;
             cache.evicted_bytes += bytes;
         }
     }
-    is_any_gone
+    is_answered
 }

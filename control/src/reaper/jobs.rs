@@ -6,6 +6,8 @@ use dynamo::{
     layout::Layout,
     operation::Failure,
     reap::{Job, JobResult, Strip, Ticket},
+    region_role::RegionRole,
+    upgrade::Feature,
 };
 use reports::reap::ReapStatus;
 
@@ -98,14 +100,15 @@ pub(super) async fn strip_when_needed(host: &impl Host) {
 }
 
 async fn strip(host: &impl Host, layout: &Layout, strip: &mut Strip) -> Result<(), Failure> {
-    let role = host.region_role();
+    let asks_regions = host.own_versions().cluster < Feature::Fences.since();
+    let role = if asks_regions { host.region_role() } else { RegionRole::STANDALONE };
     let tally = tasks::run(host, layout, strip, || true).await??;
     {
         let totals = &mut host.reaping().progress().totals;
         totals.stripped += tally.removed;
         totals.stripped_bytes += tally.removed_bytes;
     }
-    // Another region may have extended the value in a hint.
+    // The other regions were not asked about hints.
     let Some(horizon) = strip.horizon().filter(|_| !role.is_linked) else { return Ok(()) };
     strip_hints(host, horizon).await
 }

@@ -25,8 +25,11 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 const PRESSURE_PAUSE_MIN: Duration = Duration::from_millis(250);
 const PRESSURE_PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// After such an audit, the pause is also at least this many times its duration.
+/// The pause is also at least as long as the audit, or this many times as long if that removed nothing.
 const FRUITLESS_PAUSE_FACTOR: u32 = 4;
+
+/// Most requests for an audit that reach the leader in one poll interval, however large the ring is.
+const REQUESTS_PER_POLL: usize = 16;
 
 /// What the leader remembers between audits.
 struct Leader<'b> {
@@ -93,7 +96,8 @@ fn take_pressure(host: &impl Host) -> Option<bool> {
 /// again while the pressure lasts.
 async fn forward_pressure(host: &impl Host) {
     loop {
-        host.sleep(2 * host.tuning().reaper_poll).await;
+        let polls = 2 + host.layout().members.len() / REQUESTS_PER_POLL;
+        host.sleep(host.tuning().reaper_poll * polls as u32).await;
         let known = host.members();
         let leader = reap::leader(known.layout()).filter(|leader| Some(*leader) != known.me);
         if (leader.is_some() || !host.region_role().is_primary)
@@ -177,7 +181,7 @@ impl Leader<'_> {
             Ok(tally) if tally.removed > 0 => PRESSURE_PAUSE_MIN,
             _ => (2 * self.pressure_due.1).clamp(PRESSURE_PAUSE_MIN, PRESSURE_PAUSE_MAX),
         };
-        let rest = if pause > PRESSURE_PAUSE_MIN { host.elapsed(began) * FRUITLESS_PAUSE_FACTOR } else { pause };
+        let rest = host.elapsed(began) * if pause > PRESSURE_PAUSE_MIN { FRUITLESS_PAUSE_FACTOR } else { 1 };
         self.pressure_due = (host.uptime() + rest.clamp(pause, RETRY_INTERVAL), pause);
     }
 

@@ -68,6 +68,8 @@ pub struct CacheProgress {
     pub evicted_bytes: u64,
     /// Neither eviction nor an audit is about to make room.
     pub is_exhausted: bool,
+    /// What the store has room for, if that is less than the quota.
+    pub(crate) limit: Option<u64>,
 }
 
 impl Progress {
@@ -159,6 +161,11 @@ impl ReapState {
     pub(crate) fn can_audit(&self) -> bool {
         let progress = self.progress();
         progress.policy.is_some() && progress.waiting_for.is_empty()
+    }
+
+    /// The size that a cache with this quota may have now.
+    pub fn cache_limit(&self, bucket: &str, quota: u64) -> u64 {
+        self.progress().caches.get(bucket).and_then(|cache| cache.limit).map_or(quota, |limit| limit.min(quota))
     }
 
     /// Wakes the evictor, and returns whether it can make room in this cache.

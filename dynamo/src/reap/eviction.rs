@@ -73,8 +73,10 @@ impl Sample {
         self.entries.len() >= SAMPLE_ENTRIES_MAX || self.bytes() >= SAMPLE_BYTES_MAX
     }
 
+    /// Whether it has many tombstones, or values so short that deleting them frees little.
     pub fn needs_audit(&self) -> bool {
-        self.tombstone_bytes > share(self.bytes(), AUDIT_PERCENT, 100)
+        let value_bytes: u64 = self.entries.iter().map(|entry| entry.value_bytes).sum();
+        self.tombstone_bytes > share(self.bytes(), AUDIT_PERCENT, 100) || value_bytes < self.entry_bytes / 2
     }
 
     /// The entries that must go, in order, if the whole bucket takes `bytes`. Unless it `can_reap`, deleting a short

@@ -59,7 +59,7 @@ impl Access {
         let growing = operations.iter().flatten().filter(|it| it.action.is_write() && !adds_nothing(&it.action));
         let names = growing.map(|it| it.address.bucket_name()).filter(|name| previous.replace(*name) != Some(name));
         let is_full = |name: &str| {
-            let most = snapshot.table.bucket_limits(name).stored_bytes;
+            let most = reaping.cache_limit(name, snapshot.table.bucket_limits(name).stored_bytes);
             let bytes = self.store.bucket_bytes(name).unwrap_or(0);
             needs_eviction(bytes, most) && reaping.request_eviction(name) && bytes >= most
         };
@@ -86,6 +86,10 @@ impl Access {
                 && action.is_write()
             {
                 let name = String::from_utf8_lossy(address.bucket_name());
+                if let Some(refusal) = super::storage::lock_refusal(&snapshot.table, &name, action) {
+                    *operation = Err(refusal);
+                    continue;
+                }
                 let partition = layout.partition(&address.store_key.id());
                 if layout.owners(partition).any(|owner| Some(owner) == known.me)
                     && let Some(full) =
@@ -106,7 +110,7 @@ impl Access {
     }
 
     fn refusal(&self, table: &AccessTable, bucket: &str, reaping: &ReapState) -> Option<Failure> {
-        let most = table.bucket_limits(bucket).stored_bytes;
+        let most = reaping.cache_limit(bucket, table.bucket_limits(bucket).stored_bytes);
         if let Some(bytes) =
             (most > 0).then(|| self.store.bucket_bytes(bucket)).flatten().filter(|bytes| *bytes >= most)
         {

@@ -47,9 +47,12 @@ fn the_entries_nearest_to_expiry_are_evicted_in_proportion_to_the_excess() {
 
 #[test]
 fn tombstones_displace_all_entries_only_if_no_audit_can_remove_them() {
-    assert!(!sample_of([expiring(0, 0)]).0.needs_audit());
-    let mut short = object(&expiring(0, 0));
-    short.versions[0].content = Content::Value { bytes: "v".into(), hash: crate::operation::value_hash(b"v") };
+    let [short, long] = [&b"v"[..], &[0; 1_000]].map(|value| {
+        let mut entry = object(&expiring(0, 0));
+        entry.versions[0].content = Content::Value { bytes: value.into(), hash: crate::operation::value_hash(value) };
+        entry
+    });
+    assert_eq!([&short, &long].map(|entry| sample_of([encode(entry)]).0.needs_audit()), [true, false]);
     for (can_reap, expected) in [(true, None), (false, Some(key(1)))] {
         let tombstones = (2..50).map(|number| tombstone(number, 1));
         let (sample, bytes) = sample_of([encode(&short), expiring(1, 0)].into_iter().chain(tombstones));

@@ -42,6 +42,9 @@ impl World {
         if self.plan.changes_ring() {
             self.spawn(node, async |host| decommission::run(&host).await);
         }
+        if self.is_region() {
+            self.spawn(node, async |host| control::ring::handover::run(&host).await);
+        }
         self.start_pilot(node);
     }
 

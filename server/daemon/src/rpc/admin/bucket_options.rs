@@ -61,7 +61,7 @@ impl Admin {
         let overrides = mode == ChangeMode::Override
             && change.evicts == Some(false)
             && self.may(Role::Owner, &bucket)
-            && node.membership.own_versions().cluster >= Feature::Fences.since()
+            && node.membership.own_versions().cluster >= Feature::StorageOptions.since()
             && (is_known || known.len() < PRECAUTIONS_MAX);
         let is_user = self.may(Role::Read, &bucket) || self.may(Role::Write, &bucket);
         if is_user && table.has_storage(&bucket, change) && !overrides {
@@ -74,7 +74,7 @@ impl Admin {
         }
         // A change in a closed region might never reach the others.
         node.membership.regions.role().check_open()?;
-        upgrade::require(&NodeHost::new(node), Feature::Fences, false).await?;
+        upgrade::require(&NodeHost::new(node), Feature::StorageOptions, false).await?;
         if mode == ChangeMode::Check {
             return node.access.check_storage(&bucket, change);
         }
