@@ -112,7 +112,7 @@ fn storage_options_are_set_shown_and_dropped() {
     run("bucket limit pages --stored 3MB").expect(0);
     assert!(run("bucket set pages --max-bytes 4MB --compression zstd").expect(0).err.contains("operator's quota"));
     assert_eq!(options(), r#"3000000 "evict" "zstd""#);
-    assert!(run("bucket list").expect(0).out.contains("evict, zstd"));
+    assert!(String::from_utf8_lossy(&run("bucket list").expect(0).out).contains("evict, zstd"));
     run("bucket drop pages --yes").expect(0);
     run("bucket ensure pages --max-bytes 1MB").expect(0);
     assert_eq!(options(), r#"1000000 "reject" "none""#);
