@@ -442,7 +442,7 @@ impl Reading {
             context => {
                 let context = self.bytes("context", context, CONTEXT_BYTES_MAX)?;
                 // Nodes forward the reaper's deletes to each other.
-                if dynamo::token::expiry_of(self.gather.get(context)).is_none() {
+                if token::expiry_of(self.gather.get(context)).is_none() {
                     released::check_context(self.gather.get(context))?;
                 }
                 Ok(Some(context))
