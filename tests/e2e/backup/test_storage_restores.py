@@ -1,0 +1,45 @@
+"""Restores bring back compressed buckets and their storage options."""
+
+import pytest
+from backups import Command, lines
+from cluster import Cluster
+
+pytestmark = pytest.mark.long
+
+
+def options(command, bucket):
+    described = command(f"bucket describe {bucket}")
+    return described["limits"], described["when_full"], described["compression"]
+
+
+def test_options_are_restored_except_into_a_bucket_that_has_keys(tmp_path):
+    with Cluster(1) as first, Cluster(1) as second:
+        source, target = Command(first), Command(second)
+        source.run("bucket set default --max-bytes 10MB --when-full evict --compression zstd")
+        source.fill(300, 1_000)
+        source.run("node compact")
+        assert source("bucket describe default")["compression_ratio"] > 2
+        source.run("backup create", tmp_path)
+
+        target.run("backup restore", tmp_path)
+        assert target.dump() == source.dump()
+        target.run("kv load - --bucket carts", stdin=lines(1))
+        before = options(target, "carts")
+        for name in ("copy", "carts"):
+            target.run(f"backup restore --bucket default --as-bucket {name}", tmp_path)
+            assert target(f"bucket describe {name}")["keys"] == 300
+        assert options(target, "default") == options(target, "copy") == options(source, "default")
+        assert options(target, "carts") == before
+
+
+def test_a_compressed_bucket_is_restored_into_a_store_of_the_same_size(tmp_path):
+    settings = {"max_bytes": 16 << 20}
+    with Cluster(1, settings) as first, Cluster(1, settings) as second:
+        source, target = Command(first), Command(second)
+        source.run("bucket set default --compression zstd")
+        records = lines(2_400, 10_000).splitlines(keepends=True)
+        for start in range(0, len(records), 100):
+            source.run("kv load -", stdin="".join(records[start : start + 100]))
+        source.run("backup create", tmp_path)
+        target.run("backup restore --wait-timeout 30s", tmp_path)
+        assert target("bucket describe default")["keys"] == len(records)
