@@ -177,8 +177,7 @@ pub(crate) struct Engine {
     pub(crate) seen_clocks: Arc<SeenClocks>,
     updates: Updates,
     locality: Locality,
-    /// First owners that have missed a write of this client, and once they are back, until when they are told so.
-    bypassed: HashMap<LinkId, Option<Instant>>,
+    bypassed: HashMap<LinkId, attempts::Bypass>,
     /// Operations that wait because `in_flight_max` others are under way.
     backlog: VecDeque<OperationTicket>,
     in_flight: usize,

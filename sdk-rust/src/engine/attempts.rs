@@ -1,11 +1,15 @@
 //! The client's part in keeping writes in order: it gives each attempt a limit ([`dynamo::command`]), and tells a
 //! key's first owner when that has missed a write.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use dynamo::{
     bug::{self, Bug},
     command::{Attempt, MARGIN_MS, margin_reduction_ms},
+    ident::StoreKey,
     layout::NodeIndex,
     operation::Receipt,
 };
@@ -20,6 +24,26 @@ use crate::routing::Kind;
 /// How long a first owner that is back is told to catch up. By then its peers have reconnected and told it too.
 const CATCH_UP_FOR: Duration = Duration::from_secs(10);
 
+/// An owner that was bypassed for less time, and for fewer keys, has only paused. Busy nodes do that every few seconds.
+const PAUSE_MAX: Duration = Duration::from_millis(300);
+const PAUSE_KEYS_MAX: usize = 4_096;
+
+/// A first owner that has missed writes of this client.
+#[derive(Debug)]
+pub(super) struct Bypass {
+    began: Instant,
+    /// Once it is back: until when it is told to catch up.
+    until: Option<Instant>,
+    /// The keys that it has missed during pauses. After a longer absence, `None` for all, to cover other clients' writes.
+    keys: Option<BTreeSet<StoreKey>>,
+}
+
+impl Bypass {
+    fn covers(&self, key: &StoreKey) -> bool {
+        self.until.is_none() || self.keys.as_ref().is_none_or(|keys| keys.contains(key))
+    }
+}
+
 impl Engine {
     /// Gives limits to the writes of a call that takes `transfer` to send, and times out after `budget`.
     pub(super) fn set_limits(
@@ -33,10 +57,12 @@ impl Engine {
         let latency = Duration::from_micros(self.health_of(link).map_or(0, |health| health.latency_micros as u64));
         let (margin, wall_ms) = (Duration::from_millis(MARGIN_MS), self.wall_ms(now, link));
         let delay = transfer + 2 * latency.max(self.links[link.0].paced);
-        self.bypassed.retain(|_, until| until.is_none_or(|until| now < until));
+        self.bypassed.retain(|_, bypass| bypass.until.is_none_or(|until| now < until));
         for &ticket in tickets {
             let catches_up = !self.bypassed.is_empty()
-                && self.first_owner(ticket).is_some_and(|(_, first)| self.bypassed.contains_key(&first));
+                && self.first_owner(ticket).zip(self.table.get(ticket)).is_some_and(|((_, first), entry)| {
+                    self.bypassed.get(&first).is_some_and(|it| it.covers(&entry.submission.operation.address.store_key))
+                });
             let has_alternative = self.has_alternative(ticket, link);
             let Some(entry) = self.table.get_mut(ticket) else { continue };
             let can_have_limit = entry.lane.is_none() && Attempt::applies_to(&entry.submission.operation.action);
@@ -94,9 +120,16 @@ impl Engine {
         };
         let Some((node, first)) = self.first_owner(ticket) else { return };
         if entry.last != Some(first) && !receipt.answered.contains(&node) {
-            self.bypassed.insert(first, None);
-        } else if let Some(until) = self.bypassed.get_mut(&first) {
-            until.get_or_insert(now + CATCH_UP_FOR);
+            let bypass = Bypass { began: now, until: None, keys: Some(BTreeSet::new()) };
+            let bypass = self.bypassed.entry(first).or_insert(bypass);
+            if bypass.until.take().is_some() {
+                bypass.began = now;
+            }
+            bypass.keys.take_if(|keys| keys.len() >= PAUSE_KEYS_MAX || !self.links[first.0].is_up());
+            bypass.keys.iter_mut().for_each(|keys| keys.extend([entry.submission.operation.address.store_key]));
+        } else if let Some(bypass) = self.bypassed.get_mut(&first).filter(|bypass| bypass.until.is_none()) {
+            bypass.keys.take_if(|_| now >= bypass.began + PAUSE_MAX);
+            bypass.until = Some(now + CATCH_UP_FOR);
         }
     }
 

@@ -69,6 +69,25 @@ fn a_first_owner_that_missed_a_write_is_told_until_it_has_been_back_for_a_while(
 }
 
 #[test]
+fn after_a_short_pause_a_first_owner_is_told_only_of_the_keys_that_it_missed() {
+    for (away_ms, covers_others) in [(299, false), (300, true)] {
+        let mut bench = bench(3);
+        bench.put("k", 5_000);
+        bench.answer(0, &failed(ErrorCode::Unavailable));
+        bench.answer(0, &stored());
+        bench.pass(away_ms);
+        let mut catches_up = |key| {
+            bench.put(key, 5_000);
+            let attempt = last_attempt(&bench);
+            bench.answer(0, &stored());
+            attempt.catches_up
+        };
+        assert!(catches_up("k") && catches_up("k"));
+        assert_eq!("a b c d e f g h i j l m".split(' ').any(catches_up), covers_others);
+    }
+}
+
+#[test]
 fn where_the_last_writer_wins_a_retry_waits_for_its_fence() {
     for (timeout_ms, wait_ms) in [(5_000, 500), (1_500, 500), (900, 300), (300, 100)] {
         let mut bench = bench(1);
