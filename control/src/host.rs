@@ -148,7 +148,7 @@ pub trait Replica {
     async fn execute(&self, operations: Vec<Operation>) -> Vec<Outcome>;
     /// Whether the store, the disk, the hints or a quota is nearly full. The quotas of caches do not count.
     fn is_short_of_space(&self) -> bool;
-    /// Whether records nearly fill the store, so that fewer of them would help.
+    /// Whether the store is nearly full, and smaller caches would help.
     fn is_store_crowded(&self) -> bool;
     /// In the order of their names.
     fn caches(&self) -> Vec<Cache>;

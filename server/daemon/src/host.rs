@@ -25,6 +25,9 @@ use server::{
 use store::{CompletionQueue, HintSubmission, SCAN_BYTES_MAX, SCAN_RECORDS_MAX, SpaceLevel, SweepPage};
 use tokio::sync::oneshot;
 
+/// Caches keep this share of a nearly full store. Emptying them would gain little.
+const CACHES_KEPT_PERCENT: u64 = 2;
+
 pub(crate) struct NodeHost {
     pub(crate) node: Arc<NodeParts>,
     connections: RefCell<BTreeMap<NodeId, Rc<PeerConnection>>>,
@@ -154,7 +157,10 @@ impl Replica for NodeHost {
     }
 
     fn is_store_crowded(&self) -> bool {
-        self.node.store.status().shards.iter().any(|shard| shard.space_level >= SpaceLevel::Low)
+        let shards = self.node.store.status().shards;
+        let kept_bytes = shards.iter().map(|shard| shard.capacity_bytes).sum::<u64>() / 100 * CACHES_KEPT_PERCENT;
+        shards.iter().any(|shard| shard.space_level >= SpaceLevel::Low)
+            && self.caches().iter().map(|cache| cache.bytes).sum::<u64>() > kept_bytes
     }
 
     fn is_short_of_space(&self) -> bool {

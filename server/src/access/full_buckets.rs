@@ -14,7 +14,7 @@ use dynamo::{
     crdt::update::Update,
     ident::StoreKey,
     layout::View,
-    operation::{Action, ErrorCode, Failure, Operation},
+    operation::{Action, Basis, ErrorCode, Failure, Operation},
     reap::needs_eviction,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
 };
@@ -94,6 +94,7 @@ impl Access {
                 if layout.owners(partition).any(|owner| Some(owner) == known.me)
                     && let Some(full) =
                         self.full_buckets.refusals.get(&name, || self.refusal(&snapshot.table, &name, reaping))
+                    && !(snapshot.table.bucket_storage(&name).evicts && deletes_version(action))
                     && (!adds_nothing(action) || self.is_absent(address.store_key, layout.view(partition)))
                 {
                     *operation = Err(full);
@@ -199,6 +200,11 @@ fn adds_nothing(action: &Action) -> bool {
         Action::Delete { .. } | Action::Touch { .. } => true,
         Action::Get { .. } | Action::Put { .. } | Action::PutIfAbsent { .. } | Action::Increment { .. } => false,
     }
+}
+
+/// Whether it deletes a version that a read has found, perhaps only at other owners.
+fn deletes_version(action: &Action) -> bool {
+    matches!(action, Action::Delete { basis: Basis::Context(_), .. }) && !action.expects_no_version()
 }
 
 fn full(whose: &str, command: &str) -> Failure {
