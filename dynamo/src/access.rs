@@ -353,10 +353,17 @@ impl AccessTable {
 
     /// The quota is the lower of an operator's and the bucket's own [`StorageChange::max_bytes`].
     pub fn bucket_limits(&self, bucket: &str) -> Limits {
-        let limits = value_of(&self.buckets, bucket).unwrap_or_default();
-        let own = value_of(&self.options.max_bytes, bucket);
+        let (limits, own) = (self.operator_limits(bucket), self.own_max_bytes(bucket));
         let lower = own.filter(|own| limits.stored_bytes == 0 || *own < limits.stored_bytes);
         Limits { stored_bytes: lower.unwrap_or(limits.stored_bytes), ..limits }
+    }
+
+    pub fn operator_limits(&self, bucket: &str) -> Limits {
+        value_of(&self.buckets, bucket).unwrap_or_default()
+    }
+
+    pub fn own_max_bytes(&self, bucket: &str) -> Option<u64> {
+        value_of(&self.options.max_bytes, bucket)
     }
 
     pub fn limited_buckets(&self) -> impl Iterator<Item = (&str, Limits)> {
@@ -476,7 +483,7 @@ impl AccessTable {
         if is_beyond { Err(AccessError::SharedTooMuch(name.clone())) } else { Ok(()) }
     }
 
-    /// Replaces all limits of a bucket, including its own `max_bytes`; 0 removes one. Eviction ends with the quota.
+    /// Replaces an operator's limits of a bucket; 0 removes one. Eviction ends if no quota remains.
     pub fn limit_bucket(
         &mut self,
         bucket: String,
@@ -491,10 +498,10 @@ impl AccessTable {
             return Err(AccessError::TooMany);
         }
         let (stamp, value) = (self.next_stamp(wall_ms, node), (limits != Limits::default()).then_some(limits));
-        if limits.stored_bytes == 0 || !self.bucket_storage(&bucket).evicts {
+        let has_quota = limits.stored_bytes > 0 || self.own_max_bytes(&bucket).is_some();
+        if !has_quota || !self.bucket_storage(&bucket).evicts {
             clear(&mut self.options.evicting, &bucket, stamp);
         }
-        clear(&mut self.options.max_bytes, &bucket, stamp);
         self.buckets.insert(bucket, Entry { stamp, value });
         Ok(())
     }

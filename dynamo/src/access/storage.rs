@@ -59,7 +59,7 @@ impl AccessTable {
     /// Whether a bucket already is as a change would leave it.
     pub fn has_storage(&self, bucket: &str, change: StorageChange) -> bool {
         let (storage, quota) = (self.bucket_storage(bucket), self.bucket_limits(bucket).stored_bytes);
-        let has_quota = |wanted: u64| match value_of(&self.options.max_bytes, bucket) {
+        let has_quota = |wanted: u64| match self.own_max_bytes(bucket) {
             Some(own) => own == wanted,
             None => wanted == 0 || (1..=wanted).contains(&quota),
         };
@@ -83,8 +83,8 @@ impl AccessTable {
         if known.len() >= ENTRIES_MAX && !known.contains(bucket) {
             return Err(AccessError::TooMany);
         }
-        let own = change.max_bytes.or(value_of(&self.options.max_bytes, bucket)).filter(|bytes| *bytes > 0);
-        let has_quota = own.is_some() || value_of(&self.buckets, bucket).is_some_and(|limits| limits.stored_bytes > 0);
+        let own = change.max_bytes.or(self.own_max_bytes(bucket)).filter(|bytes| *bytes > 0);
+        let has_quota = own.is_some() || self.operator_limits(bucket).stored_bytes > 0;
         let evicts = change.evicts.unwrap_or(self.bucket_storage(bucket).evicts);
         if evicts && !has_quota {
             return Err(AccessError::NoQuota(bucket.into()));
@@ -157,17 +157,26 @@ mod tests {
         let evicts = |table: AccessTable| table.bucket_storage("pages").evicts;
         let cache = || set(AccessTable::default(), CACHE, 1);
         let resize = StorageChange { evicts: None, ..CACHE };
-        assert!(evicts(limit(cache(), 200, 2)));
-        assert!(!evicts(limit(limit(cache(), 0, 2), 200, 3)));
-
         let stopped = set(cache(), StorageChange { evicts: Some(false), ..NOTHING }, 2);
         assert!(!evicts(merged(limit(cache(), 200, 3), &stopped)));
         assert!(!evicts(merged(set(cache(), resize, 3), &stopped)));
 
         let limited = || limit(AccessTable::default(), 100, 1);
         let started = set(limited(), StorageChange { evicts: Some(true), ..NOTHING }, 2);
+        assert!(evicts(limit(started.clone(), 200, 3)));
+        assert!(!evicts(limit(limit(started.clone(), 0, 3), 200, 4)));
         let without_quota = || merged(limit(limited(), 0, 3), &started);
         assert!(!evicts(limit(without_quota(), 200, 4)) && !evicts(set(without_quota(), resize, 4)));
+    }
+
+    #[test]
+    fn the_limits_of_an_operator_leave_max_bytes_and_eviction() {
+        let mut table = set(AccessTable::default(), CACHE, 1);
+        for (stored_bytes, quota) in [(50, 50), (200, 100), (0, 100)] {
+            table = limit(table, stored_bytes, 2);
+            assert_eq!(table.bucket_limits("pages").stored_bytes, quota);
+            assert!(table.has_storage("pages", CACHE));
+        }
     }
 
     #[test]

@@ -65,7 +65,8 @@ pub struct Describe {
 #[derive(Debug, Args)]
 #[command(
     after_help = "Any limit you omit is removed. A bucket that reaches its storage limit rejects new values, but \
-        reads and deletes still work. --stored replaces the bucket's --max-bytes, and removing the quota ends eviction.
+        reads and deletes still work. The bucket's own quota stays, and applies if it is lower; change it with \
+        `quorate bucket set --max-bytes`. Eviction ends if no quota remains.
 
 Examples:
   quorate bucket limit logs --operations 2000 --bytes 5MB --stored 100GB
@@ -89,8 +90,15 @@ impl Bucket {
             Self::List(List { cluster }) => show(&cluster, None),
             Self::Describe(Describe { name, cluster }) => show(&cluster, Some(&name)),
             Self::Limit(Limit { name, limits, cluster }) => {
-                let limits = limits.limits();
-                ask(&cluster, UsersRequest::Bucket { bucket: name.clone(), limits })?;
+                let asked = limits.limits();
+                let known = ask(&cluster, UsersRequest::Bucket { bucket: name.clone(), limits: asked })?.buckets;
+                let limits = known.into_iter().find(|(bucket, _)| *bucket == name).map_or(asked, |(_, limits)| limits);
+                if limits.stored_bytes != asked.stored_bytes {
+                    eprintln!(
+                        "warning: the bucket's own quota applies; change it with `quorate bucket set {name} --max-bytes \
+                         SIZE`, or remove it with `--max-bytes 0 --when-full reject`"
+                    );
+                }
                 match cluster.output {
                     Output::Json => output::print_json(&json!({"bucket": name, "limits": limits_as_json(&limits)}))?,
                     Output::Table if limits == Limits::default() => output::say!("{name} has no limits")?,

@@ -108,6 +108,7 @@ fn storage_options_are_set_shown_and_dropped() {
     };
     assert!(run("bucket create pages --conflict-rule strong --when-full evict").err.contains("needs a quota"));
     run("bucket create pages --conflict-rule strong --when-full evict --max-bytes 2MB").expect(0);
+    assert!(run("bucket limit pages --operations 1000").expect(0).err.contains("bucket set pages --max-bytes"));
     assert_eq!(options(), r#"2000000 "evict" "none""#);
     run("bucket limit pages --stored 3MB").expect(0);
     assert!(run("bucket set pages --max-bytes 4MB --compression zstd").expect(0).err.contains("operator's quota"));
@@ -116,4 +117,7 @@ fn storage_options_are_set_shown_and_dropped() {
     run("bucket drop pages --yes").expect(0);
     run("bucket ensure pages --max-bytes 1MB").expect(0);
     assert_eq!(options(), r#"1000000 "reject" "none""#);
+
+    run("bucket create logs --level all --when-full evict --stored 1MB").expect(0);
+    assert_eq!(cluster.ask(&["bucket", "limit", "logs", "--stored", "2MB"])["limits"]["stored_bytes"], 2_000_000);
 }

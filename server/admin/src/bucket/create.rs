@@ -1,5 +1,7 @@
 //! Gives a bucket its properties, options and limits. Properties are a change of the ring that is committed by itself.
 
+use std::time::{Duration, Instant};
+
 use dynamo::layout::{BucketProperties, ConflictRule, Level};
 use quorate::buckets::{self, EnsureBucket, OptionChange, Options, WhenFull};
 use serde_json::{Value, json};
@@ -8,6 +10,11 @@ use crate::{
     AdminError, ErrorKind,
     client::{ClusterConnection, CommitResult, Limits, UsersRequest},
 };
+
+/// How long new limits may take to reach another node.
+const QUOTA_WAIT: Duration = Duration::from_secs(10);
+
+const QUOTA_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Fails if the bucket has properties or keys, or if it evicts or compresses.
 pub async fn check_absent(connection: &ClusterConnection, name: &str) -> Result<(), AdminError> {
@@ -28,13 +35,12 @@ pub async fn create(
     name: &str,
     properties: &BucketProperties,
     limits: Limits,
-    mut options: OptionChange,
+    options: OptionChange,
 ) -> Result<CommitResult, AdminError> {
-    // The node that takes the options may not have the limits yet.
-    if options.when_full == Some(WhenFull::Evict) && limits.stored_bytes > 0 {
-        options.max_bytes.get_or_insert(limits.stored_bytes);
-    }
-    buckets::check_options(connection.client(), name, options).await?;
+    // Eviction needs a quota, and that of `limits` is not set yet.
+    let quota = Some(limits.stored_bytes).filter(|bytes| *bytes > 0 && options.when_full == Some(WhenFull::Evict));
+    let with_quota = OptionChange::new(options.max_bytes.or(quota), options.when_full, options.compression);
+    buckets::check_options(connection.client(), name, with_quota).await?;
     // First, because the owner of a bucket may not. Those that an operator has set beforehand stay.
     let replaced = if limits == Limits::default() { None } else { replace_limits(connection, name, limits).await? };
     let first = |before| if before == BucketProperties::default() { Ok(properties.clone()) } else { Err(exists(name)) };
@@ -47,6 +53,9 @@ pub async fn create(
     // With a node down, a strong bucket is created but not confirmed.
     let is_unconfirmed = |error: &AdminError| error.kind == ErrorKind::MaybeApplied;
     if !options.is_empty() && set.as_ref().err().is_none_or(is_unconfirmed) {
+        if quota.is_some() {
+            await_quota(connection, name).await?;
+        }
         buckets::set_options(connection.client(), name, options).await?;
     }
     set
@@ -119,6 +128,18 @@ pub async fn replace_limits(
     let request = UsersRequest::Bucket { bucket: name.to_owned(), limits };
     connection.ask_for_feature(async |node| node.users(request.clone()).await).await?;
     Ok(Some(before))
+}
+
+/// Waits for a new quota to reach the node that takes options, which refuses eviction until then.
+pub async fn await_quota(connection: &ClusterConnection, name: &str) -> Result<(), AdminError> {
+    let began = Instant::now();
+    loop {
+        let options = buckets::list_options(connection.client(), false).await?.remove(name).unwrap_or_default();
+        if options.max_bytes > 0 || began.elapsed() >= QUOTA_WAIT {
+            return Ok(());
+        }
+        tokio::time::sleep(QUOTA_POLL_INTERVAL).await;
+    }
 }
 
 /// Commits the properties that `change` derives from the bucket's current ones.

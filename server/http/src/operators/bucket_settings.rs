@@ -96,7 +96,9 @@ pub(crate) async fn limit(
     let (head, limits): (_, LimitFields) = read(&gateway, &origin, request).await?;
     let (name, limits) = (bucket_of(&name)?, limits.parse()?);
     ask(&gateway, &origin, (&head.uri, &head.headers), move |connection| async move {
-        users::ask(&connection, UsersRequest::Bucket { bucket: name.clone(), limits }).await?;
+        let known = users::ask(&connection, UsersRequest::Bucket { bucket: name.clone(), limits }).await?.buckets;
+        // The bucket's own quota may be lower.
+        let limits = known.into_iter().find(|(bucket, _)| *bucket == name).map_or(limits, |(_, limits)| limits);
         Ok(json!({"bucket": name, "limits": users::limits_as_json(&limits)}))
     })
     .await
