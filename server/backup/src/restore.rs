@@ -5,7 +5,7 @@ use std::time::Duration;
 use admin::{
     AdminError,
     backup::{self, BackupAction, BackupReport},
-    bucket::create::{is_empty, replace_limits, set, set_properties},
+    bucket::create::{await_quota, is_empty, replace_limits, set, set_properties},
     client::{ClusterConnection, Limits, UsersRequest, clock_now, wall_ms},
     format, upgrade, users,
 };
@@ -14,7 +14,7 @@ use dynamo::{
     layout::{BucketProperties, ConflictRule},
     upgrade::{ClusterVersion, Feature},
 };
-use quorate::buckets::{Compression, OptionChange, Options, WhenFull, rule_name};
+use quorate::buckets::{Compression, OptionChange, WhenFull, rule_name};
 use serde::Serialize;
 
 use crate::{
@@ -93,7 +93,7 @@ impl Restore<'_> {
         Ok(verified)
     }
 
-    /// Closes the cluster to clients, and sets the bucket properties.
+    /// Closes the cluster to clients, and sets the buckets' properties and compression.
     async fn prepare(&self) -> Result<Verified> {
         let (id, reports) = (&self.source.manifest.summary.id, self.reports().await?);
         self.check_target(&reports)?;
@@ -105,8 +105,14 @@ impl Restore<'_> {
         self.check_fit(&reports, &verified)?;
         self.apply(BackupAction::BeginRestore { id: id.clone() }).await?;
         self.check_target(&self.reports().await?)?;
+        let users = decode_users(&self.source.manifest.users)?;
         for bucket in verified.buckets.keys() {
             self.configure(bucket, bucket).await?;
+            // The records may not fit uncompressed. Quotas and eviction must wait until the import is complete.
+            if users.bucket_storage(bucket).compresses {
+                let options = OptionChange::new(None, None, Some(Compression::Zstd));
+                retry(self.options.wait, async || set(self.connection, bucket, Ok, false, options).await).await?;
+            }
         }
         self.apply(BackupAction::BeginImport { id: id.clone() }).await?;
         Ok(verified)
@@ -133,29 +139,32 @@ impl Restore<'_> {
             let target = selection.target.as_ref().unwrap_or(bucket);
             let (saved, current) = (manifest.properties(bucket.as_bytes()), connection.layout().bucket(target));
             let lacks_properties = saved != current && current == BucketProperties::default();
-            let limits = Some(users.bucket_limits(bucket)).filter(|limits| *limits != Limits::default());
-            let lacking_limits = limits.filter(|_| limited.iter().all(|(name, _)| name != target));
-            let has_settings = lacks_properties || lacking_limits.is_some() || users.bucket_storage(bucket).compresses;
+            let lacks_limits =
+                users.bucket_limits(bucket) != Limits::default() && limited.iter().all(|(name, _)| name != target);
+            let has_settings = lacks_properties || lacks_limits || users.bucket_storage(bucket).compresses;
             let is_recreated = has_settings && is_empty(connection, target).await?;
             if saved.conflict_rule != current.conflict_rule && !(is_recreated && lacks_properties) {
                 let [saved, current] = [saved.conflict_rule, current.conflict_rule].map(rule_name);
                 let message = format!("bucket {target} has the conflict rule {current}, but the backup has {saved}");
                 return Err(refused(format!("{message}; nothing was changed")).next("use --as-bucket with a new name"));
             }
-            recreated.extend(is_recreated.then_some((bucket, target, lacks_properties, lacking_limits)));
+            recreated.extend(is_recreated.then_some((bucket, target, lacks_properties, lacks_limits)));
         }
-        for (bucket, target, lacks_properties, lacking_limits) in recreated {
+        for (bucket, target, lacks_properties, lacks_limits) in recreated {
             if lacks_properties {
                 self.configure(bucket, target).await?;
             }
-            if let Some(limits) = lacking_limits {
-                replace_limits(connection, target, limits).await?;
+            if lacks_limits {
+                replace_limits(connection, target, users.operator_limits(bucket)).await?;
             }
             // Eviction comes back only with the quota that it was chosen for.
-            let saved = Options::of(&users, bucket);
-            let when_full = lacking_limits.map(|_| saved.when_full).filter(|policy| *policy != WhenFull::default());
-            let compression = Some(saved.compression).filter(|method| *method != Compression::default());
-            let options = OptionChange::new(when_full.map(|_| saved.max_bytes), when_full, compression);
+            let (saved, max_bytes) =
+                (users.bucket_storage(bucket), users.own_max_bytes(bucket).filter(|_| lacks_limits));
+            let when_full = (saved.evicts && lacks_limits).then_some(WhenFull::Evict);
+            if when_full.is_some() && max_bytes.is_none() {
+                await_quota(connection, target).await?;
+            }
+            let options = OptionChange::new(max_bytes, when_full, saved.compresses.then_some(Compression::Zstd));
             if !options.is_empty() {
                 set(connection, target, Ok, false, options).await?;
             }

@@ -32,6 +32,28 @@ def test_options_are_restored_except_into_a_bucket_that_has_keys(tmp_path):
         assert options(target, "carts") == before
 
 
+@pytest.mark.parametrize(
+    ("own", "stored", "change", "quota"),
+    [
+        ("1MB", "0", "set copy --max-bytes 3MB", 3_000_000),
+        ("1MB", "2MB", "set copy --max-bytes 3MB", 2_000_000),
+        ("2MB", "1MB", "limit copy --stored 3MB", 2_000_000),
+        ("0", "1MB", "limit copy --stored 3MB", 3_000_000),
+    ],
+)
+def test_the_quotas_of_an_owner_and_an_operator_are_restored_separately(tmp_path, own, stored, change, quota):
+    with Cluster(1) as cluster:
+        command = Command(cluster)
+        command.run(f"bucket limit default --stored {stored}")
+        command.run(f"bucket set default --max-bytes {own} --when-full evict")
+        command.fill(1)
+        command.run("backup create", tmp_path)
+        command.run("backup restore --bucket default --as-bucket copy", tmp_path)
+        assert options(command, "copy") == options(command, "default")
+        command.run(f"bucket {change}")
+        assert command("bucket describe copy")["limits"]["stored_bytes"] == quota
+
+
 def test_a_compressed_bucket_is_restored_into_a_store_of_the_same_size(tmp_path):
     settings = {"max_bytes": 16 << 20}
     with Cluster(1, settings) as first, Cluster(1, settings) as second:
