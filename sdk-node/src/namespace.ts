@@ -36,8 +36,22 @@ export function lazyStrongBucket(
   options: Pick<EnsureBucketOptions, 'maxBytes' | 'whenFull'> = {},
 ): () => Promise<Bucket> {
   let bucket: Promise<Bucket> | undefined;
+  const ensure = async (): Promise<Bucket> => {
+    try {
+      return await client.ensureBucket(name, { ...options, conflictRule: 'strong' });
+    } catch (error) {
+      const hasOptions = (options.maxBytes ?? options.whenFull) !== undefined;
+      if (!(hasOptions && error instanceof QuorateError && ['unsupported', 'forbidden'].includes(error.code))) {
+        throw error;
+      }
+      const plain = await client.ensureBucket(name, { conflictRule: 'strong' });
+      const warning = `the cache ${name} ignores maxBytes and whenFull until it restarts: ${error.message}`;
+      process.emitWarning(warning, 'QuorateWarning');
+      return plain;
+    }
+  };
   return () => {
-    bucket ??= client.ensureBucket(name, { ...options, conflictRule: 'strong' }).catch((error: unknown) => {
+    bucket ??= ensure().catch((error: unknown) => {
       bucket = undefined;
       throw error;
     });

@@ -1,6 +1,7 @@
 """The adapters inside their frameworks, and what the frameworks' own suites leave out: races, forks and long keys."""
 
 import asyncio
+import json
 import subprocess
 import sys
 import time
@@ -12,10 +13,11 @@ import flask_session
 import httpx
 import pytest
 import starsessions
-from cluster import Cluster, free_port
+from cluster import Cluster, binary, free_port
 from django.conf import settings
 from django.contrib.sessions.backends.base import UpdateError
 from django.test import override_settings
+from region_clusters import Regions, wait_for
 from starlette.applications import Starlette
 from starlette.middleware import Middleware
 from starlette.responses import JSONResponse
@@ -86,7 +88,7 @@ def test_a_cache_skips_an_oversized_write_but_a_session_does_not(url, caplog):
 
 @long
 @pytest.mark.parametrize("nodes_down", [0, 1])
-def test_a_full_cache_skips_every_kind_of_write(nodes_down):
+def test_a_full_cache_that_does_not_evict_skips_all_writes_but_increments(nodes_down):
     with Cluster(3) as cluster:
         url = f"quorate://{cluster.endpoints}?timeout=30s"
         cache = quorate.django.Cache(url, {})
@@ -98,12 +100,74 @@ def test_a_full_cache_skips_every_kind_of_write(nodes_down):
 
         full.set("set", 2)
         assert full.set_many({"many": 2, "absent": 2}) == ["many", "absent"]
-        assert (full.touch("touch"), full.incr("incr"), full.add("add", 2)) == (False, 2, False)
+        assert (full.touch("touch"), full.add("add", 2)) == (False, False)
+        for each in (cache, full):
+            with pytest.raises(quorate.QuorateError, match="bucket set --max-bytes") as raised:
+                each.incr("incr")
+            assert raised.value.code == "storage_full"
         assert full.get_or_set("absent", 3) == 3
         full.set("absent", 2, 0)
         full.delete_many(["absent"])
         assert not full.delete("absent")
-        assert full.get_many(["set", "many", "touch", "incr", "add", "absent"]) == {"add": 1}
+        assert full.get_many(["set", "many", "touch", "incr", "add", "absent"]) == {"incr": 1, "add": 1}
+
+
+@long
+def test_a_cache_that_is_full_of_tombstones_skips_writes_until_the_node_returns(caplog):
+    with Regions() as world:
+        ring, quota, page = world.start("eu", 3), 40_000, bytes(200)
+        url = f"quorate://{ring.cluster.endpoints}/pages?timeout=30s"
+        cache = quorate.django.Cache(url, {"OPTIONS": {"max_bytes": quota}})
+        wait_for(lambda: ring.metric("cluster_version") >= 4 * len(ring.nodes))
+        cache.set("home", "old")
+        ring.nodes[2].kill()
+        wait_for(lambda: ring.metric("reap_waiting") >= 2)
+        assert any(not cache.add(number, page) for number in range(5_000))
+        assert "can evict nothing more" in caplog.text
+
+        cache.set("home", "new")
+        assert cache.get("home") in (None, "new")
+        assert cache.get_or_set("about", page) == page
+        cache.delete_many(["about", "absent"])
+        assert quorate.cachelib.Cache(url, max_bytes=quota).inc("hits") == 1
+
+        ring.revive()
+        wait_for(lambda: cache.add("later", page) and cache.get("later") == page)
+        assert cache.get("home") in (None, "new")
+
+
+@long
+def test_only_an_owner_changes_options_and_the_caches_of_others_work_without_them(caplog):
+    with Cluster(1) as cluster:
+
+        def add_user(url, *arguments):
+            variables = {"QUORATE_URL": url, "QUORATE_OUTPUT": "json"}
+            added = json.loads(subprocess.check_output([binary(), "auth", "add", *arguments], env=variables))
+            return f"quorate://{added['token']}@{cluster.endpoints}/pages?timeout=30s"
+
+        def options(db):
+            return [(it.max_bytes, it.when_full, it.compression) for it in db.buckets()]
+
+        root = add_user(f"quorate://{cluster.endpoints}?timeout=30s", "root", "--operator")
+        writer = add_user(root, "writer", "--read", "pages", "--write", "pages")
+        reader = add_user(root, "reader", "--read", "pages")
+        with quorate.connect(add_user(root, "shop", "--owner", "pages")) as owner:
+            owner.ensure_bucket("pages", conflict_rule="strong", max_bytes="1MB", when_full="evict")
+            with pytest.raises(quorate.ForbiddenError):
+                owner.ensure_bucket("carts", max_bytes="1MB")
+            for url in (writer, reader):
+                with quorate.connect(url) as db:
+                    db.ensure_bucket("pages", max_bytes="1MB", when_full="evict")
+                    for change in ({"max_bytes": 1}, {"when_full": "reject"}, {"compression": "zstd"}):
+                        with pytest.raises(quorate.ForbiddenError):
+                            db.ensure_bucket("pages", **change)
+                    assert options(db) == [(None, "evict", "none")]
+
+            cache = quorate.django.Cache(writer, {"OPTIONS": {"max_bytes": "2MB"}})
+            cache.set("home", "tea")
+            assert cache.get("home") == "tea"
+            assert caplog.text.count("ignores max_bytes") == 1
+            assert options(owner) == [(1_000_000, "evict", "none")]
 
 
 @long
@@ -111,7 +175,7 @@ def test_a_full_cache_skips_every_kind_of_write(nodes_down):
 def test_ten_times_its_quota_passes_through_a_cache_beside_sessions_and_carts(nodes_down):
     quota, page = 8 << 20, bytes(32 << 10)
     with (
-        Cluster(3) as cluster,
+        Cluster(3, {"max_bytes": 6 * quota}) as cluster,
         quorate.connect(url := f"quorate://{cluster.endpoints}?timeout=30s") as db,
         override_settings(SESSION_QUORATE_URL=url),
     ):

@@ -30,6 +30,8 @@ _LOG_INTERVAL_SECONDS = 60
 _SERIALIZED = b"!"
 _COUNTER_RANGE = range(-(2**63), 2**63)
 
+_log = logging.getLogger("quorate.cache")
+
 
 class LoggedOut(Exception):
     """Aborts the update of a session that was removed."""
@@ -50,16 +52,14 @@ class Storage:
 
     def __init__(self, client: Client, name: str, cache: CacheOptions | None) -> None:
         self._client, self._name, self._cache = client, name, cache
-        self._exists = False
+        self._exists = self._evicts = False
         self._next_log = time.monotonic()
 
     @property
     def bucket(self) -> Bucket:
         # Threads may race here, which is harmless. A lock could be inherited in its locked state by a forked child.
         if not self._exists:
-            max_bytes, when_full = self._cache or (None, None)
-            when_full = when_full or ("evict" if max_bytes else None)
-            self._client.ensure_bucket(self._name, conflict_rule="strong", max_bytes=max_bytes, when_full=when_full)
+            self._ensure()
             self._exists = True
         return self._client.bucket(self._name)
 
@@ -112,11 +112,11 @@ class Storage:
         return False
 
     def increment(self, key: bytes, delta: int, ttl: float | None) -> int:
-        """Returns the sum. If the write is skipped, it is as if the sum had been evicted at once."""
+        """Returns the sum. Skipping the write loses the counter, so only a cache that asked for eviction does."""
         try:
             return self.bucket.increment(key, delta, ttl=ttl)
         except QuorateError as error:
-            if not self._skips(error):
+            if not (self._evicts and self._skips(error)):
                 raise
         return int(self._take(key) or 0) + delta
 
@@ -137,6 +137,18 @@ class Storage:
     def clear(self) -> None:
         self._client.empty_bucket(self.bucket.name)
 
+    def _ensure(self) -> None:
+        max_bytes, when_full = self._cache or (None, None)
+        when_full = when_full or ("evict" if max_bytes else None)
+        try:
+            self._client.ensure_bucket(self._name, conflict_rule="strong", max_bytes=max_bytes, when_full=when_full)
+            self._evicts = when_full == "evict"
+        except QuorateError as error:
+            if (max_bytes, when_full) == (None, None) or error.code not in ("unsupported", "forbidden"):
+                raise
+            self._client.ensure_bucket(self._name, conflict_rule="strong")
+            _log.warning("the cache %s ignores max_bytes and when_full until it restarts: %s", self._name, error)
+
     def _take(self, key: bytes) -> bytes | None:
         while (found := self.bucket.get(key)) is not None:
             with suppress(ConflictError):
@@ -155,7 +167,7 @@ class Storage:
             return False
         if (now := time.monotonic()) >= self._next_log:
             self._next_log = now + _LOG_INTERVAL_SECONDS
-            logging.getLogger("quorate.cache").warning("the cache %s skipped a write: %s", self._name, result)
+            _log.warning("the cache %s skipped a write: %s", self._name, result)
         return True
 
 

@@ -2,9 +2,9 @@
 
 import Keyv5 from 'keyv';
 import Keyv6 from 'keyv6';
-import { Client, ClientClosedError, ConflictError } from 'quorate';
+import { Client, ClientClosedError, ConflictError, QuorateError } from 'quorate';
 import { KeyvQuorate } from 'quorate/keyv';
-import { afterAll, describe, expect, inject, it, onTestFinished } from 'vitest';
+import { afterAll, describe, expect, inject, it, onTestFinished, vi } from 'vitest';
 
 const url = (path = '') => `quorate://${inject('endpoints')}${path}?timeout=30s`;
 const client = Client.lazy(url());
@@ -115,6 +115,18 @@ it('makes its bucket evict if it has a size', async () => {
   await new KeyvQuorate(client, { bucket: 'sized', maxBytes: '2MB' }).set('key', 'value');
   const info = (await client.buckets()).find(({ name }) => name === 'sized');
   expect(info).toMatchObject({ maxBytes: 2_000_000, whenFull: 'evict' });
+});
+
+it.each(['unsupported', 'forbidden'])('warns and works if its options are %s', async (code) => {
+  onTestFinished(() => {
+    vi.restoreAllMocks();
+  });
+  vi.spyOn(client, 'ensureBucket').mockRejectedValueOnce(new QuorateError('refused', { code }));
+  const warn = vi.spyOn(process, 'emitWarning').mockReturnValue();
+  const store = new KeyvQuorate(client, { maxBytes: '2MB' });
+  await store.set(code, 'value');
+  expect(await store.delete(code)).toBe(true);
+  expect(warn).toHaveBeenCalledOnce();
 });
 
 it("uses the URL's bucket, and closes only a client of its own", async () => {
