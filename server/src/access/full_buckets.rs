@@ -115,11 +115,13 @@ impl Access {
         if let Some(bytes) =
             (most > 0).then(|| self.store.bucket_bytes(bucket)).flatten().filter(|bytes| *bytes >= most)
         {
+            let is_own = table.own_max_bytes(bucket) == Some(table.bucket_limits(bucket).stored_bytes);
+            let command = if is_own { "bucket set --max-bytes" } else { "bucket limit" };
             let reached = format!("has reached {most} bytes on this node, which is its");
             if !table.bucket_storage(bucket).evicts {
-                return Some(full(&format!("bucket {bucket} {reached}"), "bucket"));
+                return Some(full(&format!("bucket {bucket} {reached}"), command));
             } else if !reaping.request_eviction(bucket) {
-                return Some(full(&format!("bucket {bucket} can evict nothing more and {reached}"), "bucket"));
+                return Some(full(&format!("bucket {bucket} can evict nothing more and {reached}"), command));
             } else if bytes / OVERSHOOT_FACTOR >= most {
                 let message = format!("bucket {bucket} is evicting entries to make room; nothing was done. Try again");
                 return Some(Failure::with_message(ErrorCode::Unavailable, message));
@@ -134,7 +136,7 @@ impl Access {
                 "the buckets of {name}, the owner of {bucket}, have reached {most} bytes on this node, which is \
                  their"
             ),
-            "auth",
+            "auth limit",
         ))
     }
 
@@ -210,7 +212,7 @@ fn deletes_version(action: &Action) -> bool {
 fn full(whose: &str, command: &str) -> Failure {
     let message = format!(
         "{whose} limit; nothing was done. Delete existing keys, or ask an operator to raise the limit \
-         (`quorate {command} limit`)"
+         (`quorate {command}`)"
     );
     // Another owner of the key may have less.
     Failure::with_message(ErrorCode::StorageFull, message)
