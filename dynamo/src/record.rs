@@ -38,7 +38,7 @@ pub use decode::{
     bucket, claimed_key, dead_since, decode, due_since, has_overflowed, is_settled, newest_clock, outline, summary,
     verify,
 };
-pub(crate) use decode::{read, read_versions};
+pub(crate) use decode::{dead_or_pinned_since, read, read_versions};
 pub use encode::encode;
 pub use packed::{Split, pack, split, unpack, unpack_joined, unpacked};
 

@@ -69,7 +69,7 @@ fn a_disk_that_another_program_fills_is_never_reported_ok() {
     fill_file(&other.join("rest"));
     assert_status(&cluster, 0, "AT RISK: storage is full on n1", "the disk is full");
 
-    assert!((1..100).any(|key| !put(&cluster, key, 500_000)));
+    assert!((1..1_000).any(|key| !put(&cluster, key, 50_000)));
     assert_status(&cluster, 12, "OUTAGE", "writes are refused");
     assert_eq!(alarms(), [true, true]);
     assert!(get(&http, "/health/cluster").starts_with("HTTP/1.1 200"), "it still serves reads and deletes");

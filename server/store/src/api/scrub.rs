@@ -9,7 +9,7 @@ use crate::{
     format::partitioning::{first_key, last_key, shard_of},
     limits::SCAN_RECORDS_MAX,
     scrub::{
-        full::{ScrubReport, audit, verify_shard},
+        full::{ScrubReport, audit, audit_dictionaries, verify_shard},
         incremental::ScrubStep,
     },
 };
@@ -30,9 +30,18 @@ impl Store {
     }
 
     /// Checks the pages that no scrub of a partition reads, and that no page is used twice. Returns whether they are
-    /// sound; a shard where they are not counts as damaged from then on.
+    /// sound; a shard where they are not counts as damaged from then on. A damaged copy of a dictionary is reported too,
+    /// but is replaced instead.
     pub fn audit_pages(&self) -> bool {
-        self.shards().filter_map(audit).count() == 0
+        let mut is_sound = true;
+        for shard in self.shards() {
+            is_sound &= audit(shard).is_none();
+            if !audit_dictionaries(shard) {
+                is_sound = false;
+                shard.queue.wait_for_checkpoint();
+            }
+        }
+        is_sound
     }
 
     /// Has the writers compare all indexes with the records, and correct them. They do so only in the time that

@@ -132,6 +132,8 @@ impl Scan<'_> {
             // A value that this purpose never frees, such as a counter, is not read again until it changes.
             let ever = Filter::new(Scope::All, Horizon { expired: u64::MAX, written: u64::MAX }, purpose);
             after.take_if(|due| due.is_reached(self.plan.clock) && ever.select(&key, bytes).is_none());
+        } else if after.is_some_and(|due| due.is_reached(self.plan.clock)) {
+            after = self.filter.due_since(&key, bytes).and_then(|clock| Due::at(clock, bytes));
         }
         self.read.push(DueChange { key, before: None, after });
         self.reached = self.reached.max(key);

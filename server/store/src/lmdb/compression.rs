@@ -10,7 +10,7 @@ use std::{
 use dynamo::record;
 
 use super::{
-    dictionaries::{self, Copies, Usage, bucket_name, usage_name},
+    dictionaries::{self, COPIES, Copies, Usage, bucket_name, usage_name},
     packing,
     pages::Pages,
     schema::{BLOCKS, RECORDS, STAMPS},
@@ -23,11 +23,11 @@ use crate::{
     format::compressed::{Compressed, Encoder},
 };
 
-/// One damaged page must not make thousands of records unreadable.
-const COPIES: usize = 2;
-
 /// No space is reserved for dictionaries, so they are added only while the disk has this much that is not reserved.
 const SPARE_BYTES: u64 = 4 << 20;
+
+/// A dictionary needs adjacent pages, which only the end of the file is sure to have. This is enough for eight.
+const TAIL_BYTES_MIN: u64 = 256 << 10;
 
 /// A change as LMDB gets it: the table, the key, and the value unless the key is deleted.
 pub(crate) type StoredChange<'c> = (&'static str, Cow<'c, [u8]>, Option<Cow<'c, [u8]>>);
@@ -39,6 +39,9 @@ struct BucketChanges {
     records: Vec<usize>,
     /// The compressed records that are overwritten or removed.
     replaced: Usage,
+    /// Whether its values may be sampled for a dictionary.
+    is_selected: bool,
+    has_damaged_copy: bool,
 }
 
 /// Notes which buckets are compressed in a file that was just opened. If its stamps can't be read, nothing can be written
@@ -55,10 +58,13 @@ pub(crate) fn compress(tables: &impl Journalled, changes: &mut Vec<StoredChange<
         return Ok(());
     }
     let (pages, mut encoder, mut stamps) = (Pages::mapped(tables)?, Encoder::default(), Vec::new());
-    let (state, has_room) = (&*tables.mapping().state, has_room(tables));
-    for (bucket, BucketChanges { records, replaced }) in buckets {
-        if !records.is_empty() {
+    let (state, has_room) = (&*tables.mapping().state, has_room(tables)?);
+    for (bucket, BucketChanges { records, replaced, is_selected, has_damaged_copy }) in buckets {
+        if !records.is_empty() || has_damaged_copy {
             let train = || {
+                if !is_selected {
+                    return None;
+                }
                 let records = records.iter().filter_map(|at| changes[*at].2.as_deref());
                 state.compression.trainer().train(&bucket, records, !state.is_copy.load(Ordering::Relaxed))
             };
@@ -66,6 +72,9 @@ pub(crate) fn compress(tables: &impl Journalled, changes: &mut Vec<StoredChange<
             let missing = COPIES.saturating_sub(sound.iter().filter(|copy| Some(*copy) == sound.last()).count());
             let dictionary = if missing == 0 || has_room { sound.pop().or_else(train) } else { None };
             if let Some(dictionary) = dictionary.as_ref().filter(|_| !bug::is_on(Bug::RecordBeforeDictionary)) {
+                if missing > 0 && !names.is_empty() {
+                    tracing::warn!(%bucket, "replacing a damaged copy of a compression dictionary; check the disk");
+                }
                 let numbered = (0_u32..).map(|number| format!("{}{number}", usage_name(&bucket)));
                 let unused = numbered.filter(|name| !names.contains(name));
                 stamps.extend(unused.take(missing).map(|name| stamp(name, dictionary)));
@@ -105,11 +114,21 @@ pub(crate) fn bytes_to_decompress(tables: &impl Journalled) -> heed::Result<u64>
         .sum())
 }
 
-/// Whether a file is far from full. A quarter of its size limit is more than the pending checkpoints can need.
-pub(crate) fn has_room(tables: &impl Journalled) -> bool {
-    let info = tables.env().info();
-    info.last_page_number * tables.mapping().page_bytes <= info.map_size / 4 * 3
-        && filesystem::available_bytes(tables.file()) >= SPARE_BYTES
+/// Whether a file is far from full.
+pub(crate) fn has_room<T: Journalled>(tables: &T) -> heed::Result<bool> {
+    let (pages, page_bytes) = (Pages::mapped(tables)?, tables.mapping().page_bytes as u64);
+    let mut live_bytes = 0;
+    for name in T::TABLES {
+        live_bytes += pages.table(name)?.pages * page_bytes;
+    }
+    Ok(is_far_below_limit(tables, live_bytes)
+        && pages.count() * page_bytes + TAIL_BYTES_MIN <= tables.env().info().map_size as u64
+        && filesystem::available_bytes(tables.file()) >= SPARE_BYTES)
+}
+
+/// A quarter of a file's size limit is more than the pending checkpoints can need.
+pub(crate) fn is_far_below_limit(tables: &impl Journalled, live_bytes: u64) -> bool {
+    live_bytes <= tables.env().info().map_size as u64 / 4 * 3
 }
 
 /// Finds the changes that compression concerns.
@@ -117,15 +136,20 @@ fn by_bucket(tables: &impl Journalled, changes: &[StoredChange<'_>]) -> heed::Re
     let (state, mut buckets) = (&tables.mapping().state.compression, BTreeMap::<String, BucketChanges>::new());
     let selected = state.selected();
     let stored = Arc::clone(&state.stored());
-    if selected.is_empty() && stored.is_empty() {
+    let kept = state.kept.get().filter(|_| tables.mapping().state.is_copy.load(Ordering::Relaxed));
+    let damaged = std::mem::take(&mut *state.damaged());
+    for bucket in damaged {
+        buckets.entry(bucket).or_default().has_damaged_copy = true;
+    }
+    if selected.is_empty() && stored.is_empty() && kept.is_none() {
         return Ok(buckets);
     }
     let pages = Pages::mapped(tables)?;
     for (at, (_, key, record)) in changes.iter().enumerate().filter(|(_, (table, ..))| *table == RECORDS) {
         let bucket = record.as_deref().and_then(record::bucket).and_then(bucket_name);
-        if let Some(bucket) = bucket.filter(|bucket| selected.contains(*bucket)) {
-            buckets.entry(bucket.to_owned()).or_default().records.push(at);
-        }
+        let is_selected =
+            bucket.is_some_and(|bucket| selected.contains(bucket) || kept.is_some_and(|kept| kept.contains(bucket)));
+        let mut was_compressed = false;
         if bucket.is_none_or(|bucket| stored.contains(bucket))
             && let Some(old) = stored_record(&pages, key)
             && let Some(compressed) = Compressed::parse(&old)
@@ -134,6 +158,13 @@ fn by_bucket(tables: &impl Journalled, changes: &[StoredChange<'_>]) -> heed::Re
             let replaced = &mut buckets.entry(bucket.to_owned()).or_default().replaced;
             replaced.plain_bytes += compressed.plain_bytes() as u64;
             replaced.stored_bytes += old.len() as u64;
+            was_compressed = true;
+        }
+        // Only a compaction decompresses a record. On a full store, the promise before a delete would not fit otherwise.
+        if let Some(bucket) = bucket.filter(|_| is_selected || was_compressed) {
+            let changes = buckets.entry(bucket.to_owned()).or_default();
+            changes.records.push(at);
+            changes.is_selected = is_selected;
         }
     }
     Ok(buckets)

@@ -2,7 +2,7 @@
 //! and decoded dictionaries. None of it is needed to read the file.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     fmt,
     num::NonZeroU32,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock},
@@ -35,8 +35,8 @@ const SAMPLE_STALE_AFTER: Duration = Duration::from_secs(600);
 /// After a training, checkpoints do none for this multiple of its duration.
 const TRAINING_PAUSE_FACTOR: u32 = 9;
 
-/// About 3 MiB. Decoding a dictionary again takes some microseconds.
-const CACHED_DICTIONARIES_MAX: usize = 64;
+/// About 22 MiB. Beyond that, decoding a dictionary again takes some microseconds.
+const CACHED_DICTIONARIES_MAX: usize = 512;
 
 type Buckets = Arc<BTreeSet<String>>;
 type Dictionary = Arc<DDict<'static>>;
@@ -47,6 +47,10 @@ pub(crate) struct CompressionState {
     selection: OnceLock<Arc<Mutex<Selection>>>,
     /// The buckets that have had compressed records in the file.
     stored: Mutex<Buckets>,
+    /// The buckets that a copy compresses even if they are not selected.
+    pub(super) kept: OnceLock<Buckets>,
+    /// The buckets whose dictionary the next transaction copies, because a scrub found it damaged.
+    damaged: Mutex<BTreeSet<String>>,
     trainer: Mutex<Trainer>,
 }
 
@@ -76,9 +80,9 @@ struct Sample {
     began: Instant,
 }
 
-/// The dictionaries that the readers of one commit have decoded, by id and bucket.
+/// The dictionaries that the readers of one commit have decoded, by id and hash of the bucket; `None` if one is lost.
 #[derive(Default)]
-pub(super) struct DictionaryCache(RwLock<VecDeque<(NonZeroU32, String, Dictionary)>>);
+pub(super) struct DictionaryCache(RwLock<BTreeMap<(NonZeroU32, u64), Option<Dictionary>>>);
 
 impl CompressionState {
     pub(crate) fn selection(&self) -> MutexGuard<'_, Selection> {
@@ -93,6 +97,15 @@ impl CompressionState {
     /// Makes a new file compress the same buckets as `original`, from now on.
     pub(super) fn follow(&self, original: &Self) {
         self.selection.get_or_init(|| Arc::clone(original.shared_selection()));
+    }
+
+    /// Keeps a copy from decompressing any bucket of `original`.
+    pub(crate) fn keep_compressed(&self, original: &Self) {
+        self.kept.get_or_init(|| Arc::clone(&original.stored()));
+    }
+
+    pub(crate) fn damaged(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.damaged.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn stored(&self) -> MutexGuard<'_, Buckets> {
@@ -177,18 +190,24 @@ impl DictionaryCache {
         &self,
         bucket: &str,
         id: NonZeroU32,
+        caches_loss: bool,
         load: impl FnOnce() -> Option<DDict<'static>>,
     ) -> Option<Dictionary> {
-        let cached = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        if let Some((.., dictionary)) = cached.iter().find(|(other, name, _)| *other == id && name == bucket) {
-            return Some(Arc::clone(dictionary));
+        let key = (id, xxh3_64(bucket.as_bytes()));
+        let known = self.0.read().unwrap_or_else(PoisonError::into_inner).get(&key).cloned();
+        if let Some(dictionary) = known.filter(|dictionary| dictionary.is_some() || caches_loss) {
+            return dictionary;
         }
-        drop(cached);
-        let dictionary = Arc::new(load()?);
-        let mut cached = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        cached.push_front((id, bucket.to_owned(), Arc::clone(&dictionary)));
-        cached.truncate(CACHED_DICTIONARIES_MAX);
-        Some(dictionary)
+        let dictionary = load().map(Arc::new);
+        if dictionary.is_some() || caches_loss {
+            let mut cached = self.0.write().unwrap_or_else(PoisonError::into_inner);
+            // Not the oldest, which a reader that cycles through the buckets needs next.
+            if cached.len() >= CACHED_DICTIONARIES_MAX {
+                cached.pop_last();
+            }
+            cached.insert(key, dictionary.clone());
+        }
+        dictionary
     }
 
     pub(super) fn clear(&self) {
@@ -204,8 +223,21 @@ impl fmt::Debug for DictionaryCache {
 
 #[cfg(test)]
 mod tests {
-    use super::{SAMPLES_BYTES_MAX, Trainer};
+    use super::{CACHED_DICTIONARIES_MAX, DDict, DictionaryCache, NonZeroU32, SAMPLES_BYTES_MAX, Trainer};
     use crate::lmdb::compression::tests::{json, record_with};
+
+    #[test]
+    fn sound_and_lost_dictionaries_are_loaded_again_only_beyond_the_limit() {
+        let (cache, count, mut loads) = (DictionaryCache::default(), CACHED_DICTIONARIES_MAX as u32 + 10, 0);
+        for id in (1..=count).chain(1..=count) {
+            let found = cache.get("b", NonZeroU32::new(id).unwrap(), true, || {
+                loads += 1;
+                (id > 100).then(|| DDict::create(b"some content"))
+            });
+            assert_eq!(found.is_some(), id > 100);
+        }
+        assert_eq!(loads, count + 11);
+    }
 
     #[test]
     fn thousands_of_buckets_are_sampled_within_the_memory_limit_and_still_get_dictionaries() {

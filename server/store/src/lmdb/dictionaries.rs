@@ -19,6 +19,9 @@ use crate::format::compressed::Compressed;
 /// Sorts after all other stamps, so that no lookup of those meets a damaged dictionary.
 pub(super) const PREFIX: &str = "zstd/";
 
+/// One damaged page must not make thousands of records unreadable.
+pub(super) const COPIES: usize = 2;
+
 /// What the compressed records of a bucket take in a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
@@ -38,7 +41,8 @@ pub(super) struct Copies {
 pub(crate) fn unpack<'r>(pages: &Pages<'_>, stored: &[u8], record: &'r mut Vec<u8>) -> Option<&'r [u8]> {
     let Some(compressed) = Compressed::parse(stored) else { return record::unpack(stored, record) };
     let dictionary = compressed.dictionary_id().zip(bucket_name(compressed.bucket())).and_then(|(id, bucket)| {
-        pages.roots.dictionaries.get(bucket, id, || {
+        // A reader that hides other pages may find other copies.
+        pages.roots.dictionaries.get(bucket, id, pages.hidden.is_none(), || {
             let sound = copies(pages, bucket).ok()?.sound;
             DDict::try_create(sound.iter().find(|copy| zstd_safe::get_dict_id_from_dict(copy) == Some(id))?)
         })
@@ -52,12 +56,14 @@ pub(crate) fn unpacked<'r>(pages: &Pages<'_>, stored: &'r [u8], buffer: &'r mut 
     unpack(pages, stored, buffer).unwrap_or(stored)
 }
 
-/// The buckets that have a damaged copy. Readers load dictionaries from the file again, so that a scrub then finds the
+/// The buckets that lack a sound copy. Readers load dictionaries from the file again, so that a scrub then finds the
 /// records that a restart would lose.
 pub(crate) fn scrub(pages: &Pages<'_>) -> Result<BTreeSet<String>> {
     pages.roots.dictionaries.clear();
     let mut buckets = buckets(pages)?;
-    buckets.retain(|bucket| !copies(pages, bucket).is_ok_and(|copies| copies.sound.len() == copies.names.len()));
+    buckets.retain(|bucket| {
+        !copies(pages, bucket).is_ok_and(|copies| copies.sound.len() >= copies.names.len().min(COPIES))
+    });
     Ok(buckets)
 }
 

@@ -50,7 +50,7 @@ pub(crate) const DELETES_AT_ONCE: usize = 4;
 const DELETES_AHEAD: u64 = 3;
 
 /// Even the smallest group of values needs space for the tree nodes that its commit may store.
-const GROUP_BYTES_MIN: u64 = 16 * NODE_BYTES as u64;
+pub(crate) const GROUP_BYTES_MIN: u64 = 16 * NODE_BYTES as u64;
 
 /// A store that is this full is low on space, which leaves time to act before [`SOFT_PERCENT`].
 pub(crate) const LOW_PERCENT: u64 = 75;
@@ -358,7 +358,7 @@ impl SpaceGauge {
         self.refusal = Some(Refusal { at, spare_bytes: self.usage.spare_bytes(), has_stored_since: false });
     }
 
-    /// Records that values were stored.
+    /// Records that values were stored, or that smaller ones would be.
     pub(crate) fn stored(&mut self) {
         if let Some(refusal) = &mut self.refusal {
             refusal.has_stored_since = true;

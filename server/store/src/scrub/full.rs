@@ -84,20 +84,28 @@ pub(crate) fn verify_if_marked(shard: &Shard) {
 }
 
 pub(crate) fn audit(shard: &Shard) -> Option<String> {
-    // Unreadable stamps are a finding of the audit.
-    let damaged = Pages::copied(&*shard.tables.for_reading()).ok().and_then(|pages| dictionaries::scrub(&pages).ok());
-    for bucket in damaged.into_iter().flatten() {
+    shard.tables.audit().map(|error| shard.damaged(error.to_string()))
+}
+
+/// Whether all dictionaries have their copies. The next checkpoint replaces damaged ones.
+pub(crate) fn audit_dictionaries(shard: &Shard) -> bool {
+    let tables = shard.tables.for_reading();
+    // Unreadable stamps are a finding of the page audit.
+    let damaged = Pages::copied(&*tables).ok().and_then(|pages| dictionaries::scrub(&pages).ok()).unwrap_or_default();
+    for bucket in &damaged {
         tracing::warn!(
             shard = shard.number,
-            bucket,
-            "a copy of a compression dictionary is damaged; check the disk, then run `quorate node compact`"
+            %bucket,
+            "a compression dictionary is damaged; check the disk, and run `quorate node compact` if this recurs"
         );
+        tables.mapping.state.compression.damaged().insert(bucket.clone());
     }
-    shard.tables.audit().map(|error| shard.damaged(error.to_string()))
+    damaged.is_empty()
 }
 
 pub(crate) fn verify_shard(shard: &Shard) -> ScrubReport {
     let mut report = ScrubReport::default();
+    audit_dictionaries(shard);
     report.errors.extend(audit(shard));
     let partitions: BTreeMap<(u8, u32), ()> = shard.views().keys().map(|partition| (*partition, ())).collect();
     for (bits, prefix) in partitions.into_keys() {

@@ -86,7 +86,11 @@ pub(crate) struct Plan {
 
 impl Due {
     pub(crate) fn of(bytes: &[u8]) -> Option<Self> {
-        let clock = record::due_since(bytes)?.min(NEVER - 1);
+        Self::at(record::due_since(bytes)?, bytes)
+    }
+
+    pub(crate) fn at(clock: u64, bytes: &[u8]) -> Option<Self> {
+        let clock = clock.min(NEVER - 1);
         let has_value = !record::outline(bytes)?.1;
         let written = record::newest_clock(bytes).filter(|_| has_value).map_or(clock, |newest| newest.min(clock));
         Some(Self { clock, written, has_value, is_settled: record::is_settled(bytes) })

@@ -27,10 +27,10 @@ use super::{
 use crate::{
     disk::ballast::Ballast,
     error,
-    format::partitioning::partition_id,
+    format::{changeset::Changeset, partitioning::partition_id},
     group_commit::{polling::Polling, queue::Payload, replies::GroupReplies},
     lmdb::{
-        space::{DELETES_AT_ONCE, Pressure, Space, SpaceNeeded, SpaceUsage},
+        space::{DELETES_AT_ONCE, GROUP_BYTES_MIN, Pressure, Space, SpaceNeeded, SpaceUsage},
         tables::Tables,
     },
     merkle::recount::Recount,
@@ -56,6 +56,8 @@ pub(super) struct Writer {
     pub(super) counted: CountProgress,
     /// How many writes fitted into the space that was left before the last group.
     pub(super) fitting: usize,
+    /// The size of the last group: its payload, or its changes once they are known.
+    pub(super) group_bytes: u64,
     pub(super) polling: Polling,
     /// Off only for measuring the cost of hash trees.
     pub(super) updates_trees: bool,
@@ -73,7 +75,12 @@ impl Writer {
             operations.into_iter().partition(|(_, operation)| is_admitted(Pressure::Hard, operation));
         let refused = if replies.has_shown() { error::full_after_sending() } else { error::full() };
         if !others.is_empty() {
-            self.shard.gauges.space().refused(Instant::now());
+            let is_oversized = self.group_bytes > GROUP_BYTES_MIN && self.log.fits_small_write(&mut self.space);
+            let mut gauge = self.shard.gauges.space();
+            gauge.refused(Instant::now());
+            if is_oversized {
+                gauge.stored();
+            }
         }
         for (number, _) in others {
             replies.end(number, ReplicaReply::Failed(refused.clone()));
@@ -130,10 +137,10 @@ impl Writer {
         }
         let is_delete = admitted.iter().all(|(_, operation)| is_admitted(Pressure::Hard, operation));
         let records: u64 = admitted.iter().map(|(_, operation)| writes_of(operation)).sum();
+        self.group_bytes = admitted.iter().map(|(_, operation)| operation.payload_bytes() as u64).sum();
         let need = SpaceNeeded {
             writes: records * self.entries_per_write() as u64,
-            bytes: admitted.iter().map(|(_, operation)| operation.payload_bytes() as u64).sum::<u64>()
-                + checkpoint_bytes(admitted.len(), pressure),
+            bytes: self.group_bytes + checkpoint_bytes(admitted.len(), pressure),
             is_delete,
             only_frees: is_delete && !admitted.iter().any(|(_, operation)| restores(operation)),
         };
@@ -163,9 +170,12 @@ impl Writer {
             let position = rows.position_after(&shard.forest());
             rows.put_bucket_sizes(&sizes, position).map_err(|error| aborted_by_rows(error.into()))?;
         }
+        let (changes, committed) = rows.finish();
+        self.group_bytes = changes.bytes() as u64;
+        self.log.prepare_excess(&mut self.space, &need, &changes)?;
         let committing = shard.committing();
         replies.show_minted();
-        let committed = commit(rows, &shard, &mut self.log, &self.space)?;
+        commit_changes(changes, &shard, &mut self.log, &self.space)?;
         shard.publish(&committed);
         drop(committing);
         if !is_delete {
@@ -222,8 +232,17 @@ pub(super) fn commit(
     space: &Space,
 ) -> Result<CommitEffects, AbortReason> {
     let (changes, committed) = rows.finish();
+    commit_changes(changes, shard, log, space).map(|()| committed)
+}
+
+fn commit_changes(
+    changes: Changeset,
+    shard: &Shard,
+    log: &mut CommitLog<Tables>,
+    space: &Space,
+) -> Result<(), AbortReason> {
     if changes.is_empty() {
-        return Ok(committed);
+        return Ok(());
     }
     let (began, running) = (Instant::now(), shard.gauges.commit_latency.begin());
     log.commit(changes).map_err(|error| log.aborted(error, space))?;
@@ -231,7 +250,7 @@ pub(super) fn commit(
     let took = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
     shard.gauges.commit_us.fetch_add(took, Ordering::Relaxed);
     shard.gauges.commits.fetch_add(1, Ordering::Relaxed);
-    Ok(committed)
+    Ok(())
 }
 
 /// Tree nodes that a commit stores when a checkpoint is due. When the disk is nearly full, only as many as keep the log

@@ -81,6 +81,7 @@ pub(crate) fn start(
         recount: None,
         counted: CountProgress::UpTo(None, BucketSizes::default()),
         fitting: GROUP_WRITES_MIN,
+        group_bytes: 0,
         polling: Polling::new(config.busy_poll),
         updates_trees,
     };

@@ -33,7 +33,7 @@ use crate::{
         guard,
         packing_writer::{RecordChanges, put},
         schema::{RECORDS, STAMP_IN_BLOCKS, STAMPS},
-        space::{NoSpace, Space, SpaceNeeded, SpaceUsage},
+        space::{GROUP_BYTES_MIN, NoSpace, Space, SpaceNeeded, SpaceUsage},
         stamps::{encode_stamp, stamp},
         traits::Journalled,
     },
@@ -396,11 +396,7 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
             OverlayMax::of(usage.capacity_bytes, self.tables.overlays.cache_bytes_max()).within(self.memory_bytes);
         let bytes = if bug::is_on(Bug::ReserveCompressedSize) { need.bytes / 8 } else { need.bytes };
         let group = SpaceNeeded { bytes: bytes + need.writes * WRITE_OVERHEAD_BYTES, ..*need };
-        let pending = SpaceNeeded {
-            writes: group.writes + self.active.entries + self.frozen.entries,
-            bytes: group.bytes + self.active.bytes + self.frozen.bytes,
-            ..group
-        };
+        let pending = self.with_pending(&group);
         let is_waiting = self.is_waiting();
         let is_overfull = is_waiting && self.overlay_max.share(self.active) >= 2.0;
         if !is_overfull && space.is_certain(usage, &pending) {
@@ -422,6 +418,41 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
             space.prepare_at_least(&usage, need, writes_min).map_err(|NoSpace| AbortReason::Full)
         } else {
             Ok(())
+        }
+    }
+
+    /// Prepares again if a group has changed more than its `need`: a promise, a sibling or an update rewrites a whole
+    /// record. The view in which the changes were made must have ended.
+    pub(crate) fn prepare_excess(
+        &mut self,
+        space: &mut Space,
+        need: &SpaceNeeded,
+        changes: &Changeset,
+    ) -> Result<(), AbortReason> {
+        let actual = SpaceNeeded { bytes: changes.bytes() as u64, ..*need };
+        if actual.bytes <= need.bytes + need.writes * WRITE_OVERHEAD_BYTES {
+            return Ok(());
+        }
+        let usage = self.measure(space).map_err(AbortReason::by_engine)?;
+        if !need.is_delete {
+            return self.prepare(space, &usage, &actual);
+        }
+        // Deletes and their promises get the space if there is any, but are not refused: their records barely grow.
+        space.is_certain(&usage, &self.with_pending(&actual));
+        Ok(())
+    }
+
+    /// Whether a small write would fit, after a group that did not.
+    pub(crate) fn fits_small_write(&self, space: &mut Space) -> bool {
+        let need = SpaceNeeded { writes: 1, bytes: GROUP_BYTES_MIN, is_delete: false, only_frees: false };
+        self.retry.is_none() && self.measure(space).is_ok_and(|usage| space.prepare(&usage, &need).is_ok())
+    }
+
+    fn with_pending(&self, group: &SpaceNeeded) -> SpaceNeeded {
+        SpaceNeeded {
+            writes: group.writes + self.active.entries + self.frozen.entries,
+            bytes: group.bytes + self.active.bytes + self.frozen.bytes,
+            ..*group
         }
     }
 
@@ -521,7 +552,13 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
 
     /// Brings everything into the tables, and waits for it.
     pub(crate) fn store_all(&mut self, space: &Space) -> Result<(), AbortReason> {
-        self.empty_overlays().map_err(|error| self.aborted(error, space))
+        self.empty_overlays().map_err(|error| self.aborted(error, space))?;
+        let tables = self.tables.current();
+        if tables.mapping().state.compression.damaged().is_empty() {
+            return Ok(());
+        }
+        // Any transaction replaces the damaged copies of dictionaries.
+        store_part(&*tables, std::iter::empty(), None).map_err(|error| self.aborted(error.into(), space))
     }
 
     /// The same when no more is written, so that the journal can shrink, too.

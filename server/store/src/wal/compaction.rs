@@ -7,7 +7,8 @@
 //! crash may leave either one in place. Open snapshots keep reading the old file.
 //!
 //! Records are copied in their plain form, so the copy compresses the buckets that are selected now, with new
-//! dictionaries. A copy that is larger than the file is discarded, unless it has decompressed a bucket.
+//! dictionaries. A copy that is larger than the file is discarded, unless it has decompressed a bucket. Buckets stay
+//! compressed if their plain records might not fit.
 //!
 //! The old file is read through [`crate::lmdb::pages`] alone. Every record is verified, and together they must match
 //! the metadata, so that damage never ends up in a file that looks sound.
@@ -131,6 +132,7 @@ struct Compaction<'c, C: Compactable> {
     control: &'c Control,
     old: &'c C::Tables,
     new: C::Tables,
+    is_decompressing: bool,
     /// The tables that are not complete yet. The last one is being copied.
     remaining: Vec<&'static str>,
     /// The key at which that goes on.
@@ -201,13 +203,33 @@ impl<'c, C: Compactable> Compaction<'c, C> {
         if let Some(damage) = owner.tables().audit() {
             return Err(format!("the file is damaged ({damage})").into());
         }
-        let live_bytes = size_of_file(old)?.live_bytes + compression::bytes_to_decompress(old)?;
+        let (live_bytes, plain_bytes) = (size_of_file(old)?.live_bytes, compression::bytes_to_decompress(old)?);
+        // Records may fill only half of their pages.
+        let grown_bytes = live_bytes + 2 * plain_bytes;
+        let is_decompressing = plain_bytes > 0
+            && compression::is_far_below_limit(old, grown_bytes)
+            && check_space(old, grown_bytes + grown_bytes / 4).is_ok();
         check_space(old, live_bytes + live_bytes / 4)?;
         let directory = folder.join(COPIES.fetch_add(1, Ordering::Relaxed).to_string());
         let new = C::create_copy(&directory, old.env().info().map_size as u64, &old.mapping().path)?;
         new.mapping().state.begin_copy(&old.mapping().state);
+        if plain_bytes > 0 && !is_decompressing {
+            tracing::warn!(part = %owner.name(), plain_bytes, "not enough space to decompress; buckets stay compressed");
+            new.mapping().state.compression.keep_compressed(&old.mapping().state.compression);
+        }
         let remaining = Self::copied_tables().collect();
-        Ok(Self { owner, control, old, new, remaining, next: None, batch: Changeset::default(), count: 0, sum: 0 })
+        Ok(Self {
+            owner,
+            control,
+            old,
+            new,
+            is_decompressing,
+            remaining,
+            next: None,
+            batch: Changeset::default(),
+            count: 0,
+            sum: 0,
+        })
     }
 
     /// Blocks are read and written as a part of the records.
@@ -338,12 +360,12 @@ impl<'c, C: Compactable> Compaction<'c, C> {
 
     /// Puts the copy in the file's place, while the writer is paused. Returns the bytes that this frees.
     fn swap(self) -> Outcome<i64> {
-        let Self { owner, old, new, .. } = self;
+        let Self { owner, old, new, is_decompressing, .. } = self;
         let freed_bytes = end_bytes(old) - end_bytes(&new);
-        if freed_bytes < 0 && compression::bytes_to_decompress(old)? == 0 {
+        if freed_bytes < 0 && !is_decompressing {
             return Ok(0);
         }
-        if freed_bytes < 0 && !compression::has_room(&new) {
+        if freed_bytes < 0 && !compression::has_room(&new)? {
             return Err("decompressing would nearly fill the store; add space, or turn compression on again".into());
         }
         let path = &old.mapping().path;

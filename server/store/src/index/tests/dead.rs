@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use dynamo::{
     ident::StoreKey,
-    layout::View,
+    layout::{Layout, View},
     reap::{Filter, Horizon, PAGE_RECORDS_MAX, Purpose, Scope},
 };
 
@@ -25,6 +25,7 @@ impl Fixture {
     /// Sweeps without a grace period. Returns the keys that it found, and how many records it read.
     fn sweep(&self, purpose: Purpose) -> (Vec<StoreKey>, usize) {
         let filter = Filter::new(Scope::All, Horizon::agreed(vec![self.now_ms], 0), purpose);
+        let filter = Filter { rules: Some(Layout::round_robin(3, 2, 3).into()), ..filter };
         let (mut found, mut after) = (Vec::new(), None);
         loop {
             let page = self.store.sweep(&View { bits: 0, ..view(0) }, after, &filter).unwrap();
@@ -111,4 +112,18 @@ pub(super) fn a_record_whose_entry_was_lost_is_found_after_a_scrub() {
     assert_eq!(node.sweep(Purpose::Remove), (vec![], 0));
     node.store.scrub_indexes();
     assert_eq!(node.sweep(Purpose::Remove), (items(0..1), 1));
+}
+
+#[test]
+fn a_counter_with_concurrent_versions_is_read_again_only_when_it_changes_or_expires() {
+    let mut node = Fixture::swept(16);
+    for actor in [1, 2] {
+        node.write([node.merge(&item(0), actor, 1, 0), node.merge(&item(1), actor, 1, 1_000)]);
+    }
+    assert_eq!(node.sweep(Purpose::Remove), (vec![], 2));
+    assert_eq!(node.sweep(Purpose::Remove), (vec![], 0));
+    node.write([node.merge(&item(0), 3, 1, 0)]);
+    assert_eq!(node.sweep(Purpose::Remove), (vec![], 1));
+    node.now_ms += 1_000;
+    assert_eq!(node.sweep(Purpose::Remove), (items(1..2), 1));
 }

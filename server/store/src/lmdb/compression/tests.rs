@@ -27,6 +27,8 @@ use crate::{
     api::{compactor::CompactionScope, store::Store},
     bug::{self, Bug, COMPRESSION},
     config::StoreConfig,
+    disk::filesystem::SpaceLevel,
+    error,
     format::{
         changeset::Changeset,
         compressed::{Compressed, Encoder, verified_key},
@@ -96,15 +98,23 @@ pub(crate) fn select(tables: &Tables) {
 }
 
 fn open(directory: &Path) -> Store {
-    let store = Store::open(&StoreConfig { cache_bytes: 0, max_bytes: Some(16 << 20), ..config(directory) }).unwrap();
+    open_within(directory, 16 << 20)
+}
+
+fn open_within(directory: &Path, max_bytes: u64) -> Store {
+    let store = Store::open(&StoreConfig { cache_bytes: 0, max_bytes: Some(max_bytes), ..config(directory) }).unwrap();
     store.create_partitions((0..1 << BITS).map(view)).unwrap();
     store
 }
 
-fn filled(directory: &Path) -> Store {
-    let store = open(directory);
+fn compressing(store: Store) -> Store {
     store.prepare(ClusterVersion::FENCES).unwrap();
     store.set_compressed_buckets(["b".to_owned()].into());
+    store
+}
+
+fn filled(directory: &Path) -> Store {
+    let store = compressing(open(directory));
     write(&store, 0..KEYS);
     store
 }
@@ -120,6 +130,21 @@ fn write(store: &Store, numbers: Range<u64>) {
         assert_eq!(outcome, Ok(ReplicaReply::Stored));
     }
     store.shard(0).queue.wait_for_checkpoint();
+}
+
+/// Adds a sibling, which is a tombstone if it has no length, and waits for its checkpoint.
+fn merge(store: &Store, number: u64, actor: u64, length: Option<usize>) -> ReplicaReply {
+    let value = length.map(|length| vec![actor as u8; length]);
+    let content =
+        value.map_or(Content::Tombstone, |value| Content::Value { hash: xxh3_128(&value), bytes: value.into() });
+    let (mut object, dot, store_key) = (Object::new(), Dot { actor: Actor(actor), seq: 1 }, StoreKey(key(number)));
+    object.add(Version { dot, op_id: OpId::NONE, clock: 1, expires: 0, content });
+    let (view, record) = (view(store_key.id().prefix(BITS)), encode(number, &object));
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let replies = runtime.block_on(store.write_all(vec![WriteOperation::Merge { view, store_key, record }]));
+    store.shard(0).queue.wait_for_checkpoint();
+    assert!(store.shard(0).tables.overlays.active(|changes| changes.get(RECORDS, &store_key.0).is_none()));
+    replies.into_iter().next().unwrap().unwrap_or_else(ReplicaReply::Failed)
 }
 
 /// How many records are corrupt. All others must be right.
@@ -243,18 +268,23 @@ fn the_ratio_follows_overwrites_and_removals() {
 }
 
 #[test]
-fn a_dictionary_survives_the_loss_of_one_copy_and_the_next_write_replaces_that() {
+fn a_dictionary_survives_the_loss_of_one_copy_and_the_next_write_or_scrub_replaces_that() {
     let directory = tempfile::tempdir().unwrap();
     let store = filled(directory.path());
     let tables = store.shard(0).tables.current();
-    let mut transaction = tables.env.write_txn().unwrap();
-    tables.stamps.put(&mut transaction, b"zstd/b/0", b"noise").unwrap();
-    transaction.commit().unwrap();
-    let damaged = dictionaries::scrub(&Pages::mapped(&*tables).unwrap()).unwrap();
-    assert!(damaged.contains("b") && store.verify().is_sound());
-    write(&store, KEYS..KEYS + 1);
-    let copies = dictionaries::copies(&Pages::mapped(&*tables).unwrap(), "b").unwrap();
-    assert_eq!((copies.names.len(), copies.sound.len()), (3, 2));
+    for (name, is_scrub) in [(b"zstd/b/0", false), (b"zstd/b/1", true)] {
+        let mut transaction = tables.env.write_txn().unwrap();
+        tables.stamps.put(&mut transaction, name, b"noise").unwrap();
+        transaction.commit().unwrap();
+        assert_eq!(corrupt(&store, 0..KEYS), 0);
+        if is_scrub {
+            assert!(!store.audit_pages());
+        } else {
+            write(&store, KEYS..KEYS + 1);
+        }
+        assert_eq!(dictionaries::copies(&Pages::mapped(&*tables).unwrap(), "b").unwrap().sound.len(), 2);
+        assert!(store.audit_pages() && store.status().is_sound());
+    }
     assert_eq!(corrupt(&store, 0..KEYS + 1), 0);
 }
 
@@ -311,5 +341,45 @@ fn incompressible_values_are_acknowledged_only_if_their_checkpoint_fits() {
         changes.put(RECORDS, key(number)[..].into(), Some(record));
         log.commit(changes).unwrap();
         assert!(log.store_all(&space).is_ok());
+    }
+}
+
+#[test]
+fn a_record_that_is_too_large_to_rewrite_takes_only_deletes_and_the_store_stays_writable() {
+    let directory = tempfile::tempdir().unwrap();
+    assert_eq!(merge(&compressing(open(directory.path())), 0, 1, Some(1_000_000)), ReplicaReply::Stored);
+    let store = open_within(directory.path(), 2 << 20);
+    store.prepare(ClusterVersion::FENCES).unwrap();
+    store.set_compressed_buckets(Default::default());
+    assert_eq!(merge(&store, 0, 2, Some(10)), ReplicaReply::Failed(error::full()));
+    assert_eq!(store.status().shards[0].space_level, SpaceLevel::Full);
+    // Like a promise, a concurrent delete keeps the value.
+    assert_eq!(merge(&store, 0, 3, None), ReplicaReply::Stored);
+    assert!(ratio(&store) >= Some(3));
+    assert_eq!(merge(&store, 1, 1, Some(10)), ReplicaReply::Stored);
+}
+
+#[test]
+fn compaction_keeps_a_bucket_compressed_if_its_plain_records_do_not_fit() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = compressing(open_within(directory.path(), 2 << 20));
+    for number in 0..10 {
+        assert_eq!(merge(&store, number, 1, Some(250_000)), ReplicaReply::Stored);
+    }
+    store.set_compressed_buckets(Default::default());
+    compact(&store);
+    assert!(ratio(&store) >= Some(3));
+    assert_eq!(store.verify().sound, 10);
+}
+
+#[test]
+fn a_file_has_room_for_dictionaries_again_after_deletes() {
+    let directory = tempfile::tempdir().unwrap();
+    let tables = Tables::create(directory.path(), 2 << 20).unwrap();
+    for record in [Some(record_with(1, &[vec![7; 1_650_000]])), None] {
+        let mut changes = Changeset::default();
+        changes.put(RECORDS, key(1)[..].into(), record.clone());
+        commit_log::store_part(&tables, changes.entries(), None).unwrap();
+        assert_eq!(super::has_room(&tables).unwrap(), record.is_none());
     }
 }
