@@ -141,6 +141,23 @@ impl Filter {
         is_selected.then_some(Candidate { store_key: *store_key, digest, bytes, is_live: false })
     }
 
+    /// [`record::due_since`], or later if the rules show that the record is not hidden: only a write, an expiry or
+    /// another rule can hide it then.
+    pub fn due_since(&self, store_key: &StoreKey, bytes: &[u8]) -> Option<u64> {
+        let (since, unhidden) = (record::due_since(bytes)?, record::dead_or_pinned_since(bytes));
+        if unhidden != Some(since)
+            && let Some(layout) = &self.rules
+            && let Ok(record::Record { bucket, object, .. }) = record::decode(store_key, &Bytes::copy_from_slice(bytes))
+            && let Ok(name) = str::from_utf8(bucket_of(&bucket))
+            && !object.is_hidden(layout.bucket(name).conflict_rule, self.horizon.expired)
+        {
+            let expiries = object.versions.iter().map(|version| version.expires);
+            let next = expiries.filter(|expires| *expires > self.horizon.expired).chain(unhidden).min();
+            return next.map(|next| next.max(since));
+        }
+        Some(since)
+    }
+
     fn is_hidden(&self, bucket: &[u8], object: &Object) -> bool {
         let Some((layout, name)) = self.rules.as_ref().zip(str::from_utf8(bucket).ok()) else { return false };
         object.versions.iter().all(|version| version.clock <= self.horizon.written)

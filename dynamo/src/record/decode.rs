@@ -120,11 +120,16 @@ pub fn dead_since(bytes: &[u8]) -> Option<u64> {
 /// The clock from which an audit may be able to remove a record, collapse it, or release some of its pins. Does not
 /// verify the record.
 pub fn due_since(bytes: &[u8]) -> Option<u64> {
+    [dead_or_pinned_since(bytes), hidden_since(bytes)].into_iter().flatten().min()
+}
+
+/// [`due_since`] of a record that is not hidden.
+pub(crate) fn dead_or_pinned_since(bytes: &[u8]) -> Option<u64> {
     let pinned = raw_guard(bytes).and_then(|guard| {
         let clocks = guard.pins.iter().map(|pin| pair(&chunk(&pin[..16])).1);
         clocks.chain(Some(guard.overflow).filter(|clock| *clock != 0)).min()
     });
-    [dead_since(bytes), hidden_since(bytes), pinned].into_iter().flatten().min()
+    [dead_since(bytes), pinned].into_iter().flatten().min()
 }
 
 /// The clock from which concurrent versions may show nothing: the last one is dead, or is a state that others can empty.
