@@ -7,8 +7,9 @@ use std::{collections::BTreeMap, mem, time::Duration};
 
 use dynamo::{
     bug::{self, Bug},
+    hlc,
     ident::{OpId, StoreKey},
-    layout::{Level, View, bucket_of},
+    layout::{ConflictRule, Level, View, bucket_of},
     operation::{Action, Basis, Consistency, Operation, Outcome},
     reap::{Entry, Sample, needs_eviction},
     record,
@@ -181,6 +182,7 @@ async fn evict_batch(host: &impl Host, name: &str, entries: Vec<&Entry>, is_gone
     let (mut deletes, mut sizes) = (Vec::new(), Vec::new());
     let reads = host.execute(reads).await;
     let is_answered = reads.iter().any(|read| !matches!(read, Outcome::Failed(_)));
+    let (wall_ms, is_lww) = (host.wall_ms(), host.layout().bucket(name).conflict_rule == ConflictRule::LastWriterWins);
     for (entry, read) in entries.iter().zip(reads) {
         let (context, size) = match read {
             Outcome::Found { siblings, context } if entry.covers(&siblings) => (context, Some(entry.bytes)),
@@ -188,7 +190,12 @@ async fn evict_batch(host: &impl Host, name: &str, entries: Vec<&Entry>, is_gone
             Outcome::NotFound { context } if !is_gone(entry) => (context, None),
             Outcome::Found { .. } | Outcome::NotFound { .. } | Outcome::Stored { .. } | Outcome::Failed(_) => continue,
         };
-        deletes.push(of(entry, Action::Delete { basis: Basis::Context(context), op_id: OpId::NONE, seen_clock: 0 }));
+        // A tombstone below the entry's clock would let a value win that has lost to the entry.
+        let seen_clock = if is_lww { entry.clock } else { 0 };
+        if hlc::next(wall_ms, [seen_clock]) <= seen_clock {
+            continue;
+        }
+        deletes.push(of(entry, Action::Delete { basis: Basis::Context(context), op_id: OpId::NONE, seen_clock }));
         sizes.push(size);
     }
     // An operator may have turned eviction off meanwhile.

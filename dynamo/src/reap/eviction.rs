@@ -45,7 +45,7 @@ pub struct Entry {
     value_bytes: u64,
     /// The latest of its values; [`u64::MAX`] for never.
     expires: u64,
-    clock: u64,
+    pub clock: u64,
 }
 
 pub fn needs_eviction(bytes: u64, bytes_max: u64) -> bool {
