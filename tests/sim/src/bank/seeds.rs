@@ -189,6 +189,11 @@ const SEEDS: &[(Bug, u64)] = &[
     (Bug::DepartureSkipped, 1),
     (Bug::EarlyLockOut, 1),
     (Bug::HintStrippedByOwnClock, 0),
+    (Bug::StripTrustsStaleCopy, 0),
+    (Bug::ReapHiddenAtOnce, 0),
+    (Bug::PressureReapsDeletes, 0),
+    (Bug::EvictOtherBuckets, 0),
+    (Bug::EvictReplacedEntry, 1),
 ];
 
 /// The seed that detected a failpoint last.

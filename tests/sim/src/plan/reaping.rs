@@ -77,7 +77,7 @@ impl Plan {
         };
         if random.chance(250) {
             self.reaping.caches = choices[random.index(choices.len())];
-            self.reaping.quota_per_key = random.between(40, 400);
+            self.reaping.quota_per_key = random.between(20, 200);
             self.reaping.nearly_full = self.reaping.nearly_full.or(random.chance(200).then_some(0));
         }
         self

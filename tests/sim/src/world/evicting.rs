@@ -14,7 +14,7 @@ use dynamo::{
     version::Object,
 };
 
-use super::{World, executor::Promise, regions::Notice};
+use super::{BUCKET_LWW, World, executor::Promise, regions::Notice};
 use crate::{
     invariant::Invariant,
     oracle::{ClientResult, KeyNumber, numbers::Intent},
@@ -70,8 +70,8 @@ impl World {
         let is_strong = self.newest().is_strong(&String::from_utf8_lossy(&operation.address.bucket));
         operation.action.set_op_id(if is_strong { OpId::stamped(client, now) } else { OpId { client, sequence: 1 } });
         if strips_at(&operation.action).is_none() {
-            if let Action::Delete { basis, .. } = &operation.action {
-                self.judge_eviction(node, key, basis);
+            if let Action::Delete { basis, seen_clock, .. } = &operation.action {
+                self.judge_eviction(node, key, basis, *seen_clock);
                 self.oracle.asked(&operation);
                 self.oracle.client_history(key).begin(&operation.action, self.now_us, false);
                 call = self.plan.is_strong.then(|| self.oracle.numbers(key).begin(Intent::Delete));
@@ -81,9 +81,11 @@ impl World {
         Issued { operation, key, began_us: self.now_us, call, outcome }
     }
 
-    fn judge_eviction(&mut self, node: usize, key: KeyNumber, basis: &Basis) {
+    fn judge_eviction(&mut self, node: usize, key: KeyNumber, basis: &Basis, seen_clock: u64) {
         self.trace.line(self.now_us, || format!("n{node} evicts key {key}"));
         let (store_key, is_cached) = (self.oracle.address(key).store_key, self.is_cached(key));
+        let is_lww = bucket_of(&self.oracle.address(key).bucket) == BUCKET_LWW.as_bytes();
+        let clock = hlc::next(self.nodes[node].wall_ms(self.now_us), [seen_clock]);
         let Evictions { sampled, found } = &self.running(node).evictions;
         let versions = || sampled.get(&store_key).into_iter().flat_map(|object| &object.versions);
         let is_newer = |sibling: &Sibling| {
@@ -95,6 +97,7 @@ impl World {
             _ if !is_cached => "is in no cache",
             None => "it has not read with this context",
             Some((siblings, _)) if siblings.iter().any(is_newer) => "was replaced or touched after it was sampled",
+            Some(_) if is_lww && versions().any(|it| it.clock >= clock) => "hides values that its tombstone will not",
             Some(_) => return,
         };
         self.oracle.broken(Invariant::I32, || format!("n{node} evicts key {key}, which {problem}"));

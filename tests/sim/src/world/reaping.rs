@@ -38,6 +38,8 @@ pub(super) struct Audits {
     pub(super) noted: Option<Notes>,
     /// Whether an operator's audit has yet to start.
     is_requested: bool,
+    /// Whether the last audit that it led has listed pins or hidden records.
+    has_listed_live: bool,
     /// The grace period of the audit that it leads, and its departures at the start.
     current: Option<(u64, Departures)>,
     /// Since when each node has missed all of its audits, starting with a scheduled one.
@@ -145,6 +147,7 @@ impl World {
         seen.kept_for_notes += tally.noted;
         let (now, layout) = (self.nodes[node].tick(self.now_us), self.control(node).layout());
         let audits = &mut self.running(node).audits;
+        audits.has_listed_live = tally.has_pins;
         if audits.current.take().is_none_or(|(grace_ms, _)| grace_ms == 0) {
             return;
         }
@@ -299,7 +302,9 @@ impl Simulation {
         }
         self.approach_fences();
         let wall_ms = members.iter().map(|node| self.nodes[*node].wall_ms(self.now_us)).min().unwrap_or(0);
-        for _ in 0..=usize::from(self.plan.is_strong) {
+        // An operator's run does not continue for the hidden records and pins that exceed a sweep's limit.
+        let repeats = if self.plan.is_strong { 1 } else { self.plan.keys / self.plan.reaping.listed_max };
+        for left in (0..=repeats).rev() {
             self.request_audit_at(leader, Scope::All, false);
             let until_us = self.now_us + LAST_AUDITS_MS * 1_000;
             let mut busy_us = self.now_us;
@@ -307,14 +312,13 @@ impl Simulation {
                 self.run_for(100);
                 busy_us = if self.is_reaping() { self.now_us } else { busy_us };
             }
-        }
-        for key in 0..self.plan.keys {
-            let is_due = |owner: &usize| {
-                let record = self.nodes[*owner].disk.records.get(&self.oracle.address(key).store_key);
-                record.is_some_and(|record| self.oracle.is_dead(key, record, wall_ms))
+            let is_due = |key: &usize| {
+                let record = |owner: &usize| self.nodes[*owner].disk.records.get(&self.oracle.address(*key).store_key);
+                self.oracle.owners(*key).iter().filter_map(record).any(|it| self.oracle.is_dead(*key, it, wall_ms))
             };
-            if self.oracle.owners(key).iter().any(is_due) && !self.has_lost_owners() {
-                self.oracle.broken(Invariant::I9, || format!("the last audits have left the dead key {key}"));
+            let Some(key) = (0..self.plan.keys).find(is_due).filter(|_| !self.has_lost_owners()) else { return };
+            if left == 0 || !(self.plan.is_strong || self.running(leader).audits.has_listed_live) {
+                return self.oracle.broken(Invariant::I9, || format!("the last audits have left the dead key {key}"));
             }
         }
     }

@@ -7,7 +7,7 @@ use sim::{
     campaign,
     exemption::Exemption,
     options::Options,
-    plan::{Fault, Faults, KeyKind, Plan, Reaping, RingShape, Script},
+    plan::{Extended, Fault, Faults, KeyKind, Plan, Reaping, RingShape, Script},
     report,
     runs::{self, Run},
 };
@@ -272,6 +272,37 @@ fn an_owner_that_an_operation_does_not_use_is_no_fallback() {
         plan
     };
     assert_happens(fewer_owners, |run| run.figures.sometimes.replaced_unused_owners > 0);
+}
+
+/// A plan without faults whose audits are frequent.
+fn audited(seed: u64) -> Plan {
+    let reaping = Reaping { operator_every_ms: Some(500), ..Reaping::OFF };
+    Plan { keys: 13, faults: Faults::NONE, reaping, ..Plan::new(seed) }
+}
+
+#[test]
+fn audits_remove_values_that_have_lost_to_a_delete() {
+    assert_happens(audited, |run| run.figures.sometimes.collapsed > 0);
+}
+
+#[test]
+fn audits_remove_sets_and_maps_that_concurrent_removals_have_emptied() {
+    let concurrent = |seed| {
+        let mut plan = Plan { keys: 13, ..audited(seed).extend() };
+        plan.extended =
+            plan.extended.map(|it| Extended { typed_keys: 12, items: 0, typed: 1_000, removals: 600, ..it });
+        plan.levels.one = 200;
+        plan.faults.set(Fault::Delay, 500);
+        plan
+    };
+    assert_happens(concurrent, |run| run.figures.sometimes.collapsed_states > 0);
+}
+
+#[test]
+fn a_node_whose_clock_is_behind_reveals_no_older_value_by_evicting() {
+    let mut plan = Plan { nodes: 3, founders: 3, replicas: 3, operations: 200, ..audited(0) };
+    plan.reaping = Reaping { caches: &["lww"], quota_per_key: 20, wrong_clock: Some((0, -3_600_000)), ..plan.reaping };
+    assert!(sound(plan).figures.sometimes.evicted > 0);
 }
 
 /// Regions with only these faults.
