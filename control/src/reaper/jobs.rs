@@ -7,7 +7,6 @@ use dynamo::{
     operation::Failure,
     reap::{Job, JobResult, Strip, Ticket},
     region_role::RegionRole,
-    upgrade::Feature,
 };
 use reports::reap::ReapStatus;
 
@@ -88,8 +87,9 @@ pub(super) async fn strip_when_needed(host: &impl Host) {
         host.reaping().progress().overdue_ms = None;
         let began = host.uptime();
         let (mut task, layout) = with_state(host, |state, layout| (Strip::new(state, grace_ms), Arc::clone(layout)));
-        task = task.in_region(host.region_role());
-        if let Err(failure) = strip(host, &layout, &mut task).await {
+        let role = if tasks::is_upgraded(host) { RegionRole::STANDALONE } else { host.region_role() };
+        task = task.in_region(role);
+        if let Err(failure) = strip(host, &layout, &mut task, role).await {
             tracing::debug!(target: "server::reaper::jobs", why = %failure.message, "expired values were not stripped");
         }
         (last_pass, took) = (host.uptime(), host.elapsed(began));
@@ -99,9 +99,7 @@ pub(super) async fn strip_when_needed(host: &impl Host) {
     }
 }
 
-async fn strip(host: &impl Host, layout: &Layout, strip: &mut Strip) -> Result<(), Failure> {
-    let asks_regions = host.own_versions().cluster < Feature::Fences.since();
-    let role = if asks_regions { host.region_role() } else { RegionRole::STANDALONE };
+async fn strip(host: &impl Host, layout: &Layout, strip: &mut Strip, role: RegionRole) -> Result<(), Failure> {
     let tally = tasks::run(host, layout, strip, || true).await??;
     {
         let totals = &mut host.reaping().progress().totals;
