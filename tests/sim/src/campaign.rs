@@ -21,8 +21,7 @@ use crate::{
 const SEEDS_PER_BRANCH: u64 = 100;
 
 /// Branches that few of thousands of runs take; some of them have tests of their own.
-const RARE_BRANCHES: [&str; 15] = [
-    "collapsed",
+const RARE_BRANCHES: [&str; 14] = [
     "collapsed_states",
     "retired_unaware",
     "views_skipped",
@@ -67,7 +66,7 @@ const EXTENDED_BRANCHES: [&str; 7] =
 const PLAIN_BRANCHES: &str = "siblings bound_reads deleted expired twins recognised late_attempts pin_overflows \
     without_own_disk repairs fetches upgrades witnessed local_gets levelled slow_disk_avoided bereft forsaken abandoned \
     unlingered fallbacks minted_by_fallback hints_kept hints_delivered hints_overflowed kept_for_notes stripped \
-    rotten_hints";
+    rotten_hints collapsed";
 
 /// With fewer seeds than this, a branch can be missed by chance.
 const SEEDS_TO_JUDGE: u64 = 440;

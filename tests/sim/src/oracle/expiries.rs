@@ -65,6 +65,11 @@ impl Request {
 }
 
 impl Expiries {
+    /// Two clocks have passed the expiry of a strong version, so it is gone even for a node whose clock is behind.
+    pub(super) fn end_promises(&mut self, version: &Version) {
+        self.promises.retain(|promise| promise.clock != version.clock || promise.until > version.expires);
+    }
+
     /// Notes the expiry of a version's copy. Returns whether it is the first one, or one that a touch justifies.
     pub(super) fn observe(&mut self, dot: Dot, clock: u64, expires: u64) -> bool {
         let seen = self.seen.entry((dot, clock)).or_default();

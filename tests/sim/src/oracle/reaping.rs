@@ -153,6 +153,9 @@ impl Oracle {
         if !version.is_expired(hlc::clock_of(self.witnesses.confirmed_ms)) {
             self.broken(Invariant::I1, || format!("{version:?} of key {key} was {what} before it expired"));
         }
+        if self.registers.is_some() {
+            self.keys[key].expiries.end_promises(version);
+        }
     }
 
     pub(super) fn object(&self, key: KeyNumber, record: &Bytes) -> Option<Object> {

@@ -64,7 +64,7 @@ impl Plan {
         is_on && !(self.strong.has_numbers && self.strong.old_clients > 0)
     }
 
-    /// Turns some buckets into caches with tiny quotas, in a share of the seeds.
+    /// Adds caches with tiny quotas and more space pressure to a share of the seeds.
     #[must_use]
     pub fn with_caches(mut self) -> Self {
         let random = &mut Random::new(self.seed ^ CACHE_STREAM);
@@ -79,6 +79,11 @@ impl Plan {
             self.reaping.caches = choices[random.index(choices.len())];
             self.reaping.quota_per_key = random.between(20, 200);
             self.reaping.nearly_full = self.reaping.nearly_full.or(random.chance(200).then_some(0));
+        }
+        // A strong value is stripped only if nobody replaces it until its TTL and the grace period have passed.
+        if self.strong.has_numbers && random.chance(150) {
+            (self.keys, self.expiring) = (self.keys.max(20), 800);
+            (self.reaping.after_ms, self.reaping.nearly_full) = (Some(random.between(500, 3_000)), Some(0));
         }
         self
     }
