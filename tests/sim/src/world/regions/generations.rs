@@ -87,7 +87,7 @@ impl Globe {
         self.ring(1).start(node);
         self.sleep(GENERATION_MS).await;
         let replicator = self.replicator(Place { ring: 1, node }).expect("the node runs");
-        // Its pings need verification. Its syncs may fail while another owner is down.
+        // A link is up only once it is verified. Its syncs may fail while another owner is down.
         let link = replicator.link_reports().remove(0);
         assert!(link.is_up, "{link:?}");
     }
