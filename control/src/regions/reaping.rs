@@ -136,13 +136,15 @@ impl<H: Host> Replicator<H> {
 
     async fn run_barrier(self: &Rc<Self>, region: RegionId, salt: u64) -> Result<Notes, Failure> {
         let request = Request::Barrier { id: self.host.random(), salt, bits: self.host.ring().newest().partition_bits };
-        loop {
+        // A leader runs no barrier during its own audit, so two former primaries could wait for each other forever.
+        while self.membership()?.role().is_primary {
             match self.ask_region(region, request.clone()).await? {
                 Reply::Barrier(Some(notes)) => return Ok(notes),
                 Reply::Barrier(None) => self.host.sleep(BARRIER_POLL_MS).await,
                 _ => return Err(unexpected()),
             }
         }
+        Err(unavailable("this region is no longer the primary"))
     }
 
     pub(super) async fn poll_barrier(self: &Rc<Self>, id: u64, salt: u64, bits: u8) -> Result<Reply, Failure> {

@@ -415,6 +415,11 @@ fn a_touch_survives_although_another_region_has_stripped_the_value() {
     assert!(run.figures.exemptions.contains_key(&Exemption::StaleCopyStripped));
 }
 
+#[test]
+fn two_former_primaries_do_not_wait_for_each_others_barriers() {
+    sound(Plan::with_regions(11_000_548).with_retries().with_caches());
+}
+
 fn lagging(seed: u64) -> Plan {
     let mut plan = Plan { accepts_loss: true, faults: Faults::NONE, ..Plan::changing(seed) };
     plan.reaping = Reaping { hides_removals: true, lagging: Some(1), ..Reaping::OFF };
