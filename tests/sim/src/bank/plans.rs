@@ -181,6 +181,13 @@ fn lagging(bug: Bug, seed: u64) -> Option<Plan> {
             (plan.keys, plan.think_ms, plan.clients, plan.mix.get, plan.levels.explicit) = (2, 30, 6, 200, 5);
             plan.faults.set(Fault::Cut, 300);
         }
+        // A failed write has the only copy of a dot, and no other write meets the damage before the rebuild.
+        Bug::RebuildKeepsActor => {
+            (plan.keys, plan.think_ms, plan.clients, plan.timeout_ms, plan.mix.beside) = (8, 1_000, 2, 400, 60);
+            (plan.levels.one, plan.levels.quorum, plan.repair.scrub_every_ms, plan.partition_bits) = (0, 1, 100, 4);
+            plan.faults.set(Fault::Delay, 600);
+            plan.faults.set(Fault::BitRot, 300);
+        }
         Bug::LeaverDeletesBeforeHandover => {
             (plan.keys, plan.think_ms, plan.limits.hint_bytes_max) = (60, 100, 0);
             plan.faults.set(Fault::Reweight, 1_500);
