@@ -283,7 +283,8 @@ impl History {
         let mut reach_us = survivors.iter().map(|write| self.reach_us(write)).max()?;
         let mut suspects = survivors.to_vec();
         for twin in self.writes.iter().filter(|write| write.mints > 1 && !std::ptr::eq(*write, lost)) {
-            if twin.began_us <= reach_us {
+            // A repeat under the same id names no earlier attempt, so a write that it has replaced can drop it too.
+            if twin.began_us <= reach_us || twin.is_repeated {
                 reach_us = reach_us.max(self.reach_us(twin));
                 suspects.push(twin);
             }
