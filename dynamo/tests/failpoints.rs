@@ -14,6 +14,7 @@ use dynamo::{
         update::{Change, Update},
     },
     layout::View,
+    operation::value_hash,
     replica::{MintBasis, MoveOperation, PartitionRow, UpdateTerms, Write, WriteOperation},
     version::Content,
 };
@@ -85,6 +86,23 @@ fn total_after_a_partition_has_returned(bug: Option<Bug>) -> Value {
     Joined::of(&node.object(&address), 0).state.value(Kind::Counter)
 }
 
+/// A node loses a record whose copy is still in transit, and writes the key again. Returns the siblings once it arrives.
+fn siblings_after_a_rebuild(bug: Option<Bug>) -> usize {
+    switch(bug);
+    let (address, mut node) = node::key_and_node();
+    let put = |value: &'static str| {
+        let content = Content::Value { bytes: value.into(), hash: value_hash(value.as_bytes()) };
+        node::mint(&address, node::write(content, MintBasis::Beside))
+    };
+    let (in_transit, store_key) = (node.mint(put("a")).record, address.store_key);
+    node.disk.records.insert(store_key, Bytes::new());
+    node.apply(WriteOperation::Rebuild { view: node::view(&address), store_key, record: None, ballot_base: 0 });
+    node.mint(put("b"));
+    node.merge(&address, &in_transit);
+    switch(None);
+    node.object(&address).versions.len()
+}
+
 // One test, because a failpoint is switched on in the whole process.
 #[test]
 fn every_property_breaks_with_the_failpoints_of_its_machine() {
@@ -100,6 +118,7 @@ fn every_property_breaks_with_the_failpoints_of_its_machine() {
     ];
     let run = |steps: &Vec<moves::Step>| moves::World::run(steps, moves::Seen::default()).map(drop);
     breaks_with(&of_replicas, &vec(moves::step(), 1..60), run);
+    assert_eq!([None, Some(Bug::RebuildKeepsActor)].map(siblings_after_a_rebuild), [2, 1]);
     let totals = [None, Some(Bug::HandoverKeepsWriter)].map(total_after_a_partition_has_returned);
     assert_eq!(totals, [Value::Counter(111), Value::Counter(101)]);
 }

@@ -38,6 +38,10 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::CopyCountsAsAccepted, COPIED_IN_BETWEEN),
     (Bug::RegisterLeadKeptAcrossViews, COPIED_IN_BETWEEN),
     (Bug::RebuiltRegisterForgetsPromise, COPIED_IN_BETWEEN),
+    (
+        Bug::RebuildKeepsActor,
+        "a dot must stay on one disk, and no write may meet the damage before the delayed rebuild",
+    ),
     (Bug::RebuildForgetsVote, "a record must be damaged and rebuilt between two votes of one round"),
     (Bug::RegisterBallotRepeated, COPIED_IN_BETWEEN),
     (Bug::BuildsOnUnchosen, "only a watch can tell, and only if it could read every owner all the time"),
@@ -181,13 +185,6 @@ fn lagging(bug: Bug, seed: u64) -> Option<Plan> {
             (plan.keys, plan.think_ms, plan.clients, plan.mix.get, plan.levels.explicit) = (2, 30, 6, 200, 5);
             plan.faults.set(Fault::Cut, 300);
         }
-        // A failed write has the only copy of a dot, and no other write meets the damage before the rebuild.
-        Bug::RebuildKeepsActor => {
-            (plan.keys, plan.think_ms, plan.clients, plan.timeout_ms, plan.mix.beside) = (8, 1_000, 2, 400, 60);
-            (plan.levels.one, plan.levels.quorum, plan.repair.scrub_every_ms, plan.partition_bits) = (0, 1, 100, 4);
-            plan.faults.set(Fault::Delay, 600);
-            plan.faults.set(Fault::BitRot, 300);
-        }
         Bug::LeaverDeletesBeforeHandover => {
             (plan.keys, plan.think_ms, plan.limits.hint_bytes_max) = (60, 100, 0);
             plan.faults.set(Fault::Reweight, 1_500);
@@ -224,7 +221,9 @@ pub(super) fn elsewhere(bug: Bug) -> Option<&'static str> {
 /// The command that runs the test which detects such a failpoint.
 pub(super) fn elsewhere_command(bug: Bug) -> &'static str {
     match bug {
-        Bug::HandoverKeepsWriter => "cargo test -p quorate-dynamo --features bug-bank --test failpoints",
+        Bug::HandoverKeepsWriter | Bug::RebuildKeepsActor => {
+            "cargo test -p quorate-dynamo --features bug-bank --test failpoints"
+        }
         _ => "cargo test -p quorate-dynamo --lib",
     }
 }

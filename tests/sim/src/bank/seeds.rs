@@ -34,7 +34,6 @@ const SEEDS: &[(Bug, u64)] = &[
     (Bug::CorruptReadAsAbsent, 3),
     (Bug::CorruptOverwrittenByMerge, 3),
     (Bug::RebuildFromOne, 129),
-    (Bug::RebuildKeepsActor, 264),
     (Bug::ReapWithOwnerAway, 3),
     (Bug::ReapBesideFormerOwner, 0),
     (Bug::ReapChanged, 1),
