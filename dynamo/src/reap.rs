@@ -30,7 +30,7 @@ mod sweep;
 
 pub use audit::{Audit, AuditPlan, Blocked};
 pub use codec::MESSAGE_BYTES_MAX;
-pub use eviction::{Entry, Sample, needs_eviction};
+pub use eviction::{Entry, Sample, needs_eviction, overflows};
 pub use filter::{Candidate, FENCE_AHEAD_MAX, Filter, Horizon, Purpose, Scope, confirms};
 pub use notes::Notes;
 pub use participant::{Job, JobResult, NodeState, Participant};

@@ -11,7 +11,7 @@ use dynamo::{
     ident::{OpId, StoreKey},
     layout::{ConflictRule, Level, View, bucket_of},
     operation::{Action, Basis, Consistency, Operation, Outcome},
-    reap::{Entry, Sample, needs_eviction},
+    reap::{Entry, Sample, needs_eviction, overflows},
     record,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
 };
@@ -21,7 +21,11 @@ use super::tasks::{BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, PAUSE_MIN, is_first};
 use crate::{Cache, ClusterState, Host};
 
 /// How long a full cache waits for an audit to remove its tombstones. Ring changes and hints can prevent that.
-const AUDIT_WAIT: Duration = Duration::from_secs(8);
+const AUDIT_WAIT: Duration = Duration::from_secs(30);
+
+/// How long clients retry at an overflowing cache before it is full. Less than their default timeout, so that cache
+/// adapters get the error on which they skip a write.
+const OVERFLOW_WAIT: Duration = Duration::from_secs(3);
 
 /// While the store is nearly full, a cache's limit falls to its size at this interval: it takes a checkpoint to show the
 /// freed space. Afterward, the limit grows by this fraction at each interval.
@@ -45,6 +49,7 @@ struct Evictor {
     cursor: (u32, Option<StoreKey>),
     /// Since when it has been waiting for an audit, and this node's mark then. Each audit that removes records raises that.
     waiting: Option<(Duration, u64)>,
+    overflowing_since: Option<Duration>,
     /// When its limit last fell and grew.
     shrunk_at: Duration,
     grown_at: Duration,
@@ -92,6 +97,11 @@ impl Evictor {
         let is_due = needs_eviction(cache.bytes, cache.bytes_max);
         if self.waiting.take_if(|(_, before)| !is_due || *before != mark).is_some() {
             host.reaping().progress().cache(&cache.name).is_exhausted = false;
+        }
+        self.overflowing_since =
+            self.overflowing_since.or(Some(began)).filter(|_| overflows(cache.bytes, cache.bytes_max));
+        if self.overflowing_since.is_some_and(|since| began >= since + OVERFLOW_WAIT) {
+            host.reaping().progress().cache(&cache.name).is_exhausted = true;
         }
         if !is_due || began < self.next_pass {
             return false;

@@ -25,7 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 const PRESSURE_PAUSE_MIN: Duration = Duration::from_millis(250);
 const PRESSURE_PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// The pause is also at least as long as the audit, or this many times as long if that removed nothing.
+/// From then on, it is also at least this many times as long as the audit. Audits pace themselves while they run.
 const FRUITLESS_PAUSE_FACTOR: u32 = 4;
 
 /// Most requests for an audit that reach the leader in one poll interval, however large the ring is.
@@ -181,7 +181,7 @@ impl Leader<'_> {
             Ok(tally) if tally.removed > 0 => PRESSURE_PAUSE_MIN,
             _ => (2 * self.pressure_due.1).clamp(PRESSURE_PAUSE_MIN, PRESSURE_PAUSE_MAX),
         };
-        let rest = host.elapsed(began) * if pause > PRESSURE_PAUSE_MIN { FRUITLESS_PAUSE_FACTOR } else { 1 };
+        let rest = if pause < PRESSURE_PAUSE_MAX { pause } else { host.elapsed(began) * FRUITLESS_PAUSE_FACTOR };
         self.pressure_due = (host.uptime() + rest.clamp(pause, RETRY_INTERVAL), pause);
     }
 

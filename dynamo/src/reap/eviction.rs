@@ -25,6 +25,9 @@ const KEPT_PERCENT: u64 = 40;
 /// From this share of a bucket on, its tombstones are worth an audit.
 const AUDIT_PERCENT: u64 = 10;
 
+/// A cache may overshoot by its quota, or by this much: the tombstones of the seconds that an audit takes.
+const OVERSHOOT_BYTES_MIN: u64 = 4 << 20;
+
 /// A sample ends at either bound. Reading it takes some milliseconds, for which writes may wait.
 const SAMPLE_ENTRIES_MAX: usize = 4_096;
 const SAMPLE_BYTES_MAX: u64 = 64 << 20;
@@ -50,6 +53,11 @@ pub struct Entry {
 
 pub fn needs_eviction(bytes: u64, bytes_max: u64) -> bool {
     bytes >= share(bytes_max, START_PERCENT, 100).max(1)
+}
+
+/// Whether a cache takes no more writes, although eviction or an audit is about to make room.
+pub fn overflows(bytes: u64, bytes_max: u64) -> bool {
+    bytes >= bytes_max.saturating_add(bytes_max.max(OVERSHOOT_BYTES_MIN))
 }
 
 impl Sample {

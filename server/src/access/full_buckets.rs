@@ -15,7 +15,7 @@ use dynamo::{
     ident::StoreKey,
     layout::View,
     operation::{Action, Basis, ErrorCode, Failure, Operation},
-    reap::needs_eviction,
+    reap::{needs_eviction, overflows},
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
 };
 
@@ -27,9 +27,6 @@ const KNOWN_FOR: Duration = Duration::from_millis(50);
 
 /// It counts for at least so many times as long as it took: a user may own very many buckets.
 const KNOWN_TIMES: u32 = 20;
-
-/// A write that has waited in vain for eviction may take a cache up to this multiple of its quota.
-const OVERSHOOT_FACTOR: u64 = 2;
 
 #[derive(Default)]
 pub(super) struct FullBuckets {
@@ -121,8 +118,8 @@ impl Access {
             if !table.bucket_storage(bucket).evicts {
                 return Some(full(&format!("bucket {bucket} {reached}"), command));
             } else if !reaping.request_eviction(bucket) {
-                return Some(full(&format!("bucket {bucket} can evict nothing more and {reached}"), command));
-            } else if bytes / OVERSHOOT_FACTOR >= most {
+                return Some(full(&format!("bucket {bucket} cannot evict enough and {reached}"), command));
+            } else if overflows(bytes, most) {
                 let message = format!("bucket {bucket} is evicting entries to make room; nothing was done. Try again");
                 return Some(Failure::with_message(ErrorCode::Unavailable, message));
             }
