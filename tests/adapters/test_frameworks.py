@@ -123,7 +123,7 @@ def test_a_cache_that_is_full_of_tombstones_skips_writes_until_the_node_returns(
         ring.nodes[2].kill()
         wait_for(lambda: ring.metric("reap_waiting") >= 2)
         assert any(not cache.add(number, page) for number in range(5_000))
-        assert "can evict nothing more" in caplog.text
+        assert "cannot evict enough" in caplog.text
 
         cache.set("home", "new")
         assert cache.get("home") in (None, "new")
