@@ -425,6 +425,7 @@ pub(super) fn resume(
     state: &mut OperationState,
     shared: &mut Shared,
 ) -> Result<Stage, Failure> {
+    state.is_confirming &= minted.is_some();
     let Some(minted) = minted else { return start(state, shared) };
     let was_fallback = state.route.is_fallback();
     match (find_route(state, shared)?, shared.as_fallback()) {

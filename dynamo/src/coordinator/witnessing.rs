@@ -144,9 +144,6 @@ impl Witnessing {
         if !self.is_in(&object, &state.operation.action) && !bug::is_on(Bug::WitnessHasAnyRecord) {
             return Transition::Wait;
         }
-        if state.must_confirm(shared.now) && state.route.writes_to_majority(&state.consistency) {
-            return Transition::Restart;
-        }
         shared.counters.witnessed += 1;
         self.reply.receipt.answered.push(state.route.node(self.witness));
         self.reply.receipt.durable += 1;
@@ -176,6 +173,9 @@ impl Witnessing {
     }
 
     fn acknowledge(&self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+        if state.must_confirm(shared.now) && state.route.writes_to_majority(&state.consistency) {
+            return Transition::Restart;
+        }
         let Reply { outcome, mut receipt } = self.reply.clone();
         receipt.need = COPIES;
         state.reply(outcome, receipt, shared);

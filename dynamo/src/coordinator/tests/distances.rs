@@ -111,6 +111,17 @@ fn a_witnessed_put_that_outlasts_its_lease_is_retried_with_its_real_w() {
 }
 
 #[test]
+fn a_late_reply_with_two_copies_is_retried_too() {
+    let mut desk = distant(2);
+    let (call, _) = submit(&mut desk, Level::Quorum, put_of("v", Basis::Beside));
+    let receipt = Receipt { answered: vec![NodeIndex(0), NodeIndex(1)], epoch: 4, durable: 2, ..Receipt::default() };
+    let outcome = Outcome::Stored { context: None, siblings: 1, clock: 1 };
+    desk.now = desk.now.after(ACK_LEASE_MS + 1);
+    desk.step(Input::Forwarded { call, result: Ok(Reply { outcome, receipt }) });
+    assert_eq!((desk.has_reply(), forwarded(&mut desk).1), (false, 0));
+}
+
+#[test]
 fn a_frozen_witness_suspends_the_shortcut() {
     let mut desk = distant(3);
     put_with_one_copy(&mut desk, 0, 4, true);
