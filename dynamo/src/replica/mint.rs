@@ -191,8 +191,9 @@ impl Minted {
             })
         };
         // Expired siblings count here, although reads do not return them: this node's clock alone must not decide that
-        // the next put under this context overwrites them.
-        let is_sole = version.is_some() && (object.live().all(is_ours) || bug::is_on(Bug::PutReturnsWholeContext));
+        // the next put under this context overwrites them. Even a stripped one may have been touched elsewhere.
+        let mut values = object.versions.iter().filter(|other| other.content.bytes().is_some() || other.is_stripped());
+        let is_sole = version.is_some() && (values.all(is_ours) || bug::is_on(Bug::PutReturnsWholeContext));
         let highest = object.versions.iter().map(|version| version.clock).max().unwrap_or(0);
         Self {
             record,

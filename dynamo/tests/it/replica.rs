@@ -226,11 +226,14 @@ fn a_put_replaces_what_is_held_nothing_or_what_was_read() {
 
 #[test]
 fn an_expired_sibling_still_keeps_a_put_from_its_context() {
-    let (address, mut node) = key_and_node();
-    let expiring = Write { expires: hlc::clock_of(500), ..write(value("a"), MintBasis::Local) };
-    node.mint(mint(&address, expiring));
-    let second = node.mint(put_beside(&address, "b"));
-    assert_eq!((second.siblings, second.seen), (1, None));
+    for clock in [0, hlc::clock_of(500)] {
+        let (address, mut node) = key_and_node();
+        let expiring = Write { expires: hlc::clock_of(500), ..write(value("a"), MintBasis::Local) };
+        node.mint(mint(&address, expiring));
+        node.apply(WriteOperation::Strip { view: view(&address), store_key: address.store_key, clock });
+        let second = node.mint(put_beside(&address, "b"));
+        assert_eq!((second.siblings, second.seen), (1, None), "stripped at {clock}");
+    }
 }
 
 #[test]
