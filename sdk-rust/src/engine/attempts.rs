@@ -2,7 +2,7 @@
 //! key's first owner when that has missed a write.
 
 use std::{
-    collections::BTreeSet,
+    collections::HashMap,
     time::{Duration, Instant},
 };
 
@@ -34,13 +34,34 @@ pub(super) struct Bypass {
     began: Instant,
     /// Once it is back: until when it is told to catch up.
     until: Option<Instant>,
-    /// The keys that it has missed during pauses. After a longer absence, `None` for all, to cover other clients' writes.
-    keys: Option<BTreeSet<StoreKey>>,
+    /// After a longer absence, it catches up on all keys, to cover the writes of other clients.
+    is_long: bool,
+    all_until: Instant,
+    /// The keys that it has missed during pauses, and until when each counts.
+    keys: HashMap<StoreKey, Instant>,
 }
 
 impl Bypass {
-    fn covers(&self, key: &StoreKey) -> bool {
-        self.until.is_none() || self.keys.as_ref().is_none_or(|keys| keys.contains(key))
+    fn covers(&self, now: Instant, key: &StoreKey) -> bool {
+        self.until.is_none() || now < self.all_until || self.keys.get(key).is_some_and(|until| now < *until)
+    }
+
+    fn miss(&mut self, now: Instant, key: StoreKey, is_connected: bool) {
+        if self.until.take().is_some() {
+            (self.began, self.is_long) = (now, false);
+            self.keys.retain(|_, until| now < *until);
+        }
+        self.is_long |= !is_connected || self.keys.len() >= PAUSE_KEYS_MAX;
+        if !self.is_long {
+            self.keys.insert(key, now + PAUSE_MAX + CATCH_UP_FOR);
+        }
+    }
+
+    fn end(&mut self, now: Instant) {
+        self.until = Some(now + CATCH_UP_FOR);
+        if self.is_long || now >= self.began + PAUSE_MAX {
+            self.all_until = now + CATCH_UP_FOR;
+        }
     }
 }
 
@@ -61,7 +82,9 @@ impl Engine {
         for &ticket in tickets {
             let catches_up = !self.bypassed.is_empty()
                 && self.first_owner(ticket).zip(self.table.get(ticket)).is_some_and(|((_, first), entry)| {
-                    self.bypassed.get(&first).is_some_and(|it| it.covers(&entry.submission.operation.address.store_key))
+                    self.bypassed
+                        .get(&first)
+                        .is_some_and(|it| it.covers(now, &entry.submission.operation.address.store_key))
                 });
             let has_alternative = self.has_alternative(ticket, link);
             let Some(entry) = self.table.get_mut(ticket) else { continue };
@@ -120,16 +143,11 @@ impl Engine {
         };
         let Some((node, first)) = self.first_owner(ticket) else { return };
         if entry.last != Some(first) && !receipt.answered.contains(&node) {
-            let bypass = Bypass { began: now, until: None, keys: Some(BTreeSet::new()) };
-            let bypass = self.bypassed.entry(first).or_insert(bypass);
-            if bypass.until.take().is_some() {
-                bypass.began = now;
-            }
-            bypass.keys.take_if(|keys| keys.len() >= PAUSE_KEYS_MAX || !self.links[first.0].is_up());
-            bypass.keys.iter_mut().for_each(|keys| keys.extend([entry.submission.operation.address.store_key]));
+            let new = || Bypass { began: now, until: None, is_long: false, all_until: now, keys: HashMap::new() };
+            let key = entry.submission.operation.address.store_key;
+            self.bypassed.entry(first).or_insert_with(new).miss(now, key, self.links[first.0].is_up());
         } else if let Some(bypass) = self.bypassed.get_mut(&first).filter(|bypass| bypass.until.is_none()) {
-            bypass.keys.take_if(|_| now >= bypass.began + PAUSE_MAX);
-            bypass.until = Some(now + CATCH_UP_FOR);
+            bypass.end(now);
         }
     }
 
