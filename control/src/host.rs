@@ -146,8 +146,9 @@ pub trait Replica {
     ) -> Option<StoreKey>;
     /// Executes operations as a client would, with ids and retries. Returns their outcomes in order.
     async fn execute(&self, operations: Vec<Operation>) -> Vec<Outcome>;
-    /// Whether the store, the disk, the hints or a quota is nearly full. The quotas of caches do not count.
-    fn is_short_of_space(&self) -> bool;
+    /// The buckets whose quota is nearly reached, except caches. `*` ends a prefix, and stands alone if the store, the
+    /// disk or the hints are nearly full.
+    fn full_buckets(&self) -> Vec<String>;
     /// Whether the store is nearly full, and smaller caches would help.
     fn is_store_crowded(&self) -> bool;
     /// In the order of their names.

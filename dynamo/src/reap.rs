@@ -70,7 +70,7 @@ pub enum Request {
     /// Remove the records that are unchanged and dead at `clock`: [`Reply::Records`], after the commit.
     Remove { view: View, clock: u64, records: Vec<(StoreKey, u128)> },
     /// To the leader: run an audit with [`Scope::Pressure`] soon. [`Reply::Working`].
-    Hurry { has_expired: bool },
+    Hurry { full: Vec<String> },
 }
 
 /// The steps of an audit, in order. Each ends on every node before the next one starts on any. The leader holds a
@@ -171,7 +171,7 @@ pub enum RegionAsk {
     /// Run an [`Audit::barrier`]: [`Reply::Fenced`].
     Barrier { salt: u64 },
     /// Like [`Request::Hurry`], to the primary region alone.
-    Hurry { has_expired: bool },
+    Hurry { full: Vec<String> },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

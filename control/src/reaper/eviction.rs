@@ -111,7 +111,7 @@ impl Evictor {
         let views = rows.iter().filter(|row| !row.is_moved).map(|row| (row.view.prefix, row.view)).collect();
         let (sample, took) = (self.sample(host, &cache.name, &views).await, host.elapsed(began));
         if sample.needs_audit() {
-            host.reaping().hurry(false);
+            host.reaping().hurry(Vec::new());
         }
         let victims = sample.victims(cache.bytes, cache.bytes_max, can_reap);
         let has_evicted = evict_all(host, &cache.name, victims, &views).await;

@@ -72,10 +72,11 @@ pub(super) async fn strip_when_needed(host: &impl Host) {
         let check_ms = policy.map_or(u64::MAX, |policy| policy.interval_ms()).min(FULL_STRIP_INTERVAL_MS);
         host.sleep(Duration::from_millis(check_ms)).await;
         let Some(policy) = policy else { continue };
-        let is_full = host.is_short_of_space();
+        let full = host.full_buckets();
+        let is_full = !full.is_empty();
         if is_full {
             // Only an audit frees counters, sets, maps and short values.
-            host.reaping().hurry(true);
+            host.reaping().hurry(full);
         }
         let pause =
             Duration::from_millis(if is_full { 0 } else { policy.interval_ms() }).max(took * STRIP_PAUSE_FACTOR);

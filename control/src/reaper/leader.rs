@@ -78,18 +78,18 @@ async fn start_audits(host: &impl Host, blocked_by: &RefCell<Vec<String>>) {
             leader.run_scheduled(host, policy).await;
         } else if let Some(policy) = policy.filter(|_| is_leader && host.region_role().is_primary)
             && host.uptime() >= leader.pressure_due.0
-            && let Some(has_expired) = take_pressure(host)
+            && let Some(full) = take_pressure(host)
         {
-            leader.run_under_pressure(host, policy, has_expired).await;
+            leader.run_under_pressure(host, policy, full).await;
         } else {
             let _ = host.timeout(host.tuning().reaper_poll, host.reaping().run_requested.notified()).await;
         }
     }
 }
 
-fn take_pressure(host: &impl Host) -> Option<bool> {
+fn take_pressure(host: &impl Host) -> Option<Vec<String>> {
     let pressure = host.reaping().progress().pressure.take();
-    pressure.filter(|_| tasks::is_upgraded(host))
+    pressure.filter(|_| tasks::is_upgraded(host)).map(Vec::from_iter)
 }
 
 /// Passes requests for an audit on to the leader, and from there to the primary region. A request that is lost is made
@@ -101,11 +101,11 @@ async fn forward_pressure(host: &impl Host) {
         let known = host.members();
         let leader = reap::leader(known.layout()).filter(|leader| Some(*leader) != known.me);
         if (leader.is_some() || !host.region_role().is_primary)
-            && let Some(has_expired) = take_pressure(host).filter(|_| host.reaping().can_audit())
+            && let Some(full) = take_pressure(host).filter(|_| host.reaping().can_audit())
         {
             let _ = match leader.and_then(|leader| known.layout().member(leader)) {
-                Some(leader) => host.fork().reap(leader, &Request::Hurry { has_expired }).await,
-                None => host.ask_regions(RegionAsk::Hurry { has_expired }).await,
+                Some(leader) => host.fork().reap(leader, &Request::Hurry { full }).await,
+                None => host.ask_regions(RegionAsk::Hurry { full }).await,
             };
         }
     }
@@ -173,10 +173,10 @@ impl Leader<'_> {
         }
     }
 
-    async fn run_under_pressure(&mut self, host: &impl Host, policy: Policy, has_expired: bool) {
+    async fn run_under_pressure(&mut self, host: &impl Host, policy: Policy, full: Vec<String>) {
         let (caches, began) = (host.caches().into_iter().map(|cache| cache.name).collect(), host.uptime());
-        let scope = Scope::Pressure { caches, has_expired };
-        let result = self.audit(host, scope, policy.pressure_grace_ms(has_expired), false).await;
+        let grace_ms = policy.pressure_grace_ms(!full.is_empty());
+        let result = self.audit(host, Scope::Pressure { caches, full }, grace_ms, false).await;
         let pause = match result {
             Ok(tally) if tally.removed > 0 => PRESSURE_PAUSE_MIN,
             _ => (2 * self.pressure_due.1).clamp(PRESSURE_PAUSE_MIN, PRESSURE_PAUSE_MAX),

@@ -26,8 +26,8 @@ pub async fn answer(host: &impl Host, request: Request) -> Result<Reply, Failure
     reaping.participant_mut().set_region_role(host.region_role());
     match request {
         Request::Clock => Ok(Reply::Clock(host.wall_ms())),
-        Request::Hurry { has_expired } => {
-            reaping.hurry(has_expired);
+        Request::Hurry { full } => {
+            reaping.hurry(full);
             Ok(Reply::Working)
         }
         Request::Open { epoch, region_term, departures } => {

@@ -77,7 +77,7 @@ pub trait Host: 'static {
     /// Waits until the operations that this node coordinates have ended.
     async fn drain_operations(&self);
     /// Requests an [audit under pressure](dynamo::reap::Scope::Pressure).
-    fn hurry(&self, has_expired: bool);
+    fn hurry(&self, full: Vec<String>);
     /// Leads a [barrier audit](dynamo::reap::Audit::barrier), and returns its notes for `bits` partition bits.
     async fn barrier(&self, salt: u64, bits: u8) -> Result<Notes, Failure>;
 

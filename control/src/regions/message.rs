@@ -66,7 +66,7 @@ pub enum Request {
     /// Starts or polls the barrier audit with this random id: [`Reply::Barrier`].
     Barrier { id: u64, salt: u64, bits: u8 },
     /// To the primary: [`Reply::Done`]. See [`dynamo::reap::Request::Hurry`].
-    Hurry { has_expired: bool },
+    Hurry { full: Vec<String> },
     /// To an acceptor: whether audits still wait for this node. [`Reply::Done`].
     Vouch(NodeId),
     /// To the primary: [`Reply::Done`].
@@ -159,7 +159,7 @@ variants!(Request {
     4 Report, 5 Survey, 6 Shared { tables, buckets }, 7 SetBucket { name, before, after },
     8 MakeStrong { name, properties }, 9 Barrier { id, salt, bits }, 10 Command(command), 11 TakeOver(list),
     12 Vote { version, ballot, value }, 13 Vouch(node), 14 Witness(series, generation),
-    15 Generation(series, generation, epoch), 16 Hurry { has_expired },
+    15 Generation(series, generation, epoch), 16 Hurry { full },
 });
 variants!(Reply {
     0 NeedsList, 1 NeedsToken, 2 Done, 3 Answers { answers, epoch, floor_clock }, 4 Executed(replies), 5 Report(report),

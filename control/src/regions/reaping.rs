@@ -92,9 +92,9 @@ impl<H: Host> Replicator<H> {
             RegionAsk::Expired { clock, store_keys } => {
                 store_keys.iter().map(|it| Query::Expired(*it, clock)).collect()
             }
-            RegionAsk::Hurry { has_expired } => {
+            RegionAsk::Hurry { full } => {
                 let primary = known.list.decider().ok_or_else(unexpected)?;
-                return self.ask_region(primary, Request::Hurry { has_expired }).await.map(|_| reap::Reply::Working);
+                return self.ask_region(primary, Request::Hurry { full }).await.map(|_| reap::Reply::Working);
             }
             RegionAsk::Barrier { salt } => {
                 let mut notes = Notes::new(salt);

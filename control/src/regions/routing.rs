@@ -159,8 +159,8 @@ impl<H: Host> Replicator<H> {
             Request::Generation(series, generation, epoch) => {
                 Box::pin(self.merge_generation(series, generation, epoch))
             }
-            Request::Hurry { has_expired } => {
-                self.host.hurry(has_expired);
+            Request::Hurry { full } => {
+                self.host.hurry(full);
                 Box::pin(async { Ok(Reply::Done) })
             }
             Request::Vouch(node) => Box::pin(async move { self.check_audited(&[node]).map(|()| Reply::Done) }),

@@ -2,7 +2,7 @@
 //! progress.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
     time::Duration,
 };
@@ -56,8 +56,8 @@ pub struct Progress {
     pub(crate) barrier: Option<BarrierRequest>,
     /// What the last audit has looked for.
     pub(crate) swept: Option<Filter>,
-    /// A request for an audit with [`Scope::Pressure`], as its `has_expired`.
-    pub(crate) pressure: Option<bool>,
+    /// A request for an audit with [`Scope::Pressure`], as its full buckets.
+    pub(crate) pressure: Option<BTreeSet<String>>,
     pub caches: BTreeMap<String, CacheProgress>,
 }
 
@@ -154,8 +154,8 @@ impl ReapState {
     }
 
     /// Requests an audit with [`Scope::Pressure`], from whichever node leads them.
-    pub fn hurry(&self, has_expired: bool) {
-        *self.progress().pressure.get_or_insert_default() |= has_expired;
+    pub fn hurry(&self, full: Vec<String>) {
+        self.progress().pressure.get_or_insert_default().extend(full);
     }
 
     pub(crate) fn can_audit(&self) -> bool {

@@ -1,7 +1,7 @@
 //! The bytes of reaping requests and replies between nodes: a tag, then the fields in their order, big-endian. New
 //! messages get new tags, which older nodes refuse.
 
-use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
+use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 
 use super::{Horizon, Mark, Notes, PAGE_RECORDS_MAX, Reply, Request, Scope, Step, Tally, Ticket, notes::KEY_BITS};
 use crate::{
@@ -40,7 +40,10 @@ impl Request {
                 writer.tagged(2, &[ticket.process, ticket.number]);
                 writer.step(step);
             }
-            Self::Hurry { has_expired } => writer.bytes(&[7, (*has_expired).into()]),
+            Self::Hurry { full } => {
+                writer.u8(7);
+                writer.names(full);
+            }
             Self::Poll { ticket } => writer.tagged(3, &[ticket.process, ticket.number]),
             Self::Confirm { view, records } => {
                 writer.u8(4);
@@ -68,7 +71,7 @@ impl Request {
             3 => Self::Poll { ticket: reader.ticket()? },
             4 => Self::Confirm { view: reader.view()?, records: reader.records()? },
             5 => Self::Remove { clock: reader.word()?, view: reader.view()?, records: reader.records()? },
-            7 => Self::Hurry { has_expired: reader.flag()? },
+            7 => Self::Hurry { full: reader.names()? },
             value => return Err(DecodeError::Choice { field: "request", value }),
         };
         reader.whole(request)
@@ -152,6 +155,11 @@ impl Writer {
         words.iter().for_each(|word| self.bytes(&word.to_be_bytes()));
     }
 
+    fn names(&mut self, names: &[String]) {
+        self.count(names.len());
+        names.iter().for_each(|name| self.text(name));
+    }
+
     fn step(&mut self, step: &Step) {
         match step {
             Step::Sweep { scope, horizon, salt } => {
@@ -162,10 +170,10 @@ impl Writer {
                         self.u8(1);
                         self.text(name);
                     }
-                    Scope::Pressure { caches, has_expired } => {
-                        self.bytes(&[3, (*has_expired).into()]);
-                        self.count(caches.len());
-                        caches.iter().for_each(|name| self.text(name));
+                    Scope::Pressure { caches, full } => {
+                        self.u8(3);
+                        self.names(caches);
+                        self.names(full);
                     }
                     Scope::Key(store_key) => {
                         self.u8(2);
@@ -228,6 +236,10 @@ impl Reader<'_> {
         Ok(Mark { process: self.word()?, count: self.word()? })
     }
 
+    fn names(&mut self) -> Result<Vec<String>, DecodeError> {
+        (0..self.count(4)?).map(|_| self.text()).collect()
+    }
+
     fn step(&mut self) -> Result<Step, DecodeError> {
         Ok(match self.u8()? {
             0 => {
@@ -236,10 +248,7 @@ impl Reader<'_> {
                     0 => Scope::All,
                     1 => Scope::Bucket(self.text()?),
                     2 => Scope::Key(StoreKey(self.array()?)),
-                    3 => Scope::Pressure {
-                        has_expired: self.flag()?,
-                        caches: (0..self.count(4)?).map(|_| self.text()).collect::<Result<_, _>>()?,
-                    },
+                    3 => Scope::Pressure { caches: self.names()?, full: self.names()? },
                     value => return Err(DecodeError::Choice { field: "scope", value }),
                 };
                 Step::Sweep { scope, horizon, salt }

@@ -28,11 +28,11 @@ pub enum Scope {
     All,
     Bucket(String),
     Key(StoreKey),
-    /// What may go early for lack of space: every dead record of these cache buckets, in ascending order, and with
-    /// `has_expired`, the records of any bucket that have expired without a delete.
+    /// What may go early for lack of space: every dead record of these cache buckets, in ascending order, and the
+    /// records of `full` buckets that have expired without a delete. There, a name that ends in `*` is a prefix.
     Pressure {
         caches: Vec<String>,
-        has_expired: bool,
+        full: Vec<String>,
     },
 }
 
@@ -109,7 +109,11 @@ impl Filter {
             Scope::Key(only) => only == store_key,
             Scope::Pressure { caches, .. } => caches.binary_search_by(|name| name.as_bytes().cmp(bucket)).is_ok(),
         };
-        let is_in_scope = is_covered || matches!(self.scope, Scope::Pressure { has_expired: true, .. });
+        let is_named = |name: &String| {
+            name.strip_suffix('*').map_or(bucket == name.as_bytes(), |it| bucket.starts_with(it.as_bytes()))
+        };
+        let is_in_scope =
+            is_covered || matches!(&self.scope, Scope::Pressure { full, .. } if full.iter().any(is_named));
         if !is_in_scope || record::due_since(bytes)? > self.horizon.latest() {
             return None;
         }
@@ -117,7 +121,7 @@ impl Filter {
         let is_dead = record::dead_since(bytes).is_some_and(|since| since <= self.horizon.latest())
             && object.live().all(|version| version.is_expired(self.horizon.expired));
         if !is_dead {
-            if self.purpose != Purpose::Remove || !is_covered {
+            if self.purpose != Purpose::Remove || matches!(self.scope, Scope::Pressure { .. }) {
                 return None;
             }
             let digest =

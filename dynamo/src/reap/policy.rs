@@ -66,8 +66,8 @@ impl Policy {
     }
 
     /// The grace period of an audit with [`super::Scope::Pressure`].
-    pub fn pressure_grace_ms(&self, has_expired: bool) -> u64 {
-        self.after_ms.min(if has_expired { FULL_GRACE_MS } else { CACHE_GRACE_MS })
+    pub fn pressure_grace_ms(&self, has_full_buckets: bool) -> u64 {
+        self.after_ms.min(if has_full_buckets { FULL_GRACE_MS } else { CACHE_GRACE_MS })
     }
 
     /// The grace period with which a node strips expired values; `None` if it has no reason to.

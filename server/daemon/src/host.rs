@@ -17,6 +17,7 @@ use dynamo::{
 };
 use futures_util::future::try_join_all;
 use server::{
+    access::Stored,
     membership::{Membership, PeerHealth, unblocked},
     peer::connecting::{FindConnection, PeerConnection},
     process::clock::jitter,
@@ -163,11 +164,18 @@ impl Replica for NodeHost {
             && self.caches().iter().map(|cache| cache.bytes).sum::<u64>() > kept_bytes
     }
 
-    fn is_short_of_space(&self) -> bool {
+    fn full_buckets(&self) -> Vec<String> {
+        if self.node.store.is_short_of_space() {
+            return vec!["*".to_owned()];
+        }
         let access = &self.node.access;
-        let mut limits = access.stored_by_buckets().into_iter().chain(access.stored_by_users());
-        self.node.store.is_short_of_space()
-            || limits.any(|stored| !stored.evicts && stored.bytes >= Some(stored.bytes_max / 100 * SOFT_PERCENT))
+        let is_full = |stored: &Stored| !stored.evicts && stored.bytes >= Some(stored.bytes_max / 100 * SOFT_PERCENT);
+        let names = |all: Vec<Stored>| Vec::from_iter(all.into_iter().filter(is_full).map(|stored| stored.name));
+        let (mut buckets, users) = (names(access.stored_by_buckets()), names(access.stored_by_users()));
+        for (_, user) in access.snapshot().table.users().filter(|(name, _)| users.iter().any(|full| full == name)) {
+            buckets.extend(user.owned_once().map(str::to_owned));
+        }
+        buckets
     }
 
     fn caches(&self) -> Vec<Cache> {

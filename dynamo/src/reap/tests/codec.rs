@@ -43,7 +43,7 @@ fn every_request_is_decoded_whole_or_not_at_all() {
         sweep(Scope::All),
         sweep(Scope::Bucket("carts".into())),
         sweep(Scope::Key(key(1))),
-        sweep(Scope::Pressure { caches: ["a".into(), "b".into()].into(), has_expired: true }),
+        sweep(Scope::Pressure { caches: ["a".into(), "b".into()].into(), full: ["c*".into()].into() }),
         Step::Begin { salt: 13 },
         Step::Drain,
         Step::Fence { marks: Arc::new([(NodeId(1), MARK), (NodeId(2), Mark::default())].into()) },
@@ -51,7 +51,7 @@ fn every_request_is_decoded_whole_or_not_at_all() {
     ];
     let others = [
         Request::Clock,
-        Request::Hurry { has_expired: true },
+        Request::Hurry { full: ["c*".into()].into() },
         Request::Open { epoch: 14, region_term: 0, departures: Arc::new(departures) },
         Request::Poll { ticket: TICKET },
         Request::Confirm { view: VIEW, records: vec![(key(1), 15), (key(2), u128::MAX)] },

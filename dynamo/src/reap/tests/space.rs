@@ -84,7 +84,8 @@ fn pressure_selects_deletes_only_in_caches() {
             ("other", true, [false, true, true, false]),
             ("other", false, [false; 4]),
         ] {
-            let filter = filter(Scope::Pressure { caches: vec![cache.to_string()], has_expired }, Purpose::Remove);
+            let full = vec!["def".to_string(), if has_expired { "def*" } else { "other*" }.to_string()];
+            let filter = filter(Scope::Pressure { caches: vec![cache.to_string()], full }, Purpose::Remove);
             for objects in [plain.clone(), plain.clone().map(Object::into_register)] {
                 assert_eq!(objects.map(|it| filter.select(&key(0), &encode(&it)).is_some()), expected);
             }

@@ -223,8 +223,8 @@ impl Host for RegionHost {
         join_all((0..self.node.counters.len()).map(drain)).await;
     }
 
-    fn hurry(&self, has_expired: bool) {
-        self.node.reaping.hurry(has_expired);
+    fn hurry(&self, full: Vec<String>) {
+        self.node.reaping.hurry(full);
     }
 
     async fn barrier(&self, salt: u64, bits: u8) -> Result<Notes, Failure> {

@@ -123,16 +123,16 @@ impl Replica for NodeHost {
     }
 
     fn is_store_crowded(&self) -> bool {
-        self.is_short_of_space()
+        let world = self.world();
+        world.nodes[self.node].is_full || world.plan.reaping.nearly_full == Some(self.node)
     }
 
     fn caches(&self) -> Vec<Cache> {
         self.world().caches(self.node)
     }
 
-    fn is_short_of_space(&self) -> bool {
-        let world = self.world();
-        world.nodes[self.node].is_full || world.plan.reaping.nearly_full == Some(self.node)
+    fn full_buckets(&self) -> Vec<String> {
+        Vec::from_iter(self.is_store_crowded().then(|| "*".to_owned()))
     }
 
     fn sync_partitions(&self, partitions: &[u32]) {

@@ -317,8 +317,8 @@ impl Host for SimHost {
         self.until(|world, node| world.running(node).coordinator.oldest_begun().is_none_or(|it| it > since)).await;
     }
 
-    fn hurry(&self, has_expired: bool) {
-        self.world().control(self.place.node).reaping.hurry(has_expired);
+    fn hurry(&self, full: Vec<String>) {
+        self.world().control(self.place.node).reaping.hurry(full);
     }
 
     async fn barrier(&self, salt: u64, bits: u8) -> Result<Notes, Failure> {
