@@ -294,7 +294,7 @@ impl History {
             exemption => exemption,
         };
         let excuse = |by: &&Write| match lacks_fence(by) {
-            _ if self.may_replace(by, lost) => Some(Exemption::AppliedTwice),
+            _ if self.may_replace(by, lost) && !by.is_repeated => Some(Exemption::AppliedTwice),
             None if !lost.has_read(by) && self.has_wrong_clocks => Some(Exemption::FenceNotSeen),
             exemption => exemption,
         };

@@ -84,7 +84,7 @@ impl Oracle {
 
     /// A replica has released pins or collapsed a record, in an audit at this clock. Later reads are still judged by the
     /// original versions.
-    pub fn rewritten(&mut self, key: KeyNumber, before: &Bytes, after: &Bytes, clock: u64) {
+    pub fn rewritten(&mut self, key: KeyNumber, before: &Bytes, after: &Bytes, clock: u64, grace_ms: u64) {
         let Some((full, left)) = self.object(key, before).zip(self.object(key, after)) else {
             return self.broken(Invariant::I10, || format!("a record of key {key} that does not verify was rewritten"));
         };
@@ -104,7 +104,16 @@ impl Oracle {
         {
             self.seen.collapsed += 1;
             winner.content.bytes().into_iter().for_each(|_| self.check_expired(key, winner, "collapsed"));
-            self.keys[key].history.reaped();
+            let (truth, from_ms) = (&mut self.keys[key], hlc::wall_ms_of(winner.clock) + grace_ms);
+            truth.history.reaped();
+            truth.reaped_fence = truth.reaped_fence.max(full.fence());
+            for number in changed.iter() {
+                self.ops[truth.minted[number].op].new_write_from_ms.get_or_insert(if grace_ms > 0 {
+                    from_ms
+                } else {
+                    0
+                });
+            }
         } else {
             self.broken(Invariant::I1, || format!("a collapse of key {key} drops a version that nothing hides"));
         }

@@ -150,8 +150,11 @@ impl Oracle {
                 return self.broken(Invariant::I15, || format!("an update of key {key} has made no state"));
             };
             (value, expires, kept) = (version.content.bytes().cloned(), version.expires, left);
-        } else if self.expected(key, &known).must.meets(&self.ops[op].dots)
-            && !self.keys[key].collapsed.meets(&self.ops[op].dots)
+        } else if self
+            .expected(key, &known)
+            .must
+            .iter()
+            .any(|it| self.ops[op].dots.contains(it) && !self.keys[key].collapsed.contains(it))
         {
             let text = self.text(op);
             self.broken(Invariant::I4, || format!("{text} was minted again, although it stands where its retry came"));

@@ -232,7 +232,10 @@ impl World {
             }
             (WriteOperation::Reap { clock, .. }, _) if before != after => {
                 self.trace.line(self.now_us, || format!("n{node} collapses key {key}, or releases its pins"));
-                before.iter().zip(after).for_each(|(before, after)| self.oracle.rewritten(key, before, after, *clock));
+                let grace_ms = self.graces_ms.get(clock).copied().unwrap_or(0);
+                for (before, after) in before.iter().zip(after) {
+                    self.oracle.rewritten(key, before, after, *clock, grace_ms);
+                }
             }
             (WriteOperation::Strip { .. }, _) if before != after => {
                 self.trace.line(self.now_us, || format!("n{node} strips key {key}"));
