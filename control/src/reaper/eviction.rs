@@ -92,14 +92,14 @@ impl Evictor {
 
     /// Returns whether it has deleted anything.
     async fn pass(&mut self, host: &impl Host, mut cache: Cache) -> bool {
-        let (began, mark) = (host.uptime(), host.reaping().mark());
-        cache.bytes_max = host.reaping().cache_limit(&cache.name, cache.bytes_max);
+        let (began, mark, quota) = (host.uptime(), host.reaping().mark(), cache.bytes_max);
+        cache.bytes_max = host.reaping().cache_limit(&cache.name, quota);
         let is_due = needs_eviction(cache.bytes, cache.bytes_max);
         if self.waiting.take_if(|(_, before)| !is_due || *before != mark).is_some() {
             host.reaping().progress().cache(&cache.name).is_exhausted = false;
         }
         self.overflowing_since =
-            self.overflowing_since.or(Some(began)).filter(|_| overflows(cache.bytes, cache.bytes_max));
+            self.overflowing_since.or(Some(began)).filter(|_| overflows(cache.bytes, cache.bytes_max, quota));
         if self.overflowing_since.is_some_and(|since| began >= since + OVERFLOW_WAIT) {
             host.reaping().progress().cache(&cache.name).is_exhausted = true;
         }
@@ -113,9 +113,10 @@ impl Evictor {
         if sample.needs_audit() {
             host.reaping().hurry(Vec::new());
         }
+        let is_hopeless = sample.is_full_of_tombstones(cache.bytes, cache.bytes_max);
         let victims = sample.victims(cache.bytes, cache.bytes_max, can_reap);
         let has_evicted = evict_all(host, &cache.name, victims, &views).await;
-        host.reaping().progress().cache(&cache.name).is_exhausted = !has_evicted && !can_reap;
+        host.reaping().progress().cache(&cache.name).is_exhausted = !can_reap && (is_hopeless || !has_evicted);
         if !has_evicted {
             self.next_pass = host.uptime() + IDLE_MIN.max(took * IDLE_FACTOR);
         }

@@ -55,9 +55,10 @@ pub fn needs_eviction(bytes: u64, bytes_max: u64) -> bool {
     bytes >= share(bytes_max, START_PERCENT, 100).max(1)
 }
 
-/// Whether a cache takes no more writes, although eviction or an audit is about to make room.
-pub fn overflows(bytes: u64, bytes_max: u64) -> bool {
-    bytes >= bytes_max.saturating_add(bytes_max.max(OVERSHOOT_BYTES_MIN))
+/// Whether a cache takes no more writes, although eviction or an audit is about to make room. A `limit` below the quota
+/// is all that the store has room for.
+pub fn overflows(bytes: u64, limit: u64, quota: u64) -> bool {
+    bytes >= if limit < quota { limit } else { quota.saturating_add(quota.max(OVERSHOOT_BYTES_MIN)) }
 }
 
 impl Sample {
@@ -85,6 +86,11 @@ impl Sample {
     pub fn needs_audit(&self) -> bool {
         let value_bytes: u64 = self.entries.iter().map(|entry| entry.value_bytes).sum();
         self.tombstone_bytes > share(self.bytes(), AUDIT_PERCENT, 100) || value_bytes < self.entry_bytes / 2
+    }
+
+    /// Whether the tombstones alone would need eviction, if the whole bucket takes `bytes`.
+    pub fn is_full_of_tombstones(&self, bytes: u64, bytes_max: u64) -> bool {
+        needs_eviction(share(bytes, self.tombstone_bytes, self.bytes().max(1)), bytes_max)
     }
 
     /// The entries that must go, in order, if the whole bucket takes `bytes`. Unless it `can_reap`, deleting a short

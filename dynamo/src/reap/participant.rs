@@ -1,7 +1,7 @@
 //! A node's side of audits: its mark, its fence, and its progress in the current audit. What takes time is a [`Job`] for
 //! the driver.
 
-use alloc::{collections::BTreeMap, format, sync::Arc};
+use alloc::{boxed::Box, collections::BTreeMap, format, sync::Arc};
 use core::mem;
 
 use super::{Mark, Notes, Release, Reply, Step, Sweep, Swept, Tally, Ticket, participants, unavailable};
@@ -39,7 +39,7 @@ pub struct NodeState<'n> {
 #[derive(Debug)]
 pub enum Job {
     /// Run it to its end: [`JobResult::Swept`].
-    Sweep(Sweep),
+    Sweep(Box<Sweep>),
     /// From now on, add the key of every hint operation that is submitted to a copy of these empty notes. Then wait until
     /// the operations that were submitted earlier are committed, and list the keys of all hints: [`JobResult::Noted`].
     NoteHints(Notes),
@@ -152,7 +152,7 @@ impl Participant {
         }
         let job = match step {
             Step::Sweep { scope, horizon, salt } => {
-                Job::Sweep(Sweep::new(node, scope, horizon, salt).in_region(self.role))
+                Job::Sweep(Box::new(Sweep::new(node, scope, horizon, salt).in_region(self.role)))
             }
             Step::Begin { salt } => {
                 run.notes = former_partitions(node, salt)?;

@@ -119,7 +119,7 @@ impl Access {
                 return Some(full(&format!("bucket {bucket} {reached}"), command));
             } else if !reaping.request_eviction(bucket) {
                 return Some(full(&format!("bucket {bucket} cannot evict enough and {reached}"), command));
-            } else if overflows(bytes, most) {
+            } else if overflows(bytes, most, table.bucket_limits(bucket).stored_bytes) {
                 let message = format!("bucket {bucket} is evicting entries to make room; nothing was done. Try again");
                 return Some(Failure::with_message(ErrorCode::Unavailable, message));
             }

@@ -177,3 +177,14 @@ def test_hidden_values_and_concurrently_emptied_sets_are_reaped(world: Regions) 
     eu.run("settings set reap.after 1s --force")
     wait_for(lambda: eu.metric("store_records") == us.metric("store_records") == 2)
     assert [found.value for found in us.db.get_many(["deleted", "expired"])] == [b"concurrent"] * 2
+
+
+@pytest.mark.long
+def test_tombstones_of_a_cache_leave_room_for_other_buckets(world: Regions) -> None:
+    ring = world.start("eu", 3, settings=SMALL_STORE)
+    cache = ensure(ring, "strong", 2 << 30)
+    ring.nodes[2].kill()
+    wait_for(lambda: ring.metric("reap_waiting") >= 2)
+    for _ in range(5):
+        fill(lambda key: cache.put_many({f"{key}{at:800}": bytes(100) for at in range(5)}, raise_errors=True))
+        ring.db.put(os.urandom(8).hex(), bytes(100), level="quorum")
