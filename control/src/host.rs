@@ -52,7 +52,14 @@ pub trait Host: Deref<Target: ClusterState> + Peers + Replica + Sized + 'static 
 
     fn tuning(&self) -> Tuning {
         let reaper_poll = Duration::from_millis(250);
-        Tuning { settle_ms: 100, listed_max: usize::MAX, slow_audit_ms: 60_000, reaper_poll, splits_partitions: true }
+        Tuning {
+            settle_ms: 100,
+            listed_max: usize::MAX,
+            slow_audit_ms: 60_000,
+            reaper_poll,
+            space_poll_ms: 250,
+            splits_partitions: true,
+        }
     }
 
     fn observe(&self, _: Event<'_>) {}
@@ -90,6 +97,8 @@ pub struct Tuning {
     pub slow_audit_ms: u64,
     /// How often the reaper reads the settings and the peers' health.
     pub reaper_poll: Duration,
+    /// How often it checks for space pressure. A small store can fill up within a second.
+    pub space_poll_ms: u64,
     pub splits_partitions: bool,
 }
 

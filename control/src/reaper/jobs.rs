@@ -66,10 +66,10 @@ async fn run_job(host: &impl Host, ticket: Ticket, job: Job) -> Result<JobResult
 
 /// Strips expired values while reaping is stalled or passes them over, or this node is short of space, forever.
 pub(super) async fn strip_when_needed(host: &impl Host) {
-    let (mut last_pass, mut took) = (host.uptime(), Duration::ZERO);
+    let (mut last_pass, mut took, mut idle_ms) = (host.uptime(), Duration::ZERO, 0);
     loop {
         let policy = host.reaping().progress().policy;
-        let check_ms = policy.map_or(u64::MAX, |policy| policy.interval_ms()).min(FULL_STRIP_INTERVAL_MS);
+        let check_ms = policy.map_or(u64::MAX, |policy| policy.interval_ms()).min(host.tuning().space_poll_ms);
         host.sleep(Duration::from_millis(check_ms)).await;
         let Some(policy) = policy else { continue };
         let full = host.full_buckets();
@@ -79,14 +79,14 @@ pub(super) async fn strip_when_needed(host: &impl Host) {
             host.reaping().hurry(full);
         }
         let pause =
-            Duration::from_millis(if is_full { 0 } else { policy.interval_ms() }).max(took * STRIP_PAUSE_FACTOR);
+            Duration::from_millis(if is_full { idle_ms } else { policy.interval_ms() }).max(took * STRIP_PAUSE_FACTOR);
         let ReapStatus { since_audit_ms, waiting_for, .. } = host.reaping().status(host.uptime());
         let is_only_slow = waiting_for.is_empty() && since_audit_ms < host.tuning().slow_audit_ms;
         let grace_ms = policy.strip_grace_ms(if is_only_slow { 0 } else { since_audit_ms }, is_full);
         let grace_ms = grace_ms.or(host.reaping().progress().overdue_ms);
         let Some(grace_ms) = grace_ms.filter(|_| host.elapsed(last_pass) >= pause) else { continue };
         host.reaping().progress().overdue_ms = None;
-        let began = host.uptime();
+        let (began, stripped) = (host.uptime(), host.reaping().progress().totals.stripped);
         let (mut task, layout) = with_state(host, |state, layout| (Strip::new(state, grace_ms), Arc::clone(layout)));
         let role = if tasks::is_upgraded(host) { RegionRole::STANDALONE } else { host.region_role() };
         task = task.in_region(role);
@@ -97,6 +97,7 @@ pub(super) async fn strip_when_needed(host: &impl Host) {
         if let Some(horizon) = task.horizon() {
             registers::strip(host, horizon).await;
         }
+        idle_ms = if host.reaping().progress().totals.stripped > stripped { 0 } else { FULL_STRIP_INTERVAL_MS };
     }
 }
 

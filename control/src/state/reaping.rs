@@ -22,7 +22,7 @@ use crate::sync::{Notify, lock};
 /// Operators' audits that are remembered, queued ones included. A command reads its result within a second.
 const RUNS_MAX: usize = 64;
 
-/// How often a node that is short of space strips expired values, unless a pass takes long.
+/// How often a node that is short of space looks for expired values while it finds none.
 pub(crate) const FULL_STRIP_INTERVAL_MS: u64 = 1_000;
 
 pub struct ReapState {

@@ -27,6 +27,9 @@ const MISSED_AUDITS: u64 = 3;
 
 /// The grace period for stripping on a node that refuses writes for lack of space. A stripped version still recognizes
 /// its retries, so this only has to cover ordinary clock skew.
+const STRIP_GRACE_MS: u64 = 1_000;
+
+/// The grace period for removing its expired keys: a client's default timeout.
 const FULL_GRACE_MS: u64 = 5_000;
 
 /// The grace period of a cache's tombstones when they crowd out its entries. Fences and floors stop late attempts
@@ -73,7 +76,7 @@ impl Policy {
     /// The grace period with which a node strips expired values; `None` if it has no reason to.
     pub fn strip_grace_ms(&self, since_audit_ms: u64, is_full: bool) -> Option<u64> {
         match is_full {
-            true => Some(self.after_ms.min(FULL_GRACE_MS)),
+            true => Some(self.after_ms.min(STRIP_GRACE_MS)),
             false => self.is_stalled(since_audit_ms).then_some(self.after_ms),
         }
     }

@@ -392,5 +392,5 @@ fn the_interval_is_bounded_and_stripping_waits_for_three_missed_audits_or_a_full
     let intervals = [1, 1_506, 60_000, 3_600_006, u64::MAX].map(|after_ms| policy(after_ms).interval_ms());
     assert_eq!(intervals, [250, 251, 10_000, 600_000, 600_000]);
     assert_eq!([29_999, 30_000].map(|since_ms| policy(60_000).strip_grace_ms(since_ms, false)), [None, Some(60_000)]);
-    assert_eq!([60_000, 1_000].map(|after_ms| policy(after_ms).strip_grace_ms(0, true)), [Some(5_000), Some(1_000)]);
+    assert_eq!([60_000, 500].map(|after_ms| policy(after_ms).strip_grace_ms(0, true)), [Some(1_000), Some(500)]);
 }

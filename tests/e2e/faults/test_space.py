@@ -181,10 +181,10 @@ def test_hidden_values_and_concurrently_emptied_sets_are_reaped(world: Regions) 
 
 @pytest.mark.long
 def test_tombstones_of_a_cache_leave_room_for_other_buckets(world: Regions) -> None:
-    ring = world.start("eu", 3, settings=SMALL_STORE)
+    ring = world.start("eu", 3, SMALL_STORE)
     cache = ensure(ring, "strong", 2 << 30)
     ring.nodes[2].kill()
     wait_for(lambda: ring.metric("reap_waiting") >= 2)
     for _ in range(5):
-        fill(lambda key: cache.put_many({f"{key}{at:800}": bytes(100) for at in range(5)}, raise_errors=True))
+        fill(lambda key: [cache.put(f"{key}{at:900}", bytes(100)) for at in range(2)])
         ring.db.put(os.urandom(8).hex(), bytes(100), level="quorum")

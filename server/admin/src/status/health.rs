@@ -246,7 +246,7 @@ impl Missing<'_> {
     /// What to do about nodes that accept no writes.
     fn remedy(&self) -> String {
         match &self.in_state("failed")[..] {
-            [] => "Disks are full: free up disk space or add nodes".to_owned(),
+            [] => "Disks are full: free up disk space, raise max_bytes or add nodes".to_owned(),
             failed => {
                 format!(
                     "The disk of {} is failing (see the warnings); replace the node if its disk is broken",
