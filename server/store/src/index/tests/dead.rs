@@ -89,6 +89,8 @@ pub(super) fn every_sweep_finds_all_dead_records_also_past_the_limit_of_entries(
         }
         node.now_ms += 1_000;
     }
+    // With room for all entries, no eviction marks the rest of a walk as due.
+    assert_eq!(Fixture { now_ms: DAY_MS, ..node.reopen(usize::MAX) }.sweep(Purpose::Remove).0, items(0..counts[4]));
 }
 
 #[test]
