@@ -14,7 +14,7 @@ use dynamo::{
         update::{Change, Update},
     },
     layout::View,
-    operation::value_hash,
+    operation::{Address, value_hash},
     replica::{MintBasis, MoveOperation, PartitionRow, UpdateTerms, Write, WriteOperation},
     version::Content,
 };
@@ -61,9 +61,9 @@ fn breaks_agreement(bugs: &[Bug]) {
     }
 }
 
-/// A node counts 1 and 10, and hands the partition over. When that returns, the node receives an old copy first, and counts
-/// 100. Returns the total once the newest copy has arrived.
-fn total_after_a_partition_has_returned(bug: Option<Bug>) -> Value {
+/// A node counts 1 and 10, and loses the record by damage or by handing the partition over. It receives an old copy
+/// first, and counts 100. Returns the total once the newest copy has arrived.
+fn total_after_a_loss(bug: Option<Bug>, is_damaged: bool) -> Value {
     switch(bug);
     let (address, mut node) = node::key_and_node();
     let add = |by| {
@@ -72,13 +72,17 @@ fn total_after_a_partition_has_returned(bug: Option<Bug>) -> Value {
         node::mint(&address, Write { update, ..node::write(Content::Value { bytes, hash: 0 }, MintBasis::Local) })
     };
     let [old, newest] = [1, 10].map(|by| node.mint(add(by)).record);
-    let view = View { lo: 2, hi: 2, ..node::view(&address) };
-    node.apply(WriteOperation::Move(MoveOperation::Adopt { view }));
-    node.apply(WriteOperation::Move(MoveOperation::Drop { view, records_max: 10 }));
-    assert_eq!(node.record(&address), None);
-    let returned = PartitionRow { view: node::view(&address), is_moved: false, ..node.row(&address) };
-    node.disk.rows.insert((view.bits, view.prefix), returned.encode());
-    node.restart(2);
+    if is_damaged {
+        lose_record(&mut node, &address);
+    } else {
+        let view = View { lo: 2, hi: 2, ..node::view(&address) };
+        node.apply(WriteOperation::Move(MoveOperation::Adopt { view }));
+        node.apply(WriteOperation::Move(MoveOperation::Drop { view, records_max: 10 }));
+        assert_eq!(node.record(&address), None);
+        let returned = PartitionRow { view: node::view(&address), is_moved: false, ..node.row(&address) };
+        node.disk.rows.insert((view.bits, view.prefix), returned.encode());
+        node.restart(2);
+    }
     node.merge(&address, &old);
     node.mint(add(100));
     node.merge(&address, &newest);
@@ -94,13 +98,18 @@ fn siblings_after_a_rebuild(bug: Option<Bug>) -> usize {
         let content = Content::Value { bytes: value.into(), hash: value_hash(value.as_bytes()) };
         node::mint(&address, node::write(content, MintBasis::Beside))
     };
-    let (in_transit, store_key) = (node.mint(put("a")).record, address.store_key);
-    node.disk.records.insert(store_key, Bytes::new());
-    node.apply(WriteOperation::Rebuild { view: node::view(&address), store_key, record: None, ballot_base: 0 });
+    let in_transit = node.mint(put("a")).record;
+    lose_record(&mut node, &address);
     node.mint(put("b"));
     node.merge(&address, &in_transit);
     switch(None);
     node.object(&address).versions.len()
+}
+
+fn lose_record(node: &mut node::Node, address: &Address) {
+    let store_key = address.store_key;
+    node.disk.records.insert(store_key, Bytes::new());
+    node.apply(WriteOperation::Rebuild { view: node::view(address), store_key, record: None, ballot_base: 0 });
 }
 
 // One test, because a failpoint is switched on in the whole process.
@@ -119,6 +128,8 @@ fn every_property_breaks_with_the_failpoints_of_its_machine() {
     let run = |steps: &Vec<moves::Step>| moves::World::run(steps, moves::Seen::default()).map(drop);
     breaks_with(&of_replicas, &vec(moves::step(), 1..60), run);
     assert_eq!([None, Some(Bug::RebuildKeepsActor)].map(siblings_after_a_rebuild), [2, 1]);
-    let totals = [None, Some(Bug::HandoverKeepsWriter)].map(total_after_a_partition_has_returned);
-    assert_eq!(totals, [Value::Counter(111), Value::Counter(101)]);
+    for (bug, is_damaged) in [(Bug::HandoverKeepsWriter, false), (Bug::RebuildKeepsWriter, true)] {
+        let totals = [None, Some(bug)].map(|bug| total_after_a_loss(bug, is_damaged));
+        assert_eq!(totals, [Value::Counter(111), Value::Counter(101)]);
+    }
 }

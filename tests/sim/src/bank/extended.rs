@@ -50,12 +50,6 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             (plan.replicas, plan.levels) = (1, AVAILABLE);
             &[(Fault::Crash, 1_500)]
         }
-        // The damaged record has an update that no other owner has yet.
-        Bug::RebuildKeepsWriter => {
-            (extended.typed_keys, plan.timeout_ms, plan.clients, plan.repair.scrub_every_ms) = (1, 400, 2, 100);
-            (plan.nodes, plan.founders) = (3, 3);
-            &[(Fault::BitRot, 100), (Fault::Delay, 600)]
-        }
         // A replica starts over, while another has extended what it takes for expired.
         Bug::WriterNotReborn => {
             (extended.expiring, extended.touches) = (700, 100);

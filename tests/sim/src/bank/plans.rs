@@ -42,6 +42,7 @@ const ELSEWHERE: &[(Bug, &str)] = &[
         Bug::RebuildKeepsActor,
         "a dot must stay on one disk, and no write may meet the damage before the delayed rebuild",
     ),
+    (Bug::RebuildKeepsWriter, "an update's only other copy must stay in transit for longer than a rebuild waits"),
     (Bug::RebuildForgetsVote, "a record must be damaged and rebuilt between two votes of one round"),
     (Bug::RegisterBallotRepeated, COPIED_IN_BETWEEN),
     (Bug::BuildsOnUnchosen, "only a watch can tell, and only if it could read every owner all the time"),
@@ -221,7 +222,7 @@ pub(super) fn elsewhere(bug: Bug) -> Option<&'static str> {
 /// The command that runs the test which detects such a failpoint.
 pub(super) fn elsewhere_command(bug: Bug) -> &'static str {
     match bug {
-        Bug::HandoverKeepsWriter | Bug::RebuildKeepsActor => {
+        Bug::HandoverKeepsWriter | Bug::RebuildKeepsActor | Bug::RebuildKeepsWriter => {
             "cargo test -p quorate-dynamo --features bug-bank --test failpoints"
         }
         _ => "cargo test -p quorate-dynamo --lib",

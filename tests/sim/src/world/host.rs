@@ -186,6 +186,7 @@ impl Host for NodeHost {
             listed_max: reaping.listed_max,
             slow_audit_ms: 3_000,
             reaper_poll: Duration::from_millis(if is_scheduling { 500 } else { 5_000 }),
+            space_poll_ms: 1_000,
             splits_partitions: false,
         }
     }
