@@ -69,7 +69,8 @@ fn a_disk_that_another_program_fills_is_never_reported_ok() {
     fill_file(&other.join("rest"));
     assert_status(&cluster, 0, "AT RISK: storage is full on n1", "the disk is full");
 
-    assert!((1..1_000).any(|key| !put(&cluster, key, 50_000)));
+    let mut keys = 1..1_000;
+    assert!([50_000, 4_000].into_iter().all(|bytes| keys.any(|key| !put(&cluster, key, bytes))));
     assert_status(&cluster, 12, "OUTAGE", "writes are refused");
     assert_eq!(alarms(), [true, true]);
     assert!(get(&http, "/health/cluster").starts_with("HTTP/1.1 200"), "it still serves reads and deletes");
