@@ -303,7 +303,9 @@ impl Simulation {
         self.approach_fences();
         let wall_ms = members.iter().map(|node| self.nodes[*node].wall_ms(self.now_us)).min().unwrap_or(0);
         // An operator's run does not continue for the hidden records and pins that exceed a sweep's limit.
-        let repeats = if self.plan.is_strong { 1 } else { self.plan.keys / self.plan.reaping.listed_max };
+        // Unlike a real node, a simulated one does not retry the reaper's operations that exceed its coordinator's limit.
+        let at_once = if self.plan.is_strong { self.plan.limits.operations_max } else { self.plan.reaping.listed_max };
+        let repeats = self.plan.keys / at_once + usize::from(self.plan.is_strong);
         for left in (0..=repeats).rev() {
             self.request_audit_at(leader, Scope::All, false);
             let until_us = self.now_us + LAST_AUDITS_MS * 1_000;
