@@ -159,11 +159,14 @@ async fn evict_all(host: &impl Host, name: &str, victims: Vec<Entry>, views: &BT
     let partition = |entry: &Entry| layout.partition(&entry.address.store_key.id());
     let (own, others): (Vec<_>, Vec<_>) = victims.into_iter().partition(|entry| is_first(host, partition(entry)));
     let is_gone = |entry: &Entry| {
-        let (store_key, action) = (entry.address.store_key, ReplicaAction::Digest);
-        match views.get(&partition(entry)).map(|&view| host.reader()(&ReplicaRequest { view, store_key, action })) {
-            Some(ReplicaReply::Digest(digest)) => digest != entry.digest,
-            reply => reply == Some(ReplicaReply::Absent),
-        }
+        let (store_key, Some(&view)) = (entry.address.store_key, views.get(&partition(entry))) else { return false };
+        let read = |action| host.reader()(&ReplicaRequest { view, store_key, action });
+        // A round of consensus changes the digest even if it keeps the value.
+        read(ReplicaAction::Digest) != ReplicaReply::Digest(entry.digest)
+            && match read(ReplicaAction::Read) {
+                ReplicaReply::Record(stored) => record::newest_clock(&stored) != Some(entry.clock),
+                reply => reply == ReplicaReply::Absent,
+            }
     };
     for share in [&own, &others].into_iter().filter(|share| !share.is_empty()) {
         let (mut batch, mut bytes) = (Vec::new(), 0);

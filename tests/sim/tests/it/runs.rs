@@ -420,6 +420,11 @@ fn two_former_primaries_do_not_wait_for_each_others_barriers() {
     sound(Plan::with_regions(11_000_548).with_retries().with_caches());
 }
 
+#[test]
+fn an_evictor_pauses_while_its_strong_deletes_are_refused() {
+    sound(Plan::strong(11_301_427, false).with_retries().with_caches());
+}
+
 fn lagging(seed: u64) -> Plan {
     let mut plan = Plan { accepts_loss: true, faults: Faults::NONE, ..Plan::changing(seed) };
     plan.reaping = Reaping { hides_removals: true, lagging: Some(1), ..Reaping::OFF };
