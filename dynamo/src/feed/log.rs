@@ -1,0 +1,184 @@
+//! A node's side of the change feed: its messages, which changes it logs, when a reader has missed some, and who owned
+//! a partition earlier. Storage is up to the driver.
+//!
+//! Each shard of a node has one log for each bucket with a feed, and one for [`ALL_BUCKETS`] if that is enabled.
+
+use alloc::{collections::BTreeSet, string::String, vec::Vec};
+
+use bytes::Bytes;
+
+use crate::{
+    bug::{self, Bug},
+    ident::NodeId,
+    layout::{Layout, MemberState, NodeIndex, View},
+    record,
+    replica::WriteOperation,
+    ring::Ring,
+    segment::Segment,
+};
+
+/// The name of the feed that covers every bucket.
+pub const ALL_BUCKETS: &str = "*";
+
+/// The most entries of a page: about 4 MiB with the longest keys.
+pub const PAGE_ENTRIES_MAX: u32 = 4_096;
+
+/// A place in one shard's log, just after an entry. The default is the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Position {
+    /// Counts entries from 1.
+    pub index: u64,
+    /// A random number of the process that wrote the entry. Like a term in Raft, it tells the entry from another one
+    /// with the same index, as in an old copy of the data directory.
+    pub run: u64,
+}
+
+/// A key whose record has changed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Entry {
+    /// The stored names, which have a special form for the items of groups.
+    pub bucket: Bytes,
+    pub key: Bytes,
+    /// The same on all owners that reach the same record: see [`logged_digest`].
+    pub digest: u64,
+    pub shard: u8,
+    pub position: Position,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Request {
+    /// A bucket, which includes its groups, or [`ALL_BUCKETS`].
+    pub bucket: String,
+    pub segment: Segment,
+    /// By shard; empty to read from the start.
+    pub after: Vec<Position>,
+    /// With 0, the node reads no entries and reports no gap.
+    pub limit: u32,
+    /// How long the node may wait for an entry. A new layout ends the wait.
+    pub wait_ms: u32,
+    /// The epoch for [`Page::history`]; 0 for none.
+    pub since_epoch: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Page {
+    /// The epoch of the node's newest layout.
+    pub epoch: u64,
+    /// The node's views of its partitions in the segment that are not settled under that layout, taken before the
+    /// logs were read.
+    pub moving: Vec<View>,
+    pub history: History,
+    /// Set if entries after the requested positions are lost. They were stored under configurations up to this epoch.
+    /// The page has no entries then, and `next` skips the lost ones.
+    pub gap: Option<u64>,
+    /// In log order within each shard.
+    pub entries: Vec<Entry>,
+    /// By shard: where the next page begins. It also passes entries that the request did not select.
+    pub next: Vec<Position>,
+    /// By shard: the end of the log.
+    pub end: Vec<Position>,
+}
+
+/// What a node knows of a segment's former owners.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum History {
+    /// It lacks the layouts, which another node may have.
+    #[default]
+    Unknown,
+    /// A node was force-removed, so values may have vanished without an entry.
+    DataLoss,
+    /// The distinct configurations that later layouts have replaced.
+    Earlier(Vec<Configuration>),
+}
+
+/// The owners that some partition had from an epoch on.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Configuration {
+    pub epoch: u64,
+    pub owners: Vec<NodeId>,
+}
+
+/// The part of a log that is stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Bounds {
+    /// The last entry that is gone.
+    pub trimmed: Position,
+    pub last: Position,
+}
+
+impl Bounds {
+    /// A new log. If earlier changes were not logged, one trimmed entry stands for them.
+    pub fn new(run: u64, has_missed_changes: bool) -> Self {
+        let start = if has_missed_changes { Position { index: 1, run } } else { Position::default() };
+        Self { trimmed: start, last: start }
+    }
+
+    /// Whether the log has all entries after a position. `run_at` returns the run of a stored entry.
+    pub fn continues(&self, after: Position, run_at: impl FnOnce(u64) -> Option<u64>) -> bool {
+        if after.index <= self.trimmed.index {
+            return after == self.trimmed || bug::is_on(Bug::FeedTrimUnnoticed);
+        }
+        after == self.last || after.index < self.last.index && run_at(after.index) == Some(after.run)
+    }
+}
+
+/// Whether the changes of an operation are logged. A former owner that deletes its copy changes no key.
+pub fn is_logged(operation: &WriteOperation) -> bool {
+    match operation {
+        WriteOperation::Move(_) => false,
+        WriteOperation::Merge { view, .. } => {
+            !bug::is_on(if view.lo == view.hi { Bug::FeedSkipsRepairs } else { Bug::FeedSkipsMovedRecords })
+        }
+        WriteOperation::Import { .. }
+        | WriteOperation::Vote { .. }
+        | WriteOperation::Mint { .. }
+        | WriteOperation::Rebuild { .. }
+        | WriteOperation::Reap { .. }
+        | WriteOperation::Strip { .. } => true,
+    }
+}
+
+/// The digest to log when a record is written or removed; `None` if no read can tell the difference. An entry for a
+/// mere promise, or for reaping a tombstone, would prompt a read that could cause the same change again.
+pub fn logged_digest(before: Option<&[u8]>, after: Option<&[u8]>) -> Option<u64> {
+    let before = before.and_then(record::outline);
+    match after.and_then(record::outline) {
+        Some((digest, _)) => before.is_none_or(|(old, _)| old != digest).then_some(digest as u64),
+        None => before.and_then(|(old, is_deleted)| (!is_deleted).then_some(!old as u64)),
+    }
+}
+
+/// The configurations of a segment that were the newest at `since_epoch` or later, and no longer are.
+pub fn history(ring: &Ring, segment: Segment, since_epoch: u64) -> History {
+    let newest = ring.newest();
+    if !(1..=newest.epoch).contains(&since_epoch) {
+        return History::Unknown;
+    }
+    let lost = |layout: &Layout| -> BTreeSet<NodeId> {
+        layout.members.iter().filter(|member| member.state == MemberState::Lost).map(|member| member.id).collect()
+    };
+    let mut steps = ring.layouts().zip(ring.layouts().skip(1)).filter(|(_, next)| next.epoch > since_epoch);
+    if steps.any(|(before, next)| !lost(next).is_subset(&lost(before))) {
+        return History::DataLoss;
+    }
+    let mut earlier = BTreeSet::new();
+    for partition in segment.partitions(newest.partition_bits) {
+        let mut epoch = newest.spans.of(partition).since;
+        while epoch > since_epoch {
+            let Some(layout) = ring.layout(epoch - 1) else { return History::Unknown };
+            let parent = partition >> (newest.partition_bits - layout.partition_bits);
+            let id = |owner: NodeIndex| Some(layout.member(owner)?.id);
+            let mut owners: Vec<NodeId> = layout.owners(parent).filter_map(id).collect();
+            owners.sort_unstable();
+            epoch = layout.spans.of(parent).since;
+            earlier.insert(Configuration { epoch, owners });
+        }
+    }
+    History::Earlier(earlier.into_iter().collect())
+}
+
+/// The views for [`Page::moving`]. `view_of` returns the node's view of a partition, unless it has no data for it.
+pub fn moving(layout: &Layout, segment: Segment, view_of: impl Fn(u32) -> Option<View>) -> Vec<View> {
+    let unstable = segment.partitions(layout.partition_bits).filter(|at| !layout.spans.of(*at).is_stable());
+    unstable.filter_map(view_of).filter(|view| *view != layout.settled_view(view.prefix)).collect()
+}
