@@ -24,7 +24,7 @@ pub(crate) async fn maintain(node: &Arc<NodeParts>, parts: Arc<maintenance::Node
     tasks.spawn_local(async move { layouts::fetch_missing_layouts(&fetcher).await });
     tasks.spawn_local(async move { own_changes::announce(&announcer).await });
     tasks.spawn_local(discovery::discover_peers(Arc::clone(&node.connector)));
-    tasks.spawn_local(secrets::follow(Arc::clone(&node.membership)));
+    tasks.spawn_local(secrets::follow(Arc::clone(&node.connector)));
     tasks.spawn_local(async move { tables::spread(&spreader).await });
     tasks.spawn_local(async move { decommission::run(&leaver).await });
     tasks.spawn_local(async move { handover::run(&unsealer).await });

@@ -229,6 +229,36 @@ fn everything_that_proves_anything_is_replaced_under_load_and_nothing_fails() {
 }
 
 #[test]
+fn the_secret_file_alone_is_replaced_on_one_node_at_a_time_and_nothing_fails() {
+    let mut cluster = Guarded::prepare(3);
+    for number in 0..3 {
+        let file = cluster.path(&format!("secret{number}"));
+        fs::copy(cluster.path("secret"), &file).unwrap();
+        let own = vec![cluster.settings().remove(0), format!("cluster.secret_file={file}")];
+        let settings = [own, cluster.tls_settings(number)].concat();
+        cluster.start_node(number, &settings);
+    }
+    wait_until("the nodes are connected", || cluster.run(&["status"], None).code == 0);
+    let token = cluster.path("token");
+    fs::write(&token, cluster.run(&["auth", "add", "root", "--operator"], None).expect(0).out).unwrap();
+    let load = Load::start(addresses(&cluster.nodes), Path::new(&cluster.path("trusted")), Path::new(&token));
+    let changes = |node: &Node| node.log().matches("secrets have changed").count();
+    for number in 0..3 {
+        assert!(cluster.nodes.iter().all(|node| changes(node) < 2), "a node uses a secret that a peer lacks");
+        cluster.replace(&format!("secret{number}"), "the second secret of the cluster");
+        wait_until("the node accepts the secret", || changes(&cluster.nodes[number]) > 0);
+        thread::sleep(WORKERS_FOLLOW);
+        load.goes_on();
+    }
+    wait_until("all nodes use the secret", || cluster.nodes.iter().all(|node| changes(node) == 2));
+    thread::sleep(WORKERS_FOLLOW);
+    load.goes_on();
+    assert_eq!(load.stop(), Vec::<String>::new());
+    cluster.nodes[0].restart();
+    wait_until("the node is back", || cluster.run(&["status"], Some(&token)).code == 0);
+}
+
+#[test]
 fn a_cluster_changes_over_to_tls_one_node_after_the_other() {
     let mut cluster = Guarded::prepare(2);
     let plain = |cluster: &Guarded, arguments: &[&str]| ask(&addresses(&cluster.nodes), arguments);

@@ -3,8 +3,10 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use dynamo::operation::Failure;
 use schema::{convert::HelloReply, node_capnp::node};
 use server::{
+    config::Secret,
     membership::{PeerGauge, PeerHealth, founding::drawn_id},
     peer::{
         Connector,
@@ -42,7 +44,8 @@ pub(crate) async fn discover_peers(connector: Arc<Connector>) {
             let others =
                 config.join.through.iter().filter(|address| !taken.contains(*address) && !own.contains(address));
             for address in others {
-                let Ok(Some(hello)) = timeout(PROBE_TIMEOUT, probe(&connector, address)).await else { continue };
+                let secrets = membership.secrets.known();
+                let Some(Ok(hello)) = probe(&connector, address, &secrets.current).await else { continue };
                 let index = known.index_of(hello.node).filter(|_| hello.cluster == known.layout().cluster);
                 let is_known = |index| {
                     known.layout().member(index).is_some_and(|member| membership.addresses_of(member).contains(address))
@@ -69,16 +72,23 @@ pub(crate) async fn discover_peers(connector: Arc<Connector>) {
     }
 }
 
-/// Handshakes as a joining node, because a client would need a token.
-async fn probe(connector: &Connector, address: &str) -> Option<HelloReply> {
+/// Handshakes as a joining node, because a client would need a token. Returns `None` if no node responds.
+pub(super) async fn probe(
+    connector: &Connector,
+    address: &str,
+    secret: &Secret,
+) -> Option<Result<HelloReply, Failure>> {
+    timeout(PROBE_TIMEOUT, handshake(connector, address, secret)).await.ok()?
+}
+
+async fn handshake(connector: &Connector, address: &str, secret: &Secret) -> Option<Result<HelloReply, Failure>> {
     let stream = connector.dial(address, TCP_TIMEOUT).await.ok()?;
     let (client, connection): (node::Client, _) =
         wire::connect(stream, wire::Limits::client(BUDGET_BYTES), wire::Budget::new(BUDGET_BYTES));
     let _connection = Closing(connection);
-    let hello =
-        outsider_introduction(&connector.config, &connector.membership.secrets.known().current, drawn_id().ok()?);
+    let hello = outsider_introduction(&connector.config, secret, drawn_id().ok()?);
     let mut request = client.hello_request();
     hello.encode(request.get().init_request());
     let response = request.send().promise.await.ok()?;
-    HelloReply::decode(response.get().ok()?.get_reply().ok()?).ok()
+    Some(HelloReply::decode(response.get().ok()?.get_reply().ok()?))
 }
