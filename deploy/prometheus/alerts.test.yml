@@ -111,6 +111,26 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuorateNodeDown", instance="n2"}', value: 1 }
 
+  - name: one target vanishes, and then all of them
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", instance="n1"}', values: '1x20 stale' }
+      - { series: 'up{job="quorate", instance="n2"}', values: '1x5 stale' }
+      - { series: 'up{job="quorate-other", instance="n1"}', values: '1x90' }
+      - { series: 'quorate_build_info{job="quorate", instance="n2", name="n2"}', values: '1x5 stale' }
+      - { series: 'quorate_peer_up{job="quorate", instance="n1", peer="n2"}', values: '1x5 0x14 stale' }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 8m
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="QuorateNodeMissing"}', value: 1 }
+      - expr: *firing
+        eval_time: 80m
+        exp_samples:
+          - { labels: '{alertname="QuorateAllNodesDown"}', value: 1 }
+
   - name: all nodes down
     interval: 1m
     input_series:

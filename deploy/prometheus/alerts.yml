@@ -21,9 +21,11 @@ groups:
             Start the nodes that `quorate status` reports as down. If one is permanently lost, replace it with
             `quorate serve --join HOST:PORT --replace NAME`.
 
-      # With all nodes down, the alert above has no data.
+      # With all nodes down, the alert above has no data. Under service discovery, `up` has none either.
       - alert: QuorateAllNodesDown
-        expr: max by (job) (up{job=~"quorate.*"}) == 0
+        expr: |
+          max by (job) (max_over_time(up{job=~"quorate.*"}[1d]))
+          unless max by (job) (up{job=~"quorate.*"}) == 1
         for: 1m
         labels:
           severity: critical
@@ -96,6 +98,21 @@ groups:
           action: >-
             `quorate status` shows what another failure would affect. Check the node's log and start it. If it is
             permanently lost, replace it with `quorate serve --join HOST:PORT --replace NAME`.
+
+      # Service discovery drops a pod without an address, so only its peers can report it.
+      - alert: QuorateNodeMissing
+        expr: |
+          max by (job, peer) (quorate_peer_up) == 0
+          unless on (job, peer) label_replace(quorate_build_info, "peer", "$1", "name", "(.+)")
+          unless on (job) up == 0
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.peer }} is down, and is not a Prometheus target"
+          description: No node can reach this member of the ring. Its pod may be pending or deleted.
+          action: >-
+            Check why its pod or machine is missing. `quorate status` shows what another failure would affect.
 
       # Joining on quorate_build_info excludes peers that are down.
       - alert: QuorateNodesCutOff
