@@ -188,7 +188,7 @@ pub(crate) fn last_expiry<'a>(siblings: impl IntoIterator<Item = &'a Sibling>) -
 
 /// Clocks from here on mean "never": no calendar of the clients' languages goes beyond the year 9999, and a node of an
 /// earlier version that takes an absolute clock for a time to live adds it to its own clock.
-const NEVER_FROM: u64 = hlc::clock_of(253_402_300_800_000);
+pub(crate) const NEVER_FROM: u64 = hlc::clock_of(253_402_300_800_000);
 
 /// One version for each distinct value, the last written at the end, in whatever order the replicas answered:
 /// concurrent writes of the same bytes are no conflict. The last version stands for all of them, and lives as long as

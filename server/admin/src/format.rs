@@ -64,6 +64,17 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_secs_f64(seconds))
 }
 
+/// Parses a TTL: a duration of any length, as in the clients.
+pub fn parse_ttl(text: &str) -> Result<Duration, String> {
+    /// 10,000 years. A longer TTL means the same: the value never expires.
+    const SECONDS_MAX: f64 = 10_000.0 * 365.0 * 86_400.0;
+    let seconds = parse_seconds(text)?;
+    if seconds <= 0.0 {
+        return Err("the TTL must be at least 1 millisecond".to_owned());
+    }
+    Ok(Duration::from_secs_f64(seconds.min(SECONDS_MAX)))
+}
+
 /// Parses a point in time: RFC 3339, an HTTP date, or seconds or milliseconds since 1970.
 pub fn parse_time(text: &str) -> Result<SystemTime, String> {
     const FORM: &str = "expected a time with its offset, such as 2030-01-31T12:00:00Z, or seconds since 1970";

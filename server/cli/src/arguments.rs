@@ -15,7 +15,7 @@ use dynamo::{
 
 use super::{client::Url, output::Output, url::UrlParser};
 
-pub use admin::format::parse_duration as duration;
+pub use admin::format::{parse_duration as duration, parse_ttl as ttl};
 
 /// The endpoint if none is given: the default address of a node, and the first one of `quorate dev`.
 pub const ENDPOINT_DEFAULT: &str = "127.0.0.1:7601";

@@ -203,7 +203,7 @@ fn parse(execution: &Execution<'_>, line: &[u8], value_bytes_max: usize) -> Resu
     let context = line.context.as_deref().map(context_text).map(parse_context);
     let context = context.transpose().map_err(|error| wrong(&error.message))?;
     let ttl =
-        line.ttl.as_deref().map(format::parse_duration).transpose().map_err(|error| wrong(&format!("ttl: {error}")))?;
+        line.ttl.as_deref().map(format::parse_ttl).transpose().map_err(|error| wrong(&format!("ttl: {error}")))?;
     let is_put = line.op == Kind::Put;
     if value.is_some() != is_put
         || !is_put && (ttl.is_some() || line.as_sibling)

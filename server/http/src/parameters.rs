@@ -119,13 +119,13 @@ impl Parameters {
             "w" => self.consistency.set_w(replicas(text)?),
             "n" => self.consistency.n = replicas(text)?,
             "timeout" => self.timeout = time(text)?,
-            "ttl" => self.ttl = time(text)?,
+            "ttl" => self.ttl = Some(format::parse_ttl(text)?),
             // Here a plus sign is more likely that of an offset.
             "expires_at" => {
                 let unchanged = String::from_utf8_lossy(&decode(value)).into_owned();
                 self.expires_at = Some(format::parse_time(&unchanged).or_else(|_| format::parse_time(text))?);
             }
-            "renew" => self.renew = time(text)?,
+            "renew" => self.renew = Some(format::parse_ttl(text)?),
             "window" => self.window = time(text)?,
             "top" => self.top = Some(text.trim().parse().map_err(|_| "expected a number of fields")?),
             "by" => self.by = Some(text.trim().parse().map_err(|_| "expected a 64-bit integer")?),

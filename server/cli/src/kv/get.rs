@@ -49,7 +49,7 @@ pub struct Get {
 
     /// Sliding expiry: if less than half of this time is left, extend the key's TTL to it. A failed renewal does not fail
     /// the read.
-    #[arg(long, value_name = "TIME", value_parser = arguments::duration)]
+    #[arg(long, value_name = "TIME", value_parser = arguments::ttl)]
     renew: Option<Duration>,
 
     #[command(flatten)]

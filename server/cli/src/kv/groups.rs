@@ -57,7 +57,7 @@ Examples:
         by: i64,
 
         /// Time to live of the member, such as 10s, 12h or 7d. Default: the member keeps its expiry.
-        #[arg(long, value_name = "TIME", value_parser = arguments::duration)]
+        #[arg(long, value_name = "TIME", value_parser = arguments::ttl)]
         ttl: Option<Duration>,
     },
     /// Remove a member. Concurrent additions survive.

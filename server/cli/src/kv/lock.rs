@@ -66,7 +66,7 @@ pub struct Lock {
     command: Vec<OsString>,
 
     /// How long the lock lasts without renewal, and so how long others wait if this machine fails.
-    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = arguments::duration)]
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = arguments::ttl)]
     ttl: Duration,
 
     /// How long to wait if the lock is held or its key is unavailable. Default: do not wait.

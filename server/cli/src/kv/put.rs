@@ -77,7 +77,7 @@ pub struct Put {
     if_value: Option<String>,
 
     /// Time to live, such as 500ms, 10s, 12h or 7d. After that, reads no longer return the value.
-    #[arg(long, value_name = "TIME", value_parser = arguments::duration)]
+    #[arg(long, value_name = "TIME", value_parser = arguments::ttl)]
     ttl: Option<Duration>,
 
     /// When the value expires: a time such as 2030-01-31T12:00:00Z, or seconds since 1970.
@@ -173,7 +173,7 @@ pub struct Increment {
     by: i64,
 
     /// Time to live, if this call creates the key. Later increments keep the original expiry.
-    #[arg(long, value_name = "TIME", value_parser = arguments::duration)]
+    #[arg(long, value_name = "TIME", value_parser = arguments::ttl)]
     ttl: Option<Duration>,
 
     #[command(flatten)]

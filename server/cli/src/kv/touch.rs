@@ -27,7 +27,7 @@ pub struct Touch {
     key: KeyArguments,
 
     /// Keep the key for at least this long from now, such as 10s, 12h or 7d.
-    #[arg(long, value_name = "TIME", value_parser = arguments::duration)]
+    #[arg(long, value_name = "TIME", value_parser = arguments::ttl)]
     ttl: Duration,
 
     #[command(flatten)]

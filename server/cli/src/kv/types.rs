@@ -163,7 +163,7 @@ pub struct Subject {
 #[derive(Debug, Args)]
 pub struct Change {
     /// Time to live of the whole key, such as 10s, 12h or 7d. Default: the key keeps its expiry.
-    #[arg(long, value_name = "TIME", value_parser = arguments::duration)]
+    #[arg(long, value_name = "TIME", value_parser = arguments::ttl)]
     ttl: Option<Duration>,
 
     #[command(flatten)]
