@@ -44,6 +44,10 @@ pub(crate) fn parse_table(
     };
     let announced = u64::from(segments_less_one) + 1;
     if announced > limits.segments as u64 {
+        if bytes.starts_with(b"HTTP") {
+            let detail = "this port speaks HTTP; use the node's client port, which is 7601 by default";
+            return Err(CloseReason::Malformed { detail: detail.to_owned() });
+        }
         return Err(CloseReason::TooManySegments { announced, limit: limits.segments });
     }
     let segments = announced as usize;

@@ -31,6 +31,7 @@ fn lengths_that_overflow_when_added_are_refused() {
 fn segments_beyond_the_limit_are_refused_by_their_count_alone() {
     assert_eq!(parse(&511_u32.to_le_bytes()), Ok(None));
     assert_eq!(parse(&512_u32.to_le_bytes()), Err(CloseReason::TooManySegments { announced: 513, limit: 512 }));
+    assert!(parse(b"HTTP/1.1 400 Bad Request").unwrap_err().to_string().contains("speaks HTTP"));
     assert_eq!(parse(&[0xFF; 4]), Err(CloseReason::TooManySegments { announced: 1 << 32, limit: 512 }));
 }
 
