@@ -129,7 +129,7 @@ pub fn check_context(context: &[u8]) -> Result<(), Failure> {
 /// The kind and the arguments of a reserved context.
 fn reserved(context: &[u8]) -> Option<(u8, &[u8])> {
     let [0, kind, rest @ ..] = context else { return None };
-    matches!((*kind, rest.len()), (IN_TURN, 16) | (INCREMENT, 17) | (UPDATE | RETRIED_UPDATE | TOUCH, 0))
+    matches!((*kind, rest.len()), (IN_TURN, 16) | (INCREMENT, 17 | 33) | (UPDATE | RETRIED_UPDATE | TOUCH, 0))
         .then_some((*kind, rest))
 }
 
@@ -213,7 +213,9 @@ impl From<Action> for operation::Action {
             }
             Some((INCREMENT, mut rest)) => {
                 let (by, magnitude_max, resets_ttl) = (rest.get_i64(), rest.get_u64(), rest.get_u8() != 0);
-                Self::Increment { increment: Increment { by, magnitude_max, resets_ttl }, op_id, seen_clock, ttl_ms }
+                let bounds = rest.has_remaining().then(|| (rest.get_i64(), rest.get_i64()));
+                let increment = Increment { by, magnitude_max, resets_ttl, bounds };
+                Self::Increment { increment, op_id, seen_clock, ttl_ms }
             }
             Some((TOUCH, _)) => Self::Touch { op_id, seen_clock, ttl_ms },
             Some((kind, _)) => Self::Update { changes: value, is_retry: kind != UPDATE, op_id, seen_clock, ttl_ms },
@@ -241,9 +243,12 @@ impl From<operation::Action> for Action {
                 });
                 Self::Put { value, hash, basis, op_id, seen_clock, ttl_ms }
             }
-            Full::Increment { increment: Increment { by, magnitude_max, resets_ttl }, op_id, seen_clock, ttl_ms } => {
-                let basis =
-                    context(&[&[0, INCREMENT], &by.to_be_bytes(), &magnitude_max.to_be_bytes(), &[resets_ttl.into()]]);
+            Full::Increment { increment, op_id, seen_clock, ttl_ms } => {
+                let (by, magnitude_max) = (increment.by.to_be_bytes(), increment.magnitude_max.to_be_bytes());
+                // Older regions refuse the longer context.
+                let bounds = increment.bounds.map(|(low, high)| [low.to_be_bytes(), high.to_be_bytes()].concat());
+                let (resets_ttl, bounds) = ([increment.resets_ttl.into()], bounds.unwrap_or_default());
+                let basis = context(&[&[0, INCREMENT], &by, &magnitude_max, &resets_ttl, &bounds]);
                 Self::Put { value: Bytes::new(), hash: None, basis, op_id, seen_clock, ttl_ms }
             }
             Full::Update { changes, is_retry, op_id, seen_clock, ttl_ms } => {

@@ -44,6 +44,8 @@ pub enum Feature {
     Fences,
     /// Eviction, compression and a bucket's own quota: older nodes can't read a table that has them.
     StorageOptions,
+    /// A minimum and a maximum for increments: older nodes refuse the operation.
+    Bounds,
 }
 
 /// What a node reports about itself: `cluster <= prepared <= supported`.
@@ -106,6 +108,7 @@ impl Feature {
     /// The version that brings it.
     pub fn since(self) -> ClusterVersion {
         match self {
+            Self::Bounds => ClusterVersion::FENCES,
             Self::StrongBuckets | Self::Users => ClusterVersion::USERS,
             Self::Stamps
             | Self::TokenOnlyUsers
@@ -187,6 +190,7 @@ impl fmt::Display for Feature {
             Self::DataTypes => "counters, sets, maps, groups and touch",
             Self::Autopilot => "automatic ring changes",
             Self::Regions => "regions",
+            Self::Bounds => "bounded increments",
             Self::StorageOptions => "the bucket options max_bytes, when_full and compression",
             Self::Fences => "write fences",
         })

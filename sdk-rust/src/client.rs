@@ -120,6 +120,11 @@ impl Client {
         self.bucket.touch(key, ttl)
     }
 
+    /// Sets, shortens or removes the TTL of a key in the default bucket. See [`Bucket::expire`].
+    pub async fn expire(&self, key: impl IntoBytes, ttl: Option<Duration>) -> Result<bool, Error> {
+        self.bucket.expire(key, ttl).await
+    }
+
     /// Returns a handle to a counter in the default bucket.
     pub fn counter(&self, key: impl IntoBytes) -> types::Counter {
         self.bucket.counter(key)

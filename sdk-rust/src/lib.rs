@@ -61,6 +61,7 @@ mod engine;
 mod entry;
 mod error;
 mod events;
+mod expire;
 mod expiry;
 mod found;
 mod group;

@@ -1,6 +1,9 @@
 //! Changes in strong buckets that depend on the one value that a key has there: counters, and compare-and-set.
 
-use std::time::{Duration, Instant};
+use std::{
+    ops::{Bound, RangeBounds},
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use dynamo::{
@@ -30,7 +33,7 @@ impl Bucket {
     /// # }
     /// ```
     pub async fn increment(&self, key: impl IntoBytes, by: i64) -> Result<i64, Error> {
-        self.without_client_level().add(key.into_bytes(), by, None, None).await
+        self.increment_within(key, by, .., None).await
     }
 
     /// Like [`increment`](Bucket::increment), but sets a TTL if this call creates the counter. Later calls keep the
@@ -46,7 +49,27 @@ impl Bucket {
     /// # }
     /// ```
     pub async fn increment_with_ttl(&self, key: impl IntoBytes, by: i64, ttl: Duration) -> Result<i64, Error> {
-        self.without_client_level().add(key.into_bytes(), by, Some(ttl), None).await
+        self.increment_within(key, by, .., Some(ttl)).await
+    }
+
+    /// Like [`increment`](Bucket::increment), but fails with [`Error::Conflict`] and changes nothing unless the new
+    /// value is in `range`. `ttl` applies if this call creates the counter.
+    ///
+    /// ```no_run
+    /// # async fn example(stock: quorate::Bucket) -> Result<(), quorate::Error> {
+    /// let left = stock.increment_within("tea", -2, 0.., None).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn increment_within(
+        &self,
+        key: impl IntoBytes,
+        by: i64,
+        range: impl RangeBounds<i64>,
+        ttl: Option<Duration>,
+    ) -> Result<i64, Error> {
+        let bounds = bounds(range)?;
+        self.without_client_level().add(key.into_bytes(), by, bounds, ttl, None).await
     }
 
     /// A sum that is further from zero than `magnitude_max` is refused.
@@ -54,6 +77,7 @@ impl Bucket {
         &self,
         key: Bytes,
         by: i64,
+        bounds: Option<(i64, i64)>,
         ttl_if_new: Option<Duration>,
         magnitude_max: Option<u64>,
     ) -> Result<i64, Error> {
@@ -61,7 +85,7 @@ impl Bucket {
         self.check_strong(&key, until).await?;
         let ttl = ttl_if_new.or(self.defaults().ttl);
         let resets_ttl = ttl_if_new.is_none() && ttl.is_some();
-        let increment = Increment { by, magnitude_max: magnitude_max.unwrap_or(0), resets_ttl };
+        let increment = Increment { by, magnitude_max: magnitude_max.unwrap_or(0), resets_ttl, bounds };
         if !self.handle().shared.may_have_increments() {
             return self.add_in_client(key, increment, ttl, until).await;
         }
@@ -73,11 +97,16 @@ impl Bucket {
                 sum.ok_or_else(|| Error::internal("a node's reply to an increment is not a number").with_doubt(true))
             }
             Ok(_) => Err(Error::internal("a node's reply to an increment has no result").with_doubt(true)),
-            // The cluster is older than version 3. If the value was the reason, this finds the same one.
-            Err(ref error @ Error::InvalidRequest(_)) if !error.maybe_applied() => self
-                .add_in_client(key, increment, ttl, until)
-                .await
-                .inspect(|_| self.handle().shared.saw_no_increments()),
+            // The cluster is older than version 3, or 4 with bounds. If the value was the reason, this finds the same one.
+            Err(ref error @ Error::InvalidRequest(_)) if !error.maybe_applied() => {
+                let sum = self.add_in_client(key, increment, ttl, until).await?;
+                if bounds.is_none() {
+                    self.handle().shared.saw_no_increments();
+                }
+                Ok(sum)
+            }
+            // An earlier attempt that is still in flight may find a number that is within the bounds.
+            Err(error) if error.maybe_applied() => Err(undecided(error)),
             Err(error) => Err(error),
         }
     }
@@ -89,18 +118,21 @@ impl Bucket {
         ttl: Option<Duration>,
         until: Instant,
     ) -> Result<i64, Error> {
-        let mut total = 0;
+        let mut total = None;
         let add = |seen: Option<&Sibling>| {
-            total = increment.apply(seen.map(|seen| &*seen.value)).map_err(Error::from_failure)?;
-            let mut action = request::put(Bytes::from(total.to_string()), Basis::Local);
+            let sum = increment.apply(seen.map(|seen| &*seen.value)).map_err(Error::from_failure);
+            total = sum.as_ref().ok().copied();
+            let mut action = request::put(Bytes::from(sum?.to_string()), Basis::Local);
             match seen.filter(|_| !increment.resets_ttl) {
                 Some(seen) => request::expire_at(&mut action, seen.expires),
                 None => ttl.into_iter().for_each(|ttl| request::expire(&mut action, ttl)),
             }
             Ok(action)
         };
-        self.replace(key, until, add).await?;
-        Ok(total)
+        match self.replace(key, until, add).await {
+            Err(error) if total.is_some() && increment.bounds.is_some() => Err(undecided(error)),
+            written => written.map(|_| total.unwrap_or_default()),
+        }
     }
 
     /// Writes an entry if its key has no value and no other waiter has waited longer. A conflict says when to try again.
@@ -158,7 +190,7 @@ impl Bucket {
     }
 
     /// Reads a key and replaces that version by the put that `decide` makes of it, until no other write comes in between.
-    async fn replace(
+    pub(crate) async fn replace(
         &self,
         key: Bytes,
         until: Instant,
@@ -182,6 +214,17 @@ impl Bucket {
         }
     }
 
+    /// Waits for the layout that a reply has announced, which may have another conflict rule for the bucket.
+    pub(crate) async fn await_epoch(&self, epoch: u64, until: Instant) -> Result<(), Error> {
+        let waiting = self.clone();
+        let follow = move |_| async move {
+            while waiting.handle().shared.layout().epoch < epoch && Instant::now() < until {
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        };
+        self.handle().shared.on_thread(0, follow).await
+    }
+
     /// Fails if the bucket is not strong: in others a key has no single value that could be compared or counted.
     async fn check_strong(&self, key: &Bytes, until: Instant) -> Result<(), Error> {
         self.handle().shared.ready(until).await?;
@@ -191,13 +234,7 @@ impl Bucket {
         // The bucket may be new. Every reply shows the newest epoch, and the client then fetches its layout.
         let look = self.operation(key.clone(), Action::Get { without_values: true });
         let epoch = self.carry_out(look, until).await?.receipt.epoch;
-        let waiting = self.clone();
-        let follow = move |_| async move {
-            while waiting.handle().shared.layout().epoch < epoch && Instant::now() < until {
-                tokio::time::sleep(LOOK_EVERY).await;
-            }
-        };
-        self.handle().shared.on_thread(0, follow).await?;
+        self.await_epoch(epoch, until).await?;
         if self.is_strong() {
             return Ok(());
         }
@@ -207,4 +244,24 @@ impl Bucket {
             dynamo::layout::bucket_of_str(self.name())
         )))
     }
+}
+
+/// The inclusive ends of a range; `None` if it has every number.
+pub(crate) fn bounds(range: impl RangeBounds<i64>) -> Result<Option<(i64, i64)>, Error> {
+    let end = |bound: Bound<&i64>, inwards: i64, last: i64| match bound {
+        Bound::Included(number) => Some(*number),
+        Bound::Excluded(number) => number.checked_add(inwards),
+        Bound::Unbounded => Some(last),
+    };
+    match end(range.start_bound(), 1, i64::MIN).zip(end(range.end_bound(), -1, i64::MAX)) {
+        Some((i64::MIN, i64::MAX)) => Ok(None),
+        Some((minimum, maximum)) if minimum <= maximum => Ok(Some((minimum, maximum))),
+        _ => Err(Error::invalid("the minimum is above the maximum; nothing was sent")),
+    }
+}
+
+/// Callers take a conflict to mean that the bounds have refused the increment, so any other conflict is a timeout.
+fn undecided(error: Error) -> Error {
+    let message = "the increment could not be decided in time; nothing was written. Read the key before retrying";
+    if matches!(error, Error::Conflict(_)) { Error::timeout(message).with_doubt(error.maybe_applied()) } else { error }
 }

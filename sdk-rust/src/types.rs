@@ -36,7 +36,7 @@ pub use edit::{Edit, Kind};
 pub use value::Value;
 pub(crate) use value::{flatten, read, top};
 
-/// A 64-bit counter. An absent key counts as 0. To enforce a limit, use [`Bucket::increment`] in a strong bucket.
+/// A 64-bit counter. An absent key counts as 0. To enforce a limit, use [`Bucket::increment_within`].
 #[derive(Clone, Debug)]
 pub struct Counter(Key);
 
@@ -149,6 +149,11 @@ impl Map {
     /// Removes fields, as far as a read at the same consistency level finds them.
     pub fn remove<F: Into<String>>(&self, fields: impl IntoIterator<Item = F>) -> Update {
         self.0.edit(fields.into_iter().map(|field| Edit::Remove(field.into())))
+    }
+
+    /// Applies several changes, in order and atomically.
+    pub fn edit(&self, edits: impl IntoIterator<Item = Edit>) -> Update {
+        self.0.edit(edits)
     }
 
     /// Reads all fields.

@@ -12,7 +12,7 @@ use crate::{
     bug::{self, Bug},
     hlc,
     ident::{OpId, STAMP_MIN},
-    operation::{Failure, Increment, StaleStamp, Waiter, value_hash},
+    operation::{ErrorCode, Failure, Increment, StaleStamp, Waiter, value_hash},
     version::{
         CausalContext, Content, Object, Version,
         applied::{Applied, Recall},
@@ -93,7 +93,7 @@ impl Change {
     }
 
     /// Whether a conflict lasts, so that an attempt that is still on its way can't be applied later. A version never returns,
-    /// but the absence of one may.
+    /// but the absence of one may, and so may a sum within the bounds.
     pub(super) fn is_conflict_final(&self) -> bool {
         matches!(&self.mutation, Mutation::Set(_, Expected::Version(context)) if !context.is_empty())
     }
@@ -121,7 +121,7 @@ impl Round {
         let stamp = Some(change.op_id.sequence).filter(|_| change.op_id.is_stamped() && self.applied.has_lanes());
         let is_certain = match self.applied.recall(change.op_id) {
             Recall::Applied { sum: Some(_) } if bug::is_on(Bug::RetryGetsPresentSum) => {
-                let present = Increment { by: 0, magnitude_max: 0, resets_ttl: false }.apply(self.live_bytes());
+                let present = Increment::default().apply(self.live_bytes());
                 return Some(Decision::Applied { sum: present.ok() });
             }
             Recall::Applied { .. } if bug::is_on(Bug::RegisterRetryAppliedTwice) => true,
@@ -145,6 +145,7 @@ impl Round {
                 Some(self.write(change, stamp, content.clone(), change.expires, None))
             }
             Mutation::Add(increment) => match increment.apply(self.live_bytes()) {
+                Err(failure) if failure.code == ErrorCode::Conflict => Some(Decision::Conflict { is_certain }),
                 Err(failure) => Some(Decision::Invalid(failure)),
                 Ok(_) if self.increments_left == 0 => None,
                 Ok(sum) => {

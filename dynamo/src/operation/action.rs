@@ -41,13 +41,15 @@ pub struct Waiter {
     pub patience_ms: u32,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Increment {
     pub by: i64,
     /// A sum further from zero is refused; 0 for no limit.
     pub magnitude_max: u64,
     /// Whether the action's time to live replaces that of an existing number. Otherwise it applies only to a new one.
     pub resets_ttl: bool,
+    /// The lowest and the highest sum that is allowed. Any other is a conflict.
+    pub bounds: Option<(i64, i64)>,
 }
 
 impl Action {
@@ -130,7 +132,10 @@ impl Increment {
             let message = "the key's value is not a 64-bit integer; nothing was written. Put an integer first";
             refuse(message.into())
         })?;
-        let Self { by, magnitude_max, .. } = *self;
+        let Self { by, magnitude_max, bounds, .. } = *self;
+        if bounds.is_some_and(|(minimum, maximum)| !(minimum..=maximum).contains(&number.saturating_add(by))) {
+            return Err(self.out_of_bounds());
+        }
         match number.checked_add(by) {
             None => Err(refuse(alloc::format!("adding {by} to {number} overflows 64 bits; nothing was written"))),
             Some(sum) if magnitude_max > 0 && sum.unsigned_abs() > magnitude_max => Err(refuse(alloc::format!(
@@ -140,6 +145,16 @@ impl Increment {
             Some(sum) => Ok(sum),
         }
     }
+
+    pub(crate) fn out_of_bounds(&self) -> Failure {
+        let limit = match self.bounds.unwrap_or((i64::MIN, i64::MAX)) {
+            (minimum, i64::MAX) => alloc::format!("below the minimum of {minimum}"),
+            (i64::MIN, maximum) => alloc::format!("above the maximum of {maximum}"),
+            (minimum, maximum) => alloc::format!("outside the range from {minimum} to {maximum}"),
+        };
+        let message = alloc::format!("adding {} would leave the number {limit}; nothing was written", self.by);
+        Failure::with_message(ErrorCode::Conflict, message)
+    }
 }
 
 #[cfg(test)]
@@ -148,7 +163,7 @@ mod tests {
 
     #[test]
     fn numbers_are_added_and_everything_else_is_refused() {
-        let add = |by, magnitude_max| Increment { by, magnitude_max, resets_ttl: false };
+        let add = |by, magnitude_max| Increment { by, magnitude_max, ..Increment::default() };
         let of = |value: &str, by| add(by, 0).apply(Some(value.as_bytes())).ok();
         assert_eq!(add(-3, 0).apply(None), Ok(-3));
         assert_eq!((of("41", 1), of(" -7\r\n", 2), of("+5", 0)), (Some(42), Some(-5), Some(5)));

@@ -82,7 +82,15 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
     let (bucket, key) = (capnp::text::Reader::from(&*operation.address.bucket), &*operation.address.key);
     match &operation.action {
         Action::Increment { increment: add, op_id, seen_clock, ttl_ms } => {
-            let mut increment = wire.init_increment();
+            let mut increment = match add.bounds {
+                None => wire.init_increment(),
+                Some((minimum, maximum)) => {
+                    let mut bounded = wire.init_bounded_increment();
+                    bounded.set_minimum(minimum);
+                    bounded.set_maximum(maximum);
+                    bounded.init_increment()
+                }
+            };
             increment.set_bucket(bucket);
             increment.set_key(key);
             increment.set_by(add.by);
@@ -295,7 +303,12 @@ impl Reading {
             Ok(wire::operation::Put(put)) => self.put(put.map_err(|error| malformed("put", error))?),
             Ok(wire::operation::Delete(delete)) => self.delete(delete.map_err(|error| malformed("delete", error))?),
             Ok(wire::operation::Increment(increment)) => {
-                self.increment(increment.map_err(|error| malformed("increment", error))?)
+                self.increment(increment.map_err(|error| malformed("increment", error))?, None)
+            }
+            Ok(wire::operation::BoundedIncrement(bounded)) => {
+                let bounded = bounded.map_err(|error| malformed("boundedIncrement", error))?;
+                let bounds = Some((bounded.get_minimum(), bounded.get_maximum()));
+                self.increment(bounded.get_increment().map_err(|error| malformed("increment", error))?, bounds)
             }
             Ok(wire::operation::Update(update)) => self.update(update.map_err(|error| malformed("update", error))?),
             Ok(wire::operation::Touch(touch)) => self.touch(touch.map_err(|error| malformed("touch", error))?),
@@ -350,9 +363,9 @@ impl Reading {
         Ok(Draft { bucket, key, consistency, action, attempt })
     }
 
-    fn increment(&mut self, wire: wire::increment::Reader<'_>) -> Result<Draft, Refusal> {
-        let increment =
-            Increment { by: wire.get_by(), magnitude_max: wire.get_magnitude_max(), resets_ttl: wire.get_resets_ttl() };
+    fn increment(&mut self, wire: wire::increment::Reader<'_>, bounds: Option<(i64, i64)>) -> Result<Draft, Refusal> {
+        let (magnitude_max, resets_ttl) = (wire.get_magnitude_max(), wire.get_resets_ttl());
+        let increment = Increment { by: wire.get_by(), magnitude_max, resets_ttl, bounds };
         Ok(Draft {
             bucket: self.bucket(wire.get_bucket())?,
             key: self.key(wire.get_key())?,

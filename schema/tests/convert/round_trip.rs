@@ -83,9 +83,14 @@ fn action() -> impl Strategy<Value = Action> {
                 let waiter = waiter.map(|(id, waited_ms, patience_ms)| Waiter { id, waited_ms, patience_ms });
                 Action::PutIfAbsent { value, hash, waiter, op_id, seen_clock, ttl_ms }
             }),
-        (any::<(i64, u64, bool)>(), op_id(), any::<(u64, u64)>()).prop_map(
-            |((by, magnitude_max, resets_ttl), op_id, (seen_clock, ttl_ms))| {
-                Action::Increment { increment: Increment { by, magnitude_max, resets_ttl }, op_id, seen_clock, ttl_ms }
+        (any::<(i64, u64, bool, Option<(i64, i64)>)>(), op_id(), any::<(u64, u64)>()).prop_map(
+            |((by, magnitude_max, resets_ttl, bounds), op_id, (seen_clock, ttl_ms))| {
+                Action::Increment {
+                    increment: Increment { by, magnitude_max, resets_ttl, bounds },
+                    op_id,
+                    seen_clock,
+                    ttl_ms,
+                }
             }
         ),
     ]
@@ -245,6 +250,7 @@ proptest! {
             kv_capnp::operation::Put(put) => convert::decode_put(put.unwrap(), VALUE_BYTES_MAX),
             kv_capnp::operation::Delete(delete) => convert::decode_delete(delete.unwrap()),
             // They have no calls of their own.
+            kv_capnp::operation::BoundedIncrement(_) => return Ok(()),
             kv_capnp::operation::Increment(_) | kv_capnp::operation::Update(_) | kv_capnp::operation::Touch(_) => return Ok(()),
         };
         prop_assert_eq!(decoded, Ok(Command { operation, attempt }));

@@ -173,13 +173,26 @@ impl Bucket {
                 tasks::begin(&builder().of_several(Duration::MAX), move |bucket| call.run(bucket, limit))
             }
             Request::Increment { key, by, ttl_if_new, bucket_ttl, magnitude_max } => {
+                let bounds = (None, None);
+                let increment = Request::IncrementWithin { key, by, bounds, ttl_if_new, bucket_ttl, magnitude_max };
+                self.call(increment, options, token, sink)
+            }
+            Request::IncrementWithin { key, by, bounds: (low, high), ttl_if_new, bucket_ttl, magnitude_max } => {
+                let bounds = crate::single_value::bounds(low.unwrap_or(i64::MIN)..=high.unwrap_or(i64::MAX))?;
                 let call = builder().of_several(Duration::ZERO);
                 let defaults = call.defaults;
                 tasks::begin(&call, move |bucket| async move {
                     let bucket =
                         bucket_ttl.into_iter().fold(defaults.for_strong(bucket).without_client_level(), Self::ttl);
-                    let total = bucket.add(key, by, ttl_if_new, magnitude_max).await?;
+                    let total = bucket.add(key, by, bounds, ttl_if_new, magnitude_max).await?;
                     Ok(Answer::Values(vec![total.to_string().into()]))
+                })
+            }
+            Request::Expire(key, ttl) => {
+                let call = builder().of_several(Duration::ZERO);
+                let defaults = call.defaults;
+                tasks::begin(&call, move |bucket| async move {
+                    defaults.for_strong(bucket).expire(key, ttl).await.map(Answer::Exists)
                 })
             }
             Request::PutUntil(entry, time) => {

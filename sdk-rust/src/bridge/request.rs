@@ -40,6 +40,23 @@ pub enum Request {
         /// The maximum absolute value of the result. If it is exceeded, the call fails and writes nothing.
         magnitude_max: Option<u64>,
     },
+    /// Like [`Request::Increment`], with bounds. See [`Bucket::increment_within`](crate::Bucket::increment_within).
+    IncrementWithin {
+        /// The key.
+        key: Bytes,
+        /// The amount to add.
+        by: i64,
+        /// The minimum and the maximum of the result.
+        bounds: (Option<i64>, Option<i64>),
+        /// The TTL to set if this call creates the key.
+        ttl_if_new: Option<Duration>,
+        /// Overrides the bucket's TTL.
+        bucket_ttl: Option<Duration>,
+        /// The maximum absolute value of the result.
+        magnitude_max: Option<u64>,
+    },
+    /// Set or remove a key's TTL: [`Answer::Exists`]. See [`Bucket::expire`](crate::Bucket::expire).
+    Expire(Bytes, Option<Duration>),
     /// Write a value that expires at this time, whatever TTL the entry has: [`Answer::Stored`].
     PutUntil(PutEntry, SystemTime),
     /// Extend a key's life to at least this TTL: [`Answer::Exists`]. See [`Bucket::touch`](crate::Bucket::touch).

@@ -30,7 +30,9 @@ fn actions_keep_their_released_encoding() {
     let if_absent = |waiter| Action::PutIfAbsent { value: "v".into(), hash: None, waiter, op_id, seen_clock, ttl_ms };
     let update = |is_retry| Action::Update { changes: "v".into(), is_retry, op_id, seen_clock, ttl_ms };
     let waiter = Waiter { id: 5, waited_ms: 6, patience_ms: 7 };
-    let increment = Increment { by: -3, magnitude_max: 9, resets_ttl: true };
+    let increment = Increment { by: -3, magnitude_max: 9, resets_ttl: true, bounds: None };
+    let bounded = Increment { bounds: Some((0, 8)), ..increment };
+    let bounded = Action::Increment { increment: bounded, op_id, seen_clock, ttl_ms };
     let increment = Action::Increment { increment, op_id, seen_clock, ttl_ms };
     for (action, value, basis) in [
         (put(Basis::Local), "00000001 76", "00"),
@@ -38,6 +40,7 @@ fn actions_keep_their_released_encoding() {
         (if_absent(None), "00000001 76", "02 00000001 00"),
         (if_absent(Some(waiter)), "00000001 76", "02 00000012 0001 0000000000000005 00000006 00000007"),
         (increment, "00000000", "02 00000013 0002 fffffffffffffffd 0000000000000009 01"),
+        (bounded, "00000000", "02 00000023 0002 fffffffffffffffd 0000000000000009 01 00000000000000000000000000000008"),
         (update(false), "00000001 76", "02 00000002 0003"),
         (update(true), "00000001 76", "02 00000002 0004"),
         (Action::Touch { op_id, seen_clock, ttl_ms }, "00000000", "02 00000002 0005"),

@@ -85,6 +85,7 @@ fn uncertain() -> Failure {
 
 pub(super) fn conflict(change: Option<&Change>) -> Failure {
     let message = match change.map(|change| &change.mutation) {
+        Some(Mutation::Add(increment)) => return increment.out_of_bounds(),
         Some(Mutation::Set(_, Expected::NoValue(Some(_)))) => {
             "another client holds the lock or is ahead in the queue; nothing was written"
         }

@@ -24,7 +24,7 @@ fn set(lane: u64, stamp: u64, text: &'static str, expected: Expected) -> Change 
 }
 
 fn add(lane: u64, stamp: u64, expires: u64, resets_ttl: bool) -> Change {
-    let mutation = Mutation::Add(Increment { by: 1, magnitude_max: 0, resets_ttl });
+    let mutation = Mutation::Add(Increment { by: 1, resets_ttl, ..Increment::default() });
     Change { mutation, op_id: OpId::stamped(lane, stamp), seen_clock: 0, expires }
 }
 
@@ -55,6 +55,16 @@ fn a_round_applies_increments_for_half_of_the_lanes_and_a_retry_gets_its_own_sum
     let expected: Vec<_> = (1..=32).map(sum).chain([None]).collect();
     assert_eq!(run(&mut value, RULES, &changes), expected);
     assert_eq!(run(&mut value, RULES, &changes), (1..=33).map(sum).collect::<Vec<_>>());
+}
+
+#[test]
+fn bounds_count_earlier_increments_of_the_round_and_do_not_refuse_the_retry_of_an_applied_one() {
+    let mutation = Mutation::Add(Increment { by: 1, bounds: Some((0, 2)), ..Increment::default() });
+    let changes = [1, 2, 3].map(|lane| Change { mutation: mutation.clone(), ..add(lane, NOW, 0, false) });
+    let (mut value, expected) = (Object::new(), [sum(1), sum(2), Some(Decision::Conflict { is_certain: true })]);
+    assert_eq!(run(&mut value, RULES, &changes), expected);
+    assert_eq!(run(&mut value, RULES, &changes), expected);
+    assert!(!changes[2].is_conflict_final(), "a late attempt may find a lower number");
 }
 
 #[test]

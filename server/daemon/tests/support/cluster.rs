@@ -200,7 +200,10 @@ impl Client {
                 let response = request.send().promise.await.unwrap();
                 decode_reply(response.get().unwrap().get_reply().unwrap().get_result().unwrap())
             }
-            kv_capnp::operation::Increment(_) | kv_capnp::operation::Update(_) | kv_capnp::operation::Touch(_) => {
+            kv_capnp::operation::Increment(_)
+            | kv_capnp::operation::BoundedIncrement(_)
+            | kv_capnp::operation::Update(_)
+            | kv_capnp::operation::Touch(_) => {
                 panic!("it has no call of its own")
             }
             kv_capnp::operation::Delete(delete) => {
