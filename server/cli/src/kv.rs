@@ -32,6 +32,7 @@ pub enum Kv {
     Increment(put::Increment),
     Delete(put::Delete),
     Touch(touch::Touch),
+    Expire(touch::Expire),
     #[command(subcommand)]
     Counter(types::Counter),
     #[command(subcommand)]
@@ -62,6 +63,7 @@ impl Kv {
             Self::Increment(command) => command.run(),
             Self::Delete(command) => command.run(),
             Self::Touch(command) => command.run(),
+            Self::Expire(command) => command.run(),
             Self::Counter(command) => command.run(),
             Self::Set(command) => command.run(),
             Self::Map(command) => command.run(),

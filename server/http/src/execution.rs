@@ -71,12 +71,17 @@ impl Execution<'_> {
         Ok(matches!(Lookup::from_reply(reply)?, Lookup::Found(_)))
     }
 
+    /// Sets or removes a key's TTL, and returns whether it has a value.
+    pub(super) async fn expire(&self, address: &Address) -> Result<bool, Problem> {
+        let expire = async |bucket: Bucket| bucket.expire(address.key.clone(), self.parameters.ttl).await;
+        self.with_client(address, Role::Write, self.call().timeout, expire).await
+    }
+
     /// Adds to a number in a strong bucket. A client does that, because it also knows how to in a cluster that is not upgraded yet.
     pub(super) async fn increment(&self, address: &Address, by: i64) -> Result<i64, Problem> {
-        let add = async |bucket: Bucket| match self.parameters.ttl {
-            Some(ttl) => bucket.increment_with_ttl(address.key.clone(), by, ttl).await,
-            None => bucket.increment(address.key.clone(), by).await,
-        };
+        let Parameters { minimum, maximum, ttl, .. } = *self.parameters;
+        let range = minimum.unwrap_or(i64::MIN)..=maximum.unwrap_or(i64::MAX);
+        let add = async move |bucket: Bucket| bucket.increment_within(address.key.clone(), by, range, ttl).await;
         self.with_client(address, Role::Write, self.call().timeout, add).await
     }
 

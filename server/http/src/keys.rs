@@ -1,5 +1,5 @@
 //! `/v1/buckets/BUCKET/keys/KEY`, and the same in a group: one key, with its value as it is. Siblings come as a list, for the caller to
-//! merge. Also `touch/KEY` and `increment/KEY`, which change such a value without sending it.
+//! merge. Also `touch/KEY`, `expire/KEY` and `increment/KEY`, which change such a value without sending it.
 
 use std::{
     fmt::Write,
@@ -236,6 +236,28 @@ pub(super) async fn touch(
     }
 }
 
+/// Sets, shortens or removes the TTL of a key.
+pub(super) async fn expire(
+    connection: &Connection,
+    (head, body): (&Parts, Body),
+    path: &KeyPath,
+    user: Option<&UserSession>,
+) -> Result<Response<Body>, Problem> {
+    let Parts { uri, headers, .. } = head;
+    let parameters = Parameters::of(uri, &["ttl", "never", "timeout"])?.traced(headers).for_user(user);
+    if parameters.ttl.is_some() == parameters.never {
+        return Err(Problem::invalid("expected either a TTL, such as ?ttl=30m, or ?never; nothing was done"));
+    }
+    refuse_conditions(headers)?;
+    let token = connection.authenticate(headers)?;
+    refuse_body(connection, headers, body).await?;
+    let execution = Execution { connection, headers, token: &token, parameters: &parameters };
+    match execution.expire(&path.address).await? {
+        true => Ok(with_status(StatusCode::NO_CONTENT, Body::empty())),
+        false => Err(not_found(path)),
+    }
+}
+
 /// Adds to a number in a strong bucket, and answers with the sum.
 pub(super) async fn increment(
     connection: &Connection,
@@ -244,7 +266,8 @@ pub(super) async fn increment(
     user: Option<&UserSession>,
 ) -> Result<Response<Body>, Problem> {
     let Parts { uri, headers, .. } = head;
-    let parameters = Parameters::of(uri, &["by", "ttl", "timeout"])?.traced(headers).for_user(user);
+    let parameters =
+        Parameters::of(uri, &["by", "minimum", "maximum", "ttl", "timeout"])?.traced(headers).for_user(user);
     refuse_conditions(headers)?;
     if headers.contains_key(IDEMPOTENCY_KEY) {
         return Err(Problem::invalid("Idempotency-Key: only counters, sets and maps support it; nothing was done"));

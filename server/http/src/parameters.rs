@@ -44,6 +44,9 @@ pub(super) struct Parameters {
     pub(super) window: Option<Duration>,
     pub(super) top: Option<usize>,
     pub(super) by: Option<i64>,
+    pub(super) minimum: Option<i64>,
+    pub(super) maximum: Option<i64>,
+    pub(super) never: bool,
     pub(super) confirm: Option<String>,
     pub(super) is_sibling: bool,
     pub(super) prefix: Bytes,
@@ -109,6 +112,7 @@ impl Parameters {
         let bytes = decode(&value.replace('+', " "));
         let text = std::str::from_utf8(&bytes).map_err(|_| "the value is not valid text")?;
         let time = |text: &str| format::parse_duration(text).map(Some);
+        let integer = || text.trim().parse::<i64>().map(Some).map_err(|_| "expected a 64-bit integer");
         match name {
             "level" if text.trim().eq_ignore_ascii_case("atomic") => self.consistency.set_atomic(),
             "level" if text.trim().replace('-', "_").eq_ignore_ascii_case("each_quorum") => {
@@ -128,7 +132,10 @@ impl Parameters {
             "renew" => self.renew = Some(format::parse_ttl(text)?),
             "window" => self.window = time(text)?,
             "top" => self.top = Some(text.trim().parse().map_err(|_| "expected a number of fields")?),
-            "by" => self.by = Some(text.trim().parse().map_err(|_| "expected a 64-bit integer")?),
+            "by" => self.by = integer()?,
+            "minimum" => self.minimum = integer()?,
+            "maximum" => self.maximum = integer()?,
+            "never" => self.never = truth(text)?,
             "confirm" => self.confirm = Some(text.to_owned()),
             "as_sibling" => self.is_sibling = truth(text)?,
             "prefix" => self.prefix = bytes,

@@ -20,16 +20,18 @@ pub(super) enum Resource {
     Key,
     Typed(Kind),
     Touch,
+    Expire,
     Increment,
 }
 
 impl Resource {
-    pub(super) const ALL: [Self; 6] = [
+    pub(super) const ALL: [Self; 7] = [
         Self::Key,
         Self::Typed(Kind::Counter),
         Self::Typed(Kind::Set),
         Self::Typed(Kind::Map),
         Self::Touch,
+        Self::Expire,
         Self::Increment,
     ];
 
@@ -51,7 +53,7 @@ impl Resource {
         match self {
             Self::Key => "GET, HEAD, PUT, DELETE",
             Self::Typed(_) => "GET, HEAD, POST, DELETE",
-            Self::Touch | Self::Increment => "POST",
+            Self::Touch | Self::Expire | Self::Increment => "POST",
         }
     }
 
@@ -62,6 +64,7 @@ impl Resource {
             Self::Typed(Kind::Set) => "sets/",
             Self::Typed(Kind::Map) => "maps/",
             Self::Touch => "touch/",
+            Self::Expire => "expire/",
             Self::Increment => "increment/",
         }
     }
@@ -88,6 +91,9 @@ impl Resource {
                 Box::pin(types::update(connection, (head, body), &path, kind, user)).await
             }
             (Self::Touch, &Method::POST, Ok(path)) => Box::pin(keys::touch(connection, (head, body), &path)).await,
+            (Self::Expire, &Method::POST, Ok(path)) => {
+                Box::pin(keys::expire(connection, (head, body), &path, user)).await
+            }
             (Self::Increment, &Method::POST, Ok(path)) => {
                 Box::pin(keys::increment(connection, (head, body), &path, user)).await
             }

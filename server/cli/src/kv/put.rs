@@ -162,7 +162,7 @@ fn report(
 
 Examples:
   quorate kv increment visits --bucket counters
-  quorate kv increment stock --bucket counters --by -3
+  quorate kv increment stock --bucket counters --by -3 --minimum 0
   quorate kv increment requests/ann --bucket counters --ttl 1m")]
 pub struct Increment {
     #[command(flatten)]
@@ -171,6 +171,14 @@ pub struct Increment {
     /// Amount to add.
     #[arg(long, value_name = "NUMBER", default_value_t = 1, allow_negative_numbers = true)]
     by: i64,
+
+    /// Fail and change nothing if the result would be lower.
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
+    minimum: Option<i64>,
+
+    /// Fail and change nothing if the result would be higher.
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
+    maximum: Option<i64>,
 
     /// Time to live, if this call creates the key. Later increments keep the original expiry.
     #[arg(long, value_name = "TIME", value_parser = arguments::ttl)]
@@ -185,10 +193,8 @@ impl Increment {
         let address = self.key.address()?;
         client::with_connection(&self.cluster, async |connection| {
             let bucket = connection.whole_bucket(Key::from(&address).bucket);
-            let total = match self.ttl {
-                Some(ttl) => bucket.increment_with_ttl(address.key.clone(), self.by, ttl).await?,
-                None => bucket.increment(address.key.clone(), self.by).await?,
-            };
+            let range = self.minimum.unwrap_or(i64::MIN)..=self.maximum.unwrap_or(i64::MAX);
+            let total = bucket.increment_within(address.key.clone(), self.by, range, self.ttl).await?;
             self.cluster.output.print(&json!({ "number": total }), &total.to_string())
         })
     }

@@ -1,6 +1,6 @@
 //! `quorate kv counter`, `kv set` and `kv map`: values that merge by themselves.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, fmt::Display, str::FromStr, time::Duration};
 
 use admin::kv::{stored_as_json, typed_as_json};
 use clap::{Args, Subcommand, ValueEnum};
@@ -119,6 +119,27 @@ Examples:
         #[arg(value_name = "FIELD", required = true, allow_negative_numbers = true)]
         fields: Vec<String>,
     },
+    /// Change several fields of a map atomically.
+    #[command(after_help = "Removals come first, then puts, then increments. Each option can be repeated.
+
+Example:
+  quorate kv map edit ann --put theme=dark --increment saves=1 --remove beta")]
+    Edit {
+        #[command(flatten)]
+        change: Change,
+
+        /// Set a field to JSON, or to any other text as a string.
+        #[arg(long, value_name = "FIELD=VALUE", value_parser = assignment::<String>)]
+        put: Vec<(String, String)>,
+
+        /// Add to a field that is absent or an integer.
+        #[arg(long, value_name = "FIELD=NUMBER", value_parser = assignment::<i64>)]
+        increment: Vec<(String, i64)>,
+
+        /// Remove a field.
+        #[arg(long, value_name = "FIELD", required_unless_present_any = ["put", "increment"])]
+        remove: Vec<String>,
+    },
     /// Print a map as a JSON object; an empty one if the key has no value.
     Get(Subject),
     /// Print the highest integer fields of a map, the highest first.
@@ -208,6 +229,14 @@ impl Map {
             Self::Remove { change, fields } => {
                 change.apply(Kind::Map, fields.iter().map(|field| change.text("field", field).map(Edit::Remove)))
             }
+            Self::Edit { change, put, increment, remove } => {
+                let name = |field: &str| change.text("field", field);
+                let json = |value: &str| Notation::Auto.json(change.text("value", value)?);
+                let edits = (remove.iter().map(|field| name(field).map(Edit::Remove)))
+                    .chain(put.iter().map(|(field, value)| Ok(Edit::Put(name(field)?, json(value)?))))
+                    .chain(increment.iter().map(|(field, by)| Ok(Edit::Increment(name(field)?, *by))));
+                change.apply(Kind::Map, edits)
+            }
             Self::Get(subject) => subject.show(crdt::Kind::Map),
             Self::Top { subject, limit } => subject.show_top(limit),
             Self::Delete(subject) => subject.edit(Kind::Map, vec![Edit::Clear], None),
@@ -291,6 +320,11 @@ impl Subject {
             Ok((value, typed_as_json(address.name(), &got, &connection.describe(got.receipt()))))
         })
     }
+}
+
+fn assignment<T: FromStr<Err: Display>>(text: &str) -> Result<(String, T), String> {
+    let (field, value) = text.split_once('=').ok_or("expected = after the field")?;
+    Ok((field.to_owned(), value.parse::<T>().map_err(|error| error.to_string())?))
 }
 
 /// Prints a report with one more field, whose JSON text is not parsed: that would round long numbers.
