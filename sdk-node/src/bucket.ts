@@ -171,6 +171,18 @@ export abstract class Keyspace<T = Buffer> {
   }
 
   /**
+   * Makes a key expire `ttlMs` from now, or never for `null`. Returns `false` if it has no value.
+   *
+   * Extending or removing a TTL is a `touch`. Setting or shortening one writes a new version, which is atomic in a
+   * strong bucket and merges for a counter, set or map. In a bucket with siblings, a plain value is put again, so it
+   * survives a concurrent put or delete until it expires. A last-writer-wins bucket refuses that.
+   */
+  expire(key: Key, ttlMs: number | null, options?: CallOptions): Promise<boolean> {
+    const read = (): [Key, number] => [textOf('key', key), ttlMs === null ? 0 : requiredMilliseconds('ttlMs', ttlMs)];
+    return ask(this, Opcode.Expire, names.EXPIRE_OPTIONS, options, readExists, read);
+  }
+
+  /**
    * Deletes a key.
    *
    * With the `context` of a read, it deletes exactly the versions that were read. Without one, it deletes those that a
@@ -278,9 +290,11 @@ export abstract class Keyspace<T = Buffer> {
   increment(key: Key, by: number | bigint = 1, options?: IncrementOptions): Promise<number | bigint> {
     const isBig = typeof by === 'bigint';
     const readSum = (reply: Reply): number | bigint => (isBig ? BigInt : Number)(String(readValues(reply)[0]));
-    return ask(this, Opcode.Increment, names.CHANGE_OPTIONS, options, readSum, () => {
+    return ask(this, Opcode.Increment, names.INCREMENT_OPTIONS, options, readSum, () => {
       const amount = integer('by', by);
-      return [textOf('key', key), amount, milliseconds('ttlMs', options?.ttlMs), this.defaults.ttlMs, !isBig];
+      const [minimum, maximum] = [bound('minimum', options?.minimum), bound('maximum', options?.maximum)];
+      const ttlMs = milliseconds('ttlMs', options?.ttlMs);
+      return [textOf('key', key), amount, minimum, maximum, ttlMs, this.defaults.ttlMs, !isBig];
     });
   }
 
@@ -410,6 +424,7 @@ export class Bucket<T = Buffer> extends Keyspace<T> {
 
   /** Returns a handle to a group of this bucket, with this handle's options. A group does not have to be created. */
   group(name: Key): Group<T> {
+    refuseField('group', arguments[1]);
     const group = Buffer.from(textOf('group', name));
     return new Group(this.bridge, { ...this.defaults, group }, this.format.in(this.name, group));
   }
@@ -505,13 +520,17 @@ export class Group<T = Buffer> extends Keyspace<T> {
 /** `map(key, field).delete()` must not delete the whole map. A number is the index that `keys.map(...)` passes. */
 function refuseField(method: string, extra: unknown): void {
   if (extra !== undefined && typeof extra !== 'number') {
-    throw new TypeError(`${method}(key) returns a handle to the whole key and takes no other argument`);
+    throw new TypeError(`${method}(key) returns a handle and takes no other argument; set ttlMs on the bucket or the call`);
   }
 }
 
 /** Whether a further element of a `[key, value]` pair is meant to change the put. */
 function isPutOption(extra: unknown): boolean {
   return extra instanceof Context || (extra instanceof Object && ('context' in extra || 'ttlMs' in extra));
+}
+
+function bound(name: string, value: number | bigint | undefined): bigint | undefined {
+  return value === undefined || value === null ? undefined : integer(name, value);
 }
 
 function readExists(reply: Reply): boolean {

@@ -3,21 +3,29 @@
  * siblings; this file converts arguments and results.
  */
 
-import { inspect } from 'node:util';
+import { inspect, types } from 'node:util';
 
 import { ask, type Scope } from './ask.js';
 import { pairs } from './content.js';
 import { readStored, type Stored } from './found.js';
 import { Change, DataType, Opcode } from './generated/codes.js';
 import { type Json, type JsonOptions, parseJson, stringifyJson } from './json.js';
-import { integer, itemCount, milliseconds, wellFormed } from './options.js';
+import { integer, itemCount, milliseconds, wellFormed, wrongType } from './options.js';
 import type { Key, PutManyOptions, ReadOptions, WriteOptions } from './options.js';
 import { type Reply, readValues } from './reply.js';
 import { type Edit, itemsOf, kept, textOf } from './request.js';
-import { CHANGE_OPTIONS, CLEAR_OPTIONS, type OptionNames, VIEW_OPTIONS } from './unknown-options.js';
+import { CHANGE_OPTIONS, CLEAR_OPTIONS, MAP_CHANGES, type OptionNames, VIEW_OPTIONS } from './unknown-options.js';
 
 /** Options for reading a counter or a map. */
 export interface ViewOptions extends ReadOptions, JsonOptions {}
+
+/** The changes of `map.edit`. */
+export interface MapChanges<T = Json> {
+  readonly put?: Readonly<Record<string, T>> | ReadonlyMap<string, T> | undefined;
+  readonly increment?: Readonly<Record<string, number | bigint>> | ReadonlyMap<string, number | bigint> | undefined;
+  /** A string is one field. */
+  readonly remove?: string | Iterable<string> | undefined;
+}
 
 export type AsNumber = ReadOptions & { readonly bigint?: false | undefined };
 export type AsBigInt = ReadOptions & { readonly bigint: true };
@@ -116,6 +124,19 @@ export class ReplicatedMap<T = Json> {
     return this.#key.edit(options, () => editsOf(Change.Remove, 'field', fields));
   }
 
+  /** Changes several fields atomically: removals first, then puts, then increments. */
+  edit(changes: MapChanges<T>, options?: PutManyOptions): Promise<Stored> {
+    return this.#key.edit(options, () => {
+      MAP_CHANGES.check(changes);
+      const [puts, increments] = [fieldsOf('put', changes.put), fieldsOf('increment', changes.increment)];
+      return [
+        ...editsOf(Change.Remove, 'field', changes.remove ?? []),
+        ...puts.map(([field, value]): Edit => [Change.Put, field, stringifyJson(value)]),
+        ...increments.map(([field, by]): Edit => [Change.Increment, field, integer('increment', by)]),
+      ];
+    });
+  }
+
   /** Reads all fields. Fails with `DecodeError` if an integer is beyond `Number.MAX_SAFE_INTEGER`. */
   get(options?: AsNumber): Promise<Map<string, T | number>>;
   /** Reads all fields. With `bigint`, integers beyond `Number.MAX_SAFE_INTEGER` are `bigint`s. */
@@ -193,4 +214,13 @@ export class TypedKey {
 
 function editsOf(change: Change, what: string, names: string | Iterable<string>): Edit[] {
   return itemsOf(`${what}s`, typeof names === 'string' ? [names] : names, (name) => [change, wellFormed(what, name)]);
+}
+
+function fieldsOf<V>(what: string, given: MapChanges<V>['put']): [string, V][] {
+  const fields: unknown = given ?? {};
+  if (!types.isMap(fields) && Object.prototype.toString.call(fields) !== '[object Object]') {
+    throw wrongType(what, 'an object or a Map', fields);
+  }
+  const entries = (types.isMap(fields) ? [...fields] : Object.entries(fields as object)) as [string, V][];
+  return entries.map(([field, value]) => [wellFormed('field', field), value]);
 }

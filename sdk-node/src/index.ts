@@ -20,7 +20,7 @@ export * as codecs from './codecs.js';
 export type { Content } from './content.js';
 export { Context } from './context.js';
 export { Counter, ReplicatedMap, ReplicatedSet } from './data-types.js';
-export type { ViewOptions } from './data-types.js';
+export type { MapChanges, ViewOptions } from './data-types.js';
 export * from './errors.js';
 export { Absent, Found, Sibling, Stored } from './found.js';
 export type { Receipt, Scanned } from './found.js';

@@ -136,6 +136,10 @@ export interface CompareAndSetOptions extends CallOptions {
 
 /** Options for `increment`. */
 export interface IncrementOptions extends CallOptions {
+  /** If the new value would be lower, the call fails with `ConflictError` and changes nothing. */
+  readonly minimum?: number | bigint | undefined;
+  /** If the new value would be higher, the call fails with `ConflictError` and changes nothing. */
+  readonly maximum?: number | bigint | undefined;
   /** The TTL in milliseconds, applied only if this call creates the key. Later increments keep the expiry time. */
   readonly ttlMs?: number | undefined;
 }

@@ -59,7 +59,7 @@ export class OptionNames {
     const plain = normalised(name);
     const feature = this.features.find((each) => each.matches?.(value) ?? each.names.test(plain));
     // A value such as `tls: false` asks for nothing, and `tls: true` beside `tlsCa` for nothing more.
-    if (feature !== undefined && value) {
+    if (feature !== undefined && (value || feature === BOUNDS)) {
       const instead = feature.options.filter((option) => this.#known.has(option));
       if (!instead.some((option) => given[option])) {
         throw new TypeError(
@@ -88,7 +88,7 @@ class DeleteAllOptionNames extends OptionNames {
   }
 }
 
-/** The options of a call on a whole group. Any unknown one is refused, because it may be meant to select items. */
+/** Refuses any unknown option, because it may be meant to select items, or to add a condition or a change. */
 class ExactOptionNames extends OptionNames {
   readonly #names: readonly string[];
 
@@ -152,6 +152,7 @@ const SELECTION = feature(
   [],
   'this call deletes everything; use remove for members and fields, or deleteMany for keys',
 );
+const BOUNDS = feature('min(imum)? max(imum)?', [], 'only increment in a strong bucket takes minimum and maximum');
 const PREFIX = feature('(key)?prefix startswith', ['prefix']);
 const VALUES = feature('(with|include)values', ['values']);
 
@@ -171,8 +172,11 @@ export const DELETE_ENTRY = new OptionNames('key context', [VERSIONS, EACH_QUORU
 /** For deleting a counter, set or map. */
 export const CLEAR_OPTIONS: OptionNames = new DeleteAllOptionNames(CALL, [...WRITE, SELECTION]);
 export const EMPTY_BUCKET_OPTIONS = new OptionNames('timeoutMs signal', [SELECTION, EACH_QUORUM]);
-/** Of `putMany`, `update`, `compareAndSet`, `increment`, and the changes of counters, sets and maps. */
-export const CHANGE_OPTIONS = new OptionNames(`${CALL} ttlMs`, [...WRITE, ...EXPIRING]);
+/** Of `putMany`, `update`, `compareAndSet`, and the changes of counters, sets and maps. */
+export const CHANGE_OPTIONS = new OptionNames(`${CALL} ttlMs`, [...WRITE, ...EXPIRING, BOUNDS]);
+export const INCREMENT_OPTIONS = new OptionNames(`${CALL} ttlMs minimum maximum`, [...WRITE, ...EXPIRING, BOUNDS]);
+export const EXPIRE_OPTIONS: OptionNames = new ExactOptionNames(CALL);
+export const MAP_CHANGES: OptionNames = new ExactOptionNames('put increment remove');
 /** Entries are often records of the application, with any other fields. */
 export const PUT_ENTRY = new OptionNames('key value context ttlMs', [TTL, VERSIONS, EACH_QUORUM], false);
 export const LOCK_OPTIONS = new OptionNames('ttlMs waitMs holder autoRenew timeoutMs signal', [
