@@ -127,6 +127,14 @@ struct Increment @0xe9b45f17c06a3d82 {
   consistency @9 :Common.Consistency;
 }
 
+struct BoundedIncrement @0xb4d8e17a63c9f052 {
+  # An increment that fails with `conflict` unless its sum is within the bounds, which are inclusive. Since cluster
+  # version 4. It is a separate operation, because older nodes would ignore new fields of `Increment`.
+  increment @0 :Increment;
+  minimum @1 :Int64 = -9223372036854775808;
+  maximum @2 :Int64 = 9223372036854775807;
+}
+
 struct Update @0xc6a17e3b94d25f08 {
   # Changes a counter, set or map, in a bucket with siblings. Answered by `stored`. To read one, get the key and decode
   # its state. docs/reference/data-type-format.md has both encodings. Since cluster version 3.
@@ -179,6 +187,7 @@ struct Operation @0xe47b0c96a5d1f382 {
     increment @3 :Increment;
     update @4 :Update;
     touch @5 :Touch;
+    boundedIncrement @6 :BoundedIncrement;
   }
 }
 

@@ -94,6 +94,7 @@ const SDK_RANKS: &[(&str, u8)] = &[
     ("list", 11),
     ("update", 10),
     ("single_value", 11),
+    ("expire", 12),
     ("client", 11),
     ("group", 12),
     ("node", 12),

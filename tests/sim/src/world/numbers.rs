@@ -37,8 +37,15 @@ impl World {
                 if_absent(Some(waiter))
             }
             (20..28, _) => Action::Delete { basis: Basis::Local, op_id, seen_clock: 0 },
-            (28..60, _) if !is_old => {
-                let increment = Increment { by: 1, magnitude_max: 0, resets_ttl: false };
+            (draw @ 28..60, known) if !is_old => {
+                // A put or a delete can move the number out of these bounds, and back in.
+                let number = known.map_or(0, |(number, _)| number);
+                let bounds = match draw {
+                    28..31 => Some((i64::MIN, number + 2)),
+                    31..34 => Some((number + 2, i64::MAX)),
+                    _ => None,
+                };
+                let increment = Increment { by: 1, bounds, ..Increment::default() };
                 Action::Increment { increment, op_id, seen_clock: 0, ttl_ms }
             }
             (28..70, Some((number, context))) => put(number + 1, Basis::Context(context), 0),
@@ -84,6 +91,11 @@ impl World {
             Err(error) if !error.maybe_applied() => return self.oracle.numbers(key).deny(call),
             Ok(Outcome::Failed(_)) | Err(_) => return,
         };
+        if let Action::Increment { increment: Increment { bounds: Some((low, high)), .. }, .. } = operation.action
+            && number.is_some_and(|sum| sum < low || sum > high)
+        {
+            self.oracle.broken(Invariant::I13, || format!("key {key}: the sum {number:?} is not in {low}..={high}"));
+        }
         if let Err(what) = self.oracle.numbers(key).succeed(call, number, clock) {
             self.oracle.broken(Invariant::I13, || format!("key {key}: {what}"));
         }

@@ -293,7 +293,7 @@ impl Client {
 }
 
 pub(super) fn strong_action(intent: Intent, op_id: OpId) -> Action {
-    let increment = Increment { by: 1, magnitude_max: 0, resets_ttl: false };
+    let increment = Increment { by: 1, ..Increment::default() };
     match intent {
         Intent::Read => GET,
         Intent::Put { epoch, expires, .. } => {
