@@ -28,12 +28,16 @@ fn decode(opcode: Opcode, rest: &mut Bytes, options: &CallOptions, level: Option
             RequestKind::from(Ask::CompareAndSet(put, expected))
         }
         Opcode::Increment => {
-            let (key, by, ttl_if_new, bucket_ttl, is_number,) = (text(rest)?, rest.try_get_i64_le()?, time(rest)?, time(rest)?, count(rest)? != 0,);
-            RequestKind::from(Request::Increment { key, by, ttl_if_new, bucket_ttl, magnitude_max: is_number.then_some(SAFE_INTEGER_MAX) })
+            let (key, by, minimum, maximum, ttl_if_new, bucket_ttl, is_number,) = (text(rest)?, rest.try_get_i64_le()?, list(rest, |rest| Ok(rest.try_get_i64_le()?))?.pop(), list(rest, |rest| Ok(rest.try_get_i64_le()?))?.pop(), time(rest)?, time(rest)?, count(rest)? != 0,);
+            RequestKind::from(Request::IncrementWithin { key, by, bounds: (minimum, maximum), ttl_if_new, bucket_ttl, magnitude_max: is_number.then_some(SAFE_INTEGER_MAX) })
         }
         Opcode::Touch => {
             let (key, ttl,) = (text(rest)?, time(rest)?.ok_or(Malformed)?,);
             RequestKind::from(Request::Touch(key, ttl))
+        }
+        Opcode::Expire => {
+            let (key, ttl,) = (text(rest)?, time(rest)?,);
+            RequestKind::from(Request::Expire(key, ttl))
         }
         Opcode::Delete => {
             let (entry,) = (delete(rest)?,);

@@ -11,8 +11,9 @@ export interface Arguments {
     [Opcode.Put]: [put: Put];
     [Opcode.PutUntil]: [put: Put, expires_at: number];
     [Opcode.CompareAndSet]: [put: Put, expected: Value];
-    [Opcode.Increment]: [key: Key, by: bigint, ttl_if_new: number, bucket_ttl: number, is_number: boolean];
+    [Opcode.Increment]: [key: Key, by: bigint, minimum: bigint | undefined, maximum: bigint | undefined, ttl_if_new: number, bucket_ttl: number, is_number: boolean];
     [Opcode.Touch]: [key: Key, ttl: number];
+    [Opcode.Expire]: [key: Key, ttl: number];
     [Opcode.Delete]: [entry: Delete];
     [Opcode.GetMany]: [keys: readonly Key[]];
     [Opcode.PutMany]: [entries: readonly Put[]];
@@ -66,14 +67,20 @@ export const ENCODERS: { readonly [O in Opcode]: (request: RequestWriter, args: 
         request.put(put);
         request.text(expected);
     },
-    [Opcode.Increment](request, [key, by, ttl_if_new, bucket_ttl, is_number]) {
+    [Opcode.Increment](request, [key, by, minimum, maximum, ttl_if_new, bucket_ttl, is_number]) {
         request.text(key);
         request.integer(by);
+        request.optional(minimum, (bound) => request.integer(bound));
+        request.optional(maximum, (bound) => request.integer(bound));
         request.time(ttl_if_new);
         request.time(bucket_ttl);
         request.count(is_number ? 1 : 0);
     },
     [Opcode.Touch](request, [key, ttl]) {
+        request.text(key);
+        request.time(ttl);
+    },
+    [Opcode.Expire](request, [key, ttl]) {
         request.text(key);
         request.time(ttl);
     },

@@ -166,7 +166,7 @@ class _Keyspace(Generic[T]):
     def touch(self, key: Data, ttl: Duration, *, timeout: Duration | None = None) -> bool:
         """Extends a key's life to at least `ttl` from now. Returns whether the key has a value.
 
-        It never shortens a TTL or gives one to a value that has none; use `put` for that. It writes no new version, so
+        It never shortens a TTL or gives one to a value that has none; `expire` does. It writes no new version, so
         contexts stay valid, watches see no change, and a concurrent delete or put wins. It needs a majority of the
         key's owners at every consistency level.
 
@@ -175,6 +175,19 @@ class _Keyspace(Generic[T]):
         True
         """
         return self._calls.touch(ttl, key, timeout)
+
+    def expire(self, key: Data, ttl: Duration | None, *, timeout: Duration | None = None) -> bool:
+        """Makes a key expire `ttl` from now, or never for `None`. Returns whether the key has a value.
+
+        Extending or removing a TTL is a `touch`. Setting or shortening one writes a new version, which is atomic in a
+        strong bucket and merges for a counter, set or map. In a bucket with siblings, a plain value is put again, so it
+        survives a concurrent put or delete until it expires. A last-writer-wins bucket refuses that.
+
+        >>> stored = db.put("code", "4711")
+        >>> db.expire("code", 60)
+        True
+        """
+        return self._calls.expire(key, ttl, timeout)
 
     def delete(
         self,
@@ -330,10 +343,20 @@ class _Keyspace(Generic[T]):
         finally:
             update.end()
 
-    def increment(self, key: Data, by: int = 1, *, ttl: Duration | None = None, timeout: Duration | None = None) -> int:
+    def increment(
+        self,
+        key: Data,
+        by: int = 1,
+        *,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        ttl: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> int:
         """Atomically adds `by` to a counter and returns the new value. Requires a strong bucket.
 
         A missing key counts as 0. The counter is stored as decimal text, so `put` can set it and `get` can read it.
+        If the new value would be below `minimum` or above `maximum`, it raises `ConflictError` and changes nothing.
 
         `ttl` applies only if this call creates the key, so a rate limiter resets `ttl` seconds after its first request.
         Without it the counter keeps its expiry time, unless the bucket has a default `ttl`, which every increment
@@ -345,7 +368,7 @@ class _Keyspace(Generic[T]):
         >>> visits.increment("visits of ann", 9)
         10
         """
-        total = self._calls.increment(key, by, ttl, timeout)
+        total = self._calls.increment(key, by, minimum, maximum, ttl, timeout)
         return int(total[0])
 
     @overload

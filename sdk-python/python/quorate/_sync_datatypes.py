@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, ClassVar
 
 from quorate import _contents, _native, codecs
@@ -170,6 +170,23 @@ class Map(_Datatype):
     ) -> Stored:
         """Removes fields, as far as a read at the same consistency level finds them."""
         edits = [("remove", field, None) for field in fields]
+        return self._edit(edits, ttl, level, timeout)
+
+    def edit(
+        self,
+        *,
+        put: Mapping[str, object] | None = None,
+        increment: Mapping[str, int] | None = None,
+        remove: str | bytes | Iterable[Data] | None = None,
+        ttl: Duration | None = None,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored:
+        """Changes several fields atomically: removals first, then puts, then increments. A string is one field."""
+        fields = [remove] if isinstance(remove, str | bytes) else remove or ()
+        edits: list[tuple[str, Data, object]] = [("remove", field, None) for field in fields]
+        edits += [("put", field, codecs.json.encode(value)) for field, value in dict(put or {}).items()]
+        edits += [("increment", field, by) for field, by in dict(increment or {}).items()]
         return self._edit(edits, ttl, level, timeout)
 
     def get(

@@ -102,12 +102,14 @@ macro_rules! with_calls {
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
-            #[pyo3(signature = (key, by, ttl, timeout, /))]
+            #[pyo3(signature = (key, by, minimum, maximum, ttl, timeout, /))]
             #[allow(clippy::too_many_arguments)]
             fn increment<'py>(
                 this: &Bound<'py, Self>,
                 key: &Bound<'py, PyAny>,
                 by: &Bound<'py, PyAny>,
+                minimum: Optional<'_, 'py>,
+                maximum: Optional<'_, 'py>,
                 ttl: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
@@ -115,8 +117,10 @@ macro_rules! with_calls {
                 let options = argument::options(None, None, None, None, timeout)?;
                 let key = argument::data(key, "key")?;
                 let by = argument::integer(by, "by")?;
+                let minimum = minimum.map(|bound| argument::integer(bound, "minimum")).transpose()?;
+                let maximum = maximum.map(|bound| argument::integer(bound, "maximum")).transpose()?;
                 let ttl = argument::duration(ttl, "ttl")?;
-                let request = Request::Increment { key, by, ttl_if_new: ttl, bucket_ttl: None, magnitude_max: None };
+                let request = Request::IncrementWithin { key, by, bounds: (minimum, maximum), ttl_if_new: ttl, bucket_ttl: None, magnitude_max: None };
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
@@ -133,6 +137,22 @@ macro_rules! with_calls {
                 let ttl = argument::duration(Some(ttl), "ttl")?.unwrap_or_default();
                 let key = argument::data(key, "key")?;
                 let request = Request::Touch(key, ttl);
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
+            #[pyo3(signature = (key, ttl, timeout, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn expire<'py>(
+                this: &Bound<'py, Self>,
+                key: &Bound<'py, PyAny>,
+                ttl: Optional<'_, 'py>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
+                let options = argument::options(None, None, None, None, timeout)?;
+                let key = argument::data(key, "key")?;
+                let ttl = argument::duration(ttl, "ttl")?;
+                let request = Request::Expire(key, ttl);
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
