@@ -53,6 +53,13 @@ scaleDown:
   # cluster, so that it cannot see the current size. Enable it after the first installation.
   always: false
 
+# A policy that keeps Kubernetes from restarting a pod while another is down, and from removing one that still has data.
+# It needs the right to create cluster-wide ValidatingAdmissionPolicies. `auto` installs it when the chart is rendered
+# without access to the cluster, and so cannot check for itself.
+admissionPolicy: auto
+# Allow a `helm upgrade` that restarts the pods while one is down. Without the policy, keys can lose their quorum.
+restartWhileDegraded: false
+
 backup:
   enabled: false
   schedule: "0 3 * * *"

@@ -338,6 +338,7 @@ tests:
       - { series: 'quorate_hints_delivered_total{job="quorate", instance="n2"}', values: '0x10 0+100x30' }
       - { series: 'quorate_hints{job="quorate", instance="n3", peer="n4"}', values: '50x40' }
       - { series: 'quorate_peer_up{job="quorate", instance="n3", peer="n4"}', values: '0x40' }
+      - { series: 'quorate_peer_up{job="quorate", instance="n1", peer="n4"}', values: '1x40' }
       - { series: 'quorate_hints_delivered_total{job="quorate", instance="n3"}', values: '0x40' }
     promql_expr_test:
       - expr: *firing

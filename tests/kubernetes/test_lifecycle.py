@@ -5,8 +5,8 @@ import secrets
 import subprocess
 
 from cluster import ROOT, binary
-from kube import CHART, HERE
-from release import TIMEOUT, Release
+from kube import CHART, HERE, wait_until
+from release import TIMEOUT, Release, is_ready
 
 BACKUP_VALUES = "backup.enabled=true,backup.suspend=true,backup.claimName=backups,backup.keySecret=key,backup.keep=1"
 
@@ -21,7 +21,7 @@ def test_the_api_server_accepts_every_option_under_the_longest_name(release: Rel
 
 def test_no_operation_fails_while_a_cluster_with_tls_and_users_changes(release: Release) -> None:
     release.add_certificates()
-    release.install("tlsSecret=tls")
+    release.install("tlsSecret=tls,admissionPolicy=true")
     assert release.members() == nodes("0", "1", "2")
     release.add_operator()
     with release.workload():
@@ -63,6 +63,42 @@ def test_a_rollback_scales_down_and_the_old_volume_can_return(release: Release) 
     release.replace_pods()
     release.wait_for_pods(4)
     assert not before & release.addresses()
+    release.verify()
+
+
+def test_no_pod_is_restarted_while_another_is_down(release: Release) -> None:
+    release.install("insecure=true,admissionPolicy=true")
+    before = release.addresses()
+    release.quorate("node", "drain", "quorate-0")
+    wait_until("the pod is not ready", lambda: not is_ready(release.pods()[0]))
+    upgrade = ["helm", release.scope, "upgrade", "quorate", str(CHART), "--reuse-values"]
+    assert "while quorate-0 is not ready" in release.kubernetes.attempt(*upgrade, "--set=podLabels.a=b").stderr
+    release.kubernetes.run(*upgrade, "--set=backup.keep=3")
+
+    release.kubernetes.run(*upgrade, "--set=podLabels.a=b,restartWhileDegraded=true")
+    wait_until("the rollout is held", lambda: "until all others are ready" in release.kubectl("get", "events"))
+    assert release.addresses() == before
+    release.kubectl("delete", "pod", "quorate-0")
+    release.kubectl("rollout", "status", "statefulset/quorate", TIMEOUT)
+    release.wait_for_pods(3)
+    assert not before & release.addresses()
+
+
+def test_applied_manifests_move_the_data_before_a_pod_stops(release: Release) -> None:
+    def apply(replicas: int) -> None:
+        values = [f"--values={HERE / 'config/values.yaml'}", f"--set=insecure=true,replicas={replicas}"]
+        manifests = release.kubernetes.run("helm", "template", "quorate", CHART, release.scope, *values)
+        release.kubectl("apply", "--filename=-", stdin=manifests)
+        release.wait_for_pods(replicas)
+
+    apply(4)
+    release.kubectl("wait", "--for=condition=Complete", "job", "--selector=app.kubernetes.io/component=init", TIMEOUT)
+    with release.workload():
+        release.kubectl("scale", "statefulset/quorate", "--replicas=3")
+        wait_until("the removal is held", lambda: "until its node has left" in release.kubectl("get", "events"))
+        assert [is_ready(pod) for pod in release.pods()] == [True] * 4
+        apply(3)
+        assert release.members() == nodes("0", "1", "2")
     release.verify()
 
 

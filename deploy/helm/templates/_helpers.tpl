@@ -24,6 +24,11 @@
 {{ .Values.operatorSecret | default (printf "%s-operator" (include "quorate.name" .)) }}
 {{- end }}
 
+{{/* Not empty if the chart cannot see its namespace, as with `helm template`. Kubernetes creates the first ConfigMap. */}}
+{{- define "quorate.isOffline" -}}
+{{ if not (or (lookup "v1" "ConfigMap" .Release.Namespace "kube-root-ca.crt") (lookup "v1" "ConfigMap" .Release.Namespace (include "quorate.name" .))) }}true{{ end }}
+{{- end }}
+
 {{/* Takes (list $ COMPONENT). The component keeps the jobs' pods out of the Services and the disruption budget. */}}
 {{- define "quorate.selector" -}}
 app.kubernetes.io/name: quorate

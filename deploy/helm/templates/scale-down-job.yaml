@@ -5,7 +5,8 @@
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ include "quorate.name" . }}-scale-down
+  {{- /* `kubectl apply` creates hooks like other resources, and cannot change a Job. */}}
+  name: {{ include "quorate.name" . }}-scale-down{{ if include "quorate.isOffline" . }}-{{ list .Chart.Version .Values | toJson | sha256sum | trunc 6 }}{{ end }}
   namespace: {{ quote .Release.Namespace }}
   labels:
     {{- include "quorate.labels" (list . "scale-down") | nindent 4 }}
@@ -14,6 +15,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 1
+  ttlSecondsAfterFinished: 3600
   template:
     metadata:
       labels:

@@ -5,6 +5,8 @@ metadata:
   namespace: {{ quote .Release.Namespace }}
   labels:
     {{- include "quorate.labels" (list . "node") | nindent 4 }}
+  annotations:
+    checksum/pod: {{ include "quorate.nodePod" . | sha256sum }}
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ include "quorate.name" . }}-nodes
@@ -15,6 +17,21 @@ spec:
       {{- include "quorate.selector" (list . "node") | nindent 6 }}
   # Nothing in the template may depend on `replicas`, or scaling would restart every node.
   template:
+    {{- include "quorate.nodePod" . }}
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: { storage: {{ .Values.storage.size }} }
+
+{{- define "quorate.nodePod" }}
     metadata:
       labels:
         {{- include "quorate.podLabels" (list . "node") | nindent 8 }}
@@ -131,15 +148,4 @@ spec:
         - name: tls
           secret: { secretName: {{ quote . }}, defaultMode: 0440 }
         {{- end }}
-  volumeClaimTemplates:
-    - apiVersion: v1
-      kind: PersistentVolumeClaim
-      metadata:
-        name: data
-      spec:
-        accessModes: [ReadWriteOnce]
-        {{- with .Values.storage.className }}
-        storageClassName: {{ quote . }}
-        {{- end }}
-        resources:
-          requests: { storage: {{ .Values.storage.size }} }
+{{- end }}

@@ -18,3 +18,21 @@
 {{- if and .Values.backup.enabled (eq (empty .Values.backup.s3Url) (empty .Values.backup.claimName)) }}
   {{- fail "set exactly one of backup.s3Url and backup.claimName" }}
 {{- end }}
+{{- /* A rollout starts at the highest ordinal, and does not wait for lower ones. */}}
+{{- $current := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $restarts := ne (dig "metadata" "annotations" "checksum/pod" "" $current) (include "quorate.nodePod" . | sha256sum) }}
+{{- if and $current $restarts (not .Values.restartWhileDegraded) }}
+  {{- $down := list }}
+  {{- range until (int $current.spec.replicas) }}
+    {{- $pod := printf "%s-%d" $name . }}
+    {{- $isReady := false }}
+    {{- range lookup "v1" "Pod" $.Release.Namespace $pod | dig "status" "conditions" list }}
+      {{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) }}
+    {{- end }}
+    {{- if not $isReady }}
+      {{- $down = append $down $pod }}
+    {{- else if $down }}
+      {{- fail (printf "this upgrade would restart %s while %s is not ready. Fix that first, or set restartWhileDegraded=true" $pod (join ", " $down)) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
