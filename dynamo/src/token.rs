@@ -31,6 +31,9 @@ pub const ABSENT: [u8; 1] = [0];
 /// Precedes the clock in [`expired_at`]. The lower kinds belong to [`crate::released`].
 const EXPIRED: [u8; 2] = [0, 6];
 
+/// Precedes the clock in [`undelete`].
+const UNDELETE: [u8; 2] = [0, 7];
+
 /// Precedes a [`GuardSummary`].
 const GUARD_MARK: u64 = u64::from_le_bytes(*b"guarded:");
 
@@ -67,7 +70,9 @@ impl Action {
     /// Whether its condition names no version, so that a late attempt can still succeed after a conflict.
     pub fn expects_no_version(&self) -> bool {
         let (Self::Put { basis, .. } | Self::Delete { basis, .. }) = self else { return self.is_conditional() };
-        of(basis) == ABSENT || covered(of(basis)).is_ok_and(|covered| covered.is_empty())
+        of(basis) == ABSENT
+            || undeleted_clock(of(basis)).is_some()
+            || covered(of(basis)).is_ok_and(|covered| covered.is_empty())
     }
 }
 
@@ -80,6 +85,17 @@ pub fn expired_at(clock: u64) -> Basis {
 /// The clock of [`expired_at`].
 pub fn expiry_of(token: &[u8]) -> Option<u64> {
     token.strip_prefix(&EXPIRED)?.try_into().ok().map(u64::from_be_bytes)
+}
+
+/// The context of a put that brings back a value first written at `clock`, outside strong buckets. It conflicts if a read
+/// finds a value. Its version is dated just after the delete, so it loses to any later put that the read has missed.
+pub fn undelete(clock: u64) -> Bytes {
+    [&UNDELETE[..], &clock.to_be_bytes()].concat().into()
+}
+
+/// The clock of [`undelete`].
+pub(crate) fn undeleted_clock(token: &[u8]) -> Option<u64> {
+    token.strip_prefix(&UNDELETE)?.try_into().ok().map(u64::from_be_bytes)
 }
 
 /// The token of a basis; empty if it has none.

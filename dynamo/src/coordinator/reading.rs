@@ -53,7 +53,7 @@ pub(super) enum Purpose {
         op_id: OpId,
         seen_clock: u64,
     },
-    /// The read before an update that removes or replaces entries of a counter, set or map.
+    /// The read before an undelete, or before an update that removes or replaces entries of a counter, set or map.
     Update(Box<Write>),
     /// An atomic read that extends what it finds until `expires`, before it writes that back.
     Touch { expires: u64, rule: ConflictRule, op_id: OpId },
@@ -260,7 +260,11 @@ impl Reading {
             }
             Purpose::Update(ref write) => {
                 let mut write = write.clone();
-                write.update.iter_mut().for_each(|terms| terms.read = self.merged.take().map(|merged| merged.object));
+                let read = self.merged.take().map(|merged| merged.object);
+                match &mut write.update {
+                    Some(terms) => terms.read = read,
+                    None => write.fencing.read = read.map(Box::new),
+                }
                 return Transition::Write(write);
             }
             Purpose::Touch { expires, rule, op_id } => {

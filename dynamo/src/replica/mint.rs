@@ -115,7 +115,15 @@ fn mint_plain(
         Pinning::Unfenced { may_be_retry } => (is_known || may_be_retry).then(|| object.next_pin_clock(now)),
     };
     if !is_known {
-        let clock = clock_within_limit(&object, floor, &write)?;
+        let mut clock = clock_within_limit(&object, floor, &write)?;
+        if let Some(written) = write.fencing.undeletes {
+            if !object.siblings(write.rule, now).is_empty() {
+                return Err(Failure::new(ErrorCode::Conflict, "the key has a value; nothing was written"));
+            }
+            // This may be below the fence, but every twin that gave way to the replaced versions gives way to it, too.
+            let deleted = object.versions.iter().map(|version| version.clock).max().unwrap_or(written);
+            clock = clock.min(deleted.saturating_add(1));
+        }
         let seen = match write.basis {
             MintBasis::Local => object.seen(),
             MintBasis::Beside => ReadContext::default(),
