@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use admin::users::{self, check_name, new_token, user_as_json, word};
 use clap::{Args, Subcommand};
+use dynamo::access::BACKUPS;
 use serde_json::json;
 
 use super::{
@@ -52,6 +53,10 @@ struct Rights {
     /// Permission to read, write and configure these buckets, and to grant other users read and write access.
     #[arg(long, value_name = "BUCKET", value_delimiter = ',', help_heading = "Permissions")]
     owner: Vec<String>,
+
+    /// Permission to create backups, and to read all buckets. It allows no writes or restores.
+    #[arg(long, help_heading = "Permissions")]
+    backup: bool,
 
     /// Full access to all buckets and to cluster administration.
     #[arg(long, help_heading = "Permissions")]
@@ -215,7 +220,8 @@ impl Rights {
         let of = |role, buckets: Vec<String>| buckets.into_iter().map(move |buckets| Right { role, buckets });
         let operator = if self.operator { vec!["*".to_owned()] } else { Vec::new() };
         let each = of(Role::Read, self.read).chain(of(Role::Write, self.write)).chain(of(Role::Owner, self.owner));
-        each.chain(of(Role::Operator, operator)).collect()
+        let backup = self.backup.then(|| Right { role: Role::Read, buckets: BACKUPS.to_owned() });
+        each.chain(backup).chain(of(Role::Operator, operator)).collect()
     }
 }
 
@@ -304,6 +310,7 @@ fn print(users: &Users) -> Result<(), CommandError> {
     for user in &users.users {
         let rights = user.rights.iter().map(|right| match right.role {
             Role::Operator => "operator".to_owned(),
+            Role::Read if right.buckets == BACKUPS => "backup".to_owned(),
             role => format!("{} {}", word(role), right.buckets),
         });
         let token = |token: &TokenEntry| match token.expires_ms {
