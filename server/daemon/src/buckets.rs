@@ -116,6 +116,14 @@ impl BucketPages {
         let DropKeys { bucket, needs_all, is_each_quorum, cursor } = request;
         self.check(Role::Read, &bucket)?;
         self.check(Role::Write, &bucket)?;
+        // Checked for every page, so that it also stops a deletion in progress.
+        if self.driver.node.access.snapshot().table.bucket_storage(&bucket).is_protected {
+            let message = format!(
+                "bucket {bucket} has deletion protection; nothing was done. Its owner can turn that off: quorate bucket \
+                 set {bucket} --deletion-protection off"
+            );
+            return Err(Failure::with_message(ErrorCode::Forbidden, message));
+        }
         self.driver.node.membership.check_listable(&bucket)?;
         let mut audited = self.turn.lock().await;
         self.driver.node.lifecycle.check_welcome()?;
