@@ -1,6 +1,10 @@
 //! Puts a backup's records into a cluster: unchanged into an empty one, or as new writes into one that is serving.
 
-use std::{cell::Cell, collections::BTreeSet, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeSet,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use dynamo::{
@@ -12,11 +16,13 @@ use dynamo::{
     version::{Actor, Dot, Object, SIBLINGS_MAX, Version},
 };
 use futures_util::{StreamExt, TryStreamExt, future::try_join_all, stream};
+use serde::Serialize;
 
 use crate::{
     Observer, RANGES_IN_FLIGHT, Repository, Result,
     bug::Bug,
     cluster::{Cluster, retry},
+    layer::LayerReader,
     majority::decode,
     manifest::{Manifest, Span},
     segment::Records,
@@ -26,8 +32,8 @@ use crate::{
 const BATCH_RECORDS_MAX: usize = 1024;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// Keys of one range that are written concurrently into a serving cluster.
-const WRITES_IN_FLIGHT: usize = 128;
+/// Keys of one range that are read or written concurrently in a serving cluster.
+const KEYS_IN_FLIGHT: usize = 128;
 
 /// Which keys to restore. The default is the whole backup.
 #[derive(Debug, Default)]
@@ -49,6 +55,20 @@ pub(crate) struct Source<'a> {
     pub(crate) observer: &'a dyn Observer,
     /// The clock by which values have expired.
     pub(crate) now: u64,
+    pub(crate) skips_damaged: bool,
+    /// What was skipped so far.
+    pub(crate) damage: RefCell<BTreeSet<Damage>>,
+}
+
+/// A part of a backup that can't be read. The names of its keys are lost with it.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct Damage {
+    /// Keys between these positions on the ring may be missing.
+    pub from: String,
+    pub to: String,
+    /// How many records the backup had there when it last read all keys.
+    pub records: u64,
+    pub problem: String,
 }
 
 impl Selection {
@@ -78,21 +98,83 @@ impl Selection {
     }
 }
 
-impl Source<'_> {
+impl<'a> Source<'a> {
+    pub(crate) fn new(
+        repository: &'a Repository,
+        manifest: &'a Manifest,
+        selection: &'a Selection,
+        observer: &'a dyn Observer,
+        now: u64,
+    ) -> Self {
+        Self { repository, manifest, selection, observer, now, skips_damaged: false, damage: RefCell::default() }
+    }
+
     /// Reads and checks the ranges that may have selected keys.
     pub(crate) async fn for_each_range(
         &self,
         phase: &'static str,
         visit: impl AsyncFn(Records) -> Result<()>,
     ) -> Result<()> {
+        self.for_ranges_from(0, phase, visit, async |_| ()).await
+    }
+
+    /// The same without the `first` ranges. `on_progress` gets the number of leading ranges that are done.
+    async fn for_ranges_from(
+        &self,
+        first: usize,
+        phase: &'static str,
+        visit: impl AsyncFn(Records) -> Result<()>,
+        on_progress: impl AsyncFn(usize),
+    ) -> Result<()> {
         self.observer.phase(phase);
-        let ranges = self.manifest.spans().filter(|(span, _)| self.selection.overlaps(*span));
-        let visits = stream::iter(ranges).map(async |(span, range)| {
-            visit(range.read(self.repository, span).await?).await?;
+        let layers = LayerReader::new(self.repository, &self.manifest.layers).skipping(self.skips_damaged);
+        let ranges = self.manifest.spans().enumerate().filter(|(_, (span, _))| self.selection.overlaps(*span));
+        let visits = stream::iter(ranges).map(async |(index, (span, range))| -> Result<usize> {
+            if index >= first {
+                layers.visit(span, range, &visit).await?;
+            }
             self.observer.advance(span.share(), range.records);
-            Ok(())
+            Ok(index + 1)
         });
-        visits.buffer_unordered(RANGES_IN_FLIGHT).try_collect().await
+        let mut visits = visits.buffered(RANGES_IN_FLIGHT);
+        while let Some(done) = visits.try_next().await? {
+            on_progress(done).await;
+        }
+        self.damage.borrow_mut().extend(layers.damage().into_iter().map(|(lost, error)| {
+            let [from, to] = [lost.after, lost.last].map(|key| format!("{:016x}", key.first_bits()));
+            let ranges = self.manifest.spans().filter(|(span, _)| span.after < lost.last && lost.after < span.last);
+            Damage { from, to, records: ranges.map(|(_, range)| range.records).sum(), problem: error.message }
+        }));
+        Ok(())
+    }
+
+    /// Visits the selected keys that have values, under the names that they are restored to. Returns how many were
+    /// skipped, because puts can't recreate siblings that only a merge could accumulate.
+    pub(crate) async fn for_each_key(
+        &self,
+        phase: &'static str,
+        visit: impl AsyncFn(Address, Vec<Sibling>) -> Result<()>,
+    ) -> Result<u64> {
+        let skipped = Cell::new(0);
+        let visit = async |(key, bytes): (StoreKey, Bytes)| {
+            let Some((address, object)) = self.select(key, &bytes)? else { return Ok(()) };
+            let values = self.siblings(&address, object);
+            let total: u64 = values.iter().map(|sibling| sibling.value.len() as u64).sum();
+            if values.len() > SIBLINGS_MAX || values.len() > 1 && total > OBJECT_BYTES_MAX {
+                let (bucket, key) = (address.name().bucket, String::from_utf8_lossy(&address.key));
+                let why = format!("its {} siblings ({total} bytes) exceed what writes may add to a key", values.len());
+                self.observer.note(&format!("{phase}: skipped {key:?} in bucket {bucket}: {why}"));
+                skipped.update(|count| count + 1);
+            } else if !values.is_empty() {
+                return visit(self.selection.renamed(&address), values).await;
+            }
+            Ok(())
+        };
+        self.for_each_range(phase, async |records| {
+            stream::iter(records).map(&visit).buffer_unordered(KEYS_IN_FLIGHT).try_collect().await
+        })
+        .await?;
+        Ok(skipped.get())
     }
 
     /// Decodes a record, if it is selected.
@@ -102,22 +184,24 @@ impl Source<'_> {
         Ok(self.selection.contains(&address).then_some((address, object)))
     }
 
-    /// What a read of the key would return: values with their expiries.
-    pub(crate) fn values(&self, address: &Address, mut object: Object) -> Vec<(Bytes, u64)> {
+    /// What a read of the key would return.
+    pub(crate) fn siblings(&self, address: &Address, mut object: Object) -> Vec<Sibling> {
         let rule = self.manifest.properties(&address.bucket).conflict_rule;
         if rule == ConflictRule::Strong {
             object = object.into_register();
         }
-        let expiry = |sibling: &Sibling| match sibling.expires {
-            expires if expires != 0 && Bug::RestoreRenewsTtl.is_on() => self.now + expires - sibling.clock,
-            expires => expires,
-        };
-        object.siblings(rule, self.now).iter().map(|sibling| (sibling.value.clone(), expiry(sibling))).collect()
+        object.siblings(rule, self.now)
     }
 
-    /// Stores every record on all of its owners in an empty cluster.
-    pub(crate) async fn import(&self, cluster: &impl Cluster, wait: Duration) -> Result<()> {
-        self.for_each_range("restoring", async |mut records| {
+    /// Stores the records of all but the `first` ranges on all of their owners, in a cluster that has no others.
+    pub(crate) async fn import(
+        &self,
+        cluster: &impl Cluster,
+        wait: Duration,
+        first: usize,
+        on_progress: impl AsyncFn(usize),
+    ) -> Result<()> {
+        let import = async |mut records: Records| {
             for (key, bytes) in &mut records {
                 self.reset_ballot(key, bytes)?;
             }
@@ -127,36 +211,25 @@ impl Source<'_> {
                 rest = &rest[retry(wait, async || import_batch(cluster, rest).await).await?..];
             }
             Ok(())
-        })
-        .await
+        };
+        self.for_ranges_from(first, "restoring", import, on_progress).await
     }
 
     /// Writes the selected keys over their current values. A merge would lose against the deletes that it should undo.
-    /// Returns how many keys were skipped, because puts can't recreate siblings that only a merge could accumulate.
+    /// Returns how many keys were skipped.
     pub(crate) async fn overwrite(&self, cluster: &impl Cluster, wait: Duration) -> Result<u64> {
         if Bug::RestoreMergesIntoLiveRing.is_on() {
-            return self.import(cluster, wait).await.map(|()| 0);
+            return self.import(cluster, wait, 0, async |_| ()).await.map(|()| 0);
         }
-        let skipped = Cell::new(0);
-        let write = async |(key, bytes): (StoreKey, Bytes)| {
-            let Some((address, object)) = self.select(key, &bytes)? else { return Ok(()) };
-            let (values, target) = (self.values(&address, object), self.selection.renamed(&address));
-            let total: u64 = values.iter().map(|(value, _)| value.len() as u64).sum();
-            if values.len() > SIBLINGS_MAX || values.len() > 1 && total > OBJECT_BYTES_MAX {
-                let (bucket, key) = (address.name().bucket, String::from_utf8_lossy(&address.key));
-                let why = format!("its {} siblings ({total} bytes) exceed what writes may add to a key", values.len());
-                self.observer.note(&format!("skipped {key:?} in bucket {bucket}: {why}"));
-                skipped.update(|count| count + 1);
-            } else if !values.is_empty() {
-                retry(wait, async || cluster.replace(&target, &values).await).await?;
-            }
-            Ok(())
+        let expiry = |sibling: &Sibling| match sibling.expires {
+            expires if expires != 0 && Bug::RestoreRenewsTtl.is_on() => self.now + expires - sibling.clock,
+            expires => expires,
         };
-        self.for_each_range("restoring", async |records| {
-            stream::iter(records).map(&write).buffer_unordered(WRITES_IN_FLIGHT).try_collect().await
+        self.for_each_key("restoring", async |target, siblings| {
+            let values: Vec<_> = siblings.iter().map(|sibling| (sibling.value.clone(), expiry(sibling))).collect();
+            retry(wait, async || cluster.replace(&target, &values).await).await
         })
-        .await?;
-        Ok(skipped.get())
+        .await
     }
 
     /// Turns a strong key into an initial value, below every ballot of the new cluster: the old ballots contain the old

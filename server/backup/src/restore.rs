@@ -1,49 +1,75 @@
 //! `backup restore`: verifies the backup and checks the cluster, and only then changes anything.
 
-use std::time::Duration;
+mod live;
+
+use std::{
+    cell::Cell,
+    time::{Duration, Instant},
+};
 
 use admin::{
     AdminError,
-    backup::{self, BackupAction, BackupReport},
-    bucket::create::{await_quota, is_empty, replace_limits, set, set_properties},
-    client::{ClusterConnection, Limits, UsersRequest, clock_now, wall_ms},
-    format, upgrade, users,
+    backup::{self, BackupAction, BackupReport, RestoreProgress},
+    bucket::create::{set, set_properties},
+    client::{ClusterConnection, clock_now, wall_ms},
+    format, upgrade,
 };
 use dynamo::{
     hlc,
     layout::{BucketProperties, ConflictRule},
+    operation::{Address, value_hash},
     upgrade::{ClusterVersion, Feature},
 };
-use quorate::buckets::{Compression, OptionChange, WhenFull, rule_name};
+use quorate::buckets::{Compression, OptionChange};
 use serde::Serialize;
 
 use crate::{
     Observer, Repository, Result, Selection, Verified,
     cluster::retry,
-    import::Source,
-    manifest::{Manifest, decode_users},
+    import::{Damage, Source},
+    manifest::{Manifest, decode_users, ids, name_of, time_of},
     refused,
 };
 
+/// How much of an import is repeated after an interruption. Each note of the progress costs the nodes a disk write.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Backups that start within one second take the ids of the following seconds, so an id can be ahead of its backup.
+const ID_AHEAD_MS_MAX: u64 = 300_000;
+
 pub struct RestoreOptions {
-    /// `None` for the latest backup.
+    /// `None` for the backup whose restore was interrupted, or else the latest.
     pub id: Option<String>,
+    /// Instead, choose the latest backup that was complete at this time.
+    pub at_ms: Option<u64>,
     pub selection: Selection,
+    /// Leave the keys that have a value.
+    pub is_only_missing: bool,
+    pub is_dry_run: bool,
+    pub skips_damaged: bool,
     /// Restore although a node's clock is behind the backup's fencing tokens.
     pub ignores_clocks: bool,
     /// How long to retry while a node is unavailable.
     pub wait: Duration,
 }
 
-#[derive(Debug, Serialize)]
+/// What a restore did, or what a dry run would do.
+#[derive(Debug, Default, Serialize)]
 pub struct Restored {
     pub id: String,
-    /// Neither deleted nor expired.
+    pub dry_run: bool,
+    /// The keys that are written: neither deleted nor expired in the backup.
     pub keys: u64,
+    /// Those of them that had another value.
+    pub overwritten: u64,
+    /// Keys that are left as they are, because they have a value.
+    pub kept: u64,
     /// Keys with too many or too large siblings for a serving cluster.
     pub skipped: u64,
     pub buckets: usize,
     pub users: usize,
+    pub resumed: bool,
+    pub damaged: Vec<Damage>,
 }
 
 struct Restore<'a> {
@@ -55,29 +81,58 @@ struct Restore<'a> {
 /// The nodes' names and reports.
 type Reports = Vec<(String, BackupReport)>;
 
+/// In a serving cluster, a dry run calls `list` with `restore` or `overwrite` for each key that would change, and a real
+/// one calls `confirm` if it has warned of anything.
 pub async fn restore(
     connection: &ClusterConnection,
     repository: &Repository,
     options: &RestoreOptions,
     observer: &dyn Observer,
+    list: impl Fn(&'static str, &Address) -> Result<()>,
+    confirm: impl AsyncFnOnce() -> bool,
 ) -> Result<Restored> {
-    let (manifest, selection) = (&Manifest::find(repository, options.id.as_deref()).await?, &options.selection);
-    let source = Source { repository, manifest, selection, observer, now: clock_now() };
-    let restore = Restore { connection, source, options };
-    let (verified, skipped) =
-        if selection.is_everything() { (restore.everything().await?, 0) } else { restore.selected().await? };
-    let (keys, buckets) = (verified.buckets.values().sum::<u64>() - skipped, verified.buckets.len());
-    Ok(Restored { id: verified.summary.id, keys, skipped, buckets, users: verified.users })
+    let status = backup::apply(connection, &BackupAction::Status).await?;
+    let manifest = &match options.at_ms {
+        Some(at_ms) => find_at(repository, at_ms, observer).await?,
+        None => Manifest::find(repository, options.id.as_deref().or(status.importing.as_deref())).await?,
+    };
+    let source = Source::new(repository, manifest, &options.selection, observer, clock_now());
+    let restore = Restore { connection, source: Source { skips_damaged: options.skips_damaged, ..source }, options };
+    let restored =
+        if restore.is_whole() { restore.whole().await? } else { restore.live(status, list, confirm).await? };
+    let damaged = restore.source.damage.take().into_iter().collect();
+    Ok(Restored { id: manifest.summary.id.clone(), dry_run: options.is_dry_run, damaged, ..restored })
+}
+
+/// A backup that was still running at that time may already include the mistake.
+async fn find_at(repository: &Repository, at_ms: u64, observer: &dyn Observer) -> Result<Manifest> {
+    let time = |wall_ms| format!("{} UTC", format::clock(hlc::clock_of(wall_ms)));
+    for id in ids(repository).await?.iter().rev().filter(|id| time_of(id) <= Some(at_ms + ID_AHEAD_MS_MAX)) {
+        let manifest = match Manifest::read(repository, &name_of(id)).await {
+            Err(error) if error.code == crate::DAMAGED && time_of(id) > Some(at_ms) => continue,
+            read => read?,
+        };
+        if manifest.summary.finished_ms <= at_ms {
+            let started = time(manifest.summary.started_ms);
+            observer.note(&format!("the last backup before {} is {id}, with the writes up to {started}", time(at_ms)));
+            return Ok(manifest);
+        }
+    }
+    let message = format!("no backup was complete at {}; nothing was changed", time(at_ms));
+    Err(AdminError::invalid(message).next("quorate backup list"))
 }
 
 impl Restore<'_> {
-    async fn everything(&self) -> Result<Verified> {
+    /// Whether the target is an empty cluster, not a serving one.
+    fn is_whole(&self) -> bool {
+        self.options.selection.is_everything() && !self.options.is_only_missing
+    }
+
+    async fn whole(&self) -> Result<Restored> {
         let Self { connection, source: Source { manifest, .. }, .. } = *self;
-        let unfinished = |error: AdminError| {
-            error.next("while `quorate status` shows the restore, clients are refused; run the command again")
-        };
-        let verified = match self.prepare().await {
-            Ok(verified) => verified,
+        let progress = match self.prepare().await {
+            Ok(progress) => progress,
+            Err(error) if self.options.is_dry_run => return Err(error),
             Err(error) => {
                 let cancel = BackupAction::CancelRestore { id: manifest.summary.id.clone() };
                 if backup::apply(connection, &cancel).await.is_ok_and(|report| report.history.restoring.is_some()) {
@@ -86,93 +141,95 @@ impl Restore<'_> {
                 return Err(error);
             }
         };
-        self.source.import(connection, self.options.wait).await.map_err(unfinished)?;
-        let finish = BackupAction::FinishRestore { backup: manifest.summary.clone(), users: manifest.users.clone() };
-        let next = "the users may be restored already: with an operator's token, check `quorate status` and run the command again";
-        self.apply(finish).await.map_err(|error| error.next(next))?;
-        Ok(verified)
+        if !self.options.is_dry_run {
+            self.complete(&progress).await?;
+        }
+        let (RestoreProgress { keys, buckets, ranges, .. }, users) =
+            (progress, decode_users(&manifest.users)?.users().count());
+        Ok(Restored { keys, buckets, users, resumed: ranges > 0, ..Restored::default() })
     }
 
-    /// Closes the cluster to clients, and sets the buckets' properties and compression.
-    async fn prepare(&self) -> Result<Verified> {
+    /// Imports the remaining ranges, and opens the cluster.
+    async fn complete(&self, start: &RestoreProgress) -> Result<()> {
+        let due = Cell::new(Instant::now());
+        let note = async |ranges: usize| {
+            if ranges > start.ranges && Instant::now() >= due.get() {
+                // If this fails, as it does on older nodes, the next attempt merely repeats more.
+                let action = BackupAction::NoteProgress(RestoreProgress { ranges, ..start.clone() });
+                _ = backup::apply(self.connection, &action).await;
+                due.set(Instant::now() + PROGRESS_INTERVAL);
+            }
+        };
+        let next = "while `quorate status` shows the restore, clients are refused; run the command again";
+        let imported = self.source.import(self.connection, self.options.wait, start.ranges, note).await;
+        imported.map_err(|error| error.next(next))?;
+        let Manifest { summary, users, settings, .. } = self.source.manifest;
+        let finish =
+            BackupAction::FinishRestore { backup: summary.clone(), users: users.clone(), settings: settings.clone() };
+        let next = "the users may be restored already: with an operator's token, check `quorate status` and run the command again";
+        self.apply(finish).await.map(drop).map_err(|error| error.next(next))
+    }
+
+    /// Does everything that precedes the import, and returns where that starts.
+    async fn prepare(&self) -> Result<RestoreProgress> {
         let (id, reports) = (&self.source.manifest.summary.id, self.reports().await?);
         self.check_target(&reports)?;
         self.check_version().await?;
-        let verified = self.source.verify().await?;
+        // After a ring change, the owners that got the first ranges may be gone.
+        let is_valid = |it: &&RestoreProgress| it.id == *id && it.epoch == self.connection.layout().epoch;
+        let noted = reports.iter().filter_map(|(_, report)| report.progress.as_ref()).filter(is_valid);
+        let noted = noted.max_by_key(|noted| noted.ranges).filter(|_| self.is_interrupted(&reports));
+        if let Some(noted) = noted.filter(|noted| noted.damage.is_none() && !self.options.skips_damaged) {
+            return Ok(noted.clone());
+        }
+        let verified = self.verify().await?;
         // The verification may have taken long, and a cluster that is in use by now must not be closed.
         let reports = self.reports().await?;
         self.check_target(&reports)?;
         self.check_fit(&reports, &verified)?;
-        self.apply(BackupAction::BeginRestore { id: id.clone() }).await?;
+        if !self.options.is_dry_run {
+            self.begin(id, &verified).await?;
+        }
+        let damage =
+            self.options.skips_damaged.then(|| value_hash(format!("{:?}", self.source.damage).as_bytes()) as u64);
+        // Files that were skipped last time may have been repaired.
+        let ranges =
+            noted.filter(|noted| noted.damage.is_none() || noted.damage == damage).map_or(0, |noted| noted.ranges);
+        let (keys, buckets) = (verified.buckets.values().sum(), verified.buckets.len());
+        Ok(RestoreProgress { id: id.clone(), epoch: self.connection.layout().epoch, ranges, damage, keys, buckets })
+    }
+
+    async fn verify(&self) -> Result<Verified> {
+        self.source.verify().await.map_err(|error| match error.code {
+            crate::DAMAGED => error.next("choose another with --backup, or restore the rest with --skip-damaged"),
+            _ => error,
+        })
+    }
+
+    /// Closes the cluster to clients, and sets the buckets' properties and compression.
+    async fn begin(&self, id: &str, verified: &Verified) -> Result<()> {
+        self.apply(BackupAction::BeginRestore { id: id.into() }).await?;
         self.check_target(&self.reports().await?)?;
         let users = decode_users(&self.source.manifest.users)?;
         for bucket in verified.buckets.keys() {
-            self.configure(bucket, bucket).await?;
+            self.configure(bucket, self.source.manifest.properties(bucket.as_bytes())).await?;
             // The records may not fit uncompressed. Quotas and eviction must wait until the import is complete.
             if users.bucket_storage(bucket).compresses {
-                let options = OptionChange::new(None, None, Some(Compression::Zstd));
-                retry(self.options.wait, async || set(self.connection, bucket, Ok, false, options).await).await?;
+                self.set_options(bucket, OptionChange::new(None, None, Some(Compression::Zstd))).await?;
             }
         }
-        self.apply(BackupAction::BeginImport { id: id.clone() }).await?;
-        Ok(verified)
+        self.apply(BackupAction::BeginImport { id: id.into() }).await.map(drop)
+    }
+
+    async fn set_options(&self, bucket: &str, options: OptionChange) -> Result<()> {
+        if !options.is_empty() {
+            retry(self.options.wait, async || set(self.connection, bucket, Ok, false, options).await).await?;
+        }
+        Ok(())
     }
 
     async fn apply(&self, action: BackupAction) -> Result<BackupReport> {
         retry(self.options.wait, async || backup::apply(self.connection, &action).await).await
-    }
-
-    /// Also returns the number of skipped keys.
-    async fn selected(&self) -> Result<(Verified, u64)> {
-        let Self { connection, source: Source { manifest, selection, .. }, .. } = *self;
-        if let Some(id) = backup::history(connection).await?.restoring {
-            return Err(refused(format!("backup {id} is still being restored into this cluster; nothing was changed")));
-        }
-        self.check_version().await?;
-        let verified = Verified { users: 0, ..self.source.verify().await? };
-        check_found(selection, &verified)?;
-        self.check_fit(&self.reports().await?, &verified)?;
-        let (users, limited) =
-            (decode_users(&manifest.users)?, users::ask(connection, UsersRequest::List).await?.buckets);
-        let mut recreated = Vec::new();
-        for bucket in &selection.buckets {
-            let target = selection.target.as_ref().unwrap_or(bucket);
-            let (saved, current) = (manifest.properties(bucket.as_bytes()), connection.layout().bucket(target));
-            let lacks_properties = saved != current && current == BucketProperties::default();
-            let lacks_limits =
-                users.bucket_limits(bucket) != Limits::default() && limited.iter().all(|(name, _)| name != target);
-            let has_settings = lacks_properties || lacks_limits || users.bucket_storage(bucket).compresses;
-            let is_recreated = has_settings && is_empty(connection, target).await?;
-            if saved.conflict_rule != current.conflict_rule && !(is_recreated && lacks_properties) {
-                let [saved, current] = [saved.conflict_rule, current.conflict_rule].map(rule_name);
-                let message = format!("bucket {target} has the conflict rule {current}, but the backup has {saved}");
-                return Err(refused(format!("{message}; nothing was changed")).next("use --as-bucket with a new name"));
-            }
-            recreated.extend(is_recreated.then_some((bucket, target, lacks_properties, lacks_limits)));
-        }
-        for (bucket, target, lacks_properties, lacks_limits) in recreated {
-            if lacks_properties {
-                self.configure(bucket, target).await?;
-            }
-            if lacks_limits {
-                replace_limits(connection, target, users.operator_limits(bucket)).await?;
-            }
-            // Eviction comes back only with the quota that it was chosen for.
-            let (saved, max_bytes) =
-                (users.bucket_storage(bucket), users.own_max_bytes(bucket).filter(|_| lacks_limits));
-            let when_full = (saved.evicts && lacks_limits).then_some(WhenFull::Evict);
-            if when_full.is_some() && max_bytes.is_none() {
-                await_quota(connection, target).await?;
-            }
-            let options = OptionChange::new(max_bytes, when_full, saved.compresses.then_some(Compression::Zstd));
-            if !options.is_empty() {
-                set(connection, target, Ok, false, options).await?;
-            }
-        }
-        let written = self.source.overwrite(connection, self.options.wait).await;
-        let skipped = written
-            .map_err(|error| error.next("some keys may be restored already; it is safe to run the command again"))?;
-        Ok((verified, skipped))
     }
 
     /// A whole restore needs every node; a selective one uses those that respond.
@@ -181,7 +238,7 @@ impl Restore<'_> {
         for reply in backup::ask_all(self.connection, &BackupAction::Users).await {
             match reply.answer.map_err(AdminError::from) {
                 Ok(report) => reports.push((reply.name, report)),
-                Err(error) if self.source.selection.is_everything() => {
+                Err(error) if self.is_whole() => {
                     return Err(AdminError { message: format!("can't restore to {}: {error}", reply.name), ..error });
                 }
                 Err(_) => {}
@@ -210,7 +267,7 @@ impl Restore<'_> {
 
     /// The cluster must be empty, or hold an interrupted import of this backup.
     fn check_target(&self, reports: &Reports) -> Result<()> {
-        let (manifest, users) = (self.source.manifest, decode_users(&self.source.manifest.users)?);
+        let users = decode_users(&self.source.manifest.users)?;
         for (name, report) in reports {
             if !users.is_open() && !report.has_secret {
                 let message = format!("the backup has users, but {name} has no cluster secret; nothing was changed");
@@ -219,18 +276,21 @@ impl Restore<'_> {
             let merged = decode_users(&report.users)?.restore(&users, wall_ms(), dynamo::ident::NodeId(0));
             merged.map_err(|error| refused(format!("{error}; nothing was changed")))?;
         }
-        // Once any node has finished, clients may have deleted keys that an import would bring back.
-        let is_ours = |id: &Option<String>| id.as_ref() == Some(&manifest.summary.id);
-        let is_resumed = reports.iter().all(|(_, it)| is_ours(&it.history.restoring) && is_ours(&it.importing));
-        if is_resumed { Ok(()) } else { check_empty(reports) }
+        if self.is_interrupted(reports) { Ok(()) } else { check_empty(reports) }
+    }
+
+    /// Once any node has finished, clients may have deleted keys that an import would bring back.
+    fn is_interrupted(&self, reports: &Reports) -> bool {
+        let is_ours = |id: &Option<String>| id.as_ref() == Some(&self.source.manifest.summary.id);
+        reports.iter().all(|(_, it)| is_ours(&it.history.restoring) && is_ours(&it.importing))
     }
 
     fn check_fit(&self, reports: &Reports, verified: &Verified) -> Result<()> {
-        let Source { manifest, selection, .. } = self.source;
+        let manifest = self.source.manifest;
         let is_strong = |name: &String| manifest.properties(name.as_bytes()).conflict_rule == ConflictRule::Strong;
         let checks_clocks = verified.buckets.keys().any(is_strong) && !self.options.ignores_clocks;
         for (name, report) in reports {
-            let is_too_large = selection.is_everything() && verified.record_bytes_max > report.record_bytes_max;
+            let is_too_large = self.is_whole() && verified.record_bytes_max > report.record_bytes_max;
             if is_too_large || verified.value_bytes_max > report.value_bytes_max {
                 let bytes = if is_too_large { verified.record_bytes_max } else { verified.value_bytes_max };
                 let message =
@@ -249,9 +309,9 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// Gives `target` the properties of the backup's `bucket`, with at most as many replicas as this cluster has.
-    async fn configure(&self, bucket: &str, target: &str) -> Result<()> {
-        let (saved, layout) = (self.source.manifest.properties(bucket.as_bytes()), self.connection.layout());
+    /// Gives `target` these properties, with at most as many replicas as this cluster has.
+    async fn configure(&self, target: &str, saved: BucketProperties) -> Result<()> {
+        let layout = self.connection.layout();
         let fitted = BucketProperties { r: saved.r.min(layout.replicas), w: saved.w.min(layout.replicas), ..saved };
         if fitted != saved {
             self.source.observer.note(&format!("bucket {target}: r and w are capped at N = {}", layout.replicas));
@@ -271,21 +331,6 @@ fn check_empty(reports: &Reports) -> Result<()> {
         format!("the cluster is not empty: {name} has {records} records, counting deleted keys; nothing was changed");
     Err(refused(message).next(match &report.importing {
         Some(id) => format!("finish the interrupted restore with --backup {id}, or restore into a new cluster"),
-        None => "restore into a new cluster, or restore single buckets with --bucket".to_owned(),
+        None => "restore into a new cluster, or into this one with --bucket or --only-missing".to_owned(),
     }))
-}
-
-/// A mistyped name must not look like a successful restore.
-fn check_found(selection: &Selection, verified: &Verified) -> Result<()> {
-    let text = |bytes: &[u8]| format!("{:?}", String::from_utf8_lossy(bytes));
-    let group = selection.group.as_ref().filter(|_| verified.buckets.values().all(|keys| *keys == 0));
-    let bucket = selection.buckets.iter().find(|bucket| !verified.buckets.contains_key(*bucket));
-    let missing = match (verified.absent.first(), group, bucket) {
-        (Some(key), _, _) => format!("no value for the key {}", text(key)),
-        (None, Some(group), _) => format!("no items in the group {}", text(group)),
-        (None, None, Some(bucket)) => format!("no keys in the bucket {bucket}"),
-        (None, None, None) => return Ok(()),
-    };
-    let error = AdminError::invalid(format!("backup {} has {missing}; nothing was changed", verified.summary.id));
-    Err(error.next("check the name, or choose an earlier backup with --backup"))
 }

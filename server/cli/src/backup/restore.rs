@@ -1,7 +1,16 @@
 //! `quorate backup restore`: arguments and output.
 
-use backup::{RestoreOptions, Selection};
+use std::{
+    cell::RefCell,
+    io::{self, IsTerminal},
+    time::UNIX_EPOCH,
+};
+
+use admin::{AdminError, client::wall_ms, format};
+use backup::{RestoreOptions, Restored, Selection};
 use clap::Args;
+use dynamo::{hlc, operation::Address};
+use serde_json::json;
 
 use super::Online;
 use crate::{
@@ -9,7 +18,7 @@ use crate::{
     client,
     encoding::{self, Encoding},
     exit::{CommandError, Exit},
-    output::grouped,
+    output::{self, Output, grouped},
 };
 
 /// Restore a backup into an empty cluster, or some buckets or keys into a running one.
@@ -20,6 +29,27 @@ pub struct Restore {
     /// The backup to restore; the latest by default.
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
+
+    /// Restore the last backup that was complete at this time: 14:02, "2030-01-31 14:02:30+01:00" or "10m ago". Times
+    /// without an offset are in UTC.
+    #[arg(long, value_name = "TIME", conflicts_with = "backup", value_parser = |text: &str| parse_time(text, wall_ms()))]
+    at: Option<u64>,
+
+    /// Restore only the keys that have no value now, into a running cluster. No newer write is lost.
+    #[arg(long)]
+    only_missing: bool,
+
+    /// Change nothing. For a running cluster, list the keys that would return or be overwritten.
+    #[arg(long)]
+    dry_run: bool,
+
+    /// Restore what is intact of a damaged backup, and list the rest. The exit code is 5 if anything is missing.
+    #[arg(long)]
+    skip_damaged: bool,
+
+    /// Do not ask for confirmation in a terminal.
+    #[arg(long)]
+    yes: bool,
 
     /// Restore only this bucket, overwriting the keys that have a value in the backup. Can be repeated.
     #[arg(long = "bucket", short, value_name = "NAME", value_delimiter = ',', value_parser = arguments::bucket)]
@@ -62,20 +92,129 @@ impl Restore {
             target: self.as_bucket,
         };
         let Online { storage, wait_timeout: wait, cluster } = self.online;
-        let options = RestoreOptions { id: self.backup, selection, ignores_clocks: self.ignore_clocks, wait };
-        let cluster = Cluster { is_background: true, ..cluster };
+        let options = RestoreOptions {
+            id: self.backup,
+            at_ms: self.at,
+            selection,
+            is_only_missing: self.only_missing,
+            is_dry_run: self.dry_run,
+            skips_damaged: self.skip_damaged,
+            ignores_clocks: self.ignore_clocks,
+            wait,
+        };
+        let (cluster, changes) = (Cluster { is_background: true, ..cluster }, RefCell::new(Vec::new()));
         let restored = client::with_connection(&cluster, async |connection| {
-            storage.run(false, async |from, terminal| backup::restore(connection, from, &options, terminal).await).await
+            let restore = storage.run(false, async |from, terminal| {
+                let list = |action: &'static str, address: &Address| {
+                    let name = address.name();
+                    let (bucket, group, key) =
+                        (name.bucket, name.group.map(encoding::escaped), encoding::escaped(name.key));
+                    if cluster.output == Output::Json {
+                        changes
+                            .borrow_mut()
+                            .push(json!({"action": action, "bucket": bucket, "group": group, "key": key}));
+                        return Ok(());
+                    }
+                    terminal.0.take();
+                    let group = group.map(|group| format!(" (group {group})")).unwrap_or_default();
+                    output::say!("{action} {bucket} {key}{group}")
+                        .map_err(|error| AdminError::failed(format!("can't print the keys: {error}")))
+                };
+                let confirm = async || {
+                    terminal.0.take();
+                    self.yes || cluster.output == Output::Json || is_confirmed().await
+                };
+                backup::restore(connection, from, &options, terminal, list, confirm).await
+            });
+            restore.await
         })?;
-        let mut text =
-            format!("restored backup {}: {} keys in {} buckets", restored.id, grouped(restored.keys), restored.buckets);
-        if restored.users > 0 {
-            text += &format!(", {} users", restored.users);
+        if restored.users > 0 && !restored.dry_run {
             eprintln!("quorate: tokens that were revoked after this backup are valid again\n  next: quorate auth list");
         }
-        if restored.skipped > 0 {
-            text += &format!("; {} keys were skipped", grouped(restored.skipped));
+        let mut json = json!(restored);
+        if restored.dry_run {
+            json["changes"] = changes.take().into();
         }
-        cluster.output.print(&restored, &text).map(|done| if restored.skipped > 0 { Exit::Different } else { done })
+        let is_complete = restored.skipped == 0 && restored.damaged.is_empty();
+        cluster.output.print(&json, &describe(&restored)).map(|done| if is_complete { done } else { Exit::Different })
+    }
+}
+
+fn describe(restored: &Restored) -> String {
+    let (verb, were) = if restored.dry_run { ("would restore", "would be") } else { ("restored", "were") };
+    let mut text =
+        format!("{verb} backup {}: {} keys in {} buckets", restored.id, grouped(restored.keys), restored.buckets);
+    if restored.users > 0 {
+        text += &format!(", {} users", restored.users);
+    }
+    for (keys, what) in [(restored.overwritten, "overwritten"), (restored.kept, "kept"), (restored.skipped, "skipped")]
+    {
+        if keys > 0 {
+            text += &format!("; {} keys {were} {what}", grouped(keys));
+        }
+    }
+    if restored.resumed {
+        text += "; resumed after an interruption";
+    }
+    for lost in &restored.damaged {
+        let (records, from, to) = (grouped(lost.records), &lost.from, &lost.to);
+        text += &format!(
+            "\nmissing: some or all of about {records} keys at ring positions {from} to {to} ({})",
+            lost.problem
+        );
+    }
+    text
+}
+
+/// Asks a person at a terminal. Scripts are never asked.
+async fn is_confirmed() -> bool {
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return true;
+    }
+    eprint!("Continue? [y/N] ");
+    // On a thread that the runtime does not wait for, so that Ctrl-C still ends the command.
+    let (sender, answer) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || sender.send(io::stdin().lines().next()));
+    matches!(answer.await, Ok(Some(Ok(line))) if matches!(line.trim().to_lowercase().as_str(), "y" | "yes"))
+}
+
+/// Returns milliseconds since 1970.
+fn parse_time(text: &str, now_ms: u64) -> Result<u64, String> {
+    let parse = |text: &str| Some(format::parse_time(text).ok()?.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64);
+    if let Some(duration) = text.trim().strip_suffix("ago") {
+        return Ok(now_ms.saturating_sub(arguments::duration_with_unit(duration.trim())?.as_millis() as u64));
+    }
+    if let Some(at_ms) = parse(text) {
+        return Ok(at_ms);
+    }
+    let (now, text) = (format::clock(hlc::clock_of(now_ms)), text.trim().to_uppercase().replace("UTC", "Z"));
+    let dated = text.split_once(['T', ' ']).filter(|(date, _)| !date.contains(':'));
+    let (date, time) = dated.unwrap_or((&now[.."2030-01-31".len()], &text));
+    let (time, offset) = time.find(['Z', '+', '-']).map_or((time, "Z"), |at| time.split_at(at));
+    let seconds = if time.matches(':').count() == 1 { ":00" } else { "" };
+    match parse(&format!("{date}T{}{seconds}{offset}", time.trim())) {
+        None => Err("expected a time such as 14:02, 2030-01-31T14:02:30+01:00 or \"10m ago\"".to_owned()),
+        // Probably local time. It would select a backup that already has the mistake.
+        Some(at_ms) if at_ms > now_ms => {
+            Err(format!("that is in the future (it is {now} UTC); add the date and offset"))
+        }
+        Some(at_ms) => Ok(at_ms),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parse_time;
+
+    #[test]
+    fn a_time_may_omit_its_date_seconds_and_offset_unless_it_is_in_the_future() {
+        let at_ms = parse_time("2030-01-31T14:02:00Z", 0).unwrap();
+        let parse = |text| parse_time(text, at_ms + 600_000).ok();
+        for text in
+            ["14:02", "14:02 UTC", "15:02+01:00", "2030-01-31 14:02:00.000", "2030-01-31T09:02-05:00", "10m ago"]
+        {
+            assert_eq!(parse(text), Some(at_ms), "{text}");
+        }
+        assert_eq!(["15:02", "2030-01-31", "1402", ""].map(parse), [None; 4]);
     }
 }

@@ -1,0 +1,276 @@
+//! A restore into a cluster that keeps serving. It compares the backup with the cluster before it writes.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeSet,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use admin::{
+    AdminError,
+    backup::{BackupAction, BackupReport},
+    bucket::create::{await_quota, is_empty, replace_limits},
+    client::{Context, Error, Limits, clock_now},
+    format, upgrade,
+};
+use dynamo::{
+    access::AccessTable,
+    hlc,
+    layout::{BucketProperties, ConflictRule},
+    operation::{Address, Sibling},
+    token,
+    upgrade::Feature,
+};
+use quorate::buckets::{Compression, OptionChange, WhenFull, rule_name};
+
+use super::{Restore, Restored};
+use crate::{
+    Result, Selection, Verified,
+    cluster::{Cluster, quorum, retry},
+    import::Source,
+    manifest::decode_users,
+    refused,
+};
+
+/// The settings that a dropped or new bucket gets back.
+struct Recreation<'a> {
+    bucket: &'a str,
+    has_keys: bool,
+    properties: BucketProperties,
+    options: OptionChange,
+    /// An operator's limits, and the bucket's own quota with eviction.
+    limits: Option<Limits>,
+    quota: OptionChange,
+}
+
+impl Restore<'_> {
+    pub(super) async fn live(
+        &self,
+        status: BackupReport,
+        list: impl Fn(&'static str, &Address) -> Result<()>,
+        confirm: impl AsyncFnOnce() -> bool,
+    ) -> Result<Restored> {
+        let Self { connection, source: Source { manifest, selection, observer, .. }, options } = *self;
+        if let Some(id) = status.history.restoring {
+            return Err(refused(format!("backup {id} is still being restored into this cluster; nothing was changed")));
+        }
+        self.check_version().await?;
+        if options.is_only_missing && upgrade::query(connection).await.version() < Feature::Fences.since() {
+            let message =
+                format!("--only-missing needs cluster version {}; nothing was changed", Feature::Fences.since());
+            return Err(refused(message).next("upgrade every node, then run `quorate upgrade finalize`"));
+        }
+        let verified = self.verify().await?;
+        if self.source.damage.borrow().is_empty() {
+            check_found(selection, &verified)?;
+        }
+        let (reports, mut table) =
+            (self.reports().await?, decode_users(&self.apply(BackupAction::Users).await?.users)?);
+        self.check_fit(&reports, &verified)?;
+        for (_, report) in &reports {
+            table.join(&decode_users(&report.users)?);
+        }
+        let (mut restored, surviving) = self.compare(list).await?;
+        restored.buckets = verified.buckets.len();
+        let (saved, mut recreations) = (decode_users(&manifest.users)?, Vec::new());
+        for bucket in verified.buckets.keys() {
+            recreations.extend(self.recreation(bucket, surviving.contains(bucket), &saved, &table).await?);
+        }
+        let ours = [status.lineage, Some(format!("{:032x}", connection.layout().cluster))];
+        let is_foreign = !ours.iter().flatten().any(|id| *id == manifest.summary.cluster);
+        if is_foreign {
+            observer.note(&format!("warning: backup {} is of another cluster", manifest.summary.id));
+        }
+        if restored.overwritten > 0 {
+            let keys = format::grouped(restored.overwritten);
+            observer
+                .note(&format!("warning: this overwrites the newer values of {keys} keys; --only-missing keeps them"));
+        }
+        if options.is_dry_run {
+            return Ok(restored);
+        }
+        let is_risky = is_foreign || restored.overwritten > 0 || recreations.iter().any(|it| it.has_keys);
+        if is_risky && !confirm().await {
+            return Err(
+                AdminError::invalid("not confirmed; nothing was changed").next("list the changes with --dry-run")
+            );
+        }
+        let written = self.write(&recreations, restored).await;
+        written.map_err(|error| error.next("some keys may be restored already; it is safe to run the command again"))
+    }
+
+    /// Counts what would change. Also returns the buckets that still have a write of the backup, and so were not dropped.
+    async fn compare(
+        &self,
+        list: impl Fn(&'static str, &Address) -> Result<()>,
+    ) -> Result<(Restored, BTreeSet<String>)> {
+        let tally = RefCell::new((Restored::default(), BTreeSet::new()));
+        let hashes = |siblings: &[Sibling]| siblings.iter().map(|sibling| sibling.hash).collect::<BTreeSet<_>>();
+        let compare = async |address: Address, saved: Vec<Sibling>| {
+            let current = self.current(&address).await?;
+            let (counts, surviving) = &mut *tally.borrow_mut();
+            if current.iter().any(|current| saved.iter().any(|saved| saved.clock == current.clock)) {
+                surviving.insert(address.name().bucket.to_owned());
+            }
+            if self.options.is_only_missing && !current.is_empty() {
+                counts.kept += 1;
+                return Ok(());
+            }
+            let differs = hashes(&current) != hashes(&saved);
+            counts.keys += 1;
+            counts.overwritten += u64::from(differs && !current.is_empty());
+            match differs && self.options.is_dry_run {
+                true => list(if current.is_empty() { "restore" } else { "overwrite" }, &address),
+                false => Ok(()),
+            }
+        };
+        let skipped = self.source.for_each_key("comparing", compare).await?;
+        let (counts, surviving) = tally.take();
+        Ok((Restored { skipped, ..counts }, surviving))
+    }
+
+    /// What the target lacks of the settings of the backup's `bucket`, if it is empty or was dropped. Settings that it was
+    /// given since stay. Fails if the conflict rules would still differ.
+    async fn recreation<'b>(
+        &'b self,
+        bucket: &'b str,
+        has_survivors: bool,
+        saved: &AccessTable,
+        table: &AccessTable,
+    ) -> Result<Option<Recreation<'b>>> {
+        let Source { manifest, selection, observer, .. } = self.source;
+        let target = selection.target.as_deref().unwrap_or(bucket);
+        let (old, current) = (manifest.properties(bucket.as_bytes()), self.connection.layout().bucket(target));
+        let (rule, usual) = (old.conflict_rule, BucketProperties::default());
+        let has_level = (current.level, current.r, current.w) != (usual.level, usual.r, usual.w);
+        let properties = if has_level { BucketProperties { conflict_rule: rule, ..current } } else { old };
+        let limits = Some(saved.operator_limits(bucket))
+            .filter(|limits| *limits != Limits::default() && table.operator_limits(target) == Limits::default());
+        let max_bytes = saved.own_max_bytes(bucket).filter(|_| table.own_max_bytes(target).is_none());
+        let (was, is) = (saved.bucket_storage(bucket), table.bucket_storage(target));
+        // Eviction comes back only with the quota that it was chosen for.
+        let evicts = was.evicts && !is.evicts && table.bucket_limits(target).stored_bytes == 0;
+        let mut quota = OptionChange::new(max_bytes, evicts.then_some(WhenFull::Evict), None);
+        let mut options =
+            OptionChange::new(None, None, (was.compresses && !is.compresses).then_some(Compression::Zstd));
+        options.deletion_protection = (was.is_protected && !is.is_protected && target == bucket).then_some(true);
+        if properties == current && limits.is_none() && quota.is_empty() && options.is_empty() {
+            return Ok(None);
+        }
+        let has_keys = has_survivors || !is_empty(self.connection, target).await?;
+        let is_whole_bucket = target == bucket && selection.group.is_none() && selection.keys.is_empty();
+        let is_recreated = !has_keys || is_whole_bucket && !has_survivors;
+        // A drop leaves a strong bucket strong, and gives any other the default rule.
+        let may_change_rule =
+            current.conflict_rule == usual.conflict_rule && (rule != ConflictRule::Strong || !has_keys);
+        if rule != current.conflict_rule && !(is_recreated && may_change_rule) {
+            let [saved, current] = [rule, current.conflict_rule].map(rule_name);
+            let message = format!("bucket {target} has the conflict rule {current}, but the backup has {saved}");
+            return Err(refused(format!("{message}; nothing was changed")).next("use --as-bucket with a new name"));
+        }
+        if !is_recreated {
+            return Ok(None);
+        }
+        observer.note(&format!("bucket {target} gets back the rule, level, limits and options that it lacks"));
+        if has_keys && self.options.is_only_missing && quota.when_full.take().is_some() {
+            observer.note(&format!(
+                "eviction could delete newer keys; to turn it on: quorate bucket set {target} --when-full evict"
+            ));
+        }
+        Ok(Some(Recreation { bucket: target, has_keys, properties, options, limits, quota }))
+    }
+
+    async fn write(&self, recreations: &[Recreation<'_>], mut restored: Restored) -> Result<Restored> {
+        for recreation in recreations {
+            self.configure(recreation.bucket, recreation.properties.clone()).await?;
+            self.set_options(recreation.bucket, recreation.options).await?;
+        }
+        self.limit(recreations.iter().filter(|it| !it.has_keys)).await?;
+        if self.options.is_only_missing {
+            let (keys, kept) = (Cell::new(0), Cell::new(0));
+            let undelete = async |address: Address, saved: Vec<Sibling>| {
+                let count = if self.undelete(&address, saved).await? { &keys } else { &kept };
+                count.update(|count| count + 1);
+                Ok(())
+            };
+            self.source.for_each_key("restoring", undelete).await?;
+            (restored.keys, restored.kept) = (keys.get(), kept.get());
+        } else {
+            self.source.overwrite(self.connection, self.options.wait).await?;
+        }
+        // Last, because the old and the new keys together may exceed the quota.
+        self.limit(recreations.iter().filter(|it| it.has_keys)).await?;
+        Ok(restored)
+    }
+
+    async fn limit(&self, recreations: impl Iterator<Item = &Recreation<'_>>) -> Result<()> {
+        for &Recreation { bucket, limits, quota, .. } in recreations {
+            if let Some(limits) = limits {
+                replace_limits(self.connection, bucket, limits).await?;
+            }
+            if quota.when_full.is_some() && quota.max_bytes.is_none() {
+                await_quota(self.connection, bucket).await?;
+            }
+            self.set_options(bucket, quota).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes a key unless it has a value, and returns whether it did.
+    async fn undelete(&self, address: &Address, mut saved: Vec<Sibling>) -> Result<bool> {
+        saved.retain(|sibling| sibling.expires == 0 || sibling.expires > clock_now());
+        let ([first, others @ ..], true) = (&saved[..], self.current(address).await?.is_empty()) else {
+            return Ok(false);
+        };
+        let condition = match self.connection.is_strong(&address.bucket) {
+            true => Context::ABSENT,
+            false => Context::from_bytes(token::undelete(first.clock))?,
+        };
+        // A retry may conflict with its own first attempt.
+        let is_written = self.put(address, first, condition).await?
+            || self.current(address).await?.iter().any(|sibling| sibling.hash == first.hash);
+        for sibling in others.iter().filter(|_| is_written) {
+            self.put(address, sibling, Context::EMPTY).await?;
+        }
+        Ok(is_written)
+    }
+
+    /// Returns false after a conflict.
+    async fn put(&self, address: &Address, sibling: &Sibling, context: Context) -> Result<bool> {
+        let bucket = self.connection.bucket(address.into(), quorum(self.connection, address));
+        retry(self.options.wait, async || {
+            let mut put = bucket.put(address.key.clone(), sibling.value.clone()).context(context.clone());
+            if sibling.expires != 0 {
+                put = put.expires_at(UNIX_EPOCH + Duration::from_millis(hlc::wall_ms_of(sibling.expires)));
+            }
+            match put.await {
+                Ok(_) => Ok(true),
+                Err(Error::Conflict(_)) => Ok(false),
+                Err(error) => Err(error.into()),
+            }
+        })
+        .await
+    }
+
+    /// A key's siblings, without their values.
+    async fn current(&self, address: &Address) -> Result<Vec<Sibling>> {
+        let bucket = self.connection.bucket(address.into(), quorum(self.connection, address));
+        let read = async || Ok(bucket.get(address.key.clone()).without_values().lookup().await?.siblings().to_vec());
+        retry(self.options.wait, read).await
+    }
+}
+
+/// A mistyped name must not look like a successful restore.
+fn check_found(selection: &Selection, verified: &Verified) -> Result<()> {
+    let text = |bytes: &[u8]| format!("{:?}", String::from_utf8_lossy(bytes));
+    let group = selection.group.as_ref().filter(|_| verified.buckets.values().all(|keys| *keys == 0));
+    let bucket = selection.buckets.iter().find(|bucket| !verified.buckets.contains_key(*bucket));
+    let missing = match (verified.absent.first(), group, bucket) {
+        (Some(key), _, _) => format!("no value for the key {}", text(key)),
+        (None, Some(group), _) => format!("no items in the group {}", text(group)),
+        (None, None, Some(bucket)) => format!("no keys in the bucket {bucket}"),
+        (None, None, None) => return Ok(()),
+    };
+    let error = AdminError::invalid(format!("backup {} has {missing}; nothing was changed", verified.summary.id));
+    Err(error.next("check the name, or choose an earlier backup with --backup"))
+}
