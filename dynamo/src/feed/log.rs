@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::{
     bug::{self, Bug},
-    ident::NodeId,
+    ident::{NodeId, StoreKey},
     layout::{Layout, MemberState, NodeIndex, View},
     record,
     replica::WriteOperation,
@@ -58,6 +58,8 @@ pub struct Request {
     pub wait_ms: u32,
     /// The epoch for [`Page::history`]; 0 for none.
     pub since_epoch: u64,
+    /// Lists the records after this key, including tombstones, instead of the log. Zeros stand for the beginning.
+    pub scan: Option<StoreKey>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -67,6 +69,12 @@ pub struct Page {
     /// The node's views of its partitions in the segment that are not settled under that layout, taken before the
     /// logs were read.
     pub moving: Vec<View>,
+    /// The partitions of the segment that it owns under that layout and was still receiving then.
+    pub incomplete: Vec<u32>,
+    /// Leaving members that have handed everything over or were replaced. They may be switched off.
+    pub departed: Vec<NodeIndex>,
+    /// Where a scan continues; `None` at its end. Its entries have no positions, and `end` is taken before them.
+    pub scan: Option<StoreKey>,
     pub history: History,
     /// Set if entries after the requested positions are lost. They were stored under configurations up to this epoch.
     /// The page has no entries then, and `next` skips the lost ones.
