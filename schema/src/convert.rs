@@ -12,6 +12,7 @@ mod ballot;
 mod batch_buffer;
 mod changes;
 mod failure;
+mod feed;
 mod header;
 mod hello;
 mod json;
@@ -49,6 +50,7 @@ pub use changes::{
     encode_changes_page,
 };
 pub use failure::{decode_failure, decode_optional_failure, encode_failure, error_code};
+pub use feed::{decode_feed_page, decode_feed_request, encode_feed_page, encode_feed_request};
 pub use header::{ReplyHeader, RequestHeader};
 pub use hello::{HelloReply, HelloRequest, NodeLimits, PeerIntroduction, Role, decode_positions, encode_positions};
 pub use json::{JsonMethod, decode_json_reply, decode_json_request, decode_long_json_request, encode_json_reply};
