@@ -166,6 +166,11 @@ pub fn bucket(bytes: &[u8]) -> Option<&[u8]> {
     Parts::of(bytes.get(..BODY_AT).and(Some(bytes))?).map(|parts| parts.bucket)
 }
 
+/// The bucket and the key in a record, without verifying it.
+pub fn names(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    Parts::of(bytes.get(..BODY_AT).and(Some(bytes))?).map(|parts| (parts.bucket, parts.key))
+}
+
 /// The store key of the names in a record, without verifying it. It only helps to tell a damaged record from a sound
 /// one under a damaged key.
 pub fn claimed_key(bytes: &[u8]) -> Option<StoreKey> {

@@ -5,6 +5,7 @@ mod compaction_schedule;
 pub(crate) mod compactor;
 mod compression;
 pub(crate) mod disk_usage;
+mod feed;
 pub(crate) mod listing;
 mod open_snapshots;
 mod partitions;

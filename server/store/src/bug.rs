@@ -1,6 +1,6 @@
 //! The bug bank of the storage engine: mistakes that one with a journal, overlays, a cache and indexes can make, each
 //! behind a failpoint where it would be made. Only the tests of this crate switch them on (`wal/commit_log/bugs.rs`,
-//! `index/tests/bugs.rs`, `lmdb/compression/tests.rs`), to show that they notice every one.
+//! `index/tests/bugs.rs`, `lmdb/compression/tests.rs`, `feed/tests.rs`), to show that they notice every one.
 
 /// Defines the mistakes, one line each: what goes wrong, its name. Each list has its own test.
 macro_rules! bugs {
@@ -60,6 +60,16 @@ bugs! {
     ForgetSelected,
     /// A scrub does not have the dead index rebuilt.
     ScrubKeepsDeadIndex,
+
+    [FEED]
+    /// The entries of a group are not part of its commit.
+    FeedEntryAfterCommit,
+    /// A position is accepted by its index alone, also in an old copy of the directory.
+    FeedIgnoresRun,
+    /// A reader passes over a missing block.
+    FeedSkipsMissingBlock,
+    /// A log that starts after its bucket was written claims to be complete.
+    FeedHidesLateStart,
 
     [COMPRESSION]
     /// A transaction uses a new dictionary without storing it.

@@ -15,7 +15,7 @@
 //! | `api` | [`Store`] and its methods: writes, snapshots, scans, partitions, cluster state, status |
 //! | `hints`, `scrub` | hinted handoff, with its own environment and writer; finding and repairing damage in a shard |
 //! | `shard` | a shard's shared state and its writer thread |
-//! | `merkle`, `index`, `directory` | a shard's Merkle trees and their change log; its indexes and rankings; creating and identifying the data directory |
+//! | `merkle`, `index`, `feed`, `directory` | a shard's Merkle trees and their change log; its indexes and rankings; its logs of changed keys; creating and identifying the data directory |
 //! | `wal` | the commit log, checkpoints, overlays, the record cache, consistent reads across them, and compaction |
 //! | `lmdb` | tables, the page reader, the checks before a write, space accounting |
 //! | `group_commit`, `recent_writes` | the queue in front of a writer and its replies; the log that watches read |
@@ -39,6 +39,7 @@ mod config;
 mod directory;
 mod disk;
 mod error;
+mod feed;
 mod format;
 mod group_commit;
 mod hints;

@@ -5,6 +5,7 @@ mod bucket_count;
 pub(crate) mod bucket_sizes;
 mod compaction;
 pub(crate) mod dead_index;
+mod feed_upkeep;
 mod idle_work;
 mod index_jobs;
 mod index_updates;

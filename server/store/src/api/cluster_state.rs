@@ -137,6 +137,8 @@ impl Store {
             for shard in self.shards() {
                 shard.indexes.is_enabled.store(true, std::sync::atomic::Ordering::Release);
                 shard.tables.current().mapping.state.compression.selection().is_allowed = true;
+                // The writer may have a feed to start.
+                shard.queue.wake();
             }
         }
     }

@@ -24,11 +24,10 @@ use crate::{
     },
     limits::{SCAN_BYTES_MAX, SCAN_RECORDS_MAX},
     lmdb::{
-        schema::{RECORDS, STAMPS, TREES},
-        stamps::stamp_content,
+        schema::{RECORDS, TREES},
         tables::Tables,
     },
-    shard::{bucket_sizes::bucket_stamp_name, state::Shard},
+    shard::state::Shard,
     wal::read_view::{ReadError, View},
 };
 
@@ -258,18 +257,5 @@ impl Shard {
             Err(error) => drop(self.damaged(error.to_string())),
         }
         None
-    }
-
-    /// Whether the sizes of buckets prove that this one has never had a record here.
-    fn never_had(&self, bucket: &[u8]) -> bool {
-        let (name, mut is_absent) = (bucket_stamp_name(bucket), true);
-        let is_stamp = |name: &[u8], stamp: &[u8]| stamp_content(&String::from_utf8_lossy(name), stamp).is_some();
-        let first = |key: &[u8], _: Option<&[u8]>| {
-            is_absent = key != name.as_bytes();
-            ControlFlow::Break(())
-        };
-        let is_known = self.has_bucket_sizes.load(Ordering::Acquire) && !self.health.is_damaged();
-        let walk = |view: View<'_, _>| view.walk_verified(STAMPS, name.as_bytes(), true, is_stamp, first);
-        is_known && matches!(self.tables.view().map(walk), Ok(Ok(true))) && is_absent
     }
 }

@@ -44,6 +44,7 @@ pub struct Store {
     compactor: Compactor,
     hints: Hints,
     pub(super) feeds: Arc<ViewFeeds>,
+    pub(super) feed_changed: tokio::sync::watch::Sender<()>,
     recent: Arc<RecentWrites>,
     /// Dropped last, so that the lock is held while anything still works in the directory.
     pub(super) directory: Directory,
@@ -90,6 +91,7 @@ impl Store {
             compactor: Compactor::default(),
             hints,
             feeds,
+            feed_changed: Default::default(),
             recent,
             directory,
         };
@@ -122,8 +124,14 @@ impl Store {
         store.enable_formats(store.prepared_at_open());
         store.recent.load(&store.directory.data(), store.shards().map(Shard::position))?;
         for (shard, journal) in store.shards.iter().zip(journals) {
-            let writer =
-                writer_loop::start((config, updates_trees), count, Arc::clone(shard), journal, Arc::clone(&ballast))?;
+            let writer = writer_loop::start(
+                (config, updates_trees),
+                count,
+                Arc::clone(shard),
+                journal,
+                Arc::clone(&ballast),
+                store.feed_changed.clone(),
+            )?;
             store.writers.push(writer);
         }
         let shards = store.shards.iter().map(|shard| Arc::clone(shard) as Arc<dyn DataFile>);

@@ -21,7 +21,7 @@ use crate::{
     format::partitioning::PartitionRows,
     limits::SCAN_RECORDS_MAX,
     lmdb::{
-        schema::{CHANGES, INDEXES, STAMP_CLOSED, STAMPS, TREES, parse_node_key},
+        schema::{CHANGES, FEEDS, STAMP_CLOSED, STAMPS, TREES, parse_node_key},
         stamps::parse_stamp,
         tables::Tables,
     },
@@ -87,7 +87,7 @@ fn restore(pages: &PagesView<'_>, rows: &PartitionRows) -> (HashMap<(u8, u32), M
         rows.keys().map(|partition| (*partition, MerkleTree::new(partition.1, partition.0))).collect();
     let mut unusable = 0_u64;
     let walked = pages.walk(TREES, None, &mut |key, node| {
-        if key >= &[INDEXES][..] {
+        if key >= &[FEEDS][..] {
             return ControlFlow::Break(());
         }
         let restored = parse_node_key(key).map(|range| {

@@ -20,7 +20,7 @@ use crate::{
         schema::STAMPS,
         stamps::{encode_stamp, stamp_content},
     },
-    wal::read_view::ReadError,
+    wal::read_view::{ReadError, View},
 };
 
 /// The stamp of a bucket is named by this and the bucket.
@@ -122,6 +122,19 @@ impl Shard {
         };
         self.tables.view().ok()?.walk(STAMPS, beginning.as_bytes(), &mut add).ok()?;
         sum
+    }
+
+    /// Whether the sizes of buckets prove that this one has never had a record here.
+    pub(crate) fn never_had(&self, bucket: &[u8]) -> bool {
+        let (name, mut is_absent) = (bucket_stamp_name(bucket), true);
+        let is_stamp = |name: &[u8], stamp: &[u8]| stamp_content(&String::from_utf8_lossy(name), stamp).is_some();
+        let first = |key: &[u8], _: Option<&[u8]>| {
+            is_absent = key != name.as_bytes();
+            ControlFlow::Break(())
+        };
+        let is_known = self.has_bucket_sizes.load(Ordering::Acquire) && !self.health.is_damaged();
+        let walk = |view: View<'_, _>| view.walk_verified(STAMPS, name.as_bytes(), true, is_stamp, first);
+        is_known && matches!(self.tables.view().map(walk), Ok(Ok(true))) && is_absent
     }
 
     /// The buckets that have a stored sum, and the highest of their positions.

@@ -65,7 +65,7 @@ impl Writer {
     pub(super) fn do_idle_work(&mut self) -> bool {
         let began = Instant::now();
         while self.shard.health.is_sound() && began.elapsed() < TURN_MAX {
-            if self.shard.count_next() {
+            if self.trim_feeds() || self.shard.count_next() {
                 continue;
             }
             if self.build_indexes() | self.count_buckets() {

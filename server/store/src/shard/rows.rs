@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     error::StorageErrorKind,
+    feed::{Appender, LogEdit},
     format::changeset::Changeset,
     index::entries::RecordChange,
     lmdb::{
@@ -96,6 +97,7 @@ pub(super) struct ShardRows<'e> {
     /// The keys of the others.
     uncached: VecDeque<StoreKey>,
     ahead: ReadAhead,
+    feed: Option<Appender<'e>>,
 }
 
 impl<'e> ShardRows<'e> {
@@ -118,6 +120,7 @@ impl<'e> ShardRows<'e> {
             fetched: VecDeque::new(),
             uncached: VecDeque::new(),
             ahead: ReadAhead::default(),
+            feed: shard.feed_logs.appender(),
         })
     }
 
@@ -155,6 +158,19 @@ impl<'e> ShardRows<'e> {
     /// Records with keys up to this one count for the sizes of buckets from here on.
     pub(super) fn count_up_to(&mut self, last: Option<StoreKey>) {
         self.counted = last;
+    }
+
+    /// Whether changes are logged for the feed from here on.
+    pub(super) fn log_changes(&mut self, is_logged: bool) {
+        if let Some(feed) = &mut self.feed {
+            feed.is_paused = !is_logged;
+        }
+    }
+
+    /// What the feed's logs gain. To be called after the rows were written.
+    pub(super) fn take_logged(&mut self, run: u64) -> LogEdit {
+        let Some(feed) = self.feed.take() else { return LogEdit::default() };
+        feed.finish(run, self.changed.iter().map(|row| row.view.hi).max().unwrap_or(0))
     }
 
     /// By how much buckets have grown.
@@ -229,6 +245,9 @@ impl<'e> ShardRows<'e> {
         };
         if self.counted.is_some_and(|last| *key <= last) {
             self.sizes.replace(before.as_deref(), after.map(|after| &after[..]));
+        }
+        if let Some(feed) = &mut self.feed {
+            feed.note(key, before.as_deref(), after.map(|after| &after[..]));
         }
         // A plain put does not look for an entry to remove.
         let due = after.and_then(|after| Due::of(after));

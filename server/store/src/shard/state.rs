@@ -23,6 +23,7 @@ use super::{
 use crate::{
     disk::health::SharedHealth,
     error::{OpenError, PageError, StorageErrorKind},
+    feed::FeedLogs,
     format::{
         changeset::Changeset,
         partitioning::{PartitionRows, partition_id},
@@ -63,6 +64,7 @@ pub(crate) struct Shard {
     pub(crate) gauges: Gauges,
     pub(crate) dead: DeadIndex,
     pub(crate) indexes: Indexes,
+    pub(crate) feed_logs: FeedLogs,
     pub(crate) rankings: Arc<Rankings>,
     /// The committed rows. Their record counts and the position of a first copy are not kept up to date here. Readers
     /// compare the view after they have fetched their data, so it must not be older than what is acknowledged: the
@@ -162,6 +164,10 @@ impl Shard {
         if let Some(what) = damage {
             health.damaged(shard_name(number), what);
         }
+        let feed_logs = FeedLogs::default();
+        if let Err(error) = tables.view().map_err(Into::into).and_then(|view| feed_logs.load(&view)) {
+            health.damaged(shard_name(number), error.to_string());
+        }
         Ok(Self {
             number,
             tables,
@@ -170,6 +176,7 @@ impl Shard {
             gauges: Gauges::default(),
             dead: DeadIndex::new(cache_bytes),
             indexes: Indexes::default(),
+            feed_logs,
             rankings,
             views: RwLock::new(rows),
             feeds,

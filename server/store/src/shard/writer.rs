@@ -13,11 +13,13 @@ use std::{
 
 use dynamo::{
     crdt::update::Update,
+    feed::log::is_logged,
     merkle::NODE_BYTES,
     record::{self, Record},
     replica::{DELETIONS_MAX, MoveOperation, PartitionRow, Replica, ReplicaReply, WriteOperation},
     version::Content,
 };
+use tokio::sync::watch;
 
 use super::{
     bucket_sizes::{BucketSizes, CountProgress},
@@ -25,8 +27,10 @@ use super::{
     state::{CommitEffects, Shard, shard_name},
 };
 use crate::{
+    bug::{self, Bug},
     disk::ballast::Ballast,
     error,
+    feed::Heads,
     format::{changeset::Changeset, partitioning::partition_id},
     group_commit::{polling::Polling, queue::Payload, replies::GroupReplies},
     lmdb::{
@@ -61,6 +65,17 @@ pub(super) struct Writer {
     pub(super) polling: Polling,
     /// Off only for measuring the cost of hash trees.
     pub(super) updates_trees: bool,
+    pub(super) feed: FeedState,
+}
+
+/// What a writer knows of the feed's logs besides their heads.
+pub(super) struct FeedState {
+    /// Random for each start of the writer.
+    pub(super) run: u64,
+    pub(super) changed: watch::Sender<()>,
+    pub(super) trimmed_at: Instant,
+    /// Since then.
+    pub(super) appended_bytes: u64,
 }
 
 /// An operation with its number in the group.
@@ -138,8 +153,10 @@ impl Writer {
         let is_delete = admitted.iter().all(|(_, operation)| is_admitted(Pressure::Hard, operation));
         let records: u64 = admitted.iter().map(|(_, operation)| writes_of(operation)).sum();
         self.group_bytes = admitted.iter().map(|(_, operation)| operation.payload_bytes() as u64).sum();
+        // A record can be in two logs. Each grows in one place, and has a head.
+        let logs = (shard.feed_logs.heads().len() as u64).min(records + 1);
         let need = SpaceNeeded {
-            writes: records * self.entries_per_write() as u64,
+            writes: records * self.entries_per_write() as u64 + 2 * logs,
             bytes: self.group_bytes + checkpoint_bytes(admitted.len(), pressure),
             is_delete,
             only_frees: is_delete && !admitted.iter().any(|(_, operation)| restores(operation)),
@@ -154,6 +171,7 @@ impl Writer {
         let mut batch = self.replica.begin();
         rows.prefetch(&admitted.iter().map(|(_, operation)| operation.store_key()).collect::<Vec<_>>());
         for (number, operation) in &admitted {
+            rows.log_changes(is_logged(operation));
             if let Some(minted) = batch.apply(&mut rows, operation.clone()).map_err(aborted_by_rows)? {
                 replies.mint(*number, minted);
             }
@@ -170,12 +188,19 @@ impl Writer {
             let position = rows.position_after(&shard.forest());
             rows.put_bucket_sizes(&sizes, position).map_err(|error| aborted_by_rows(error.into()))?;
         }
-        let (changes, committed) = rows.finish();
+        let logged = rows.take_logged(self.feed.run);
+        let (mut changes, committed) = rows.finish();
+        self.feed.appended_bytes += logged.changes.bytes() as u64;
+        match bug::is_on(Bug::FeedEntryAfterCommit) {
+            true => _ = shard.tables.overlays.add(logged.changes),
+            false => changes.extend(logged.changes),
+        }
         self.group_bytes = changes.bytes() as u64;
         self.log.prepare_excess(&mut self.space, &need, &changes)?;
         let committing = shard.committing();
         replies.show_minted();
         commit_changes(changes, &shard, &mut self.log, &self.space)?;
+        self.publish_logs(logged.heads);
         shard.publish(&committed);
         drop(committing);
         if !is_delete {
@@ -191,6 +216,13 @@ impl Writer {
         self.bucket_sizes_changed(sizes);
         self.written(&committed);
         Ok(())
+    }
+
+    pub(super) fn publish_logs(&self, heads: Heads) {
+        if !heads.is_empty() {
+            self.shard.feed_logs.publish(heads);
+            self.feed.changed.send_replace(());
+        }
     }
 
     pub(super) fn gauge(&self, usage: &SpaceUsage) {

@@ -11,11 +11,13 @@ use std::{
 
 use dynamo::replica::{Limits, Nonce, Replica, ReplicaReply, WriteOperation};
 use journal::Journal;
+use tokio::sync::watch;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     bucket_sizes::{BucketSizes, CountProgress},
     state::{Shard, shard_name},
-    writer::Writer,
+    writer::{FeedState, Writer},
 };
 use crate::{
     config::StoreConfig,
@@ -57,6 +59,7 @@ pub(crate) fn start(
     shard: Arc<Shard>,
     journal: Journal,
     ballast: Arc<Ballast>,
+    feed_changed: watch::Sender<()>,
 ) -> Result<JoinHandle<()>, OpenError> {
     let path = shard.tables.current().env.path().to_owned();
     let mut nonce = [0; 32];
@@ -84,6 +87,7 @@ pub(crate) fn start(
         group_bytes: 0,
         polling: Polling::new(config.busy_poll),
         updates_trees,
+        feed: FeedState { run: xxh3_64(&nonce), changed: feed_changed, trimmed_at: Instant::now(), appended_bytes: 0 },
     };
     let run = move || writer.run_guarded();
     #[cfg(test)]
@@ -154,6 +158,7 @@ impl Writer {
     }
 
     fn serve(&mut self, group: Group<WriteOperation>) {
+        self.configure_feeds();
         for RowsRequest { rows, answer } in group.adoptions {
             // The caller may have stopped waiting; the rows exist all the same.
             let _ = answer.send(self.adopt(&rows));

@@ -1,0 +1,127 @@
+//! Selects the buckets whose changes are logged ([`crate::feed`]), and reads their logs.
+
+use std::{
+    collections::BTreeMap,
+    ops::ControlFlow,
+    sync::{Arc, atomic::Ordering},
+};
+
+use bytes::Bytes;
+use dynamo::{
+    feed::log::{ALL_BUCKETS, Entry, PAGE_ENTRIES_MAX, Page, Request},
+    layout::{PARTITION_BITS_MAX, bucket_of},
+    operation::{ErrorCode, Failure},
+};
+use tokio::sync::watch;
+
+use super::store::Store;
+use crate::{
+    error::{self, StorageErrorKind},
+    feed::Head,
+    format::partitioning::first_key,
+    wal::read_view::ReadError,
+};
+
+/// A page ends after this many entries, however few are selected: a few milliseconds.
+const EXAMINED_MAX: usize = 4 * PAGE_ENTRIES_MAX as usize;
+
+impl Store {
+    /// Selects the logs to keep, by bucket or [`ALL_BUCKETS`]. Until the first call, the stored ones continue. They
+    /// stay off until the directory has format 7, because older releases write without logging. Does not block.
+    pub fn set_feeds(&self, retentions_ms: BTreeMap<String, u64>) {
+        let retentions_ms = Arc::new(retentions_ms);
+        for shard in self.shards() {
+            *shard.feed_logs.retentions_ms() = Arc::clone(&retentions_ms);
+            shard.feed_logs.is_outdated.store(true, Ordering::Release);
+            shard.queue.wake();
+        }
+    }
+
+    /// The longest retention of any log.
+    pub fn feed_retention_ms(&self) -> Option<u64> {
+        self.shard(0).feed_logs.retentions_ms().values().copied().max()
+    }
+
+    /// The size of all logs.
+    pub fn feed_bytes(&self) -> u64 {
+        self.shards().map(|shard| shard.feed_logs.heads().values().map(|head| head.bytes).sum::<u64>()).sum()
+    }
+
+    /// Notifies of every change of a log.
+    pub fn feed_changes(&self) -> watch::Receiver<()> {
+        self.feed_changed.subscribe()
+    }
+
+    /// The entries and positions of a page. It includes every change that was acknowledged before the call.
+    pub fn read_feed(&self, request: &Request) -> Result<Page, Failure> {
+        let (name, heads) = self.feed_heads(&request.bucket)?;
+        let end: Vec<_> = heads.iter().map(|head| head.bounds.last).collect();
+        let mut after = request.after.clone();
+        after.resize(end.len(), Default::default());
+        // The logs of the other shards have nothing for this segment.
+        let partitions = request.segment.partitions(PARTITION_BITS_MAX);
+        let [first, last] =
+            [partitions.start, partitions.end - 1].map(|at| self.shard_of(&first_key(at, PARTITION_BITS_MAX)));
+        after[..first].copy_from_slice(&end[..first]);
+        after[last + 1..].copy_from_slice(&end[last + 1..]);
+
+        let unread: Vec<_> = (first..=last).filter(|at| after[*at] != end[*at]).take(request.limit as usize).collect();
+        let mut page = Page { next: after.clone(), end, ..Page::default() };
+        for &at in &unread {
+            let (shard, head) = (self.shard(at), &heads[at]);
+            let (mut wanted, mut budget) = (request.limit as usize / unread.len(), EXAMINED_MAX / unread.len());
+            let is_intact = shard.tables.view().map_err(ReadError::from).and_then(|view| {
+                head.read(&view, name.as_bytes(), after[at], |raw| {
+                    let is_of_bucket = name == request.bucket || bucket_of(raw.bucket) == request.bucket.as_bytes();
+                    if is_of_bucket && request.segment.contains_key(raw.bucket, raw.key) {
+                        let [bucket, key] = [raw.bucket, raw.key].map(Bytes::copy_from_slice);
+                        page.entries.push(Entry {
+                            bucket,
+                            key,
+                            digest: raw.digest,
+                            shard: shard.number,
+                            position: raw.position,
+                        });
+                        wanted -= 1;
+                    }
+                    (page.next[at], budget) = (raw.position, budget - 1);
+                    if wanted == 0 || budget == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+                })
+            });
+            match is_intact {
+                Ok(true) => {}
+                Ok(false) => {
+                    let is_trimmed = after[at].index < head.bounds.trimmed.index;
+                    after[at] = if is_trimmed { head.bounds.trimmed } else { head.bounds.last };
+                    page.gap = page.gap.max(Some(if is_trimmed { head.trimmed_epoch } else { u64::MAX }));
+                }
+                Err(cause) if cause.kind() == StorageErrorKind::Damage => {
+                    return Err(error::unreadable(&shard.damaged(cause.to_string())));
+                }
+                Err(cause) => return Err(error::unreadable(&cause.to_string())),
+            }
+        }
+        if page.gap.is_some() {
+            return Ok(Page { next: after, entries: Vec::new(), ..page });
+        }
+        // Interleaved, the pages of different owners have similar orders, and a consumer recognizes more duplicates.
+        page.entries.sort_by_key(|entry| entry.position.index - after[usize::from(entry.shard)].index);
+        Ok(page)
+    }
+
+    /// The name of the log that has a bucket's changes, and its head in each shard.
+    fn feed_heads<'n>(&self, bucket: &'n str) -> Result<(&'n str, Vec<Head>), Failure> {
+        let is_wanted = |name: &&str| self.shard(0).feed_logs.retentions_ms().contains_key(*name);
+        let Some(name) = [bucket, ALL_BUCKETS].into_iter().find(is_wanted) else {
+            let message = format!(
+                "the change feed of bucket {bucket} is not enabled; nothing was read. Enable it with the bucket option \
+                 `feed`, as in `quorate bucket set {bucket} --feed 1d`"
+            );
+            return Err(Failure::with_message(ErrorCode::InvalidRequest, message));
+        };
+        let heads = self.shards().map(|shard| shard.feed_logs.heads().get(name.as_bytes()).copied());
+        let heads: Option<Vec<Head>> = heads.map(|head| head.filter(|head| head.retention_ms > 0)).collect();
+        let starting = Failure::new(ErrorCode::Unavailable, "this node has yet to start the change log; try again");
+        Ok((name, heads.ok_or(Failure { retryable: true, ..starting })?))
+    }
+}
