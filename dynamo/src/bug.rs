@@ -9,7 +9,7 @@ macro_rules! bugs {
     ($($(#[doc = $what:literal])+ $name:ident,)+) => {
         /// A known mistake that can be switched on.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        #[repr(u8)]
+        #[repr(u16)]
         pub enum Bug {
             $($(#[doc = $what])+ $name,)+
         }
@@ -475,6 +475,34 @@ bugs! {
     HintStrippedByOwnClock,
     /// A commit takes what is staged now, although the operator reviewed another plan.
     ChangedPlanCommitted,
+    /// An owner does not log the records that it merges.
+    FeedSkipsRepairs,
+    /// A new owner does not log the records that it receives.
+    FeedSkipsMovedRecords,
+    /// A node does not report that unread entries of its log were trimmed.
+    FeedTrimUnnoticed,
+    /// A feed delivers one owner's record.
+    FeedDeliversLocalRecord,
+    /// A feed reads at `quorum`, so a later read can return an older state.
+    FeedReadNotAtomic,
+    /// A feed's read does not include the owner that logged the change.
+    FeedReadOmitsLogOwner,
+    /// A feed has several reads of a key in flight.
+    FeedReadsOverlap,
+    /// A feed's token passes an entry before its event is consumed.
+    FeedCursorBeforeDelivery,
+    /// A feed reads a new owner's log from its end.
+    FeedNewLogStartsAtEnd,
+    /// A feed has caught up when it has read one owner's log.
+    FeedPassReadsOneOwner,
+    /// A feed reads only the current owners, which know nothing of keys that were reaped earlier.
+    FeedIgnoresEarlierOwners,
+    /// A feed's pass continues under a new layout, and its token takes the new epoch.
+    FeedEpochAtPassEnd,
+    /// A feed takes its positions after it has scanned the existing values.
+    FeedPositionsAfterScan,
+    /// A feed skips the scan of an owner whose position it takes.
+    FeedScanOmitsLogOwner,
 }
 
 /// Whether this failpoint is switched on.
@@ -491,23 +519,23 @@ pub use bank::{is_on, switch};
 
 #[cfg(all(feature = "bug-bank", not(test)))]
 mod bank {
-    use core::sync::atomic::{AtomicU8, Ordering};
+    use core::sync::atomic::{AtomicU16, Ordering};
 
     use super::Bug;
 
-    const NONE: u8 = u8::MAX;
+    const NONE: u16 = u16::MAX;
 
     /// At most one at a time: a run with two would not say which was caught.
-    static ON: AtomicU8 = AtomicU8::new(NONE);
+    static ON: AtomicU16 = AtomicU16::new(NONE);
 
     /// Whether this failpoint is switched on.
     pub fn is_on(bug: Bug) -> bool {
-        ON.load(Ordering::Relaxed) == bug as u8
+        ON.load(Ordering::Relaxed) == bug as u16
     }
 
     /// Switches this failpoint on in the whole process, or all off.
     pub fn switch(bug: Option<Bug>) {
-        ON.store(bug.map_or(NONE, |bug| bug as u8), Ordering::Relaxed);
+        ON.store(bug.map_or(NONE, |bug| bug as u16), Ordering::Relaxed);
     }
 }
 

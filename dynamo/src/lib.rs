@@ -25,6 +25,7 @@ pub mod coordinator;
 pub mod crdt;
 pub mod departures;
 pub mod exchange;
+pub mod feed;
 pub mod group;
 pub mod handoff;
 pub mod hedging;

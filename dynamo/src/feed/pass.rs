@@ -1,0 +1,174 @@
+//! Passes: whose logs a consumer must read to their ends before it has caught up, and when it needs a reset instead.
+//!
+//! A majority of owners that [are complete](crate::peer::PartitionStatus::is_complete) has logged every acknowledged
+//! write, except those to keys that were reaped before a move. All owners of that time have logged the latter, so one
+//! owner of each earlier configuration is enough. While too few owners are complete, a majority of every configuration
+//! since the ring was last settled will do.
+
+use alloc::{collections::BTreeSet, vec::Vec};
+
+use super::{Cursor, Event, Feed, Output, PAUSE_MS, log::Configuration, source::Source};
+use crate::{
+    bug::{self, Bug},
+    ident::NodeId,
+    layout::{Layout, MemberState},
+    tick::Tick,
+};
+
+/// The time between passes while nothing changes. Each one renews the token.
+const IDLE_MS: u64 = 10_000;
+
+/// How long a pass waits for a page that it does not need. Skipping a node repeats events after the next resume.
+pub(super) const PATIENCE_MS: u64 = 1_000;
+
+impl Feed {
+    /// Takes the configurations of a new layout, and abandons the pass.
+    pub(super) fn enter_layout(&mut self) {
+        let partitions = self.options.segment.partitions(self.layout.partition_bits);
+        self.current = partitions.map(|partition| configuration(&self.layout, partition)).collect();
+        if self.is_anchoring {
+            self.head.epoch = self.layout.epoch;
+        }
+        if !(self.is_passing && bug::is_on(Bug::FeedEpochAtPassEnd)) {
+            let has_none = self.head.epoch == self.layout.epoch || bug::is_on(Bug::FeedIgnoresEarlierOwners);
+            (self.earlier, self.is_passing, self.has_news) = (has_none.then(Vec::new), false, true);
+        }
+        self.follow_owners();
+    }
+
+    /// Reads from the owners of all configurations that matter, and from no other nodes.
+    pub(super) fn follow_owners(&mut self) {
+        let mut owners: BTreeSet<NodeId> = self.configurations().flat_map(|set| &set.owners).copied().collect();
+        if self.earlier.is_none() {
+            owners.extend(self.sources.keys());
+        }
+        let members =
+            self.layout.members.iter().filter(|it| matches!(it.state, MemberState::Active | MemberState::Leaving));
+        let followed: BTreeSet<NodeId> = members.map(|member| member.id).filter(|id| owners.contains(id)).collect();
+        // A token from a newer layout may name nodes that this one lacks.
+        self.sources.retain(|node, _| followed.contains(node) || self.head.epoch > self.layout.epoch);
+        let starts_at_end = self.is_anchoring || self.head.is_syncing || bug::is_on(Bug::FeedNewLogStartsAtEnd);
+        for node in followed {
+            let source = self.sources.entry(node).or_insert_with(|| Source::new(None));
+            if source.fetched.is_none() && !starts_at_end {
+                *source = Source::new(Some(Cursor::default()));
+            }
+        }
+        let reads = self.sources.values().filter_map(|source| source.read.as_ref());
+        self.busy = reads.flat_map(|read| &read.keys).map(|key| key.name).collect();
+    }
+
+    /// When the next pass begins, if the application waits for one.
+    pub(super) fn pass_due(&self) -> Option<Tick> {
+        let pause_ms = if self.has_news { PAUSE_MS } else { IDLE_MS };
+        let is_needed = !self.is_passing && (self.is_wanted || self.is_anchoring);
+        is_needed.then(|| self.pass_ended.map_or(Tick(0), |ended| ended.after(pause_ms)))
+    }
+
+    pub(super) fn begin_pass(&mut self) {
+        (self.passes, self.is_passing) = (self.passes + 1, true);
+        for source in self.sources.values_mut() {
+            source.reached = None;
+            source.fetch.take_if(|fetch| fetch.is_held);
+        }
+    }
+
+    /// Ends the pass if enough logs were read, or resets the feed if there will never be enough.
+    pub(super) fn judge_pass(&mut self, now: Tick) {
+        let gaps = self.nodes(|node, source| {
+            source.gap() > 0 && self.configurations().any(|set| set.epoch <= source.gap() && set.owners.contains(&node))
+        });
+        let intact = self.nodes(|node, _| !gaps.contains(&node));
+        if !gaps.is_empty() && !self.current.iter().all(|set| has_majority(set, &intact)) {
+            return self.reset();
+        }
+        let is_late =
+            |source: &Source| source.fetch.is_some_and(|fetch| !fetch.is_held && now.since(fetch.sent) >= PATIENCE_MS);
+        // A feed that starts without a node later reads all of its log, so it tries a little harder.
+        let has_failed = |source: &Source| source.failures > if source.fetched.is_none() { 2 } else { 0 };
+        if !self.sources.values().all(|source| source.reached.is_some() || has_failed(source) || is_late(source)) {
+            return;
+        }
+        let read = self.nodes(|node, source| source.reached.is_some() && intact.contains(&node));
+        if !self.current.iter().all(|set| has_majority(set, &read)) {
+            return;
+        }
+        let Some(earlier) = &self.earlier else {
+            if self.sources.values().all(|source| source.reached.is_some() || source.is_down()) {
+                self.reset();
+            }
+            return;
+        };
+        let has_one_of =
+            |nodes: &BTreeSet<NodeId>| earlier.iter().all(|set| set.owners.iter().any(|it| nodes.contains(it)));
+        if !self.are_complete(&read) {
+            let is_settled = self.head.is_settled && !self.head.is_syncing;
+            if self.is_anchoring || is_settled && earlier.iter().all(|set| has_majority(set, &read)) {
+                self.end_pass(now);
+            }
+        } else if has_one_of(&read) {
+            let full = self.nodes(|_, source| source.reached.as_ref().is_some_and(Vec::is_empty));
+            self.head.is_settled = self.head.is_settled && earlier.is_empty()
+                || self.current.iter().flat_map(|set| &set.owners).all(|owner| full.contains(owner));
+            (self.head.epoch, self.earlier) = (self.layout.epoch, Some(Vec::new()));
+            self.end_pass(now);
+        } else {
+            // The layout lists a node as leaving until its next change, although it may have been switched off for good.
+            let is_active = |node| self.layout.index_of(node).is_some_and(|index| self.layout.is_active(index));
+            if !has_one_of(&self.nodes(|node, source| intact.contains(&node) && (!source.is_down() || is_active(node))))
+            {
+                self.reset();
+            }
+        }
+    }
+
+    /// Whether the pass can't end without a node whose last call has failed.
+    pub fn is_blocked(&self) -> bool {
+        let healthy = self.nodes(|_, source| source.failures == 0);
+        !self.current.iter().all(|set| has_majority(set, &healthy))
+    }
+
+    /// Whether these nodes include a majority of complete owners for each partition that one of them is receiving.
+    fn are_complete(&self, read: &BTreeSet<NodeId>) -> bool {
+        let lacks = |node: &NodeId| self.sources.get(node).and_then(|it| it.reached.as_deref()).unwrap_or_default();
+        read.iter().flat_map(lacks).filter(|partition| **partition < self.layout.partitions()).all(|partition| {
+            let set = configuration(&self.layout, *partition);
+            let complete = set.owners.iter().filter(|owner| read.contains(owner) && !lacks(owner).contains(partition));
+            has_majority(&set, &complete.copied().collect())
+        })
+    }
+
+    fn end_pass(&mut self, now: Tick) {
+        let markers = [self.head.is_syncing.then_some(Event::Synced), (!self.is_anchoring).then_some(Event::CaughtUp)];
+        // The other logs have made up for the gaps that were known when the pass began.
+        self.sources.values_mut().filter(|source| source.gap_pass < self.passes).for_each(Source::clear_gap);
+        self.has_news = self.is_anchoring || self.sources.values().any(|source| source.gap() > 0);
+        self.is_wanted &= self.is_anchoring;
+        self.has_unread_pass = !self.is_anchoring;
+        (self.head.is_syncing, self.is_anchoring, self.is_passing, self.pass_ended) = (false, false, false, Some(now));
+        self.follow_owners();
+        let mut token = self.head.clone();
+        token.cursors.extend(self.sources.iter().filter_map(|(node, source)| Some((*node, source.done.clone()?))));
+        let [synced, caught_up] = markers.map(|marker| marker.map(Output::Event));
+        self.output.extend([synced, Some(Output::Token(token)), caught_up].into_iter().flatten());
+    }
+
+    fn configurations(&self) -> impl Iterator<Item = &Configuration> {
+        self.current.iter().chain(self.earlier.iter().flatten())
+    }
+
+    fn nodes(&self, is_wanted: impl Fn(NodeId, &Source) -> bool) -> BTreeSet<NodeId> {
+        self.sources.iter().filter(|(node, source)| is_wanted(**node, source)).map(|(node, _)| *node).collect()
+    }
+}
+
+fn configuration(layout: &Layout, partition: u32) -> Configuration {
+    let mut owners: Vec<NodeId> = layout.owners(partition).filter_map(|owner| Some(layout.member(owner)?.id)).collect();
+    owners.sort_unstable();
+    Configuration { epoch: layout.spans.of(partition).since, owners }
+}
+
+fn has_majority(set: &Configuration, nodes: &BTreeSet<NodeId>) -> bool {
+    let minority = if bug::is_on(Bug::FeedPassReadsOneOwner) { 0 } else { set.owners.len() / 2 };
+    set.owners.iter().filter(|owner| nodes.contains(owner)).count() > minority
+}
