@@ -4,7 +4,7 @@ use bytes::Bytes;
 use dynamo::{
     hlc,
     ident::OpId,
-    layout::View,
+    layout::{ConflictRule, View},
     operation::{Address, ErrorCode},
     record,
     replica::{
@@ -52,6 +52,26 @@ fn under(view: View, operation: WriteOperation) -> WriteOperation {
             WriteOperation::Reap { view, store_key, digest, clock }
         }
         moving @ WriteOperation::Move(_) => moving,
+    }
+}
+
+#[test]
+fn an_undelete_conflicts_with_a_value_and_loses_to_a_put_that_it_missed() {
+    for is_reaped in [false, true] {
+        let (address, mut node, mut other) = key_and_two_nodes();
+        let mut undelete = Write { wall_ms: 9_000, ..write(value("old"), MintBasis::Local) };
+        undelete.fencing.undeletes = Some(hlc::clock_of(500));
+        if !is_reaped {
+            node.mint(delete(&address));
+        }
+        let newer = other.mint(mint(&address, Write { wall_ms: 2_000, ..write(value("new"), MintBasis::Local) }));
+        assert_eq!(refused(other.apply(mint(&address, undelete.clone()))), ErrorCode::Conflict);
+        let winner = |node: &Node| node.object(&address).siblings(ConflictRule::LastWriterWins, 0).remove(0).value;
+        node.mint(mint(&address, undelete));
+        assert_eq!(winner(&node), "old");
+        node.merge(&address, &newer.record);
+        assert_eq!(winner(&node), "new");
+        assert_eq!(shown(&node.object(&address)), ["new", "old"]);
     }
 }
 
