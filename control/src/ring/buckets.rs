@@ -32,8 +32,7 @@ const ATTEMPTS: usize = 16;
 /// Has the properties of a bucket decided; the result has no changes if it has them already. The caller announces the layout
 /// ([`super::rollout`]).
 ///
-/// Staged changes stay staged, but the operator's plan is outdated. So while anything is staged, a bucket may only get its first
-/// properties, which applications do when they start.
+/// Staged changes stay staged, but the operator's plan is outdated.
 pub async fn set_bucket(host: &impl Host, change: SetBucket, author: &str) -> Result<CommitResult, Failure> {
     let request = Arc::new(BucketRequest {
         change,
@@ -174,14 +173,13 @@ impl BucketRequest {
             let message = format!("the properties of {name} were changed concurrently; nothing was done");
             return Err(Failure::with_message(ErrorCode::Conflict, message));
         }
-        let is_in_the_way = |change: &Change| {
-            current != BucketProperties::default()
-                || matches!(change, Change::Bucket { name: other, .. } if other == name)
-        };
-        if pending.iter().any(is_in_the_way) {
-            let message = "ring changes are staged; nothing was done. Try again after an operator has committed or \
-                           cleared them";
-            return Err(refused(message.to_owned()));
+        // A reset discards the staged change instead: it ends a drop, whose keys are already deleted.
+        let is_staged = pending.iter().any(|it| matches!(it, Change::Bucket { name: other, .. } if other == name));
+        if is_staged && *properties != BucketProperties::default() {
+            return Err(refused(format!(
+                "other properties are staged for {name}; nothing was done. Commit them, or run `quorate ring stage \
+                 undo --bucket {name}`"
+            )));
         }
         Ok(true)
     }

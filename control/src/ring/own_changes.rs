@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dynamo::{
+    autopilot::nodes_to_probe,
     layout::{Layout, Member},
     operation::Failure,
     staging::{Change, Subject},
@@ -10,7 +11,10 @@ use dynamo::{
 use schema::convert::CommitRequest;
 
 use super::{commit, plan};
-use crate::{ClusterState, Host, survey::collect_reports_from};
+use crate::{
+    ClusterState, Host,
+    survey::{catch_up, collect_reports_from},
+};
 
 const LOG: &str = "server::membership::own_changes";
 
@@ -31,6 +35,25 @@ pub async fn commit_alone(host: &impl Host) -> bool {
             false
         }
     }
+}
+
+/// Cancels the joins that other processes requested at this member's address, as after a boot without its volume. They have
+/// ended, since this one has the address, and the next plan would replace this member by one of them.
+pub async fn cancel_displaced_joins(host: &impl Host) -> Result<(), Failure> {
+    let known = host.members();
+    let is_asked = |member| !known.is_large() || known.is_acceptor(member);
+    let survey = collect_reports_from(host, is_asked).await?;
+    catch_up(host, survey.epoch()).await;
+    let (layout, address) = (host.layout(), host.address());
+    let mut displaced = nodes_to_probe(&layout, &survey.staged);
+    displaced.retain(|new| layout.index_of(new.id).is_none() && new.addresses.contains(&address));
+    if displaced.is_empty() || layout.epoch < survey.epoch() {
+        return Ok(());
+    }
+    let undo = displaced.iter().map(|new| Change::Undo(Subject::Node(new.id))).collect();
+    host.blocking(move |host| host.stage_changes(undo)).await?;
+    tracing::info!(target: LOG, "canceled the join that an earlier process requested at this node's address");
+    collect_reports_from(host, is_asked).await.map(drop)
 }
 
 /// Stages changes and sends them to the members until one of them has answered.

@@ -7,7 +7,7 @@ use admin::{
     status::{self, ClusterReport, Health, are_all_serving, is_serving, warnings},
 };
 use clap::Args;
-use dynamo::layout::MemberState;
+use dynamo::{layout::MemberState, staging::Change};
 use reports::{names::list, upgrade::Stage};
 
 use super::{
@@ -166,7 +166,7 @@ fn moves(found: &ClusterReport) -> Vec<String> {
     {
         lines.push(format!(
             "replaced: {} will stay in the ring until locked out. If their data is permanently lost, run quorate reap \
-             --yes once all other nodes respond",
+             --yes --only-lock-out once all other nodes respond",
             list(&found.replaced)
         ));
     }
@@ -176,6 +176,9 @@ fn moves(found: &ClusterReport) -> Vec<String> {
         let changes: Vec<String> = staging.staged.iter().map(|change| names.describe(change)).collect();
         let next = if found.autopilot.is_some() { "" } else { "; next: quorate ring plan" };
         lines.push(format!("staged: {}{next}", changes.join("; ")));
+    }
+    if staging.staged.iter().any(|change| matches!(change, Change::Join(_))) {
+        lines.push("joining: if a new node is gone, cancel its join with quorate ring stage undo NAME".to_owned());
     }
     if staging.moving > 0 {
         lines.push(format!(

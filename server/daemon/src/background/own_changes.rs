@@ -7,7 +7,7 @@ use std::{net::SocketAddr, sync::atomic::Ordering};
 use control::{
     ClusterState, Host, Peers,
     members::is_present,
-    ring::own_changes::{RETRY_INTERVAL, commit_alone, publish},
+    ring::own_changes::{RETRY_INTERVAL, cancel_displaced_joins, commit_alone, publish},
 };
 use dynamo::{
     autopilot::nodes_to_probe,
@@ -27,6 +27,9 @@ pub(crate) async fn announce(host: &NodeHost) {
     }
     if layout.index_of(host.id).is_some() {
         announce_address(host, &layout).await;
+        if let Err(failure) = cancel_displaced_joins(host).await {
+            tracing::warn!(target: LOG, why = %failure.message, "could not check for abandoned joins");
+        }
     } else if !host.config.join.through.is_empty() && !host.was_member() {
         publish(host, &layout, &changes(host, &layout)).await;
         tracing::info!(target: LOG, node = %host.id, "this node is staged to join the ring; next: quorate ring plan, unless the autopilot is on");
