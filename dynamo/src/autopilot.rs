@@ -235,6 +235,10 @@ impl Autopilot {
             let remaining = |timers: &Timers, id| timers.remaining_ms(id, seen.now, policy.join_delay_ms);
             let absence_ms = if bug::is_on(Bug::ReplacesLiveNode) { 0 } else { remaining(&self.absent, old.id) };
             match absence_ms.max(remaining(&self.answering, new.id)) {
+                // It may only have booted without its volume.
+                _ if old.addresses == new.addresses && seen.has(Mark::Maintenance, old) => {
+                    wait = Some(Wait::Maintenance(old.name.clone()));
+                }
                 0 if replaced.contains(&old.id) => {}
                 0 => {
                     replaced.push(old.id);

@@ -123,7 +123,14 @@ pub fn store(local: &impl ClusterState, action: &AutopilotAction) -> Result<(), 
         AutopilotAction::Resume => vec![Policy::pause(false)],
         AutopilotAction::Leave { nodes, all_except } => request_leave(local, policy, nodes, *all_except)?,
         AutopilotAction::Join { nodes } => {
-            nodes.iter().filter(|name| !is_active(&layout, name)).try_for_each(|name| invite(local, name))?;
+            // A replaced node may be back at the address of its successor, which then can't run.
+            let has_predecessor = |name: &str| {
+                layout.members.iter().any(|it| it.state != MemberState::Active && is_named(&layout, it, name))
+            };
+            nodes
+                .iter()
+                .filter(|name| !is_active(&layout, name) || has_predecessor(name))
+                .try_for_each(|name| invite(local, name))?;
             marks(Mark::Leave, &layout, select(&layout, nodes, false), false)
         }
         AutopilotAction::Maintenance { nodes, undo } => {

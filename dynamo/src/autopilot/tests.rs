@@ -250,6 +250,16 @@ fn a_newcomer_that_stops_answering_blocks_nothing_and_waits_again() {
 }
 
 #[test]
+fn a_node_in_maintenance_is_not_replaced_when_it_starts_without_its_data() {
+    let mut cluster = Cluster::new(3);
+    cluster.mark(Mark::Maintenance, 2, true);
+    cluster.wipe(2, 3);
+    cluster.expect(&[(0, "maintenance"), (JOIN_MS, "maintenance")]);
+    cluster.mark(Mark::Maintenance, 2, false);
+    cluster.expect(&[(0, "replace")]);
+}
+
+#[test]
 fn a_wiped_node_of_three_replaces_itself_and_is_forgotten_only_after_a_lock_out() {
     let mut cluster = Cluster::new(3);
     cluster.wipe(2, 3);

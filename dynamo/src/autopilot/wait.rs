@@ -97,7 +97,10 @@ impl fmt::Display for Wait {
             Self::Outage(nodes) => {
                 format!("too many nodes are down to remove any ({}); check the network", nodes.join(", "))
             }
-            Self::Maintenance(node) => format!("{node} is down, but is marked for maintenance"),
+            Self::Maintenance(node) => format!(
+                "{node} is down, but is marked for maintenance; if its data is lost, run `quorate node maintenance \
+                 {node} --undo`"
+            ),
             Self::RemovalDelay { node, remaining_ms } => {
                 format!("{node} is down, and is due for removal in {}", duration(*remaining_ms))
             }

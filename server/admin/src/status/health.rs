@@ -222,6 +222,13 @@ impl Missing<'_> {
     fn recovery_advice(&self) -> String {
         let away = self.away();
         let who = list(&names(away.iter().copied()));
+        let mut former = self.nodes.iter().filter(|node| node.answer.is_ok() && !self.layout.is_active(node.index));
+        if let Some(NodeStatus { name, .. }) = former.find(|old| away.iter().any(|new| new.address == old.address)) {
+            return format!(
+                "{name} was replaced, but runs at the address of its successor: run quorate node join {name}. \
+                 Otherwise start {who}, or replace any node that is permanently lost"
+            );
+        }
         // A staged change moves or replaces it.
         let is_awaited = |node: &&NodeStatus| {
             let id = self.layout.member(node.index).map(|member| member.id);
@@ -237,6 +244,23 @@ impl Missing<'_> {
             "The change staged for {who} fixes this: commit it (quorate ring plan). Otherwise replace any node that \
              is permanently lost"
         )
+    }
+
+    /// For the cases in which an ordinary replacement is needless or impossible.
+    fn further_advice(&self) -> impl Iterator<Item = String> {
+        let is_displaced = |node: &&NodeStatus| {
+            self.staged.iter().any(|it| matches!(it, Change::Join(new) if new.addresses.contains(&node.address)))
+        };
+        let empty = names(self.away().into_iter().filter(is_displaced));
+        let volume = (!empty.is_empty())
+            .then(|| format!(". If {} only started without its volume, restart it with the volume", list(&empty)));
+        let down = silent(self.nodes).filter(|node| self.layout.electors.contains(&node.index)).count();
+        let acceptors = (2 * down >= self.layout.electors.len()).then(|| {
+            ". Ring and bucket changes lack a majority of the acceptors; if those are permanently lost, see quorate \
+             ring commit --help for --without-acceptors"
+                .to_owned()
+        });
+        volume.into_iter().chain(acceptors)
     }
 
     fn without_writes(&self) -> Vec<String> {
@@ -268,7 +292,8 @@ impl Health {
         let missing = Missing { layout, nodes, losses, apart, staged };
         let outage = missing.outage().map(|text| (Risk::Outage, text));
         let risk = outage.or_else(|| missing.risk().map(|text| (Risk::Degraded, text)));
-        let (risk, text) = risk.unwrap_or_else(|| (Risk::Nothing, describe_healthy(layout, nodes)));
+        let (risk, mut text) = risk.unwrap_or_else(|| (Risk::Nothing, describe_healthy(layout, nodes)));
+        text.extend(missing.further_advice());
         let (away, apart) = (names(missing.away().into_iter()), apart.map_or(0, |apart| apart.partitions));
         Self { risk, text, partitions: layout.partitions(), losses: *losses, away, apart }
     }
