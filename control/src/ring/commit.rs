@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use dynamo::{
     bug::{self, Bug},
-    layout::{Layout, MemberState},
+    layout::{Layout, Member, MemberState},
     operation::{ErrorCode, Failure},
     planner::{Plan, plan_hash},
     proposer::ProposalOutcome,
@@ -24,6 +24,7 @@ use super::{
 };
 use crate::{
     ClusterState, Host,
+    members::is_present,
     survey::{ANSWER_TIMEOUT, MemberReports, catch_up, collect_reports},
     upgrade,
 };
@@ -31,6 +32,15 @@ use crate::{
 const LOG: &str = "server::membership::committing";
 
 pub async fn commit(host: &impl Host, commit: CommitRequest) -> Result<CommitResult, Failure> {
+    commit_or_recover(host, commit, false).await
+}
+
+/// With `is_recovery`, the operator asserts that the acceptors which do not respond are destroyed.
+pub async fn commit_or_recover(
+    host: &impl Host,
+    commit: CommitRequest,
+    is_recovery: bool,
+) -> Result<CommitResult, Failure> {
     let survey = collect_reports(host).await?;
     catch_up(host, survey.epoch()).await;
     let ring = host.ring();
@@ -63,11 +73,54 @@ pub async fn commit(host: &impl Host, commit: CommitRequest) -> Result<CommitRes
     if !commit.accept_loss {
         check_rejoining(host, &survey, &layout, &plan.layout).await?;
     }
-    let decided = decide(host, layout, &plan.layout).await?;
+    let acceptors = layout.electors.iter().filter_map(|index| layout.member(*index));
+    let has_majority = 2 * acceptors.filter(|member| survey.has_answered(member.id)).count() > layout.electors.len();
+    let decided = match is_recovery && !has_majority {
+        true => decide_alone(host, &survey, &layout, &plan.layout).await?,
+        false => decide(host, layout, &plan.layout).await?,
+    };
     if !host.members().is_large() {
         announce(host).await;
     }
     Ok(decided)
+}
+
+/// Decides a layout without Paxos (decision 85). No remaining member has a later one, and the acceptors can't decide one any
+/// more. Only the first remaining member does this, so that concurrent or repeated requests agree.
+async fn decide_alone(
+    host: &impl Host,
+    survey: &MemberReports,
+    old: &Layout,
+    new: &Layout,
+) -> Result<CommitResult, Failure> {
+    if host.region_role().is_linked {
+        let message = "a linked region can't replace its acceptors; nothing was done. Stop its nodes, run `quorate \
+                       region remove --allow-data-loss` in another region, and add it again empty";
+        return Err(refused(message.to_owned()));
+    }
+    let remaining = || new.members.iter().filter(|member| is_present(member.state));
+    if let Some(Member { name, .. }) = remaining().find(|member| survey.is_away(member.id)) {
+        return Err(refused(format!(
+            "{name} does not respond, and may have a later layout; nothing was done. Start it, or run `quorate ring \
+             stage force-remove {name}`"
+        )));
+    }
+    if new.buckets != old.buckets {
+        let message = "a recovery can't change buckets; nothing was done. Use `quorate ring stage undo --bucket NAME`";
+        return Err(refused(message.to_owned()));
+    }
+    let _turn = host.state().bucket_queue.turn.lock().await;
+    let first = old.members.iter().find(|it| it.state == MemberState::Active && survey.has_answered(it.id));
+    if first.is_none_or(|first| first.id != host.id()) || survey.epoch().max(host.ring().epoch()) != old.epoch {
+        let message = "only the first remaining node can recover the ring, from the latest layout; nothing was done";
+        return Err(Failure { retryable: true, ..Failure::new(ErrorCode::Unavailable, message) });
+    }
+    let layout = new.clone();
+    host.blocking(move |host| host.apply_layout(layout)).await.map_err(Failure::after_another)?;
+    tracing::warn!(target: LOG, epoch = new.epoch, "committed a layout without a majority of the acceptors");
+    // A canceled request may have stored its layout first.
+    let stored = host.layout();
+    Ok(decision(host, &stored, stored.hash() != new.hash()))
 }
 
 /// Refuses to make a quorum depend on leaving nodes that don't respond. If their disks are gone, nothing could show that they

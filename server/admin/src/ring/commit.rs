@@ -12,6 +12,11 @@ use crate::{
 
 /// Proposes a plan, and returns what was decided for its epoch. That may be another plan: see [`conflict`].
 pub async fn propose(connection: &ClusterConnection, commit: CommitRequest) -> Result<CommitResult, AdminError> {
+    prepare_buckets(connection, commit).await?;
+    connection.ask_in_turn(async |node| node.commit(commit).await).await.map_err(undecided)
+}
+
+async fn prepare_buckets(connection: &ClusterConnection, commit: CommitRequest) -> Result<(), AdminError> {
     let layout = connection.layout_since(commit.epoch.saturating_sub(1)).await;
     if layout.epoch < commit.epoch
         && layout.buckets.values().any(|bucket| bucket.conflict_rule == ConflictRule::LastWriterWins)
@@ -24,13 +29,19 @@ pub async fn propose(connection: &ClusterConnection, commit: CommitRequest) -> R
             }
         }
     }
-    connection.ask_in_turn(async |node| node.commit(commit).await).await.map_err(undecided)
+    Ok(())
 }
 
-/// The same, but it is an error if another plan was decided.
+/// Like [`propose`], but it is an error if another plan was decided.
 pub async fn decide(connection: &ClusterConnection, commit: CommitRequest) -> Result<CommitResult, AdminError> {
     let decision = propose(connection, commit).await?;
     if decision.is_conflict { Err(conflict(&decision)) } else { Ok(decision) }
+}
+
+/// Like [`propose`], after a majority of the acceptors was destroyed.
+pub async fn recover(connection: &ClusterConnection, commit: CommitRequest) -> Result<CommitResult, AdminError> {
+    prepare_buckets(connection, commit).await?;
+    connection.ask_in_turn(async |node| node.commit_without_acceptors(commit).await).await.map_err(undecided)
 }
 
 /// The committed changes, the oldest first.

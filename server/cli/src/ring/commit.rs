@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use admin::ring::{
-    commit::{as_json, conflict, hash, history, history_as_json, propose},
+    commit::{as_json, conflict, hash, history, history_as_json, propose, recover},
     staged_plan::{StagingReport, abort, clear, hash_text},
 };
 use clap::Args;
@@ -43,6 +43,11 @@ pub struct CommitCommand {
     #[arg(long = "allow-data-loss", alias = "accept-loss")]
     accept_loss: bool,
 
+    /// Commit although a majority of the acceptors is permanently lost. First run `quorate ring stage force-remove` for
+    /// every node that does not respond, and make sure that they never start again, or the ring splits in two.
+    #[arg(long, requires = "accept_loss")]
+    without_acceptors: bool,
+
     /// Wait until the rebalance has finished.
     #[arg(long)]
     wait: bool,
@@ -69,7 +74,13 @@ pub struct Clear {
 impl CommitCommand {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         let commit = CommitRequest { epoch: self.epoch, plan: self.plan, accept_loss: self.accept_loss };
-        client::block_on(commit_and_wait(&self.cluster, commit, self.wait.then_some(self.wait_timeout)))
+        let timeout = self.wait.then_some(self.wait_timeout);
+        if !self.without_acceptors {
+            return client::block_on(commit_and_wait(&self.cluster, commit, timeout));
+        }
+        let decision =
+            client::with_connection(&self.cluster, async |connection| Ok(recover(connection, commit).await?))?;
+        client::block_on(print_and_wait(&self.cluster, decision, timeout))
     }
 }
 
@@ -82,7 +93,14 @@ pub(crate) async fn commit_and_wait(
     let connection = client::connect(cluster).await?;
     let decision = propose(&connection, commit).await;
     connection.close().await;
-    let decision = decision?;
+    print_and_wait(cluster, decision?, timeout).await
+}
+
+async fn print_and_wait(
+    cluster: &Cluster,
+    decision: CommitResult,
+    timeout: Option<Duration>,
+) -> Result<Exit, CommandError> {
     if decision.is_conflict {
         // Programs get what was decided instead on standard output, too.
         if cluster.output == Output::Json {
