@@ -88,6 +88,8 @@ pub struct Replicator<H> {
     /// Oldest first. Only the last one can be running.
     barriers: RefCell<Vec<reaping::Barrier>>,
     is_checking_empty: Cell<bool>,
+    /// Each command that is adding this ring's first region holds a clone.
+    founders: Rc<()>,
 }
 
 /// This node's state for another region.
@@ -136,6 +138,7 @@ impl<H: Host> Replicator<H> {
             owned: RefCell::default(),
             barriers: RefCell::default(),
             is_checking_empty: Cell::new(false),
+            founders: Rc::default(),
         });
         this.on_list_changed();
         // The previous process may have lost its queues.

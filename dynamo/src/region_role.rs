@@ -1,6 +1,15 @@
 //! What the list of regions means for the coordinators and audits of one ring. [`control::regions`] derives it.
 
-use crate::operation::{ErrorCode, Failure};
+use crate::{
+    operation::{ErrorCode, Failure},
+    version::register::Ballot,
+};
+
+/// The cluster setting with the takeovers that preceded a restore, in decimal.
+pub const SETTING_TAKEOVERS: &str = "lock.takeovers";
+
+/// What a takeover adds to the tokens of locks: 34 years of clock. Over 120 takeovers fit in a signed 64-bit integer.
+const TOKENS_PER_TAKEOVER: u64 = 1 << 56;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RegionRole {
@@ -19,6 +28,8 @@ pub struct RegionRole {
     pub ballot_base: u64,
     /// The highest clock of the strong keys that earlier primaries have reaped.
     pub floor_clock: u64,
+    /// How often a primary was removed by force.
+    pub takeovers: u64,
 }
 
 impl RegionRole {
@@ -31,7 +42,19 @@ impl RegionRole {
         is_changing: false,
         ballot_base: 0,
         floor_clock: 0,
+        takeovers: 0,
     };
+
+    /// The fencing token of a lock that was granted at this clock. It exceeds those of a removed primary that still runs.
+    pub(crate) fn lock_token(&self, clock: u64) -> u64 {
+        clock.saturating_add(self.takeovers.saturating_mul(TOKENS_PER_TAKEOVER))
+    }
+
+    /// For how many more epochs this ring, as the primary, can hand over; `None` while over half of them are left.
+    pub fn promotion_epochs_left(&self, epoch: u64) -> Option<u64> {
+        let left = (Ballot::BASE_MAX / 2).saturating_sub(self.ballot_base + epoch);
+        (self.is_linked && left < Ballot::BASE_MAX / 4).then_some(left)
+    }
 
     pub fn check_open(&self) -> Result<(), Failure> {
         let message = "this region is joining, leaving or removed, and serves no clients; nothing was done. Use \

@@ -7,6 +7,7 @@ use dynamo::{
     bug::{self, Bug},
     ident::is_bucket_name,
     operation::{ErrorCode, Failure},
+    upgrade::Feature,
     version::register::Ballot,
 };
 
@@ -15,6 +16,8 @@ use super::{
     codec::variants,
     consensus::{TAKEOVER_SHIFT, conflict},
     invalid,
+    list::TAKEOVER_UNIT,
+    report::FOUNDING_TERM,
     tasks::join_all,
     unavailable,
 };
@@ -86,6 +89,8 @@ impl<H: Host> Replicator<H> {
             _ => Membership::clone(&*self.membership()?),
         };
         let list = &known.list;
+        // Taken before the other ring is surveyed, so that of two rings that add each other, at least one notices.
+        let _founder = (list.term == FOUNDING_TERM).then(|| Rc::clone(&self.founders));
         if list.region(known.me).is_none() {
             return Err(invalid("this region was removed; send the command to another one"));
         }
@@ -119,7 +124,7 @@ impl<H: Host> Replicator<H> {
         {
             let report = Report::of(self.ask_region(region, Request::Survey).await?)?;
             if next.phase(region) == Some(Phase::Draining) {
-                check_present(list.name(region), &report)?;
+                check_complete(list.name(region), &report)?;
                 let pings = join_all(known.others().map(|other| self.ask_ring(other, Request::Ping))).await;
                 if let Some(failure) = pings.into_iter().find_map(Result::err) {
                     let why = failure.message;
@@ -132,7 +137,7 @@ impl<H: Host> Replicator<H> {
 
     /// The list before the first one, which is never stored: this ring alone.
     async fn founding(self: &Rc<Self>, name: &Option<String>, endpoints: &[String]) -> Result<Membership, Failure> {
-        let Report { ring, term: 0, .. } = self.survey_ring().await else { return Err(conflict()) };
+        let Report { ring, term: 0 | FOUNDING_TERM, .. } = self.survey_ring().await else { return Err(conflict()) };
         let name = name.as_ref().ok_or_else(|| invalid("this cluster needs a region name too: pass --this-region"))?;
         let me = RegionId(1);
         let regions = vec![Region { id: me, ring, ..described(name, endpoints)? }];
@@ -140,7 +145,7 @@ impl<H: Host> Replicator<H> {
         let list = RegionList {
             lineage,
             version: 1,
-            term: 1,
+            term: FOUNDING_TERM,
             regions,
             primary: me,
             change,
@@ -161,7 +166,7 @@ impl<H: Host> Replicator<H> {
         let report = Report::of(self.ask_ring(&region, Request::Survey).await?)?;
         let same = list.regions.iter().position(|known| known.ring.id == report.ring.id);
         if let Some(at) = same.filter(|at| list.regions[*at].name.eq_ignore_ascii_case(name) && list.version > 1) {
-            if report.term == 0 && list.phase(list.regions[at].id) != Some(Phase::Joining) {
+            if report.term <= FOUNDING_TERM && list.phase(list.regions[at].id) != Some(Phase::Joining) {
                 return Err(invalid(format!(
                     "{name} has lost its data; remove it with --allow-data-loss, then add it"
                 )));
@@ -181,6 +186,9 @@ impl<H: Host> Replicator<H> {
                 list.regions[at].name
             ),
             None if list.named(name).is_ok() => format!("another cluster is named {name} already"),
+            None if report.term == FOUNDING_TERM => {
+                "that cluster is adding a region itself; send the command to only one of the two".into()
+            }
             None if report.term > 0 => "that cluster is or was a region; start its nodes on empty directories".into(),
             None if report.records > 0 => "a new region must be empty, but that cluster has data".into(),
             None if report.has_users => "a new region gets its users, limits and settings from the others, but that \
@@ -190,7 +198,7 @@ impl<H: Host> Replicator<H> {
                 format!("all regions together may have at most {OWNERS_MAX} replicas of a key")
             }
             None => {
-                check_present(name, &report)?;
+                check_complete(name, &report)?;
                 (region.id, region.ring) = (RegionId(list.version + 1), report.ring);
                 for (bucket, properties) in &self.host.ring().newest().buckets {
                     region.check_bucket(bucket, properties)?;
@@ -242,6 +250,9 @@ impl<H: Host> Replicator<H> {
         next.change = Some(Change { region: *me, phase: Phase::Recovering });
         let lost_epochs = lost.iter().filter_map(|id| list.region(*id)).map(|region| region.ring.epoch + LOST_EPOCHS);
         next.ballot_base += if bug::is_on(Bug::PromoteKeepsBallotBase) { 0 } else { lost_epochs.sum() };
+        if self.host.versions().cluster >= Feature::Fences.since() {
+            next.ballot_base += TAKEOVER_UNIT;
+        }
         self.ask_region(arbiter, Request::TakeOver(next)).await.map(drop)
     }
 
@@ -339,7 +350,14 @@ impl<H: Host> Replicator<H> {
             let name = list.name(*sink);
             let Some(report) = report.as_ref().ok().filter(|report| report.term == list.term) else {
                 shares.push(0);
-                obstacles.extend(report.as_ref().err().map(|failure| failure.message.to_string()));
+                obstacles.extend(report.as_ref().err().map(|failure| match (phase, failure.code) {
+                    (Phase::Joining, ErrorCode::WrongCluster) => format!(
+                        "{}. If this lasts, run `quorate region remove {name}`, start its nodes on empty \
+                         directories, and add it again",
+                        failure.message
+                    ),
+                    _ => failure.message.to_string(),
+                }));
                 continue;
             };
             for source in list.regions.iter().filter(|source| list.awaits(source.id, *sink)) {
@@ -385,7 +403,7 @@ fn promoting(list: &RegionList, region: RegionId) -> Result<Option<RegionList>, 
         Some(change) if change.region == region => Ok(None),
         _ if region == list.primary => Ok(promotion.map(|_| list.with_change(None))),
         // The other half of the range is kept for replacing lost primaries.
-        _ if list.ballot_base + epoch > Ballot::BASE_MAX / 2 => {
+        _ if list.ballot_epochs() + epoch > Ballot::BASE_MAX / 2 => {
             Err(invalid("the ballots of strong keys have no room for another promotion"))
         }
         _ => check_idle(list).map(|()| Some(list.with_change(Some(Change { region, phase: Phase::Preparing })))),
@@ -429,7 +447,17 @@ fn check_idle(list: &RegionList) -> Result<(), Failure> {
     Err(invalid(format!("a change of region {} is still in progress", list.name(change.region))))
 }
 
+/// Fails unless every node responds that may have records.
+fn check_complete(name: &str, report: &Report) -> Result<(), Failure> {
+    check_present(name, report)?;
+    let Some(node) = report.replaced().next() else { return Ok(()) };
+    Err(unavailable(format!(
+        "{node} in {name} was replaced, but may have writes that no other node has; nothing was changed. If its data \
+         is lost, run `quorate reap --yes --only-lock-out` in {name}"
+    )))
+}
+
 pub(super) fn check_present(name: &str, report: &Report) -> Result<(), Failure> {
-    let Some(node) = report.absent.first() else { return Ok(()) };
+    let Some(node) = report.down().next() else { return Ok(()) };
     Err(unavailable(format!("this needs every node of {name}, but {node} does not respond; nothing was changed")))
 }

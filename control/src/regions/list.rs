@@ -20,6 +20,9 @@ const ADDRESSES_MAX: usize = 16;
 /// The cluster setting that holds a ring's [`Membership`].
 const SETTING: &str = "regions";
 
+/// One takeover in [`RegionList::ballot_base`]. The list's format has no room for another field.
+pub(super) const TAKEOVER_UNIT: u64 = 1 << 32;
+
 /// The version of the list that added the region, so it is never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RegionId(pub u64);
@@ -35,6 +38,7 @@ pub struct RegionList {
     /// Its acceptors decide the next version.
     pub primary: RegionId,
     pub change: Option<Change>,
+    /// The low half counts the epochs of earlier primaries, and the high half the takeovers since cluster version 4.
     pub ballot_base: u64,
     pub floor_clock: u64,
     /// The most owners that a key had at the end of any earlier term.
@@ -138,6 +142,10 @@ impl RegionList {
         source != sink && self.change.is_some_and(is_awaited)
     }
 
+    pub(super) fn ballot_epochs(&self) -> u64 {
+        self.ballot_base % TAKEOVER_UNIT
+    }
+
     /// How many owners a key has over all regions.
     pub(super) fn owners(&self) -> u8 {
         self.regions.iter().map(|region| region.ring.replicas).fold(0, u8::saturating_add)
@@ -234,7 +242,8 @@ impl Membership {
             is_primary: list.primary == *me,
             decides: list.decider() == Some(*me) || bug::is_on(Bug::SecondaryDecides),
             is_changing: list.change.is_some(),
-            ballot_base: list.ballot_base,
+            ballot_base: list.ballot_epochs(),
+            takeovers: list.ballot_base / TAKEOVER_UNIT,
             floor_clock: list.floor_clock,
         }
     }

@@ -1,9 +1,9 @@
 //! The state of replication on one node, or merged over a ring. It serves operators, and tells the primary when a change
 //! can proceed.
 
-use std::rc::Rc;
+use std::{collections::BTreeSet, rc::Rc};
 
-use dynamo::{operation::Failure, reap::participants};
+use dynamo::{departures::Departure, operation::Failure, reap::participants};
 
 use super::{
     Host, Link, Membership, Phase, RegionId, Replicator, Reply, Request, RingInfo,
@@ -14,6 +14,12 @@ use super::{
 
 /// Members that are asked concurrently.
 const CALLS_MAX: usize = 128;
+
+/// Follows the name of an absent node that was replaced. A report's format has no room for another list.
+const REPLACED: &str = " (replaced)";
+
+/// The term that an unlinked ring reports while it adds its first region. Stored lists have higher ones.
+pub(super) const FOUNDING_TERM: u64 = 1;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
@@ -117,9 +123,10 @@ impl<H: Host> Replicator<H> {
             self.host.drain_operations().await;
         }
         let (state, links) = (self.host.state(), self.links());
+        let unlinked_term = if Rc::strong_count(&self.founders) > 1 { FOUNDING_TERM } else { 0 };
         Report {
             ring: RingInfo::default(),
-            term: known.as_ref().map_or(0, |known| known.list.term),
+            term: known.as_ref().map_or(unlinked_term, |known| known.list.term),
             nodes: 1,
             absent: Vec::new(),
             records: state.records + state.hints,
@@ -138,10 +145,23 @@ impl<H: Host> Replicator<H> {
         let ask = async |node| if self.is_up(node) { self.ask_node(node, Request::Report).await.ok() } else { None };
         let replies = join(CALLS_MAX, others.iter().copied().map(ask)).await;
         let mut merged = Report { ring: RingInfo::of(layout), ..self.drained_report().await };
+        let mut silent = BTreeSet::new();
         for (node, reply) in others.into_iter().zip(replies) {
-            match reply {
-                Some(Reply::Report(report)) => merged.add(report),
-                _ => merged.absent.extend(layout.member(node).map(|member| member.name.clone())),
+            if let Some(Reply::Report(report)) = reply {
+                merged.add(report);
+            } else if let Some(member) = layout.member(node) {
+                let suffix = if departures.of(member.id) == Some(Departure::Replaced) { REPLACED } else { "" };
+                merged.absent.push(format!("{}{suffix}", member.name));
+                silent.insert(node);
+            }
+        }
+        // A gateway answers pings even if its ring can neither store nor read what the links carry.
+        let lacks_majority =
+            |at| 2 * layout.owners(at).filter(|it| silent.contains(it)).count() >= layout.owners(at).count();
+        if !silent.is_empty() && (0..layout.partitions()).any(lacks_majority) {
+            for link in &mut merged.links {
+                link.is_up = false;
+                link.error.get_or_insert_with(|| "too many nodes are down to replicate every partition".into());
             }
         }
         merged.is_drained &= merged.absent.is_empty();
@@ -171,7 +191,20 @@ impl Report {
         self.links.iter().find(|link| link.region == region)
     }
 
+    /// The absent members that the ring still relies on.
+    pub fn down(&self) -> impl Iterator<Item = &str> {
+        self.absent.iter().map(String::as_str).filter(|name| !name.ends_with(REPLACED))
+    }
+
+    /// The other absent members. They own nothing, but may have the only copy of a write until they are locked out.
+    pub fn replaced(&self) -> impl Iterator<Item = &str> {
+        self.absent.iter().filter_map(|name| name.strip_suffix(REPLACED))
+    }
+
     fn add(&mut self, other: Self) {
+        if self.term == 0 && other.term == FOUNDING_TERM {
+            self.term = FOUNDING_TERM;
+        }
         self.nodes += other.nodes;
         self.records += other.records;
         self.has_users |= other.has_users;

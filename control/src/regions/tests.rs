@@ -131,6 +131,16 @@ fn a_removed_region_counts_toward_the_size_of_records_but_not_toward_the_limit_o
 }
 
 #[test]
+fn takeovers_use_up_no_ballots_and_their_limit_is_announced_halfway() {
+    let mut known = membership(7);
+    known.list.regions.push(Region { id: RegionId(2), ..Region::default() });
+    known.list.ballot_base = 2 * super::list::TAKEOVER_UNIT + 30_000;
+    let role = known.role();
+    assert_eq!((role.takeovers, role.ballot_base), (2, 30_000));
+    assert_eq!([1, 5_024, 40_000].map(|epoch| role.promotion_epochs_left(epoch)), [None, Some(30_000), Some(0)]);
+}
+
+#[test]
 fn damaged_calls_are_refused_or_decode_to_exactly_their_bytes() {
     let ((key, record), Membership { me, list }) = (written(1, 1, 3), membership(7));
     let queries = vec![Query::Import(key, record), Query::Sum(TreePath::around(&key, 9)), Query::Remove(key, 1, 2)];

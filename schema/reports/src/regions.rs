@@ -63,6 +63,8 @@ pub struct RegionStatus {
     pub error: Option<String>,
     pub nodes_up: u32,
     pub nodes_down: Vec<String>,
+    /// Replaced nodes that do not respond, and are not locked out yet.
+    pub nodes_replaced: Vec<String>,
     /// Counting every replica and tombstone.
     pub records: u64,
     pub links: Vec<RegionLink>,
@@ -74,7 +76,7 @@ pub struct RegionStatus {
 pub struct RegionLink {
     /// The other region.
     pub region: String,
-    /// Whether every node reaches it.
+    /// Whether every node reaches it, and every partition here has a majority of its owners.
     pub up: bool,
     pub error: Option<String>,
     pub round_trip_ms: u64,

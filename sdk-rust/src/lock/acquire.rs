@@ -90,7 +90,8 @@ pub(super) fn unavailable(consequence: &str) -> Error {
 async fn refresh(bucket: &Bucket, entry: &PutEntry, grant: Grant) -> Result<Grant, Error> {
     let (at, entry) = (Instant::now(), PutEntry { context: grant.stored.context.clone(), ..entry.clone() });
     match renew(bucket, entry, deadline::after(bucket.defaults().timeout)).await {
-        Ok(stored) => Ok(Grant { stored, at }),
+        // Only the grant's clock is a token that outranks those of a removed primary region.
+        Ok(stored) => Ok(Grant { stored: Stored { clock: grant.stored.clock, ..stored }, at }),
         Err(error @ Error::Conflict(_)) => Err(error),
         // The lock was granted all the same, and has to reach a caller that can release it.
         Err(_) => Ok(grant),

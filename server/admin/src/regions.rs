@@ -17,6 +17,9 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// A request may wait 5 s for a silent region at each of several steps.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A queue this old is not just a burst: several attempts to send it have timed out or failed.
+const STALLED_AFTER_MS: u64 = 30_000;
+
 const STATUS_COMMAND: &str = "quorate region status";
 
 pub async fn status(connection: &ClusterConnection) -> Result<RegionsReport, AdminError> {
@@ -118,6 +121,20 @@ pub fn describe(RegionChange { region, phase, percent, waiting_for }: &RegionCha
 /// Whether every region has reported, and reaches all others.
 pub fn is_connected(report: &RegionsReport) -> bool {
     report.regions.iter().all(|region| region.error.is_none() && region.links.iter().all(|link| link.up))
+}
+
+/// Why writes do not reach every region, if they don't.
+pub fn interruption(report: &RegionsReport) -> Option<String> {
+    if !is_connected(report) {
+        let has_nodes_down = report.regions.iter().any(|region| !region.nodes_down.is_empty());
+        let alternative = if has_nodes_down { ", or have too many nodes down" } else { "" };
+        return Some(format!("some regions can't reach each other{alternative}"));
+    }
+    let is_stalled =
+        |link: &&RegionLink| link.queue_age_ms >= STALLED_AFTER_MS || link.dirty_partitions > 0 && link.error.is_some();
+    report.regions.iter().find_map(|from| {
+        Some(format!("replication from {} to {} is stalled", from.name, from.links.iter().find(is_stalled)?.region))
+    })
 }
 
 fn has_taken_effect(action: &RegionAction, report: &RegionsReport) -> bool {

@@ -13,7 +13,7 @@ use control::{
 use dynamo::{
     layout::NodeIndex,
     operation::{ErrorCode, Failure},
-    region_role::RegionRole,
+    region_role::{RegionRole, SETTING_TAKEOVERS},
     settings::Settings,
     staging::Change,
 };
@@ -25,6 +25,7 @@ use super::Membership;
 pub struct KnownRegions {
     pub known: watch::Sender<Option<Arc<regions::Membership>>>,
     term: AtomicU64,
+    restored_takeovers: AtomicU64,
     is_closed: AtomicBool,
     remote_owners: AtomicUsize,
     /// The highest term that a member has reported.
@@ -42,6 +43,8 @@ impl KnownRegions {
 
     /// The settings must be durable.
     pub(super) fn publish(&self, settings: &Settings) {
+        let restored = settings.get(SETTING_TAKEOVERS).and_then(|text| str::from_utf8(text).ok()?.parse::<u32>().ok());
+        self.restored_takeovers.fetch_max(restored.map_or(0, u64::from), SeqCst);
         let Some(new) = regions::Membership::of(settings).filter(|new| self.get().as_deref() != Some(new)) else {
             return;
         };
@@ -70,7 +73,13 @@ impl KnownRegions {
     }
 
     pub fn role(&self) -> RegionRole {
-        self.known.borrow().as_ref().map_or(RegionRole::STANDALONE, |known| known.role())
+        let role = self.known.borrow().as_ref().map_or(RegionRole::STANDALONE, |known| known.role());
+        RegionRole { takeovers: role.takeovers + self.restored_takeovers.load(SeqCst), ..role }
+    }
+
+    /// Rises whenever the role changes.
+    pub(crate) fn role_version(&self) -> u64 {
+        self.term() + self.restored_takeovers.load(SeqCst)
     }
 
     pub fn term(&self) -> u64 {

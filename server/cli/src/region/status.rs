@@ -18,7 +18,7 @@ use crate::{
 #[command(after_help = "LAG is the age of the oldest queued write. DIRTY counts the partitions with writes that \
         missed the queue and must be synced. Every write acknowledged at quorum before LAST SYNC has arrived.
 
-The exit code is 0 if all regions reach each other, and 6 otherwise. The command can take 5 s when a region has just \
+The exit code is 0 if writes reach all regions, and 6 otherwise. The command can take 5 s when a region has just \
         stopped responding.")]
 pub struct Status {
     #[command(flatten)]
@@ -32,7 +32,7 @@ impl Status {
             Output::Json => output::print_json(&report)?,
             Output::Table => print(&report)?,
         }
-        Ok(if regions::is_connected(&report) { Exit::Done } else { Exit::Unavailable })
+        Ok(if regions::interruption(&report).is_none() { Exit::Done } else { Exit::Unavailable })
     }
 }
 
@@ -47,10 +47,14 @@ pub(crate) fn print(report: &RegionsReport) -> io::Result<()> {
             _ => "this region was removed and refuses clients; you can stop its nodes",
         });
     };
-    match (regions::is_connected(report), report.regions.len()) {
-        (true, 1) => output::say!("OK: {here} is the only region")?,
-        (true, count) => output::say!("OK: {count} regions are connected; this is {here}")?,
-        (false, _) => output::say!("AT RISK: some regions can't reach each other; this is {here}")?,
+    let is_degraded = |it: &RegionStatus| !it.nodes_down.is_empty() || it.links.iter().any(|link| link.error.is_some());
+    match (regions::interruption(report), report.regions.len()) {
+        (Some(problem), _) => output::say!("AT RISK: {problem}; this is {here}")?,
+        (None, _) if report.regions.iter().any(is_degraded) => {
+            output::say!("AT RISK: the regions are connected, but see the warnings; this is {here}")?;
+        }
+        (None, 1) => output::say!("OK: {here} is the only region")?,
+        (None, count) => output::say!("OK: {count} regions are connected; this is {here}")?,
     }
     if let Some(change) = &report.change {
         output::print_line(regions::describe(change))?;
@@ -99,10 +103,17 @@ fn link_rows(report: &RegionsReport) -> Rows {
     rows
 }
 
-fn warnings(RegionStatus { name, error, nodes_down, links, .. }: &RegionStatus) -> impl Iterator<Item = String> {
+fn warnings(region: &RegionStatus) -> impl Iterator<Item = String> {
+    let RegionStatus { name, error, nodes_down, nodes_replaced, links, .. } = region;
+    let replaced = nodes_replaced.iter().map(move |node| {
+        format!(
+            "reaping waits for {node} in {name}, which was replaced. If its data is lost, run quorate reap --yes \
+             --only-lock-out in {name}"
+        )
+    });
     let down = (!nodes_down.is_empty()).then(|| format!("in {name}, {} down", subject(nodes_down, "is", "are")));
     let links = links.iter().filter_map(move |it| Some(format!("{name} to {}: {}", it.region, it.error.as_ref()?)));
-    error.clone().into_iter().chain(down).chain(links)
+    error.clone().into_iter().chain(down).chain(replaced).chain(links)
 }
 
 fn time(duration_ms: u64) -> String {

@@ -74,7 +74,10 @@ async fn status(replicator: &Shared) -> RegionsReport {
 
 fn region_status(list: &RegionList, region: &Region, report: Result<Report, String>) -> RegionStatus {
     let error = report.as_ref().err().cloned();
-    let Report { nodes, absent, records, links, .. } = report.unwrap_or_default();
+    let report = report.unwrap_or_default();
+    let nodes_down = report.down().map(str::to_owned).collect();
+    let nodes_replaced = report.replaced().map(str::to_owned).collect();
+    let Report { nodes, records, links, .. } = report;
     let link = |link: LinkReport| {
         Some(RegionLink {
             region: list.region(link.region)?.name.clone(),
@@ -96,7 +99,8 @@ fn region_status(list: &RegionList, region: &Region, report: Result<Report, Stri
         endpoints: if region.endpoints.is_empty() { &region.ring.addresses } else { &region.endpoints }.clone(),
         error,
         nodes_up: nodes,
-        nodes_down: absent,
+        nodes_down,
+        nodes_replaced,
         records,
         links: links.into_iter().filter_map(link).collect(),
     }

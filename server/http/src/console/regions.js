@@ -97,6 +97,9 @@ function state({ change, primary, regions: all }, links) {
       `They catch up when the link returns. Until then, writes at \`each_quorum\` fail, and strong keys work only where ${primary} is reachable`,
     );
   }
+  if (all.some((one) => one.nodes_down.length > 0)) {
+    return banner(['warning', 'Some nodes are down'], 'Run `quorate status` in their region');
+  }
   return links.some(isBehind)
     ? banner(['warning', 'Replication is behind'], 'Check the bandwidth between the regions and the receiver’s load')
     : banner(['ok', `${several(all.length, 'region')} connected`], `Strong keys are decided in ${primary}`);

@@ -21,10 +21,9 @@ impl Driver {
     pub(super) fn follow_regions(&self, state: &mut State) {
         let regions = &self.node.membership.regions;
         state.coordinator.note_region_term(regions.reported_term());
-        if regions.term() != state.region_term {
-            let role = regions.role();
-            state.region_term = role.term;
-            state.coordinator.set_region_role(role);
+        if regions.role_version() != state.role_version {
+            state.role_version = regions.role_version();
+            state.coordinator.set_region_role(regions.role());
         }
     }
 
