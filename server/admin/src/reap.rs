@@ -10,8 +10,9 @@ use reports::{names::list, reap::ReapRequest, upgrade::COUNTER_CLUSTER};
 
 use crate::{
     AdminError, ErrorKind,
-    client::{ClusterConnection, Error, JsonMethod, sleep},
+    client::{ClusterConnection, Error, JsonMethod, NodeReply, sleep},
     format::grouped,
+    regions,
 };
 
 /// How often the leader is asked whether the audit has ended.
@@ -77,23 +78,49 @@ pub fn obstacles(run: &ReapRun) -> Vec<String> {
     failure.chain(counts.map(|(count, what)| format!("{} {what}", grouped(count)))).collect()
 }
 
+/// Fails if the regions rule out an audit here. Call it before locking out nodes for one, which is permanent.
+pub async fn check_regions(connection: &ClusterConnection) -> Result<(), AdminError> {
+    let report = match regions::status(connection).await {
+        Err(error) if error.code == "unsupported" => return Ok(()),
+        report => report?,
+    };
+    let is_whole = regions::is_connected(&report) && report.regions.iter().all(|it| it.nodes_down.is_empty());
+    let (kind, problem) = match &report.primary {
+        Some(primary) if report.this_region != report.primary => {
+            (ErrorKind::Refused, format!("only {primary}, the primary, reaps for all regions"))
+        }
+        _ if is_whole && report.change.is_none() => return Ok(()),
+        _ => (ErrorKind::Unavailable, "reaping needs every node of every region, and no change of regions".to_owned()),
+    };
+    Err(AdminError::new(kind, format!("{problem}; nothing was done"))
+        .next("quorate region status; to lock out this region's replaced nodes, quorate reap --yes --only-lock-out"))
+}
+
 /// The names of the replaced nodes that are not responding and may still hold deleted values. With `locks_out`, all other
 /// nodes refuse their data from now on.
 pub async fn replaced_nodes(connection: &ClusterConnection, locks_out: bool) -> Result<Vec<String>, AdminError> {
     connection.refresh_overview().await;
     let (layout, mut names) = (connection.layout(), Vec::new());
+    if locks_out && !connection.replaced().is_empty() {
+        // One node's record of a lock-out spreads to all, so none may be asked unless all respond.
+        let replies = connection.ask(&connection.present(), async |node| node.status().await).await;
+        if let Some(NodeReply { name, .. }) = replies.iter().find(|reply| reply.answer.is_err()) {
+            let message = format!("{name} is not responding, so no replaced node was locked out; nothing was removed");
+            return Err(AdminError::new(ErrorKind::Unavailable, message).next("quorate status, then try again"));
+        }
+    }
     for node in connection.replaced() {
         let name = layout.index_of(node).and_then(|at| layout.member(at)).map_or("?", |member| &member.name);
+        names.push(name.to_owned());
         if locks_out && let Some(other) = connection.lock_out(node).await.first() {
-            let reason = other.answer.as_ref().err().map(ToString::to_string).unwrap_or_default();
+            let reason = other.answer.as_ref().err().map_or("", |error| error.code());
             let message = format!(
-                "{name} was replaced and is not responding, and {} did not confirm that it is locked out: {reason}; \
-                 nothing was removed",
+                "{} may be locked out now, but {} did not confirm it ({reason}); no key was removed",
+                list(&names),
                 other.name
             );
             return Err(AdminError::new(ErrorKind::Unavailable, message).next("quorate status, then try again"));
         }
-        names.push(name.to_owned());
     }
     Ok(names)
 }

@@ -76,6 +76,10 @@ pub struct Reap {
     #[arg(long)]
     yes: bool,
 
+    /// Only lock out the replaced nodes that are not responding. Unlike reaping, this works in a secondary region.
+    #[arg(long, conflicts_with_all = ["key", "bucket"])]
+    only_lock_out: bool,
+
     #[command(flatten)]
     cluster: Cluster,
 }
@@ -103,8 +107,20 @@ impl Reap {
     }
 
     async fn reap(&self, connection: &ClusterConnection) -> Result<Exit, CommandError> {
+        connection.refresh_overview().await;
+        if self.only_lock_out {
+            let names = self.lock_out_replaced(connection).await?;
+            match self.cluster.output {
+                Output::Json => output::print_line(json!({"dry_run": !self.yes, "locked_out": names}))?,
+                Output::Table if self.yes => output::say!("{} node(s) locked out", names.len())?,
+                Output::Table => output::say!("{} node(s) could be locked out", names.len())?,
+            }
+            return Ok(Exit::Done);
+        }
+        if self.yes && !connection.replaced().is_empty() {
+            reap::check_regions(connection).await?;
+        }
         if let Some(bucket) = self.bucket() {
-            self.lock_out_replaced(connection).await?;
             return self.reap_in(connection, bucket).await;
         }
         let not_finalized = || {
@@ -135,6 +151,7 @@ impl Reap {
             let listed: Vec<Batch> = batches.try_collect().await?;
             batches = stream::iter(listed).map(Ok).boxed_local();
         }
+        self.lock_out_replaced(connection).await?;
         let run = if self.yes { self.audit(connection).await? } else { None };
         if let (Some(run), false) = (&run, is_by_key) {
             return self.summarize(run);
@@ -185,15 +202,16 @@ impl Reap {
         chunks.map_ok(by_name).try_flatten().boxed_local()
     }
 
-    async fn lock_out_replaced(&self, connection: &ClusterConnection) -> Result<(), CommandError> {
+    async fn lock_out_replaced(&self, connection: &ClusterConnection) -> Result<Vec<String>, CommandError> {
         let condition = if self.yes { "" } else { "with --yes, " };
-        for name in reap::replaced_nodes(connection, self.yes).await? {
+        let names = reap::replaced_nodes(connection, self.yes).await?;
+        for name in &names {
             eprintln!(
                 "quorate: {name} was replaced and is not responding: {condition}the other nodes refuse its data from \
                  now on"
             );
         }
-        Ok(())
+        Ok(names)
     }
 
     async fn audit(&self, connection: &ClusterConnection) -> Result<Option<ReapRun>, CommandError> {
