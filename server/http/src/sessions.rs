@@ -73,7 +73,7 @@ pub(super) struct Sessions {
     clients: Arc<Mutex<Clients>>,
 }
 
-/// By token; the empty one is anonymous.
+/// By token, and for audited requests by address too. The empty token is anonymous.
 #[derive(Default)]
 struct Clients(HashMap<String, Entry>);
 
@@ -103,6 +103,24 @@ impl Gateway {
         origin: &Origin,
         headers: &HeaderMap,
     ) -> Result<Arc<ClusterConnection>, Problem> {
+        self.client_for(origin, headers, false).await
+    }
+
+    /// The same for administrative requests, which nodes log with the sender's address. Each address has its own client.
+    pub(super) async fn audited_session(
+        &self,
+        origin: &Origin,
+        headers: &HeaderMap,
+    ) -> Result<Arc<ClusterConnection>, Problem> {
+        self.client_for(origin, headers, true).await
+    }
+
+    async fn client_for(
+        &self,
+        origin: &Origin,
+        headers: &HeaderMap,
+        is_audited: bool,
+    ) -> Result<Arc<ClusterConnection>, Problem> {
         let (shown, was_open) = (headers.get(AUTHORIZATION), self.node.is_open());
         let token = match (shown, &origin.user) {
             // Without users tokens mean nothing, and all callers share a client.
@@ -118,19 +136,21 @@ impl Gateway {
             })?,
             (None, _) => String::new(),
         };
-        let (slot, is_new) = lock(&self.sessions.clients).slot(&token)?;
+        let suffix = if is_audited { self.node.forwarded_for(&token, origin.address.ip()) } else { String::new() };
+        let key = format!("{token}{suffix}");
+        let (slot, is_new) = lock(&self.sessions.clients).slot(&key)?;
         if is_new {
             let (node, checked) = (self.node.clone(), (shown.is_some() && !was_open).then(|| token.clone()));
             let is_valid = move || {
                 node.is_open() == was_open && checked.as_ref().is_none_or(|token| node.check_token(token).is_ok())
             };
             let clients = Arc::clone(&self.sessions.clients);
-            self.runtime.spawn(expire(clients, token.clone(), Arc::downgrade(&slot), is_valid));
+            self.runtime.spawn(expire(clients, key, Arc::downgrade(&slot), is_valid));
         }
         let connect = || async move {
             let mut endpoints = self.node.endpoints();
             endpoints.extend_from_slice(&self.node.config().join.through);
-            client::connect_for_http(&endpoints, &self.sessions.identity, token).await.map(Arc::new)
+            client::connect_for_http(&endpoints, &self.sessions.identity, token, &suffix).await.map(Arc::new)
         };
         let session = Arc::clone(slot.get_or_try_init(connect).await?);
         Ok(session)

@@ -2,6 +2,8 @@
 //! that has verified it, and its operations go to the owners of their keys. Such a token is proven by the cluster's secret, and never leaves
 //! the nodes.
 
+use std::net::IpAddr;
+
 use blake3::Hash;
 use dynamo::ident::is_bucket_name;
 
@@ -11,6 +13,8 @@ use crate::config::Secret;
 /// No character of the secrets that users have.
 const MARK: char = '~';
 
+const FORWARDED: &str = " for ";
+
 const PURPOSE: &str = "quorate 2026-12 token of a node for a user";
 
 /// The token with which a node acts for a user.
@@ -18,11 +22,31 @@ pub fn delegated_token(secret: &Secret, user: &str) -> String {
     format!("{user}.{MARK}{}", proof(secret, user).to_hex())
 }
 
+/// What a node appends to the name of a client that acts for an HTTP caller, so that audit lines have the caller's address.
+pub fn forwarded_for(secret: &Secret, token: &str, caller: IpAddr) -> String {
+    format!("{FORWARDED}{caller}{MARK}{}", address_proof(secret, token.as_bytes(), caller).to_hex())
+}
+
+/// No user's name has a space, so this proves no user.
+fn address_proof(secret: &Secret, token: &[u8], caller: IpAddr) -> Hash {
+    proof(secret, &format!("{caller} {}", blake3::hash(token)))
+}
+
 fn proof(secret: &Secret, user: &str) -> Hash {
     blake3::keyed_hash(&blake3::derive_key(PURPOSE, secret.bytes()), user.as_bytes())
 }
 
 impl Access {
+    /// The client's own name and its caller's address, if a node vouches for that address.
+    pub(super) fn forwarded<'c>(&self, client: &'c str, token: &[u8]) -> Option<(&'c str, IpAddr)> {
+        let (name, rest) = client.split_once(FORWARDED)?;
+        let (caller, shown) = rest.split_once(MARK)?;
+        let (caller, shown) = (caller.parse().ok()?, Hash::from_hex(shown).ok()?);
+        let secrets = self.membership.secrets.known();
+        let is_proven = secrets.all().any(|secret| address_proof(secret, token, caller) == shown);
+        is_proven.then_some((name, caller))
+    }
+
     /// The user that another node vouches for, if this is such a token.
     pub(super) fn user_of_delegation(&self, token: &[u8]) -> Option<String> {
         let (user, shown) = std::str::from_utf8(token).ok()?.rsplit_once('.')?;
