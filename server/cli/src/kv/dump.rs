@@ -30,6 +30,7 @@ use super::{
     bulk::{self, RetryPolicy},
     pipeline::{self, StopSignal},
     state::StateFile,
+    unreplicated,
 };
 use crate::{
     arguments::{self, Cluster, Replicas},
@@ -83,6 +84,11 @@ pub struct Dump {
     #[arg(long, value_name = "DIRECTORY", conflicts_with = "resume")]
     data: Option<PathBuf>,
 
+    /// With --data, dump only the writes that the cluster in --endpoints has not received, such as those of a region
+    /// that was removed by force. Deletes that it has not received are listed on standard error.
+    #[arg(long, requires = "data")]
+    unreplicated: bool,
+
     /// Write counters, sets and maps as their content, such as {"key":"tea","counter":3}, instead of the bytes of their
     /// state. Loading such a record replaces the state.
     #[arg(long)]
@@ -105,6 +111,9 @@ pub struct Dump {
 
 /// How often a dump checks whether hints have been delivered.
 const HINT_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Records of a directory that are held in memory, and compared with the cluster in one round trip.
+const RECORDS_PER_BATCH: usize = 128;
 
 const SAVE_EVERY: Duration = Duration::from_secs(1);
 
@@ -132,26 +141,34 @@ impl Dump {
 
     /// Writes the records of a data directory.
     fn dump_kept(&self, directory: &Path) -> Result<Exit, CommandError> {
-        let mut out = self.output(&DumpState::default())?;
-        let found = read(directory, self.segment.unwrap_or_default(), |mut record| {
-            let is_wanted = (self.bucket.is_none() || self.bucket == record.bucket)
-                && record.key.starts_with(self.prefix.as_bytes());
-            record.bucket = record.bucket.filter(|bucket| bucket != BUCKET_DEFAULT);
-            record.is_readable = self.readable;
-            if is_wanted {
-                record.write(&mut out)?;
+        let connection = self.unreplicated.then(|| client::block_on(client::connect(&self.cluster))).transpose()?;
+        let (mut out, mut written, now) = (self.output(&DumpState::default())?, 0_u64, client::clock_now());
+        let unreadable = read(directory, self.segment.unwrap_or_default(), |mut batch| {
+            batch.retain(|stored| {
+                let name = KeyName::of(str::from_utf8(&stored.bucket).unwrap_or_default(), &stored.key);
+                self.bucket.as_ref().is_none_or(|bucket| bucket == name.bucket)
+                    && name.key.starts_with(self.prefix.as_bytes())
+            });
+            if let Some(connection) = &connection {
+                client::block_on(unreplicated::retain(connection, &mut batch))?;
             }
-            Ok(is_wanted)
+            for mut record in batch.into_iter().filter_map(|stored| live(stored, now)) {
+                record.bucket = record.bucket.filter(|bucket| bucket != BUCKET_DEFAULT);
+                record.is_readable = self.readable;
+                record.write(&mut out)?;
+                written += 1;
+            }
+            Ok(())
         })?;
         out.flush()?;
         eprintln!(
             "{} keys ({}) dumped from {}; next: quorate kv load FILE --as-sibling",
-            output::grouped(found.written),
+            output::grouped(written),
             output::bytes(out.bytes),
             directory.display()
         );
-        if found.unreadable > 0 {
-            let message = format!("{} records failed verification and were skipped", output::grouped(found.unreadable));
+        if unreadable > 0 {
+            let message = format!("{} records failed verification and were skipped", output::grouped(unreadable));
             return Err(CommandError::new(Exit::Different, message));
         }
         Ok(Exit::Done)
@@ -403,21 +420,13 @@ impl Write for Output {
     }
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Found {
-    /// Keys with their values.
-    written: u64,
-    /// Records that can't be verified.
-    unreadable: u64,
-}
-
-/// Passes on every live record of a directory, and the hints that it keeps for other nodes; a key that has both comes
-/// twice. `take` returns whether it wrote the record.
+/// Passes on every record of a directory, and the hints that it keeps for other nodes; a key that has both comes twice.
+/// Returns the number of records that can't be verified.
 fn read(
     directory: &Path,
     segment: Segment,
-    mut take: impl FnMut(Record) -> Result<bool, CommandError>,
-) -> Result<Found, CommandError> {
+    mut take: impl FnMut(Vec<Stored>) -> Result<(), CommandError>,
+) -> Result<u64, CommandError> {
     let identity = Store::read_identity(directory)
         .map_err(unusable)?
         .ok_or_else(|| CommandError::failed(format!("{} is not a node's data directory", directory.display())))?;
@@ -425,25 +434,23 @@ fn read(
     let config =
         StoreConfig { is_filesystem_forced: true, ..StoreConfig::new(directory, identity.cluster, identity.node) };
     let store = Store::open(&config).map_err(unusable)?;
-    let (now, mut found) = (client::clock_now(), Found::default());
-    let mut hand_over = |key: &StoreKey, bytes: &Bytes, found: &mut Found| {
-        if !segment.contains(&key.id()) {
-            return Ok(());
+    let (mut batch, mut unreadable) = (Vec::new(), 0);
+    let mut hand_over = |key: &StoreKey, bytes: &Bytes, unreadable: &mut u64| {
+        if segment.contains(&key.id()) {
+            match record::decode(key, bytes) {
+                Ok(stored) => batch.push(stored),
+                Err(_) => *unreadable += 1,
+            }
         }
-        let Ok(stored) = record::decode(key, bytes) else {
-            found.unreadable += 1;
-            return Ok(());
-        };
-        let Some(record) = live(stored, now) else { return Ok(()) };
-        take(record).map(|is_written| found.written += u64::from(is_written))
+        if batch.len() < RECORDS_PER_BATCH { Ok(()) } else { take(std::mem::take(&mut batch)) }
     };
     let mut after = None;
     loop {
         let chunk = store.snapshot().scan(0, 0, after).map_err(|error| {
             CommandError::failed(format!("{}: {error}; the output so far is valid", directory.display()))
         })?;
-        found.unreadable += chunk.unreadable.len() as u64;
-        chunk.records.iter().try_for_each(|(key, bytes)| hand_over(key, bytes, &mut found))?;
+        unreadable += chunk.unreadable.len() as u64;
+        chunk.records.iter().try_for_each(|(key, bytes)| hand_over(key, bytes, &mut unreadable))?;
         after = chunk.next;
         if after.is_none() {
             break;
@@ -454,12 +461,12 @@ fn read(
         loop {
             let hints = store.hints().scan(target, after, SCAN_RECORDS_MAX, SCAN_BYTES_MAX);
             let hints = hints.map_err(|failure| CommandError::failed(failure.message.into_owned()))?;
-            hints.iter().try_for_each(|(key, bytes)| hand_over(&key.store_key, bytes, &mut found))?;
+            hints.iter().try_for_each(|(key, bytes)| hand_over(&key.store_key, bytes, &mut unreadable))?;
             let Some((last, _)) = hints.last() else { break };
             after = Some(*last);
         }
     }
-    Ok(found)
+    take(batch).map(|()| unreadable)
 }
 
 /// The record with the values that a read returns, if there are any.
