@@ -11,10 +11,15 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-pub use merger::{Merger, Probe, Request};
+pub use merger::{Merger, Probe, ProbeResult, Request};
 pub use token::Token;
 
-use crate::layout::{Layout, MemberState, NodeIndex, View};
+use crate::{
+    bug::{self, Bug},
+    layout::{Layout, MemberState, NodeIndex, View},
+    ring::Ring,
+    version::{CausalContext, Dot},
+};
 
 /// A write that a node has stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,6 +36,20 @@ pub struct StoredChange {
     pub ballot: u64,
     /// Its position in the node's log.
     pub position: u64,
+    /// `None` in a strong bucket, and from nodes before release 0.3.0.
+    pub lineage: Option<Lineage>,
+}
+
+/// How a write relates to the others of its key, as far as one node knows. Unlike clocks, it is never wrong.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Lineage {
+    pub dot: Dot,
+    /// Versions that it or its siblings have overwritten.
+    pub replaced: CausalContext,
+    /// Whether it has siblings, or has replaced a version with a higher clock.
+    pub is_conflict: bool,
+    /// Whether the node already had a write that replaces it.
+    pub is_overwritten: bool,
 }
 
 /// A node's reply to a [`Request`].
@@ -55,13 +74,18 @@ pub struct Page {
     pub is_fenced: bool,
     /// Leaving members that have handed everything over or were replaced. They may be switched off.
     pub departed: Vec<NodeIndex>,
+    /// See [`has_primary_moved`].
+    pub has_primary_moved: bool,
+    /// See [`replicated_since`]; 0 from nodes before release 0.3.0.
+    pub replicated_since: u64,
     pub changes: Vec<StoredChange>,
 }
 
 impl StoredChange {
-    /// The size of its key and value.
+    /// The size of its key, value and lineage.
     pub fn bytes(&self) -> usize {
-        self.key.len() + self.value.as_ref().map_or(0, Bytes::len)
+        let dots = self.lineage.as_ref().map_or(0, |lineage| lineage.replaced.len());
+        dots * size_of::<Dot>() + self.key.len() + self.value.as_ref().map_or(0, Bytes::len)
     }
 }
 
@@ -74,4 +98,23 @@ pub fn is_fenced(layout: &Layout, node: NodeIndex, fence: impl Fn(&View) -> Opti
     };
     layout.member(node).is_some_and(|member| member.state == MemberState::Leaving)
         && (0..layout.partitions()).all(is_fenced)
+}
+
+/// The id under which a node serves its log to the watch of a bucket, or of all. Only the primary region logs strong
+/// keys, so for their watches each promotion, which raises the ballot base, begins a new log.
+pub fn served_log(log: u64, layout: &Layout, bucket: Option<&str>, ballot_base: u64) -> u64 {
+    let is_strong = |name: &str| layout.is_strong(name);
+    let has_strong_keys = bucket.map_or_else(|| layout.buckets.keys().any(|name| is_strong(name)), is_strong);
+    if has_strong_keys && !bug::is_on(Bug::WatchIgnoresPromotion) { log ^ (ballot_base << 32) } else { log }
+}
+
+/// Whether two results of [`served_log`] differ by a promotion. No other log can fill that gap.
+pub fn has_primary_moved(requested: u64, served: u64) -> bool {
+    requested != served && requested as u32 == served as u32
+}
+
+/// The epoch from which all layouts are known to give a key several owners.
+pub fn replicated_since(ring: &Ring) -> u64 {
+    let replicated = ring.layouts().rev().take_while(|layout| layout.owners(0).count() > 1);
+    replicated.last().map_or(ring.epoch() + 1, |layout| layout.epoch)
 }

@@ -9,13 +9,13 @@
 use alloc::{collections::BTreeSet, vec::Vec};
 use core::mem;
 
-use super::{Minted, PartitionCounts, PartitionId, Replica, ReplicaReply, Rows, WriteOperation};
+use super::{MergeReport, Minted, PartitionCounts, PartitionId, Replica, ReplicaReply, Rows, WriteOperation};
 
 #[derive(Debug)]
 #[must_use = "a batch that is dropped counts as aborted"]
 pub struct WriteBatch<'r> {
     pub(super) guard: Guard<'r>,
-    outcomes: Vec<ReplicaReply>,
+    outcomes: Vec<(ReplicaReply, MergeReport)>,
 }
 
 /// A batch whose writes are all in the transaction, which is not committed yet.
@@ -23,7 +23,7 @@ pub struct WriteBatch<'r> {
 #[must_use = "a staged batch that is dropped counts as aborted"]
 pub struct StagedBatch<'r> {
     guard: Guard<'r>,
-    outcomes: Vec<ReplicaReply>,
+    outcomes: Vec<(ReplicaReply, MergeReport)>,
 }
 
 impl<'r> WriteBatch<'r> {
@@ -35,9 +35,10 @@ impl<'r> WriteBatch<'r> {
     /// is not an acknowledgement. After an error the transaction must be aborted. Once its versions were sent, its
     /// operations must not be applied again: it is unknown whether they took effect at peers.
     pub fn apply<R: Rows>(&mut self, rows: &mut R, operation: WriteOperation) -> Result<Option<&Minted>, R::Error> {
-        let outcome = self.guard.replica.apply(rows, operation, &mut self.guard.changed)?;
-        self.outcomes.push(outcome);
-        Ok(self.outcomes.last().and_then(ReplicaReply::early))
+        let outcome = self.guard.replica.apply(rows, operation, &mut self.guard.changed);
+        let report = mem::take(&mut self.guard.replica.report);
+        self.outcomes.push((outcome?, report));
+        Ok(self.outcomes.last().and_then(|(outcome, _)| outcome.early()))
     }
 
     /// Corrects a row whose sums are unreliable, with the counts of a scan of the whole partition as it is at this
@@ -76,7 +77,12 @@ impl<'r> WriteBatch<'r> {
 
 impl StagedBatch<'_> {
     /// The outcomes, in the order of the operations. To be called only after the commit has succeeded and is durable.
-    pub fn committed(mut self) -> Vec<ReplicaReply> {
+    pub fn committed(self) -> Vec<ReplicaReply> {
+        self.committed_with_reports().into_iter().map(|(outcome, _)| outcome).collect()
+    }
+
+    /// Like [`Self::committed`], for a driver that keeps a log for watches.
+    pub fn committed_with_reports(mut self) -> Vec<(ReplicaReply, MergeReport)> {
         self.guard.changed.clear();
         mem::take(&mut self.outcomes)
     }

@@ -1,7 +1,7 @@
 //! Merges a record from another replica, or rebuilds a damaged one from the merge of what enough other owners hold
 //! ([`crate::rebuild`] chooses the owners and decides whether they are enough).
 
-use alloc::borrow::Cow;
+use alloc::{borrow::Cow, vec::Vec};
 
 use bytes::Bytes;
 
@@ -17,6 +17,23 @@ use crate::{
     record::{self, Record, RecordError},
     version::{Actor, Dot, Object, Version},
 };
+
+/// What watches need to know of a merge. It is the default when one version simply replaces an older one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MergeReport {
+    /// The incoming versions that the replica did not hold. Only filled in for imports and for several versions.
+    pub arrived: Vec<Dot>,
+    /// The incoming versions that the replica does not hold afterwards.
+    pub overwritten: Vec<Dot>,
+    /// Whether the merge found concurrent writes, or took the key back to a lower clock.
+    pub is_conflict: bool,
+}
+
+/// The versions of `object` that `other` does not hold.
+fn missing_from<'o>(other: &'o Object, object: &'o Object) -> impl Iterator<Item = Dot> + 'o {
+    let dots = object.versions.iter().map(|version| version.dot);
+    dots.filter(|dot| other.versions.binary_search_by_key(dot, |version| version.dot).is_err())
+}
 
 impl<R: Rows> Work<'_, R> {
     pub(super) fn merge(
@@ -41,7 +58,14 @@ impl<R: Rows> Work<'_, R> {
         let is_new =
             |version: &&Version| is_import && incoming.register.is_none() && !object.context.covers(version.dot);
         let new = incoming.versions.iter().find(is_new);
+        let newest = |object: &Object| object.versions.iter().map(|version| version.clock).max();
+        let (clock, has_news) = (newest(&object), !object.context.includes(&incoming.context));
+        let arrived = missing_from(&object, &incoming).filter(|_| is_import || incoming.versions.len() > 1).collect();
         object.merge(&incoming);
+        let overwritten: Vec<Dot> = missing_from(&object, &incoming).collect();
+        let is_replaced = overwritten.is_empty() && object.versions.len() == incoming.versions.len();
+        let is_conflict = has_news && !is_replaced || newest(&object) < clock;
+        self.replica.report = MergeReport { arrived, overwritten, is_conflict };
         object.forget(self.replica.limits.memory);
         if let Some(version) = new.filter(|_| bug::is_on(Bug::ImportMints)) {
             let dot = Dot { actor: Actor(version.dot.actor.0.wrapping_add(1)), ..version.dot };

@@ -28,6 +28,12 @@ pub(super) struct Cursor {
     pub(super) open: BTreeMap<u64, Place>,
     /// The node's wall clock at its last reply.
     pub(super) now_ms: u64,
+    /// The watch's time at its last request.
+    pub(super) asked_ms: u64,
+    /// The least and the most by which the node's clock can be ahead of the watch's time.
+    pub(super) offset_ms: Option<(i64, i64)>,
+    /// The epoch of its last reply, and [`Page::replicated_since`].
+    pub(super) history: (u64, u64),
     /// The turns of requests, with the number of writes begun at their replies, of which some have not ended.
     begun: VecDeque<(u64, u64)>,
     /// The end of the log at replies, with `read_until` and `quiet_until` once it is read up to there.
@@ -53,13 +59,15 @@ impl Cursor {
     }
 
     /// Moves past the reply to the request of `turn`. Returns whether a part of the log was skipped.
-    pub(super) fn advance(&mut self, turn: u64, page: &Page) -> bool {
+    pub(super) fn advance(&mut self, turn: u64, page: &Page, time_ms: u64) -> bool {
+        let offset_ms = (page.now_ms.wrapping_sub(time_ms) as i64, page.now_ms.wrapping_sub(self.asked_ms) as i64);
         let is_same = self.log == page.log && self.next <= page.last;
         let is_gap = !(is_same || self.log == JOINED) || page.from > self.next;
         if !is_same {
             *self = Self::default();
         }
         (self.log, self.next, self.contact, self.now_ms) = (page.log, page.next, Contact::Live, page.now_ms);
+        (self.offset_ms, self.history) = (Some(offset_ms), (page.epoch, page.replicated_since));
         self.begun.push_back((turn, page.writes_begun));
         let mut quiet = 0;
         // A count that has fallen is that of a new process, and the writes of the old one have ended.

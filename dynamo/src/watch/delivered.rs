@@ -2,9 +2,12 @@
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::Token;
+use xxhash_rust::xxh3::xxh3_64;
 
-/// How many changes are remembered: some seconds of the fastest writers, in about 20 MB.
+use super::{StoredChange, Token};
+use crate::version::{CausalContext, Dot};
+
+/// How many changes are remembered: some seconds of the fastest writers, in about 40 MB.
 const DELIVERED_MAX: usize = 200_000;
 
 #[derive(Debug, Default)]
@@ -23,14 +26,34 @@ pub(super) struct Delivered {
     inherited: [u64; 6],
 }
 
-/// The delivered change of a key with the highest clock.
-#[derive(Clone, Copy, Debug)]
+/// What was delivered of a key.
+#[derive(Debug, Default)]
 pub(super) struct Latest {
+    /// The highest clock, except those of versions that a lower one has overwritten.
     pub(super) clock: u64,
-    /// Whether it is known to have taken effect.
+    /// Whether the change with that clock is known to have taken effect.
     pub(super) is_certain: bool,
-    /// The clock at which its value and the siblings delivered after it have expired; 0 if there is no value.
-    pub(super) live_until: u64,
+    /// The dot of the last change, if it is known.
+    pub(super) dot: Option<Dot>,
+    /// The id of the last change, and the hash of its value.
+    id: u64,
+    value: Option<u64>,
+    /// The versions that the changes have overwritten.
+    replaced: CausalContext,
+}
+
+impl Latest {
+    pub(super) fn has_value_of(&self, change: &StoredChange) -> bool {
+        self.value == change.value.as_deref().map(xxh3_64)
+    }
+
+    pub(super) fn replaces(&self, change: &StoredChange) -> bool {
+        change.lineage.as_ref().is_some_and(|lineage| self.replaced.covers(lineage.dot))
+    }
+
+    pub(super) fn is_replaced_by(&self, change: &StoredChange) -> bool {
+        change.lineage.as_ref().zip(self.dot).is_some_and(|(lineage, dot)| lineage.replaced.covers(dot))
+    }
 }
 
 impl Delivered {
@@ -46,31 +69,37 @@ impl Delivered {
         id != 0 && self.inherited.contains(&id)
     }
 
-    pub(super) fn latest(&self, key: u64) -> Option<Latest> {
-        self.latest.get(&key).copied()
+    pub(super) fn latest(&self, key: u64) -> Option<&Latest> {
+        self.latest.get(&key)
     }
 
     pub(super) fn horizon(&self) -> u64 {
         self.horizon
     }
 
-    pub(super) fn add(&mut self, key: u64, id: u64, change: Latest) {
-        self.ids.insert(id);
-        self.order.push_back([key, change.clock, id]);
-        if self.latest(key).is_none_or(|latest| latest.clock <= change.clock || !latest.is_certain) {
-            self.latest.insert(key, change);
-        } else if let Some(latest) = self.latest.get_mut(&key) {
-            latest.live_until = latest.live_until.max(change.live_until);
-        }
-        self.highest = self.highest.max(change.clock);
+    /// Lets a resumed watch drop the copies of a change without looking at its key.
+    pub(super) fn add_recent(&mut self, id: u64) {
         self.recent.rotate_right(1);
         self.recent[0] = id;
+    }
+
+    pub(super) fn add(&mut self, key: u64, change: &StoredChange, is_certain: bool) {
+        self.ids.insert(change.id);
+        self.order.push_back([key, change.clock, change.id]);
+        let latest = self.latest.entry(key).or_default();
+        if latest.clock <= change.clock || !latest.is_certain || latest.is_replaced_by(change) {
+            (latest.clock, latest.is_certain) = (change.clock, is_certain);
+        }
+        (latest.id, latest.value) = (change.id, change.value.as_deref().map(xxh3_64));
+        latest.dot = change.lineage.as_ref().map(|lineage| lineage.dot);
+        change.lineage.iter().for_each(|lineage| latest.replaced.join(&lineage.replaced));
+        self.highest = self.highest.max(change.clock);
         if self.order.len() > DELIVERED_MAX
             && let Some([key, clock, id]) = self.order.pop_front()
         {
             self.ids.remove(&id);
             self.horizon = self.horizon.max(clock);
-            if self.latest(key).is_some_and(|latest| latest.clock == clock) {
+            if self.latest(key).is_some_and(|latest| latest.id == id) {
                 self.latest.remove(&key);
             }
         }
@@ -84,14 +113,14 @@ impl Delivered {
 
 #[cfg(test)]
 mod tests {
-    use super::{DELIVERED_MAX, Delivered, Latest};
+    use super::{DELIVERED_MAX, Delivered, StoredChange};
 
     #[test]
     fn a_forgotten_change_raises_the_horizon() {
         let mut delivered = Delivered::default();
         for number in 1..=DELIVERED_MAX as u64 + 1 {
             assert_eq!(delivered.horizon(), 0);
-            delivered.add(number, number, Latest { clock: 10 * number, is_certain: true, live_until: 0 });
+            delivered.add(number, &StoredChange { id: number, clock: 10 * number, ..StoredChange::default() }, true);
         }
         assert_eq!(delivered.horizon(), 10);
         assert!(!delivered.contains(1) && delivered.latest(1).is_none());

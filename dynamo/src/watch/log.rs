@@ -10,15 +10,16 @@ use core::cmp::Reverse;
 use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::StoredChange;
+use super::{Lineage, StoredChange};
 use crate::{
-    crdt::codec::for_clients,
+    bug::{self, Bug},
+    crdt::{codec::for_clients, siblings::Joined},
     hint::HintOperation,
     hlc,
     ident::StoreKey,
     record,
-    replica::{ReplicaReply, WriteOperation},
-    version::Dot,
+    replica::{MergeReport, Minted, ReplicaReply, WriteOperation},
+    version::{CausalContext, Dot, Object},
 };
 
 /// A copy that is older when it arrives was stored by others in time: this node catches up. No client waits for a write
@@ -37,13 +38,19 @@ const READ_MAX: usize = 1_024;
 /// Most buckets without a write in the log whose last eviction is remembered separately.
 const EMPTY_BUCKETS_MAX: usize = 4_096;
 
-/// A record that a node has stored durably.
+/// A version in a record that a node has stored durably.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoggedWrite {
     store_key: StoreKey,
     record: Bytes,
+    /// The version's index in the record; `None` for the one with the highest clock.
+    index: Option<u16>,
     /// Whether it is a replica's copy of what another node had, not a new version or a vote.
     is_copy: bool,
+    /// See [`MergeReport::is_conflict`].
+    is_conflict: bool,
+    /// Whether the replica already had a write that replaces it.
+    is_overwritten: bool,
 }
 
 /// Where a reader begins.
@@ -110,23 +117,23 @@ struct Eviction {
 }
 
 impl LoggedWrite {
-    /// What an operation on records has written.
-    pub fn of_record(operation: &WriteOperation, outcome: &ReplicaReply) -> Option<Self> {
+    /// Adds what an operation on records has written to `writes`.
+    pub fn of_record(operation: &WriteOperation, outcome: &ReplicaReply, report: &MergeReport, writes: &mut Vec<Self>) {
         match (operation, outcome) {
             (WriteOperation::Mint { address, .. }, ReplicaReply::Minted(minted)) => {
-                Some(Self { store_key: address.store_key, record: minted.record.clone(), is_copy: false })
+                writes.push(Self::minted(address.store_key, minted));
             }
             (WriteOperation::Merge { store_key, record, .. }, ReplicaReply::Stored) => {
-                Some(Self::received(*store_key, record, true))
+                Self::received(*store_key, record, true).split(report, writes);
             }
-            // At any age, and merged: otherwise a late value from another region would be shown last.
+            // At any age, because regions can be apart for long.
             (WriteOperation::Import { store_key, .. }, ReplicaReply::Record(merged)) => {
-                Some(Self { store_key: *store_key, record: merged.clone(), is_copy: false })
+                Self::new(*store_key, merged.clone()).split(report, writes);
             }
             (WriteOperation::Vote { store_key, record, .. }, ReplicaReply::Stored) => {
-                Some(Self::received(*store_key, record, false))
+                writes.push(Self::received(*store_key, record, false));
             }
-            _ => None,
+            _ => {}
         }
     }
 
@@ -134,7 +141,7 @@ impl LoggedWrite {
     pub fn of_hint(operation: &HintOperation, outcome: &ReplicaReply) -> Option<Self> {
         match (operation, outcome) {
             (HintOperation::Mint { address, .. }, ReplicaReply::Minted(minted)) => {
-                Some(Self { store_key: address.store_key, record: minted.record.clone(), is_copy: false })
+                Some(Self::minted(address.store_key, minted))
             }
             (HintOperation::Keep { store_key, record, .. }, ReplicaReply::Stored) => {
                 Some(Self::received(*store_key, record, true))
@@ -143,20 +150,62 @@ impl LoggedWrite {
         }
     }
 
+    fn new(store_key: StoreKey, record: Bytes) -> Self {
+        Self { store_key, record, index: None, is_copy: false, is_conflict: false, is_overwritten: false }
+    }
+
+    /// After a retry, or with clock skew, the minted version need not be the newest.
+    fn minted(store_key: StoreKey, minted: &Minted) -> Self {
+        let mut write = Self::new(store_key, minted.record.clone());
+        if (minted.retried || record::newest_clock(&minted.record) != Some(minted.clock))
+            && let Ok(record) = record::decode(&store_key, &minted.record)
+        {
+            write.index = (0..).zip(&record.object.versions).find(|(_, it)| Some(it.dot) == minted.dot).map(|it| it.0);
+        }
+        write
+    }
+
     /// Copies the record, which would keep its whole message in memory.
     fn received(store_key: StoreKey, record: &[u8], is_copy: bool) -> Self {
-        Self { store_key, record: Bytes::copy_from_slice(record), is_copy }
+        Self { is_copy, ..Self::new(store_key, Bytes::copy_from_slice(record)) }
+    }
+
+    /// Adds one write for the newest version of a merge, and one for each other version that has arrived with it.
+    fn split(self, report: &MergeReport, writes: &mut Vec<Self>) {
+        if *report == MergeReport::default() {
+            return writes.push(self);
+        }
+        let Ok(record) = record::decode(&self.store_key, &self.record) else { return };
+        let versions = &record.object.versions;
+        let newest = versions.iter().map(|version| (version.clock, version.dot)).max();
+        for (index, version) in (0..).zip(versions) {
+            let is_newest = newest == Some((version.clock, version.dot));
+            // A plain write over a counter, set or map mints a second version, which records what it has removed.
+            let next = (version.clock, Dot { seq: version.dot.seq + 1, ..version.dot });
+            let is_write = || !version.is_state() || versions.iter().all(|other| (other.clock, other.dot) != next);
+            if is_newest
+                || report.arrived.contains(&version.dot) && is_write() && !bug::is_on(Bug::OlderSiblingNotLogged)
+            {
+                let is_overwritten = report.overwritten.contains(&version.dot);
+                writes.push(Self {
+                    index: Some(index),
+                    is_conflict: report.is_conflict,
+                    is_overwritten,
+                    ..self.clone()
+                });
+            }
+        }
     }
 
     /// Whether it belongs in the log. A vote on an old value does: it may be the one that makes the value take effect.
     pub fn is_news(&self, now_ms: u64) -> bool {
         match record::newest_clock(&self.record) {
             None | Some(0) => false,
-            Some(clock) => !self.is_copy || now_ms <= hlc::wall_ms_of(clock) + LATE_MS,
+            Some(clock) => !self.is_copy || self.is_conflict || now_ms <= hlc::wall_ms_of(clock) + LATE_MS,
         }
     }
 
-    /// The newest version of the record, without a position. `None` if the record is damaged, is a copy of a register,
+    /// The version, without a position. `None` if the record is damaged, is a copy of a register,
     /// which is no vote, or has expired and was stripped, which is no delete.
     pub fn change(&self) -> Option<StoredChange> {
         let record = record::decode(&self.store_key, &self.record).ok()?;
@@ -164,21 +213,47 @@ impl LoggedWrite {
         if is_register && self.is_copy {
             return None;
         }
-        let newest = record.object.versions.iter().max_by_key(|version| (version.clock, version.dot))?;
-        if newest.is_stripped() {
+        let (object, versions) = (&record.object, &record.object.versions);
+        let newest = versions.iter().max_by_key(|version| (version.clock, version.dot))?;
+        let version = self.index.map_or(Some(newest), |index| versions.get(usize::from(index)))?;
+        if version.is_stripped() {
             return None;
         }
-        let value = newest.content.bytes().filter(|_| !newest.is_emptied());
+        let value = version.content.bytes().filter(|_| !version.is_emptied());
+        // Concurrent updates are shown joined, as a read shows them.
+        let joined = (versions.len() > 1 && version.is_state()).then(|| Joined::of(object, newest.clock).sibling());
+        let (value, expires) = match (joined.flatten(), value) {
+            (Some(joined), _) => (Some(joined.value), joined.expires),
+            (None, Some(value)) => (Some(for_clients(value).unwrap_or_else(|| value.clone())), version.expires),
+            (None, None) => (None, 0),
+        };
         Some(StoredChange {
             bucket: record.bucket.clone(),
             key: record.key.clone(),
-            value: value.map(|value| for_clients(value).unwrap_or_else(|| value.clone())),
-            clock: newest.clock,
-            expires: if newest.is_emptied() { 0 } else { newest.expires },
-            id: hash_of(newest.dot) ^ xxh3_64(&self.store_key.0),
-            ballot: if is_register { hash_of(record.object.ballot().dot()) } else { 0 },
+            value,
+            clock: version.clock,
+            expires,
+            id: hash_of(version.dot) ^ xxh3_64(&self.store_key.0),
+            ballot: if is_register { hash_of(object.ballot().dot()) } else { 0 },
             position: 0,
+            lineage: (!is_register).then(|| Lineage {
+                dot: version.dot,
+                replaced: replaced(object),
+                is_conflict: self.is_conflict || versions.len() > 1,
+                is_overwritten: self.is_overwritten,
+            }),
         })
+    }
+
+    /// The fields besides the record, as one number. Earlier releases read any but 0 as `is_copy`.
+    fn flags(&self) -> u64 {
+        let index = self.index.map_or(0, |index| u64::from(index) + 1);
+        u64::from(self.is_copy) | u64::from(self.is_conflict) << 1 | u64::from(self.is_overwritten) << 2 | index << 3
+    }
+
+    fn with_flags(self, flags: u64) -> Self {
+        let index = (flags >> 3).checked_sub(1).map(|index| index as u16);
+        Self { index, is_copy: flags & 1 != 0, is_conflict: flags & 2 != 0, is_overwritten: flags & 4 != 0, ..self }
     }
 
     fn bytes(&self) -> usize {
@@ -319,8 +394,8 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
         for (name, BucketLog { entries, evicted, .. }) in &self.buckets {
             put_numbers(bytes, [*name, evicted.position, evicted.since_ms, entries.len() as u64]);
             for Entry { position, at_ms, write } in entries {
-                let LoggedWrite { store_key, record, is_copy } = write.as_ref();
-                put_numbers(bytes, [*position, *at_ms, u64::from(*is_copy), record.len() as u64]);
+                let LoggedWrite { store_key, record, .. } = write.as_ref();
+                put_numbers(bytes, [*position, *at_ms, write.as_ref().flags(), record.len() as u64]);
                 bytes.put_slice(&store_key.0);
                 bytes.put_slice(record);
             }
@@ -335,10 +410,14 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
             let [name, position, since_ms, entries] = take_numbers(&mut bytes)?;
             log.buckets.insert(name, BucketLog::new(Eviction { position, since_ms }));
             for _ in 0..entries {
-                let [position, at_ms, is_copy, length] = take_numbers(&mut bytes)?;
+                let [position, at_ms, flags, length] = take_numbers(&mut bytes)?;
                 let (store_key, rest) = bytes.split_first_chunk()?;
                 let (record, rest) = rest.split_at_checked(usize::try_from(length).ok()?)?;
-                log.insert(position, at_ms, LoggedWrite::received(StoreKey(*store_key), record, is_copy != 0));
+                log.insert(
+                    position,
+                    at_ms,
+                    LoggedWrite::received(StoreKey(*store_key), record, false).with_flags(flags),
+                );
                 bytes = rest;
             }
         }
@@ -351,6 +430,15 @@ impl<T> BucketLog<T> {
     fn new(evicted: Eviction) -> Self {
         Self { entries: VecDeque::new(), bytes: 0, evicted }
     }
+}
+
+/// The part of an object's context that covers none of its versions.
+fn replaced(object: &Object) -> CausalContext {
+    let below_versions = |(actor, seq)| {
+        let first = object.versions.iter().find(|version| version.dot.actor == actor);
+        Dot { actor, seq: first.map_or(seq, |version| version.dot.seq - 1) }
+    };
+    object.context.iter().map(below_versions).filter(|dot| dot.seq > 0).collect()
 }
 
 fn put_numbers<const N: usize>(bytes: &mut Vec<u8>, numbers: [u64; N]) {

@@ -3,8 +3,10 @@
 //! A write that a majority acknowledged is in the logs of that majority, and is found as long as one of them can be read.
 //! A node that crashes, evicts unread changes or leaves has a *gap*. Open gaps of a majority make the watch incomplete.
 //! A *sweep* closes them: it waits until the writes in flight have ended, reads all logs, and waits until what it found is
-//! delivered. [`verdict`] decides when a change is delivered, and [`scope`] which nodes the watch of a segment reads.
+//! delivered. [`verdict`] decides when a change is delivered, [`delivery`] in which order, and
+//! [`scope`] which nodes the watch of a segment reads.
 
+mod delivery;
 mod scope;
 mod verdict;
 
@@ -21,16 +23,18 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{
     Page, StoredChange, Token,
     cursor::{Contact, Cursor, JOINED, Place, UNREAD},
-    delivered::{Delivered, Latest},
+    delivered::Delivered,
+    log::LATE_MS,
 };
 use crate::{
     bug::{self, Bug},
     hlc,
     ident::{NodeId, StoreKey},
     layout::{Layout, Member, MemberState},
+    operation::Sibling,
     segment::Segment,
+    version::CausalContext,
 };
-use verdict::Verdict;
 
 /// Bytes that are held back at most before nodes that are ahead of the others are no longer read.
 const HELD_BYTES_MAX: usize = 16 << 20;
@@ -47,8 +51,11 @@ const DEPARTED: u64 = u64::MAX - 1;
 /// Within so many epochs a node can join, start to leave, be gone, and lose its entry in the layout to another.
 const EPOCHS_TO_VANISH: u64 = 4;
 
-/// The majority assumed for layouts that a watch has not seen. With 1, any node that is down would stop the watch.
+/// The majority assumed for layouts that a watch has not seen, if a node knows that they had several replicas.
 const UNSEEN_MAJORITY: usize = 2;
+
+/// With clocks further apart, a replica may take a new write for a repair, so that only its coordinator logs it.
+const SKEW_MS_MAX: i64 = LATE_MS as i64 / 2;
 
 #[derive(Debug)]
 pub struct Merger {
@@ -66,6 +73,10 @@ pub struct Merger {
     stable_epoch: u64,
     /// See [`Token::majority`].
     majority: usize,
+    /// The first epoch that the watch has skipped, and the turn since which it asks the nodes about it.
+    unseen: Option<(u64, u64)>,
+    /// Whether clocks have differed by more than [`SKEW_MS_MAX`] since the last sweep.
+    is_skewed: bool,
     /// By [`short`] id, like all nodes here.
     cursors: BTreeMap<u64, Cursor>,
     /// The other members that the watch follows.
@@ -113,6 +124,14 @@ pub struct Probe {
     /// Whether it has to be a settling read: one that runs a round, after which no earlier proposal can be chosen.
     pub is_settling: bool,
     places: Vec<Place>,
+    turn: u64,
+}
+
+/// What a [`Probe`] has read. A settling one needs no values.
+#[derive(Clone, Debug, Default)]
+pub struct ProbeResult {
+    pub siblings: Vec<Sibling>,
+    pub context: CausalContext,
 }
 
 /// A change that is held back.
@@ -124,6 +143,10 @@ struct Held {
     received_ms: u64,
     holders: Vec<Holder>,
     probe: ProbeState,
+    /// Whether it was delivered or dropped, and only waits for its key to be verified.
+    is_decided: bool,
+    /// The turn after which a probe has to verify its key.
+    verify_after: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -136,8 +159,8 @@ struct Holder {
 #[derive(Clone, Debug)]
 enum ProbeState {
     Idle { not_before_ms: u64 },
-    InFlight,
-    Done { turn: u64, live_clocks: Vec<u64> },
+    InFlight { began: u64 },
+    Done { began: u64, turn: u64, found: ProbeResult },
 }
 
 /// What a sweep waits for, each since a turn.
@@ -169,6 +192,8 @@ impl Merger {
             reported_epoch: 0,
             stable_epoch: stable_epoch(&layout, segment),
             majority: majority(&layout),
+            unseen: None,
+            is_skewed: false,
             cursors: BTreeMap::new(),
             departed: BTreeSet::new(),
             dispensable: BTreeSet::new(),
@@ -259,6 +284,7 @@ impl Merger {
         if self.epoch > 0 && layout.epoch > self.epoch + 1 {
             // A layout in between may have had fewer replicas.
             self.majority = self.majority.min(UNSEEN_MAJORITY);
+            self.unseen = Some((self.unseen.map_or(self.epoch + 1, |(epoch, _)| epoch), self.read_again()));
         }
         (self.epoch, self.departed, self.layout) = (layout.epoch, departed, layout);
         if self.is_running && !bug::is_on(Bug::LeaverLeavesNoGap) {
@@ -289,7 +315,10 @@ impl Merger {
     /// To be called when a request is sent. A node has one request at a time.
     pub fn ask(&mut self, node: NodeId) -> Request {
         self.turn += 1;
-        let (log, after) = self.cursors.get(&short(node)).map_or((UNREAD, 0), |cursor| (cursor.log, cursor.next));
+        let (log, after) = self.cursors.get_mut(&short(node)).map_or((UNREAD, 0), |cursor| {
+            cursor.asked_ms = self.time_ms;
+            (cursor.log, cursor.next)
+        });
         Request { turn: self.turn, log, after }
     }
 
@@ -300,10 +329,15 @@ impl Merger {
         self.turn += 1;
         self.reported_epoch = self.reported_epoch.max(page.epoch);
         let is_excused = cursor.contact == Contact::Failed && bug::is_on(Bug::GapEndsAtDisconnect);
-        let is_gap = cursor.advance(turn, &page) && !is_excused;
+        let is_gap = cursor.advance(turn, &page, self.time_ms) && !is_excused;
+        self.is_incomplete |= page.has_primary_moved && self.is_running;
         for change in page.changes {
+            let is_decided = self.delivered.contains(change.id);
+            let (is_conflict, is_overwritten) =
+                change.lineage.as_ref().map_or((false, false), |it| (it.is_conflict, it.is_overwritten));
             // Nodes before release 0.2.0 ignore the segment.
-            if self.delivered.contains(change.id) || !self.segment.contains_key(&change.bucket, &change.key) {
+            if is_decided && !is_conflict && !is_overwritten || !self.segment.contains_key(&change.bucket, &change.key)
+            {
                 continue;
             }
             let place = (change.clock, change.id);
@@ -319,9 +353,16 @@ impl Merger {
                     received_ms: self.time_ms,
                     holders: Vec::new(),
                     probe: ProbeState::Idle { not_before_ms: 0 },
+                    is_decided,
+                    verify_after: None,
                 }
             });
             held.holders.push(holder);
+            if let Some(lineage) = held.change.lineage.as_mut().filter(|_| is_conflict || is_overwritten) {
+                lineage.is_conflict |= is_conflict;
+                lineage.is_overwritten |= is_overwritten;
+                held.verify_after = Some(self.turn);
+            }
         }
         if is_gap && self.is_running {
             self.open_gap(node);
@@ -354,12 +395,14 @@ impl Merger {
 
     /// Begins the watch if enough nodes were read for it to miss nothing from now on, and returns whether they were.
     pub fn try_begin(&mut self) -> bool {
+        self.resolve_unseen_layouts();
         let is_live = |node: &u64| self.cursors.get(node).is_some_and(|cursor| cursor.contact == Contact::Live);
         let is_covered = |partition: u32| {
             let owners = self.owners(partition);
             2 * owners.iter().filter(|owner| is_live(owner)).count() >= owners.len()
         };
         let is_ready = self.is_layout_current()
+            && !self.is_incomplete
             && self.cursors.values().all(|cursor| cursor.contact != Contact::New)
             && (self.cursors.keys().all(is_live) || self.partitions().all(is_covered));
         if is_ready && !mem::replace(&mut self.is_running, true) {
@@ -422,50 +465,41 @@ impl Merger {
 
     /// The changes that can be delivered, in order.
     pub fn take_ready(&mut self) -> Vec<StoredChange> {
+        self.resolve_unseen_layouts();
+        self.check_clocks();
         if self.is_incomplete || !self.is_layout_current() {
             return Vec::new();
         }
-        let mut keys: BTreeMap<StoreKey, Vec<Place>> = BTreeMap::new();
-        for (place, held) in &self.held {
-            keys.entry(held.store_key).or_default().push(*place);
-        }
-        let mut ready = Vec::new();
-        self.stuck_bytes = 0;
-        keys.values().for_each(|places| self.decide(places, &mut ready));
+        let ready = self.decide_all();
         if self.is_incomplete {
             return Vec::new();
         }
         self.continue_sweep();
-        ready.sort_by_key(|change| (change.clock, change.id));
         ready
     }
 
-    /// Decides on the changes of one key, up to the first that has to wait.
-    fn decide(&mut self, places: &[Place], ready: &mut Vec<StoredChange>) {
-        for (at, place) in places.iter().enumerate() {
-            match self.verdict(&self.held[place], &places[at + 1..]) {
-                Verdict::Deliver { is_certain } => {
-                    let Some(held) = self.release(place) else { return };
-                    let StoredChange { id, clock, expires, ref value, .. } = held.change;
-                    let live_until = value.as_ref().map_or(0, |_| if expires == 0 { u64::MAX } else { expires });
-                    self.delivered.add(held.key(), id, Latest { clock, is_certain, live_until });
-                    ready.push(held.change);
-                    continue;
-                }
-                Verdict::Drop => {
-                    self.release(place);
-                    continue;
-                }
-                Verdict::Wait => {}
-                Verdict::AwaitWrites => self.quiet_wanted = self.quiet_wanted.max(self.held[place].received),
-                Verdict::Probe => self.start_probe(&places[at..]),
-                Verdict::Stuck => {
-                    self.stuck_bytes += places[at..].iter().map(|place| self.held[place].change.bytes()).sum::<usize>();
-                }
-                Verdict::Incomplete => self.is_incomplete = true,
-            }
-            return;
+    /// In a layout with one replica, a single gap loses writes.
+    fn resolve_unseen_layouts(&mut self) {
+        let Some((unseen, _)) = self.unseen.filter(|(_, turn)| self.read_since(*turn).is_some()) else { return };
+        let current = self.cursors.values().map(|cursor| cursor.history).filter(|(epoch, _)| *epoch >= self.epoch);
+        let Some(replicated_since) = current.map(|(_, since)| since).min() else { return };
+        self.unseen = None;
+        if replicated_since > unseen {
+            self.majority = 1;
+            self.is_incomplete |= self.have_gaps_a_majority();
         }
+    }
+
+    /// While clocks are far apart, a single gap can lose writes too.
+    fn check_clocks(&mut self) {
+        let offsets = self.cursors.values().filter_map(|cursor| cursor.offset_ms);
+        let (fastest, slowest) = (offsets.clone().map(|it| it.0).max(), offsets.map(|it| it.1).min());
+        if fastest.zip(slowest).is_some_and(|(fastest, slowest)| fastest.saturating_sub(slowest) > SKEW_MS_MAX) {
+            self.is_skewed = true;
+        } else if self.is_skewed && self.sweep.is_none() {
+            self.start_sweep();
+        }
+        self.is_incomplete |= self.is_skewed && !self.gaps.is_empty();
     }
 
     fn release(&mut self, place: &Place) -> Option<Held> {
@@ -495,9 +529,12 @@ impl Merger {
                 && (is_settling || self.is_quiet(held))
         };
         let places: Vec<Place> = places.iter().copied().filter(|place| is_served(&self.held[place])).collect();
-        self.set_probe(&places, &ProbeState::InFlight);
+        self.turn += 1;
+        for place in &places {
+            self.held.entry(*place).and_modify(|held| held.probe = ProbeState::InFlight { began: self.turn });
+        }
         self.probes_in_flight += 1;
-        self.probes.push(Probe { bucket, key, is_settling, places });
+        self.probes.push(Probe { bucket, key, is_settling, places, turn: self.turn });
     }
 
     /// The reads that the driver has to start. Each must be answered with [`Self::probed`].
@@ -505,19 +542,17 @@ impl Merger {
         mem::take(&mut self.probes)
     }
 
-    /// Takes in the clocks of the values that a probe found, or `None` if it failed.
-    pub fn probed(&mut self, probe: &Probe, live_clocks: Option<Vec<u64>>) {
+    /// Takes in what a probe found, or `None` if it failed.
+    pub fn probed(&mut self, probe: &Probe, found: Option<ProbeResult>) {
         self.probes_in_flight -= 1;
-        let state = match live_clocks {
-            Some(live_clocks) => ProbeState::Done { turn: self.read_again(), live_clocks },
+        let state = match found {
+            Some(found) => ProbeState::Done { began: probe.turn, turn: self.read_again(), found },
             None => ProbeState::Idle { not_before_ms: self.time_ms + PROBE_RETRY_MS },
         };
-        self.set_probe(&probe.places, &state);
-    }
-
-    fn set_probe(&mut self, places: &[Place], state: &ProbeState) {
-        for place in places {
-            if let Some(held) = self.held.get_mut(place) {
+        for place in &probe.places {
+            if let Some(held) = self.held.get_mut(place)
+                && matches!(held.probe, ProbeState::InFlight { began } if began == probe.turn)
+            {
                 held.probe = state.clone();
             }
         }
@@ -535,7 +570,7 @@ impl Merger {
             gaps: self.gaps.iter().copied().collect(),
             epoch: self.epoch,
             stable_epoch: self.stable_epoch,
-            majority: self.majority as u64,
+            majority: if self.unseen.is_some() { 1 } else { self.majority as u64 },
             segment: self.segment,
             newcomers: self.newcomers.iter().copied().filter(|_| is_moving).collect(),
             ..self.delivered.token()
@@ -586,7 +621,7 @@ impl Merger {
     }
 
     fn end_sweep(&mut self) {
-        self.sweep = None;
+        (self.sweep, self.is_skewed) = (None, false);
         self.gaps.clear();
         self.stable_epoch = self.newest_stable_epoch();
         if self.stable_epoch == self.layout.epoch {
@@ -596,7 +631,7 @@ impl Merger {
     }
 
     fn is_layout_current(&self) -> bool {
-        self.layout.epoch >= self.reported_epoch
+        self.layout.epoch >= self.reported_epoch && self.unseen.is_none()
     }
 
     fn live(&self) -> impl Iterator<Item = &Cursor> {

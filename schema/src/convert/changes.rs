@@ -5,7 +5,8 @@ use dynamo::{
     ident::{KEY_BYTES_MAX, is_stored_name},
     operation::Failure,
     segment::Segment,
-    watch::Page,
+    version::{Actor, CausalContext, Dot},
+    watch::{Lineage, Page},
 };
 
 use dynamo::layout::{NODES_MAX, NodeIndex};
@@ -66,6 +67,8 @@ pub struct ChangesPage {
     /// An epoch in which the node's partitions of the segment have finished moving, or 0.
     pub rebalanced_epoch: u64,
     pub departed: Vec<NodeIndex>,
+    pub has_primary_moved: bool,
+    pub replicated_since: u64,
     pub changes: Vec<StoredChange>,
 }
 
@@ -82,6 +85,8 @@ impl From<ChangesPage> for Page {
             writes_ended: page.writes_ended,
             is_fenced: page.is_fenced,
             departed: page.departed,
+            has_primary_moved: page.has_primary_moved,
+            replicated_since: page.replicated_since,
             changes: page.changes,
         }
     }
@@ -137,6 +142,8 @@ pub fn encode_changes_page(mut wire: wire::changes_reply::Builder<'_>, page: &Re
     wire.set_writes_ended(page.writes_ended);
     wire.set_is_fenced(page.is_fenced);
     wire.set_rebalanced_epoch(page.rebalanced_epoch);
+    wire.set_has_primary_moved(page.has_primary_moved);
+    wire.set_replicated_since(page.replicated_since);
     if !page.departed.is_empty() {
         encode_nodes(wire.reborrow().init_departed(list_length(page.departed.len())), &page.departed);
     }
@@ -154,7 +161,25 @@ pub fn encode_changes_page(mut wire: wire::changes_reply::Builder<'_>, page: &Re
         entry.set_id(change.id);
         entry.set_ballot(change.ballot);
         entry.set_position(change.position);
+        if let Some(Lineage { dot, replaced, is_conflict, is_overwritten }) = &change.lineage {
+            entry.set_is_conflict(*is_conflict);
+            entry.set_is_overwritten(*is_overwritten);
+            let mut numbers = entry.init_lineage(list_length(2 + 2 * replaced.len()));
+            let pairs = [(dot.actor, dot.seq)].into_iter().chain(replaced.iter());
+            (0..).zip(pairs.flat_map(|(actor, seq)| [actor.0, seq])).for_each(|(at, number)| numbers.set(at, number));
+        }
     }
+}
+
+fn decode_lineage(entry: wire::change::Reader<'_>) -> Option<Lineage> {
+    let numbers = entry.get_lineage().ok()?;
+    let mut pairs = (0..numbers.len() / 2).map(|at| (Actor(numbers.get(2 * at)), numbers.get(2 * at + 1)));
+    Some(Lineage {
+        dot: pairs.next().map(|(actor, seq)| Dot { actor, seq })?,
+        replaced: CausalContext::from_entries(pairs.collect())?,
+        is_conflict: entry.get_is_conflict(),
+        is_overwritten: entry.get_is_overwritten(),
+    })
 }
 
 /// Reads a page; `value_bytes_max` is the longest value that any node may have.
@@ -175,6 +200,7 @@ pub fn decode_changes_page(
             id: entry.get_id(),
             ballot: entry.get_ballot(),
             position: entry.get_position(),
+            lineage: decode_lineage(entry),
         })
     };
     Ok(ChangesPage {
@@ -190,6 +216,8 @@ pub fn decode_changes_page(
         is_fenced: wire.get_is_fenced(),
         rebalanced_epoch: wire.get_rebalanced_epoch(),
         departed: wire.get_departed().into_iter().flatten().take(NODES_MAX).map(NodeIndex).collect(),
+        has_primary_moved: wire.get_has_primary_moved(),
+        replicated_since: wire.get_replicated_since(),
         changes: list.iter().take(CHANGES_MAX).map(change).collect::<Result<_, Failure>>()?,
     })
 }

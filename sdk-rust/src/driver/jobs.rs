@@ -201,12 +201,13 @@ impl Driver {
     }
 
     /// The latest changes of a node, for a watch.
+    /// The flag says that its region is closed, and that the client has no other.
     pub(crate) async fn changes(
         self: Rc<Self>,
         node: NodeId,
         request: ChangesRequest,
         budget: Duration,
-    ) -> Result<ChangesPage, Error> {
+    ) -> (Result<ChangesPage, Error>, bool) {
         let page = self.within(budget, async {
             let kv = self.capabilities(node).await?.kv;
             let mut call = kv.changes_request();
@@ -222,7 +223,9 @@ impl Driver {
             let reply = response.get().and_then(|results| results.get_reply()).map_err(connection_lost)?;
             Ok((ReplyHeader::decode(reply.get_header()), convert::decode_changes_page(reply, VALUE_BYTES_MAX)))
         });
-        self.page_of(node, page.await).map_err(|failure| failure.error)
+        let (page, stays) = (page.await, self.shared.config.failover.regions.is_empty());
+        let is_closed = stays && page.as_ref().is_ok_and(|(header, _)| header.is_region_closed);
+        (self.page_of(node, page).map_err(|failure| failure.error), is_closed)
     }
 
     /// Whether a node has not failed recently.

@@ -17,7 +17,8 @@ use dynamo::{
     layout::Level,
     operation::{Action, Address, Consistency, Operation},
     segment::Segment,
-    watch::{Merger, Probe, Request, Token},
+    token,
+    watch::{Merger, Probe, ProbeResult, Request, Token},
 };
 use futures_util::{FutureExt, StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
 use schema::convert::{ChangesPage, ChangesRequest};
@@ -84,8 +85,8 @@ struct Pace {
 struct Ended {
     node: NodeId,
     turn: u64,
-    /// `None` if it was ended for another.
-    result: Option<Result<ChangesPage, Error>>,
+    /// `None` if it was ended for another. The flag says that the region is closed.
+    result: Option<(Result<ChangesPage, Error>, bool)>,
 }
 
 struct Watching {
@@ -97,6 +98,8 @@ struct Watching {
     probes: FuturesUnordered<LocalBoxFuture<'static, Probed>>,
     /// Why a node was not read.
     problem: Option<Error>,
+    /// The refusal of a closed region, unless a node was read after it.
+    closed: Option<Error>,
     /// When the application got its last token, and that token.
     told: (Instant, Token),
     /// Between the scan of a resync and [`Marker::Synced`].
@@ -106,8 +109,8 @@ struct Watching {
 /// The pause before a resync starts again that has failed because too few nodes answered.
 const RESYNC_RETRY: Duration = Duration::from_secs(1);
 
-/// A probe with the clocks of the values that it found, unless it failed.
-type Probed = (Probe, Option<Vec<u64>>);
+/// A probe with what it found, unless it failed.
+type Probed = (Probe, Option<ProbeResult>);
 
 /// Watches until the application drops the receiver, or until an error.
 pub(super) async fn run(driver: Rc<Driver>, plan: Plan, sender: Sender) {
@@ -115,15 +118,19 @@ pub(super) async fn run(driver: Rc<Driver>, plan: Plan, sender: Sender) {
         if let Err(error) = plan.bucket.ready().await {
             return drop(sender.send(Err(error)).await);
         }
-        let mut error = Watching::new(&driver, plan.clone()).run(&sender, false).await;
+        let mut watching = Watching::new(&driver, plan.clone());
+        let mut error = watching.run(&sender, false).await;
         let mut has_gap = false;
-        while plan.resync && (error.code() == "compacted" || has_gap && error.retryable()) {
+        while plan.resync && (error.code() == "compacted" || has_gap && error.retryable() && watching.closed.is_none())
+        {
             // The outage that caused the gap may not be over yet.
             if std::mem::replace(&mut has_gap, true) && error.code() != "compacted" {
                 tokio::time::sleep(RESYNC_RETRY).await;
             }
-            error = Watching::new(&driver, Plan { since: None, ..plan.clone() }).run(&sender, true).await;
+            watching = Watching::new(&driver, Plan { since: None, ..plan.clone() });
+            error = watching.run(&sender, true).await;
         }
+        drop(watching);
         let _ = sender.send(Err(error)).await;
     };
     tokio::select! {
@@ -145,13 +152,14 @@ impl Watching {
             driver: Rc::clone(driver),
             plan,
             problem: None,
+            closed: None,
             told: (Instant::now(), Token::default()),
             backlog: None,
         }
     }
 
     /// Watches until an error. `is_resync` if it replaces a watch that has ended with a gap.
-    async fn run(mut self, sender: &Sender, is_resync: bool) -> Error {
+    async fn run(&mut self, sender: &Sender, is_resync: bool) -> Error {
         let (began, mut has_begun) = (Instant::now(), false);
         let ring = self.driver.newest_layout().cluster;
         loop {
@@ -162,7 +170,7 @@ impl Watching {
             }
             self.merger.set_layout(&layout);
             // A dead token fails the start, not the first change.
-            if !has_begun && !self.merger.is_incomplete() && self.merger.try_begin() {
+            if !has_begun && self.merger.try_begin() {
                 has_begun = true;
                 if !is_resync {
                     self.tell(sender, Vec::new()).await;
@@ -191,7 +199,7 @@ impl Watching {
                         return error;
                     }
                 }
-                Some((probe, clocks)) = self.probes.next() => self.merger.probed(&probe, clocks),
+                Some((probe, found)) = self.probes.next() => self.merger.probed(&probe, found),
                 () = sleep_until(next.into()) => {}
             }
         }
@@ -211,8 +219,10 @@ impl Watching {
     fn failure(&self) -> Option<Error> {
         // One node may not know a new token yet. If none does, it has ended.
         let is_late = |pace: &Pace| pace.answered.elapsed() > HOLD + self.plan.timeout;
+        let has_failed = |node: &NodeId| self.paces.get(node).is_some_and(|pace| pace.retry > RETRY_MIN);
         match &self.problem {
             _ if self.merger.is_incomplete() => Some(Error::compacted()),
+            _ if self.closed.is_some() && self.merger.nodes().iter().all(has_failed) => self.closed.clone(),
             Some(error @ Error::Unauthenticated(_)) if self.paces.values().all(is_late) => Some(error.clone()),
             _ => self.merger.is_stuck().then(Error::watch_stuck),
         }
@@ -337,17 +347,20 @@ impl Watching {
         pace.nudge = None;
         match result {
             None => pace.due = now,
-            Some(Ok(page)) => {
+            Some((Ok(page), _)) => {
                 pace.due = if page.changes.is_empty() && pace.is_held { now } else { pace.asked + PAUSE };
                 (pace.answered, pace.retry) = (now, RETRY_MIN);
-                self.problem = None;
+                (self.problem, self.closed) = (None, None);
                 self.merger.rebalanced(node, page.rebalanced_epoch);
                 self.merger.answered(node, turn, page.into());
             }
-            Some(Err(error @ (Error::Forbidden(_) | Error::InvalidRequest(_)))) => {
+            Some((Err(error @ (Error::Forbidden(_) | Error::InvalidRequest(_))), _)) => {
                 return Err(if self.plan.bucket.group_name().is_some() { error.for_group() } else { error });
             }
-            Some(Err(error)) => {
+            Some((Err(error), is_closed)) => {
+                if is_closed {
+                    self.closed = Some(error.clone());
+                }
                 (pace.due, pace.retry) = (now + pace.retry, (pace.retry * 2).min(RETRY_MAX));
                 self.merger.failed(node);
                 self.problem = Some(error);
@@ -361,7 +374,7 @@ impl Watching {
 async fn read(bucket: Bucket, probe: Probe) -> Probed {
     let get = |consistency: Consistency| {
         let address = Address::new(probe.bucket.clone(), probe.key.clone());
-        let operation = Operation { address, consistency, action: Action::Get { without_values: true } };
+        let operation = Operation { address, consistency, action: Action::Get { without_values: probe.is_settling } };
         bucket.batch(iter::once(Ok(operation)), Lookup::from_reply)
     };
     let quorum = Consistency { level: Some(Level::Quorum), ..Consistency::default() };
@@ -370,9 +383,11 @@ async fn read(bucket: Bucket, probe: Probe) -> Probed {
     if probe.is_settling && matches!(result, Some(Err(Error::InvalidRequest(_)))) {
         result = get(quorum).await.pop();
     }
-    let clocks =
-        result.and_then(Result::ok).map(|found| found.siblings().iter().map(|sibling| sibling.clock).collect());
-    (probe, clocks)
+    let found = result.and_then(Result::ok).map(|found| ProbeResult {
+        siblings: found.siblings().to_vec(),
+        context: token::covered(found.context().as_bytes()).unwrap_or_default(),
+    });
+    (probe, found)
 }
 
 impl Pace {

@@ -84,12 +84,7 @@ impl Backlog {
 
     /// Takes in changes that are ready. Once the backlog is complete, returns the last change of each key.
     pub(super) fn add(&mut self, ready: Vec<StoredChange>, merger: &Merger) -> Option<Vec<StoredChange>> {
-        for change in ready {
-            let key = (change.bucket.clone(), change.key.clone());
-            if self.last.get(&key).is_none_or(|last| last.clock <= change.clock) {
-                self.last.insert(key, change);
-            }
-        }
+        self.last.extend(ready.into_iter().map(|change| ((change.bucket.clone(), change.key.clone()), change)));
         self.read = self.read.or_else(|| merger.read_since(self.scanned));
         let is_complete = self.read.is_some_and(|turn| merger.has_decided(turn));
         is_complete.then(|| std::mem::take(&mut self.last).into_values().collect())

@@ -38,7 +38,9 @@ pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Resul
     let is_leaving = me.is_some_and(|member| member.state == MemberState::Leaving);
     let wait_ms = if is_leaving { asked.wait_ms.min(LEAVING_WAIT_MS) } else { asked.wait_ms };
     let until = Instant::now() + Duration::from_millis(wait_ms.into());
-    let mut from = ReadFrom::of_request(recent.id(), asked.log, asked.after, asked.since_ms);
+    let ballot_base = node.membership.regions.role().ballot_base;
+    let log = watch::served_log(recent.id(), known.layout(), asked.bucket.as_deref(), ballot_base);
+    let mut from = ReadFrom::of_request(log, asked.log, asked.after, asked.since_ms);
     let is_fenced = is_fenced(node, &known);
     let is_rebalanced = !asked.segment.is_whole() && is_rebalanced(node, &known, asked.segment);
     // Where the reply begins, and up to where the log was read.
@@ -47,7 +49,7 @@ pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Resul
         newest.borrow_and_update();
         // Before the log is read, so that the log has what the writes that have ended stored here.
         let (writes_begun, writes_ended) = node.writes_in_flight.counts(bucket);
-        let Excerpt { log, from: start, next, last, since_ms, writes } = recent.read(bucket, from);
+        let Excerpt { from: start, next, last, since_ms, writes, .. } = recent.read(bucket, from);
         // What the log has evicted meanwhile is a gap, and the reader must learn of it.
         let from_here = begin.filter(|_| start == reached).unwrap_or(start);
         begin = Some(from_here);
@@ -63,6 +65,8 @@ pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Resul
             is_fenced,
             rebalanced_epoch: if is_rebalanced { known.layout().epoch } else { 0 },
             departed: departed(node, &known),
+            has_primary_moved: watch::has_primary_moved(asked.log, log),
+            replicated_since: watch::replicated_since(&known.ring),
             ..ChangesPage::default()
         };
         fill(&mut page, &writes, asked)?;

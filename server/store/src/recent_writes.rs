@@ -12,7 +12,7 @@ use std::{
 
 use dynamo::{
     hint::HintOperation,
-    replica::{ReplicaReply, WriteOperation},
+    replica::{MergeReport, ReplicaReply, WriteOperation},
     watch::{
         StoredChange,
         log::{Excerpt, LoggedWrite, ReadFrom, WriteLog},
@@ -120,9 +120,17 @@ impl RecentWrites {
         self.newest.subscribe()
     }
 
-    /// What an operation on records has written.
-    pub(crate) fn written(&self, operation: &WriteOperation, outcome: &ReplicaReply) -> Option<LoggedWrite> {
-        self.is_on().then(|| LoggedWrite::of_record(operation, outcome))?
+    /// Adds what an operation on records has written to `writes`.
+    pub(crate) fn written(
+        &self,
+        operation: &WriteOperation,
+        outcome: &ReplicaReply,
+        report: &MergeReport,
+        writes: &mut Vec<LoggedWrite>,
+    ) {
+        if self.is_on() {
+            LoggedWrite::of_record(operation, outcome, report, writes);
+        }
     }
 
     /// What an operation on hints has written.

@@ -10,6 +10,7 @@ use crate::{
     ident::OpId,
     operation::Address,
     record,
+    replica::{MergeReport, Minted},
     version::{Actor, Content, Dot, Object, Version},
 };
 
@@ -108,4 +109,24 @@ fn a_log_survives_its_encoding() {
         assert_eq!(keys(&decoded, bucket, ReadFrom::After(0)), keys(&log, bucket, ReadFrom::After(0)));
     }
     assert!((0..bytes.len()).all(|length| Log::decode(&bytes[..length], log.bytes_max).is_none()));
+}
+
+#[test]
+fn a_retried_or_late_version_is_logged_beside_a_newer_sibling() {
+    let (address, mut object) = (Address::new("b".into(), "k".into()), Object::new());
+    let dot = |actor| Dot { actor: Actor(actor), seq: 1 };
+    for clock in 1..=3 {
+        object.add(Version { dot: dot(clock), op_id: OpId::NONE, clock, expires: 0, content: Content::Tombstone });
+    }
+    let record = Bytes::from(record::encode(&address, &object));
+    let report = MergeReport { arrived: [dot(1)].into(), overwritten: [dot(3)].into(), is_conflict: true };
+    let mut writes = Vec::new();
+    LoggedWrite::received(address.store_key, &record, true).split(&report, &mut writes);
+    let minted = Minted { record, dot: Some(dot(2)), retried: true, clock: 2, siblings: 0, seen: None, is_held: false };
+    writes.push(LoggedWrite::minted(address.store_key, &minted));
+    assert_eq!(writes.iter().map(|write| write.change().unwrap().clock).collect::<Vec<_>>(), [1, 3, 2]);
+    for write in writes {
+        assert!(write.is_news(NOW_MS));
+        assert_eq!(LoggedWrite::new(write.store_key, write.record.clone()).with_flags(write.flags()), write);
+    }
 }

@@ -1,5 +1,6 @@
 //! One schedule for each rule. The simulator runs the merger against whole clusters.
 
+mod conflicts;
 mod segments;
 
 use alloc::{sync::Arc, vec, vec::Vec};
@@ -7,7 +8,7 @@ use alloc::{sync::Arc, vec, vec::Vec};
 use bytes::Bytes;
 
 use super::{
-    EPOCHS_TO_VANISH, Merger, PROBE_RETRY_MS, PROBES_MAX, Page, StoredChange,
+    EPOCHS_TO_VANISH, Merger, PROBE_RETRY_MS, PROBES_MAX, Page, ProbeResult, SKEW_MS_MAX, StoredChange,
     verdict::{CONCURRENT_WAIT_MS, GAP_WAIT_MS, SETTLE_AFTER_MS, UNSEEN_WAIT_MS},
 };
 use crate::{
@@ -15,6 +16,8 @@ use crate::{
     hlc,
     ident::NodeId,
     layout::{Layout, Member, MemberState, NodeIndex},
+    operation::Sibling,
+    version::{Actor, Dot},
 };
 
 const NOW_MS: u64 = 1_000_000;
@@ -26,6 +29,8 @@ struct Node {
     is_cut: bool,
     is_writing: bool,
     is_fenced: bool,
+    ahead_ms: u64,
+    replicated_since: u64,
 }
 
 struct World {
@@ -33,7 +38,7 @@ struct World {
     nodes: Vec<Node>,
     merger: Merger,
     time_ms: u64,
-    /// The ids of the changes that were delivered.
+    /// The versions that were delivered; 0 for a delete.
     shown: Vec<u64>,
     /// The nodes that all others report as departed.
     departed: Vec<NodeIndex>,
@@ -41,12 +46,16 @@ struct World {
 
 /// Version `id` of the one key, in a strong bucket unless `ballot` is 0.
 fn version(id: u64, ballot: u64) -> StoredChange {
-    let (bucket, key, value) = (Bytes::from_static(b"b"), Bytes::from_static(b"k"), Some(Bytes::new()));
+    let (bucket, key, value) = (Bytes::from_static(b"b"), Bytes::from_static(b"k"), Some(Bytes::from(vec![id as u8])));
     StoredChange { bucket, key, value, clock: clock(id), id, ballot, ..StoredChange::default() }
 }
 
 fn clock(id: u64) -> u64 {
     hlc::clock_of(NOW_MS + id)
+}
+
+fn dot(id: u64) -> Dot {
+    Dot { actor: Actor(id), seq: 1 }
 }
 
 fn id(node: usize) -> NodeId {
@@ -103,7 +112,9 @@ impl World {
             from,
             next: last,
             last,
-            now_ms: NOW_MS,
+            now_ms: NOW_MS + self.time_ms + node.ahead_ms,
+            has_primary_moved: false,
+            replicated_since: node.replicated_since,
             writes_begun: 1,
             writes_ended: u64::from(!node.is_writing),
             is_fenced: node.is_fenced,
@@ -119,7 +130,12 @@ impl World {
         self.merger.pass_time(self.time_ms);
         for _ in 0..5 {
             (0..self.nodes.len()).for_each(|node| self.read(node));
-            self.shown.extend(self.merger.take_ready().iter().map(|change| change.id));
+            self.shown.extend(
+                self.merger
+                    .take_ready()
+                    .iter()
+                    .map(|change| change.value.as_ref().map_or(0, |value| u64::from(value[0]))),
+            );
         }
     }
 
@@ -129,11 +145,19 @@ impl World {
         self.poll();
     }
 
-    /// Answers the one probe with the versions that are live.
+    /// Answers the one probe with the versions that are live. It has seen the versions up to 9.
     fn answer(&mut self, live: &[u64]) {
         let probes = self.merger.take_probes();
         assert_eq!(probes.len(), 1);
-        self.merger.probed(&probes[0], Some(live.iter().copied().map(clock).collect()));
+        let sibling = |id: &u64| Sibling {
+            value: vec![*id as u8].into(),
+            value_bytes: 1,
+            clock: clock(*id),
+            hash: 0,
+            expires: 0,
+        };
+        let found = ProbeResult { siblings: live.iter().map(sibling).collect(), context: (1..=9).map(dot).collect() };
+        self.merger.probed(&probes[0], Some(found));
         self.poll();
     }
 }
@@ -187,71 +211,10 @@ fn an_overwritten_change_that_is_delivered_late_is_noticed() {
 fn a_late_write_of_a_majority_is_delivered_as_a_sibling_or_ends_the_watch() {
     let mut world = after_a_late_change(&[1, 2]);
     world.answer(&[1, 2]);
-    assert_eq!(world.shown, [2, 1]);
+    assert_eq!(world.shown, [2, 1, 2]);
     let mut world = after_a_late_change(&[1, 2]);
     world.answer(&[2]);
     assert!(world.merger.is_incomplete());
-}
-
-fn delete(id: u64) -> StoredChange {
-    StoredChange { value: None, ..version(id, 0) }
-}
-
-/// One owner shows an older delete after `shown` was delivered, and the key has no value.
-fn after_a_late_delete(shown: &StoredChange, meanwhile: Option<StoredChange>) -> World {
-    let mut world = World::new(3);
-    world.log(&[0, 1], shown);
-    world.poll();
-    world.log(&[2], &delete(1));
-    world.poll();
-    meanwhile.iter().for_each(|change| world.log(&[0, 1], change));
-    world.answer(&[]);
-    world
-}
-
-#[test]
-fn dropping_a_delete_that_is_older_than_the_value_it_removed_is_noticed() {
-    assert_noticed(Bug::SkewedDeleteDropped, || {
-        for expires in [0, clock(0) + 1] {
-            assert!(after_a_late_delete(&StoredChange { expires, ..version(2, 0) }, None).merger.is_incomplete());
-        }
-    });
-}
-
-#[test]
-fn a_late_put_does_not_hide_the_late_delete_before_it() {
-    let mut world = World::new(3);
-    world.log(&[0, 1], &version(3, 0));
-    world.poll();
-    world.log(&[2], &delete(1));
-    world.log(&[2], &version(2, 0));
-    world.poll();
-    world.answer(&[]);
-    assert!(world.merger.is_incomplete());
-}
-
-#[test]
-fn a_late_delete_of_a_late_sibling_ends_the_watch() {
-    let mut world = World::new(3);
-    world.log(&[0, 1], &delete(3));
-    world.poll();
-    world.log(&[2], &version(1, 0));
-    world.poll();
-    world.answer(&[1]);
-    assert_eq!(world.shown, [3, 1]);
-    world.log(&[2], &delete(2));
-    world.poll();
-    world.answer(&[]);
-    assert!(world.merger.is_incomplete());
-}
-
-#[test]
-fn a_late_delete_is_dropped_if_the_value_has_expired_or_has_another_delete() {
-    let expired = StoredChange { expires: clock(0), ..version(2, 0) };
-    for (shown, meanwhile) in [(expired, None), (delete(2), None), (version(2, 0), Some(delete(3)))] {
-        let world = after_a_late_delete(&shown, meanwhile);
-        assert!(world.merger.is_idle() && !world.merger.is_incomplete() && !world.shown.contains(&1));
-    }
 }
 
 #[test]
@@ -334,7 +297,7 @@ fn only_so_many_probes_are_in_flight() {
     world.wait(SETTLE_AFTER_MS);
     let probes = world.merger.take_probes();
     assert_eq!(probes.len(), PROBES_MAX);
-    world.merger.probed(&probes[0], Some(Vec::new()));
+    world.merger.probed(&probes[0], Some(ProbeResult::default()));
     world.poll();
     assert_eq!(world.merger.take_probes().len(), 1);
 }
@@ -448,12 +411,38 @@ fn a_node_that_has_left_and_is_switched_off_is_a_gap_and_holds_nothing_up() {
 
 #[test]
 fn an_unseen_layout_may_have_had_a_smaller_majority() {
+    for (replicated_since, is_incomplete) in [(2, false), (3, true)] {
+        let mut world = World::new(3);
+        world.change_layout(2, |_| {});
+        world.crash(0);
+        world.nodes.iter_mut().for_each(|node| node.replicated_since = 3);
+        world.nodes[2].replicated_since = replicated_since;
+        world.resume();
+        world.poll();
+        assert_eq!(world.merger.is_incomplete(), is_incomplete);
+    }
     for (epochs, majority) in [(1, 3), (2, 2)] {
         let mut layout = Layout::round_robin(5, 0, 5);
         let mut merger = Merger::new(Arc::new(layout.clone()), None);
         layout.epoch += epochs;
         merger.set_layout(&Arc::new(layout));
-        assert_eq!(merger.token().majority, majority);
+        assert_eq!(merger.majority, majority);
+    }
+}
+
+#[test]
+fn one_crash_ends_the_watch_while_clocks_are_far_apart() {
+    for is_corrected in [false, true] {
+        let mut world = World::new(3);
+        world.nodes[0].ahead_ms = SKEW_MS_MAX as u64 + 1;
+        world.poll();
+        if is_corrected {
+            world.nodes[0].ahead_ms = 0;
+            world.poll();
+        }
+        world.crash(0);
+        world.poll();
+        assert_eq!(world.merger.is_incomplete(), !is_corrected);
     }
 }
 

@@ -3,11 +3,8 @@
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
-use super::{Contact, Held, Merger, Place, ProbeState};
-use crate::{
-    bug::{self, Bug},
-    hlc,
-};
+use super::{Contact, Held, Merger, Place, ProbeResult, ProbeState};
+use crate::bug::{self, Bug};
 
 /// How long a change waits for writes in flight, which may have lower clocks. Nearly all writes take less.
 pub(super) const CONCURRENT_WAIT_MS: u64 = 500;
@@ -109,10 +106,10 @@ impl Merger {
         if !is_old && bug::is_on(Bug::VoteVoidByTimeout) {
             return by_count;
         }
-        match self.probe_result(held).map(|live_clocks| live_clocks.iter().max()) {
+        match self.probe_result(held).map(newest_clock) {
             Err(verdict) => verdict,
-            Ok(Some(current)) if clock == *current => DELIVER,
-            Ok(Some(current)) if clock < *current => by_count,
+            Ok(Some(current)) if clock == current => DELIVER,
+            Ok(Some(current)) if clock < current => by_count,
             Ok(None) if is_removal(held) || later.any(is_removal) => by_count,
             Ok(_) => Verdict::Drop,
         }
@@ -126,8 +123,9 @@ impl Merger {
             return Verdict::Wait;
         }
         let latest = self.delivered.latest(held.key());
+        let is_replaced = latest.is_some_and(|latest| latest.replaces(&held.change));
         let is_in_order = match latest {
-            Some(latest) => latest.clock <= clock,
+            Some(latest) => !is_replaced && (latest.clock <= clock || latest.is_replaced_by(&held.change)),
             // An old change that only a minority shows is most often the late copy of one that was delivered.
             None => clock > self.delivered.horizon() || voters.have_majority(held),
         };
@@ -137,25 +135,21 @@ impl Merger {
         if !self.is_quiet(held) {
             return Verdict::AwaitWrites;
         }
-        let live_clocks = match self.probe_result(held) {
-            Ok(live_clocks) => live_clocks,
+        let found = match self.probe_result(held) {
+            Ok(found) => found,
             Err(verdict) => return verdict,
         };
-        let is_current = |held: &Held| match live_clocks.iter().max() {
-            Some(newest) => held.change.clock >= *newest,
-            None => is_removal(held),
-        };
+        let is_current =
+            |held: &Held| newest_clock(found).map_or(is_removal(held), |newest| held.change.clock >= newest);
         let leads_to_current = || is_current(held) || later.iter().any(|place| is_current(&self.held[place]));
-        // With clock skew, a delete can be older than the value that it removes. Retries bring it to one owner at a
-        // time, so it may never be held with a majority.
-        let now = hlc::clock_of(self.live().map(|cursor| cursor.now_ms).max().unwrap_or(0));
-        let is_followed = |clock: u64| later.iter().any(|place| self.held[place].change.clock >= clock);
-        let removes_latest = is_current(held)
-            && latest.is_some_and(|latest| latest.live_until > now && !is_followed(latest.clock))
-            && !bug::is_on(Bug::SkewedDeleteDropped);
-        if live_clocks.contains(&clock) || (latest.is_none() && leads_to_current()) {
+        let is_live = found.siblings.iter().any(|sibling| sibling.clock == clock);
+        // A read does not show a concurrent delete, the loser in an `lww` bucket, or a write that its quorum has missed.
+        let is_concurrent = held.change.lineage.as_ref().is_some_and(|lineage| {
+            !lineage.is_overwritten && (lineage.is_conflict || !found.context.covers(lineage.dot))
+        });
+        if !is_replaced && (is_live || is_concurrent) || (latest.is_none() && leads_to_current()) {
             DELIVER
-        } else if voters.failed > 0 || voters.may_have_majority(held) || removes_latest {
+        } else if voters.failed > 0 || voters.may_have_majority(held) || self.is_skewed {
             Verdict::Incomplete
         } else {
             Verdict::Drop
@@ -163,11 +157,11 @@ impl Merger {
     }
 
     /// What a probe found, once the logs were read after it; until then, what to do.
-    fn probe_result<'h>(&self, held: &'h Held) -> Result<&'h [u64], Verdict> {
+    pub(super) fn probe_result<'h>(&self, held: &'h Held) -> Result<&'h ProbeResult, Verdict> {
         match &held.probe {
             ProbeState::Idle { not_before_ms } if *not_before_ms <= self.time_ms => Err(Verdict::Probe),
-            ProbeState::Done { turn, live_clocks } if self.read_since(*turn).is_some() => Ok(live_clocks.as_slice()),
-            ProbeState::Idle { .. } | ProbeState::InFlight | ProbeState::Done { .. } => Err(Verdict::Wait),
+            ProbeState::Done { turn, found, .. } if self.read_since(*turn).is_some() => Ok(found),
+            ProbeState::Idle { .. } | ProbeState::InFlight { .. } | ProbeState::Done { .. } => Err(Verdict::Wait),
         }
     }
 
@@ -224,4 +218,8 @@ impl Voters {
 /// Whether a change can leave its key without a value.
 fn is_removal(held: &Held) -> bool {
     held.change.value.is_none() || held.change.expires > 0
+}
+
+fn newest_clock(found: &ProbeResult) -> Option<u64> {
+    found.siblings.iter().map(|sibling| sibling.clock).max()
 }

@@ -1,0 +1,143 @@
+//! Orders the changes of each key, and makes sure that the last one is what a read returns.
+//!
+//! A change that overwrites the one before it needs nothing more. After any other, the key is *verified*: it is read,
+//! and its newest value, or a delete, is delivered unless that came last anyway. Until then one of its changes stays
+//! held, so that no token passes it.
+
+use alloc::{collections::BTreeMap, vec::Vec};
+
+use super::{Held, Merger, Place, ProbeState, StoredChange, verdict::Verdict};
+use crate::{
+    bug::{self, Bug},
+    ident::StoreKey,
+    version::CausalContext,
+};
+
+impl Merger {
+    /// The changes that are ready: in clock order, as far as the order of each key allows.
+    pub(super) fn decide_all(&mut self) -> Vec<StoredChange> {
+        let mut keys: BTreeMap<StoreKey, Vec<Place>> = BTreeMap::new();
+        for (place, held) in &self.held {
+            keys.entry(held.store_key).or_default().push(*place);
+        }
+        let (mut ready, mut of_key) = (Vec::new(), Vec::new());
+        self.stuck_bytes = 0;
+        for places in keys.values_mut() {
+            self.order(places);
+            self.decide(places, &mut of_key);
+            let mut highest = (0, 0);
+            for change in of_key.drain(..) {
+                highest = highest.max((change.clock, change.id));
+                ready.push((highest, change));
+            }
+        }
+        ready.sort_by_key(|(place, _)| *place);
+        ready.into_iter().map(|(_, change)| change).collect()
+    }
+
+    /// Keeps the clock order of a key's changes, unless that would put one after a change that has overwritten it.
+    fn order(&self, places: &mut [Place]) {
+        if places.len() == 1 {
+            return;
+        }
+        let lineage = |place: &Place| self.held[place].change.lineage.as_ref();
+        let mut replaced = CausalContext::new();
+        let is_inverted = places.iter().filter_map(lineage).any(|lineage| {
+            replaced.join(&lineage.replaced);
+            replaced.covers(lineage.dot)
+        });
+        if is_inverted {
+            // A context grows along every chain of overwrites.
+            let size = |context: &CausalContext| context.iter().map(|(_, seq)| u128::from(seq)).sum::<u128>();
+            places.sort_by_cached_key(|place| lineage(place).map(|lineage| size(&lineage.replaced)));
+        }
+        places.sort_by_key(|place| !self.held[place].is_decided);
+    }
+
+    /// Decides on the changes of one key, up to the first that has to wait.
+    fn decide(&mut self, places: &[Place], ready: &mut Vec<StoredChange>) {
+        let mut unverified = None;
+        for (at, place) in places.iter().enumerate() {
+            let held = &self.held[place];
+            let verdict = if held.is_decided { Verdict::Drop } else { self.verdict(held, &places[at + 1..]) };
+            if !matches!(verdict, Verdict::Deliver { .. } | Verdict::Drop) {
+                return self.wait(verdict, &places[at..]);
+            }
+            let own = held.verify_after.or(self.is_irregular(held).then_some(held.received));
+            // A busy key is verified once, after its last change.
+            let verify_after = own.max(unverified.take().and_then(|earlier| self.release(&earlier)?.verify_after));
+            let Some(held) = self.held.get_mut(place) else { return };
+            held.is_decided = true;
+            held.verify_after = verify_after.filter(|_| !held.is_vote() && !bug::is_on(Bug::WatchSkipsVerification));
+            if let Verdict::Deliver { is_certain } = verdict {
+                self.delivered.add(held.key(), &held.change, is_certain);
+                ready.push(held.change.clone());
+                if held.verify_after.is_none() {
+                    self.delivered.add_recent(held.change.id);
+                }
+            }
+            match held.verify_after {
+                Some(_) => unverified = Some(*place),
+                None => drop(self.release(place)),
+            }
+        }
+        ready.extend(unverified.and_then(|place| self.verify(place)));
+    }
+
+    fn wait(&mut self, verdict: Verdict, places: &[Place]) {
+        match verdict {
+            Verdict::Deliver { .. } | Verdict::Drop | Verdict::Wait => {}
+            Verdict::AwaitWrites => self.quiet_wanted = self.quiet_wanted.max(self.held[&places[0]].received),
+            Verdict::Probe => self.start_probe(places),
+            Verdict::Stuck => {
+                self.stuck_bytes += places.iter().map(|place| self.held[place].change.bytes()).sum::<usize>()
+            }
+            Verdict::Incomplete => self.is_incomplete = true,
+        }
+    }
+
+    /// Whether a change may not be the successor of the one that was delivered last.
+    fn is_irregular(&self, held: &Held) -> bool {
+        let change = &held.change;
+        match (self.delivered.latest(held.key()), &change.lineage) {
+            (Some(latest), Some(_)) => !latest.is_replaced_by(change),
+            (Some(latest), None) => change.clock < latest.clock,
+            (None, Some(_)) => change.clock <= self.delivered.horizon() && !self.delivered.is_inherited(change.id),
+            (None, None) => false,
+        }
+    }
+
+    /// Releases a key's last change once the key was read. Returns its state, if that was not delivered last.
+    fn verify(&mut self, place: Place) -> Option<StoredChange> {
+        let held = self.held.get_mut(&place)?;
+        if matches!(held.probe, ProbeState::Done { began, .. } if Some(began) < held.verify_after) {
+            held.probe = ProbeState::Idle { not_before_ms: 0 };
+        }
+        let held = &self.held[&place];
+        let found = match self.is_quiet(held).then(|| self.probe_result(held)).unwrap_or(Err(Verdict::AwaitWrites)) {
+            Ok(found) => found.clone(),
+            Err(verdict) => {
+                self.wait(verdict, &[place]);
+                return None;
+            }
+        };
+        let held = self.release(&place)?;
+        let (key, newest) = (held.key(), found.siblings.iter().max_by_key(|sibling| sibling.clock));
+        let latest = self.delivered.latest(key);
+        let state = StoredChange {
+            value: newest.map(|sibling| sibling.value.clone()),
+            clock: newest.map(|sibling| sibling.clock).or(latest.map(|latest| latest.clock)).unwrap_or(place.0),
+            expires: newest.map_or(0, |sibling| sibling.expires),
+            id: held.change.id.wrapping_add(self.turn),
+            lineage: None,
+            ..held.change
+        };
+        // A quorum can miss a write at `one`. Its owners report any conflict when they get it.
+        let is_stale = latest.and_then(|latest| latest.dot).is_some_and(|dot| !found.context.covers(dot));
+        if is_stale || latest.is_some_and(|latest| latest.has_value_of(&state)) {
+            return None;
+        }
+        self.delivered.add(key, &state, true);
+        Some(state)
+    }
+}

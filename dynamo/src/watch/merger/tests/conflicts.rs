@@ -1,0 +1,96 @@
+//! Changes whose clocks do not give their order. The last event of a key must still be what a read returns.
+
+use super::{Bug, StoredChange, World, assert_noticed, clock, dot, version};
+use crate::watch::Lineage;
+
+fn put(id: u64, replaced: &[u64]) -> StoredChange {
+    let replaced = replaced.iter().copied().map(dot).collect();
+    let lineage = Lineage { dot: dot(id), replaced, is_conflict: false, is_overwritten: false };
+    StoredChange { lineage: Some(lineage), ..version(id, 0) }
+}
+
+fn delete(id: u64, replaced: &[u64]) -> StoredChange {
+    StoredChange { value: None, ..put(id, replaced) }
+}
+
+fn conflicting(change: StoredChange) -> StoredChange {
+    StoredChange { lineage: change.lineage.map(|lineage| Lineage { is_conflict: true, ..lineage }), ..change }
+}
+
+/// A majority logs these changes, and the watch reads each before the next.
+fn after(changes: &[StoredChange]) -> World {
+    let mut world = World::new(3);
+    for change in changes {
+        world.log(&[0, 1], change);
+        world.poll();
+    }
+    world
+}
+
+#[test]
+fn overwrites_with_falling_clocks_arrive_in_their_order_without_a_read() {
+    let changes = [put(3, &[]), delete(2, &[3]), put(1, &[2, 3])];
+    let mut together = World::new(3);
+    changes.iter().for_each(|change| together.log(&[0, 1], change));
+    together.poll();
+    for world in [after(&changes), together] {
+        assert_eq!(world.shown, [3, 0, 1]);
+        assert!(world.merger.is_idle());
+    }
+}
+
+#[test]
+fn a_fast_clock_does_not_bring_an_overwritten_value_back() {
+    let mut world = after(&[put(1, &[2])]);
+    world.log(&[2], &put(2, &[]));
+    world.poll();
+    world.answer(&[1]);
+    assert!(world.shown == [1] && world.merger.is_idle());
+}
+
+#[test]
+fn a_late_delete_removes_a_value_that_a_touch_may_have_extended() {
+    let expired = StoredChange { expires: clock(0), ..put(2, &[]) };
+    let mut world = after(&[expired]);
+    // As an older node reports it.
+    world.log(&[2], &StoredChange { lineage: None, ..delete(1, &[]) });
+    world.poll();
+    world.answer(&[]);
+    assert_eq!(world.shown, [2, 0]);
+}
+
+#[test]
+fn an_older_concurrent_write_is_delivered_and_the_winner_follows() {
+    for (older, shown) in [(put(1, &[]), [2, 1, 2]), (delete(1, &[]), [2, 0, 2])] {
+        let mut world = after(&[put(2, &[]), conflicting(older)]);
+        world.answer(&[2]);
+        assert_eq!(world.shown, shown);
+    }
+}
+
+#[test]
+fn a_value_that_outlives_a_concurrent_delete_comes_last_even_after_resuming() {
+    assert_noticed(Bug::WatchSkipsVerification, || {
+        let mut world = after(&[put(1, &[]), delete(2, &[])]);
+        world.resume();
+        world.poll();
+        world.answer(&[1]);
+        assert_eq!(world.shown, [1, 0, 0, 1]);
+    });
+}
+
+#[test]
+fn a_conflict_that_one_owner_finds_later_is_verified() {
+    let mut world = after(&[delete(2, &[])]);
+    world.log(&[2], &conflicting(delete(2, &[])));
+    world.poll();
+    world.answer(&[1]);
+    assert_eq!(world.shown, [0, 1]);
+}
+
+#[test]
+fn a_read_that_missed_the_last_change_does_not_undo_it() {
+    let mut world = after(&[put(1, &[]), conflicting(put(10, &[1]))]);
+    world.answer(&[1]);
+    assert!(world.shown == [1, 10] && world.merger.is_idle());
+}
