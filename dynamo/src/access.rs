@@ -561,9 +561,7 @@ impl AccessTable {
             copy(&mut table.options.max_bytes, &backup.options.max_bytes, name, stamp);
             copy(&mut table.options.evicting, &backup.options.evicting, name, stamp);
         }
-        for (name, _) in backup.bucket_storages().filter(|(_, storage)| storage.compresses) {
-            copy(&mut table.options.compressed, &backup.options.compressed, name, stamp);
-        }
+        table.options.restore(backup, stamp);
         if table.accounts.len().max(table.buckets.len()) > ENTRIES_MAX {
             return Err(AccessError::TooMany);
         }

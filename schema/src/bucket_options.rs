@@ -42,6 +42,10 @@ pub struct OptionChange {
     pub when_full: Option<WhenFull>,
     /// How nodes compress its records.
     pub compression: Option<Compression>,
+    /// The retention of its change feed in milliseconds; 0 disables the feed.
+    pub feed_ms: Option<u64>,
+    /// Whether it refuses to be emptied or dropped.
+    pub deletion_protection: Option<bool>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -78,6 +82,9 @@ pub struct Options {
     pub max_bytes: u64,
     pub when_full: WhenFull,
     pub compression: Compression,
+    /// 0 if the bucket has no feed of its own.
+    pub feed_ms: u64,
+    pub deletion_protection: bool,
     /// The plain and the stored size of the records.
     pub sizes: Option<(u64, u64)>,
 }
@@ -85,7 +92,19 @@ pub struct Options {
 impl OptionChange {
     /// Sets the options that are given.
     pub fn new(max_bytes: Option<u64>, when_full: Option<WhenFull>, compression: Option<Compression>) -> Self {
-        Self { max_bytes, when_full, compression }
+        Self { max_bytes, when_full, compression, ..Self::default() }
+    }
+
+    /// Replaces [`Self::feed_ms`].
+    #[must_use]
+    pub fn with_feed(self, feed_ms: Option<u64>) -> Self {
+        Self { feed_ms, ..self }
+    }
+
+    /// Replaces [`Self::deletion_protection`].
+    #[must_use]
+    pub fn with_deletion_protection(self, deletion_protection: Option<bool>) -> Self {
+        Self { deletion_protection, ..self }
     }
 
     /// Parses a size such as `2GiB`, `evict` or `reject`, and `zstd` or `none`.
@@ -98,6 +117,7 @@ impl OptionChange {
             max_bytes: max_bytes.map(size).transpose()?,
             when_full: when_full.map(str::parse).transpose().map_err(|why| format!("when_full: {why}"))?,
             compression: compression.map(str::parse).transpose().map_err(|why| format!("compression: {why}"))?,
+            ..Self::default()
         })
     }
 
@@ -113,6 +133,8 @@ impl From<OptionChange> for StorageChange {
             max_bytes: change.max_bytes,
             evicts: change.when_full.map(|policy| policy == WhenFull::Evict),
             compresses: change.compression.map(|method| method == Compression::Zstd),
+            feed_ms: change.feed_ms,
+            is_protected: change.deletion_protection,
         }
     }
 }
@@ -124,6 +146,8 @@ impl Options {
             max_bytes: table.bucket_limits(bucket).stored_bytes,
             when_full: if storage.evicts { WhenFull::Evict } else { WhenFull::Reject },
             compression: if storage.compresses { Compression::Zstd } else { Compression::None },
+            feed_ms: storage.feed_ms,
+            deletion_protection: storage.is_protected,
             sizes: None,
         }
     }

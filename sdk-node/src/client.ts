@@ -170,7 +170,7 @@ export class Client extends Bucket {
    *
    * Fails with `ConflictError` if the bucket has another `conflictRule` or `level`; only those that you set are compared.
    * A bucket that has keys but was never created has the default properties. Creating needs the `owner` permission.
-   * So does changing `maxBytes`, `whenFull` or `compression`, which are applied to an existing bucket too.
+   * So does changing `maxBytes`, `whenFull`, `compression` or `feed`, which are applied to an existing bucket too.
    */
   ensureBucket(name: string, options?: EnsureBucketOptions & NoCodec): Promise<Bucket>;
   /** Creates a bucket unless it exists, and returns a handle whose values pass through a codec. */
@@ -178,12 +178,12 @@ export class Client extends Bucket {
   async ensureBucket<T>(name: string, options: EnsureBucketOptions<T> = {}): Promise<Bucket<T>> {
     ENSURE_BUCKET_OPTIONS.check(options);
     const bucket = new Bucket(this.bridge, name, options);
-    const names = ['conflictRule', 'whenFull', 'compression'] as const;
-    const [rule, whenFull, compression] = names.map((option) => (options[option] === undefined ? undefined : text(option, options[option])));
+    const names = ['conflictRule', 'whenFull', 'compression', 'feed'] as const;
+    const [rule, whenFull, compression, feed] = names.map((key) => (options[key] === undefined ? undefined : text(key, options[key])));
     const maxBytes = options.maxBytes === undefined ? undefined : String(options.maxBytes);
     // The handle's timeout is meant for single keys, and may be too short for a change of the ring.
     const settings = { ...settingsOf(bucket.defaults, undefined), timeoutMs: 0 };
-    await this.bridge.ask(Opcode.EnsureBucket, settings, [rule, maxBytes, whenFull, compression], readValues, options.signal);
+    await this.bridge.ask(Opcode.EnsureBucket, settings, [rule, maxBytes, whenFull, compression, feed], readValues, options.signal);
     return bucket;
   }
 

@@ -23,7 +23,7 @@ use crate::{Bucket, Client, Error, deadline};
 
 pub use empty::{count_all_keys, empty, remove};
 pub(crate) use ensure::{Wanted, ensure};
-pub use options::{check_options, list_options, set_options};
+pub use options::{check_options, list_options, parse_retention, set_options};
 pub use properties::{effective, level_name, parse_conflict_rule, prepare_change, rule_name, set_properties};
 pub use schema::{
     bucket_options::{Compression, OptionChange, Options, WhenFull},
@@ -76,7 +76,7 @@ impl Client {
     /// needed. Creating it needs the `owner` permission. If it has other properties, the call fails with
     /// [`Error::Conflict`]; a bucket that has keys but was never created has the default properties.
     ///
-    /// The storage options (`max_bytes`, `when_full` and `compression`) are applied to an existing bucket too. Changing
+    /// The storage options (such as `max_bytes` and `feed`) are applied to an existing bucket too. Changing
     /// them needs the `owner` permission.
     ///
     /// ```no_run
@@ -137,6 +137,18 @@ impl EnsureBucket {
     /// bucket's keys, including those that it already has.
     pub fn when_full(mut self, policy: WhenFull) -> Self {
         self.wanted.options.when_full = Some(policy);
+        self
+    }
+
+    /// Enables the bucket's change feed, and keeps its changes for this long. Zero disables it.
+    pub fn feed(mut self, retention: Duration) -> Self {
+        self.wanted.options.feed_ms = Some(u64::try_from(retention.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX));
+        self
+    }
+
+    /// Sets whether the bucket refuses to be emptied or dropped.
+    pub fn deletion_protection(mut self, is_protected: bool) -> Self {
+        self.wanted.options.deletion_protection = Some(is_protected);
         self
     }
 

@@ -94,7 +94,7 @@ impl Access {
     pub fn open(store: Arc<Store>, membership: Arc<Membership>, config: &Config) -> Result<Self, OpenError> {
         let table = Table::new(load_table(&store)?);
         let snapshot = Snapshot::new(table.get(), 1);
-        store.set_compressed_buckets(storage::compressed_buckets(&snapshot.table));
+        storage::configure(&store, &snapshot.table);
         Ok(Self {
             version: AtomicU64::new(snapshot.version),
             is_open: AtomicBool::new(snapshot.is_open),
@@ -298,7 +298,7 @@ impl Access {
         if table.lacks_operator() && !before.table.lacks_operator() {
             tracing::error!("{NO_OPERATOR}");
         }
-        self.store.set_compressed_buckets(storage::compressed_buckets(&table));
+        storage::configure(&self.store, &table);
         let snapshot = Snapshot::new(table, before.version + 1);
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&snapshot);
         self.is_open.store(snapshot.is_open, Ordering::Release);

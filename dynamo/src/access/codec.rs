@@ -29,6 +29,8 @@
 //! max bytes   count u32, { name text, stamp, present u8, then u64 }, ascending by name
 //! evicting    count u32, { name text, stamp, present u8 }, ascending by name
 //! compressed  the same
+//! protected   the same
+//! feeds       like max bytes, in milliseconds
 //! ```
 
 mod first;
@@ -99,6 +101,8 @@ impl AccessTable {
             write_entries(&mut writer, &self.options.max_bytes, |writer, bytes| writer.bytes(&bytes.to_be_bytes()));
             write_entries(&mut writer, &self.options.evicting, |_, ()| ());
             write_entries(&mut writer, &self.options.compressed, |_, ()| ());
+            write_entries(&mut writer, &self.options.protected, |_, ()| ());
+            write_entries(&mut writer, &self.options.feeds, |writer, ms| writer.bytes(&ms.to_be_bytes()));
         }
         writer.0
     }
@@ -125,6 +129,8 @@ impl AccessTable {
                 max_bytes: read_entries(&mut reader, read_u64)?,
                 evicting: read_entries(&mut reader, |_| Ok(()))?,
                 compressed: read_entries(&mut reader, |_| Ok(()))?,
+                protected: read_entries(&mut reader, |_| Ok(()))?,
+                feeds: read_entries(&mut reader, read_u64)?,
             };
         }
         if !reader.0.is_empty() {

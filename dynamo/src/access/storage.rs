@@ -1,4 +1,4 @@
-//! The storage options of buckets: a quota of their own, eviction and compression.
+//! The storage options of buckets: a quota of their own, eviction, compression, a change feed and deletion protection.
 //!
 //! Eviction destroys data, so only a change that names it turns it on. Each option therefore has its own stamp: a change
 //! of another option or of the limits, on a node with an outdated table, does not carry it along.
@@ -8,8 +8,8 @@ use alloc::{
     string::String,
 };
 
-use super::{AccessError, AccessTable, ENTRIES_MAX, Entry, clear, is_name, join, present_in_either, value_of};
-use crate::ident::NodeId;
+use super::{AccessError, AccessTable, ENTRIES_MAX, Entry, clear, copy, is_name, join, value_of};
+use crate::{feed::log::ALL_BUCKETS, ident::NodeId, staging::Stamp};
 
 /// How a bucket is stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -17,6 +17,10 @@ pub struct Storage {
     /// Whether nodes delete entries to keep it within its quota. Never without a quota.
     pub evicts: bool,
     pub compresses: bool,
+    /// The retention of its own change feed; 0 without one.
+    pub feed_ms: u64,
+    /// Whether it refuses to be emptied or dropped.
+    pub is_protected: bool,
 }
 
 /// The options to set; `None` leaves one as it is.
@@ -26,6 +30,9 @@ pub struct StorageChange {
     pub max_bytes: Option<u64>,
     pub evicts: Option<bool>,
     pub compresses: Option<bool>,
+    /// 0 disables the feed. This is the only option of [`ALL_BUCKETS`].
+    pub feed_ms: Option<u64>,
+    pub is_protected: Option<bool>,
 }
 
 /// Each option by bucket.
@@ -34,6 +41,15 @@ pub(super) struct Options {
     pub(super) max_bytes: BTreeMap<String, Entry<u64>>,
     pub(super) evicting: BTreeMap<String, Entry<()>>,
     pub(super) compressed: BTreeMap<String, Entry<()>>,
+    pub(super) feeds: BTreeMap<String, Entry<u64>>,
+    pub(super) protected: BTreeMap<String, Entry<()>>,
+}
+
+impl StorageChange {
+    /// Whether `name` is a bucket's, or stands for all buckets in a change of the feed alone.
+    pub fn applies_to(self, name: &str) -> bool {
+        is_name(name) || name == ALL_BUCKETS && self == Self { feed_ms: self.feed_ms, ..Self::default() }
+    }
 }
 
 impl AccessTable {
@@ -41,19 +57,22 @@ impl AccessTable {
         Storage {
             evicts: value_of(&self.options.evicting, bucket).is_some() && self.bucket_limits(bucket).stored_bytes > 0,
             compresses: value_of(&self.options.compressed, bucket).is_some(),
+            feed_ms: value_of(&self.options.feeds, bucket).unwrap_or(0),
+            is_protected: value_of(&self.options.protected, bucket).is_some(),
         }
     }
 
-    /// The buckets that evict or compress.
+    /// The buckets that are not stored in the default way, and [`ALL_BUCKETS`] if that has a feed.
     pub fn bucket_storages(&self) -> impl Iterator<Item = (&str, Storage)> {
-        let names = present_in_either(&self.options.evicting, &self.options.compressed);
+        let names = self.buckets_with_options().into_iter();
         names.map(|name| (name, self.bucket_storage(name))).filter(|(_, storage)| *storage != Storage::default())
     }
 
     /// The buckets that have or had options, each of which takes space in the table.
     pub fn buckets_with_options(&self) -> BTreeSet<&str> {
-        let Options { max_bytes, evicting, compressed } = &self.options;
-        max_bytes.keys().chain(evicting.keys()).chain(compressed.keys()).map(String::as_str).collect()
+        let Options { max_bytes, evicting, compressed, feeds, protected } = &self.options;
+        let flags = evicting.keys().chain(compressed.keys()).chain(protected.keys());
+        flags.chain(max_bytes.keys()).chain(feeds.keys()).map(String::as_str).collect()
     }
 
     /// Whether a bucket already is as a change would leave it.
@@ -66,6 +85,8 @@ impl AccessTable {
         change.max_bytes.is_none_or(has_quota)
             && change.evicts.is_none_or(|evicts| evicts == storage.evicts)
             && change.compresses.is_none_or(|compresses| compresses == storage.compresses)
+            && change.feed_ms.is_none_or(|feed_ms| feed_ms == storage.feed_ms)
+            && change.is_protected.is_none_or(|is_protected| is_protected == storage.is_protected)
     }
 
     /// Sets the options that a change names. Afterward, only nodes of cluster version 4 can read the table.
@@ -76,7 +97,7 @@ impl AccessTable {
         wall_ms: u64,
         node: NodeId,
     ) -> Result<(), AccessError> {
-        if !is_name(bucket) {
+        if !change.applies_to(bucket) {
             return Err(AccessError::Name(bucket.into()));
         }
         let known = self.buckets_with_options();
@@ -102,6 +123,12 @@ impl AccessTable {
         if let Some(compresses) = change.compresses {
             self.options.compressed.insert(bucket.into(), Entry { stamp, value: compresses.then_some(()) });
         }
+        if let Some(feed_ms) = change.feed_ms {
+            self.options.feeds.insert(bucket.into(), Entry { stamp, value: (feed_ms > 0).then_some(feed_ms) });
+        }
+        if let Some(is_protected) = change.is_protected {
+            self.options.protected.insert(bucket.into(), Entry { stamp, value: is_protected.then_some(()) });
+        }
         Ok(())
     }
 }
@@ -111,11 +138,29 @@ impl Options {
         join(&mut self.max_bytes, &other.max_bytes);
         join(&mut self.evicting, &other.evicting);
         join(&mut self.compressed, &other.compressed);
+        join(&mut self.feeds, &other.feeds);
+        join(&mut self.protected, &other.protected);
+    }
+
+    /// Turns on the options of a backup that do not depend on a quota.
+    pub(super) fn restore(&mut self, backup: &AccessTable, stamp: Stamp) {
+        for (name, storage) in backup.bucket_storages() {
+            if storage.compresses {
+                copy(&mut self.compressed, &backup.options.compressed, name, stamp);
+            }
+            if storage.feed_ms > value_of(&self.feeds, name).unwrap_or(0) {
+                copy(&mut self.feeds, &backup.options.feeds, name, stamp);
+            }
+            if storage.is_protected {
+                copy(&mut self.protected, &backup.options.protected, name, stamp);
+            }
+        }
     }
 
     pub(super) fn clocks(&self) -> impl Iterator<Item = u64> {
-        let flags = self.evicting.values().chain(self.compressed.values()).map(|entry| entry.stamp.clock);
-        flags.chain(self.max_bytes.values().map(|entry| entry.stamp.clock))
+        let flags = self.evicting.values().chain(self.compressed.values()).chain(self.protected.values());
+        let numbers = self.max_bytes.values().chain(self.feeds.values());
+        flags.map(|entry| entry.stamp.clock).chain(numbers.map(|entry| entry.stamp.clock))
     }
 }
 
@@ -124,8 +169,15 @@ mod tests {
     use super::{AccessError, AccessTable, NodeId, Storage, StorageChange};
     use crate::access::Limits;
 
-    const NOTHING: StorageChange = StorageChange { max_bytes: None, evicts: None, compresses: None };
-    const CACHE: StorageChange = StorageChange { max_bytes: Some(100), evicts: Some(true), compresses: Some(true) };
+    const NOTHING: StorageChange =
+        StorageChange { max_bytes: None, evicts: None, compresses: None, feed_ms: None, is_protected: None };
+    const CACHE: StorageChange = StorageChange {
+        max_bytes: Some(100),
+        evicts: Some(true),
+        compresses: Some(true),
+        feed_ms: Some(7),
+        is_protected: Some(true),
+    };
 
     fn set(mut table: AccessTable, change: StorageChange, wall_ms: u64) -> AccessTable {
         table.set_storage("pages", change, wall_ms, NodeId(1)).unwrap();
@@ -148,7 +200,11 @@ mod tests {
         assert_eq!(AccessTable::decode(&table.shared().encode()).unwrap(), table);
         let mut restored = AccessTable::default();
         restored.restore(&table, 2, NodeId(1)).unwrap();
-        assert!(restored.bucket_storages().eq([("pages", Storage { evicts: true, compresses: true })]));
+        assert!(
+            restored
+                .bucket_storages()
+                .eq([("pages", Storage { evicts: true, compresses: true, feed_ms: 7, is_protected: true })])
+        );
         assert!(restored.has_storage("pages", CACHE) && restored.is_open());
     }
 

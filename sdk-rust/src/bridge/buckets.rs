@@ -39,15 +39,17 @@ pub enum BucketCall {
 }
 
 impl BucketCall {
-    /// [`Self::EnsureWith`], from the text of `max_bytes`, `when_full` and `compression`.
+    /// [`Self::EnsureWith`], from the text of `max_bytes`, `when_full`, `compression` and `feed`.
     pub fn ensure(
         rule: Option<ConflictRule>,
         level: Option<Level>,
-        options: [Option<String>; 3],
+        options: [Option<String>; 4],
     ) -> Result<Self, Error> {
-        let [max_bytes, when_full, compression] = options;
+        let [max_bytes, when_full, compression, feed] = options;
+        let feed_ms = feed.as_deref().map(buckets::parse_retention).transpose();
+        let feed_ms = feed_ms.map_err(|why| Error::invalid(format!("feed: {why}")))?;
         let options = OptionChange::parse(max_bytes.as_deref(), when_full.as_deref(), compression.as_deref());
-        Ok(Self::EnsureWith(rule, level, options.map_err(Error::invalid)?))
+        Ok(Self::EnsureWith(rule, level, options.map_err(Error::invalid)?.with_feed(feed_ms)))
     }
 
     pub(super) async fn run(self, bucket: Bucket, limit: Option<Duration>) -> Result<Answer, Error> {

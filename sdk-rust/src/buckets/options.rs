@@ -43,7 +43,17 @@ pub async fn set_options(client: &Client, name: &str, change: OptionChange) -> R
     set_on(client, &Survey::with_newest_layout(client).await?, name, change).await
 }
 
-/// Restores the default options. An operator's quota stays.
+/// Parses the retention of a feed, such as `1d`, into milliseconds. `off` is 0.
+pub fn parse_retention(text: &str) -> Result<u64, String> {
+    match text {
+        "off" => Ok(0),
+        _ => {
+            wire::time::parse_seconds(text).map(|seconds| (seconds * 1e3).ceil() as u64).map_err(|why| why + ", or off")
+        }
+    }
+}
+
+/// Restores the default options. An operator's quota stays, and so does a feed, whose consumers need the deletes.
 pub(super) async fn reset(client: &Client, name: &str) -> Result<(), Error> {
     let defaults = OptionChange::new(Some(0), Some(WhenFull::Reject), Some(Compression::None));
     match set_options(client, name, defaults).await {

@@ -13,7 +13,7 @@ use dynamo::{
 };
 use futures_util::future::join3;
 pub use quorate::buckets::{
-    Compression, OptionChange, Options, WhenFull, effective as properties, level_name as level_word,
+    Compression, OptionChange, Options, WhenFull, effective as properties, level_name as level_word, parse_retention,
 };
 use quorate::buckets::{Contents, Usage, count, list_options};
 use serde_json::{Value, json};
@@ -98,6 +98,7 @@ pub fn list_as_json(listing: &Listing, layout: &Layout, name: Option<&str>) -> V
             "dead_records": known(usage.dead_records), "dead_bytes": known(usage.dead_bytes),
             "level": level_word(level), "r": r, "w": w, "conflict_rule": rule_word(conflict_rule),
             "limits": limits_as_json(limits), "when_full": options.when_full, "compression": options.compression,
+            "feed_ms": options.feed_ms, "deletion_protection": options.deletion_protection,
             "compression_ratio": options.ratio(),
         })
     };

@@ -163,7 +163,9 @@ fn storage_text(options: &Options) -> String {
     let ratio = options.ratio().map(|ratio| format!(" {ratio:.1}x")).unwrap_or_default();
     let evict = (options.when_full == WhenFull::Evict).then(|| "evict".to_owned());
     let zstd = (options.compression == Compression::Zstd).then(|| format!("zstd{ratio}"));
-    evict.into_iter().chain(zstd).collect::<Vec<_>>().join(", ")
+    let feed = (options.feed_ms > 0).then(|| format!("feed {}", reports::units::duration(options.feed_ms)));
+    let protected = options.deletion_protection.then(|| "protected".to_owned());
+    [evict, zstd, feed, protected].into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
 fn partition_progress(doing: &'static str, connection: &ClusterConnection) -> Progress {

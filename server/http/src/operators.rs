@@ -299,6 +299,8 @@ struct Properties {
     max_bytes: Option<fields::Size>,
     when_full: Option<bucket::WhenFull>,
     compression: Option<bucket::Compression>,
+    feed: Option<String>,
+    deletion_protection: Option<bool>,
 }
 
 /// Creates a bucket unless it exists.
@@ -309,9 +311,11 @@ pub(super) async fn ensure_bucket(
     request: Request<Body>,
 ) -> Answer {
     let name = bucket_of(&name)?;
-    let (head, Properties { conflict_rule, level, max_bytes, when_full, compression }) =
+    let (head, Properties { conflict_rule, level, max_bytes, when_full, compression, feed, deletion_protection }) =
         read(&gateway, &origin, request).await?;
-    let options = bucket::OptionChange::new(fields::size("max_bytes", max_bytes)?, when_full, compression);
+    let options = bucket::OptionChange::new(fields::size("max_bytes", max_bytes)?, when_full, compression)
+        .with_feed(fields::retention_ms(feed.as_deref())?)
+        .with_deletion_protection(deletion_protection);
     let rule = conflict_rule.as_deref().map(parse_conflict_rule).transpose()?;
     let level = level.as_deref().map(parameters::level).transpose();
     let level =

@@ -1,12 +1,11 @@
 //! The storage options of buckets on this node. Eviction and compression themselves happen elsewhere.
 
-use std::collections::BTreeSet;
-
 use dynamo::{
     access::{AccessTable, StorageChange},
     operation::{Action, ErrorCode, Failure},
 };
 use reports::autopilot::refused;
+use store::Store;
 
 use super::Access;
 use crate::process::clock::wall_ms;
@@ -23,8 +22,12 @@ impl Access {
     }
 }
 
-pub(super) fn compressed_buckets(table: &AccessTable) -> BTreeSet<String> {
-    table.bucket_storages().filter(|(_, storage)| storage.compresses).map(|(name, _)| name.to_owned()).collect()
+/// Tells the store which buckets to compress and to log.
+pub(super) fn configure(store: &Store, table: &AccessTable) {
+    let compressed = table.bucket_storages().filter(|(_, storage)| storage.compresses);
+    store.set_compressed_buckets(compressed.map(|(name, _)| name.to_owned()).collect());
+    let feeds = table.bucket_storages().filter(|(_, storage)| storage.feed_ms > 0);
+    store.set_feeds(feeds.map(|(name, storage)| (name.to_owned(), storage.feed_ms)).collect());
 }
 
 /// Refuses to grant a lock that an eviction could take from its holder.

@@ -39,7 +39,8 @@ pub async fn create(
 ) -> Result<CommitResult, AdminError> {
     // Eviction needs a quota, and that of `limits` is not set yet.
     let quota = Some(limits.stored_bytes).filter(|bytes| *bytes > 0 && options.when_full == Some(WhenFull::Evict));
-    let with_quota = OptionChange::new(options.max_bytes.or(quota), options.when_full, options.compression);
+    let mut with_quota = options;
+    with_quota.max_bytes = options.max_bytes.or(quota);
     buckets::check_options(connection.client(), name, with_quota).await?;
     // First, because the owner of a bucket may not. Those that an operator has set beforehand stay.
     let replaced = if limits == Limits::default() { None } else { replace_limits(connection, name, limits).await? };
@@ -92,8 +93,11 @@ impl Changed {
     /// The report of the ring change, if there was one, with the options.
     pub fn as_json(&self, report: fn(&CommitResult) -> Value) -> Value {
         let mut report = self.decision.as_ref().map_or_else(|| json!({}), report);
-        if let Some(Options { max_bytes, when_full, compression, .. }) = self.options {
-            report["options"] = json!({"max_bytes": max_bytes, "when_full": when_full, "compression": compression});
+        if let Some(Options { max_bytes, when_full, compression, feed_ms, deletion_protection, .. }) = self.options {
+            report["options"] = json!({
+                "max_bytes": max_bytes, "when_full": when_full, "compression": compression, "feed_ms": feed_ms,
+                "deletion_protection": deletion_protection,
+            });
         }
         report
     }
@@ -168,6 +172,8 @@ pub async fn ensure(
     let request = options.max_bytes.into_iter().fold(request, EnsureBucket::max_bytes);
     let request = options.when_full.into_iter().fold(request, EnsureBucket::when_full);
     let request = options.compression.into_iter().fold(request, EnsureBucket::compression);
+    let request = options.feed_ms.map(Duration::from_millis).into_iter().fold(request, EnsureBucket::feed);
+    let request = options.deletion_protection.into_iter().fold(request, EnsureBucket::deletion_protection);
     let ensured = level.into_iter().fold(request, EnsureBucket::level).await;
     ensured.map_err(|error| AdminError::from(error).next(format!("quorate bucket describe {name}")))?;
     let BucketProperties { level, r, w, conflict_rule } = buckets::effective(&connection.layout(), name);

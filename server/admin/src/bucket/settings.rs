@@ -22,7 +22,7 @@ pub async fn list(connection: &ClusterConnection) -> Result<Value, AdminError> {
         true => layout.buckets.keys().chain(limits.keys()).cloned().collect(),
         false => readable_names(&users, &layout),
     };
-    names.extend(options.keys().cloned());
+    names.extend(options.keys().filter(|name| *name != dynamo::feed::log::ALL_BUCKETS).cloned());
     let entry = |name: &String| {
         let (limits, options) = (limits.get(name).copied(), options.get(name).copied());
         as_json(&layout, name, &limits.unwrap_or_default(), &options.unwrap_or_default())
@@ -36,6 +36,7 @@ fn as_json(layout: &Layout, name: &str, limits: &Limits, options: &Options) -> V
     json!({
         "bucket": name, "level": level, "r": r, "w": w, "conflict_rule": rule, "limits": limits_as_json(limits),
         "when_full": options.when_full, "compression": options.compression,
+        "feed_ms": options.feed_ms, "deletion_protection": options.deletion_protection,
     })
 }
 

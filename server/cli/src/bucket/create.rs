@@ -5,12 +5,16 @@ use admin::{
     bucket::{
         Compression, OptionChange, WhenFull,
         create::{check_absent, checked, create, ensure, set},
+        parse_retention,
         settings::changed,
     },
     ring::commit,
 };
-use clap::Args;
-use dynamo::layout::{BucketProperties, ConflictRule, Level};
+use clap::{Args, builder::BoolishValueParser};
+use dynamo::{
+    feed::log::ALL_BUCKETS,
+    layout::{BucketProperties, ConflictRule, Level},
+};
 
 use super::{old_clients, show_on, storage_text};
 use crate::{
@@ -94,8 +98,8 @@ Examples:
   quorate bucket set logs --level one --conflict-rule last-writer-wins"
 )]
 pub struct Set {
-    /// Bucket name.
-    #[arg(value_parser = arguments::bucket)]
+    /// Bucket name. With only --feed, also `*` for all buckets.
+    #[arg(value_parser = bucket_or_all)]
     name: String,
 
     #[command(flatten)]
@@ -126,11 +130,26 @@ struct OptionArguments {
     /// How records are compressed on disk: zstd or none.
     #[arg(long, value_name = "METHOD")]
     compression: Option<Compression>,
+
+    /// Enable the change feed and keep changes for this long, such as 1d; off disables it.
+    #[arg(long, value_name = "RETENTION", value_parser = parse_retention)]
+    feed: Option<u64>,
+
+    /// Refuse to empty or drop the bucket: on or off.
+    #[arg(long, value_name = "STATE", num_args = 0..=1, default_missing_value = "on")]
+    #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    deletion_protection: Option<bool>,
+}
+
+fn bucket_or_all(text: &str) -> Result<String, String> {
+    if text == ALL_BUCKETS { Ok(text.to_owned()) } else { arguments::bucket(text) }
 }
 
 impl OptionArguments {
     fn change(&self) -> OptionChange {
         OptionChange::new(self.max_bytes, self.when_full, self.compression)
+            .with_feed(self.feed)
+            .with_deletion_protection(self.deletion_protection)
     }
 }
 
@@ -185,8 +204,8 @@ impl Set {
                 0 => "no quota".to_owned(),
                 bytes => format!("{} on each node", output::bytes(bytes)),
             };
-            let rest =
-                if options.is_plain() { "no eviction or compression".to_owned() } else { storage_text(&options) };
+            let rest = storage_text(&options);
+            let rest = if rest.is_empty() { "no eviction or compression" } else { &rest };
             output::say!("{name}: {quota}, {rest}")?;
             if self.options.max_bytes.is_some_and(|wanted| wanted != options.max_bytes) {
                 eprintln!("warning: an operator's quota applies; change it with `quorate bucket limit`");

@@ -18,7 +18,7 @@ use serde_json::json;
 
 use super::{
     Answer, Caller, Node, ask,
-    fields::{LimitFields, Size, invalid, size},
+    fields::{LimitFields, Size, invalid, retention_ms, size},
     query, read,
 };
 use crate::{
@@ -46,6 +46,8 @@ struct PropertyFields {
     max_bytes: Option<Size>,
     when_full: Option<WhenFull>,
     compression: Option<Compression>,
+    feed: Option<String>,
+    deletion_protection: Option<bool>,
 }
 
 pub(crate) async fn list(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
@@ -106,7 +108,9 @@ pub(crate) async fn limit(
 
 impl PropertyFields {
     fn options(&self) -> Result<OptionChange, Problem> {
-        Ok(OptionChange::new(size("max_bytes", self.max_bytes.clone())?, self.when_full, self.compression))
+        Ok(OptionChange::new(size("max_bytes", self.max_bytes.clone())?, self.when_full, self.compression)
+            .with_feed(retention_ms(self.feed.as_deref())?)
+            .with_deletion_protection(self.deletion_protection))
     }
 
     /// A function that changes the given properties and keeps the others.

@@ -46,6 +46,10 @@ pub(super) fn duration(field: &str, text: Option<&str>) -> Result<Option<Duratio
     text.map(parse_duration).transpose().map_err(|why| invalid(field, why))
 }
 
+pub(super) fn retention_ms(feed: Option<&str>) -> Result<Option<u64>, Problem> {
+    feed.map(admin::bucket::parse_retention).transpose().map_err(|why| invalid("feed", why))
+}
+
 pub(super) fn invalid(field: &str, why: impl Display) -> Problem {
     Problem::invalid(format!("{field}: {why}; nothing was done"))
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use control::{ClusterState, upgrade};
 use dynamo::{
-    access::{AccessError, OWNED_BUCKETS_MAX, Role, StorageChange},
-    ident::is_bucket_name,
+    access::{AccessError, BACKUPS, OWNED_BUCKETS_MAX, Role, StorageChange},
+    feed::log::ALL_BUCKETS,
     operation::Failure,
     upgrade::Feature,
 };
@@ -51,10 +51,10 @@ impl Admin {
     }
 
     async fn change_options(&self, bucket: String, asked: OptionChange, mode: ChangeMode) -> Result<(), Failure> {
-        if !is_bucket_name(bucket.as_bytes()) {
+        let (node, change) = (&self.driver.node, StorageChange::from(asked));
+        if !change.applies_to(&bucket) {
             return Err(refused(AccessError::Name(bucket)));
         }
-        let (node, change) = (&self.driver.node, StorageChange::from(asked));
         let table = Arc::clone(&node.access.snapshot().table);
         let known = table.buckets_with_options();
         let is_known = known.contains(bucket.as_str());
@@ -67,7 +67,11 @@ impl Admin {
         if is_user && table.has_storage(&bucket, change) && !overrides {
             return Ok(());
         }
-        self.caller.as_ref().map_or(Ok(()), |caller| caller.check(Role::Owner, &bucket))?;
+        // Incremental backups read the log of all buckets, so their role may enable it or keep it longer.
+        let extends_all = bucket == ALL_BUCKETS && change.feed_ms > Some(table.bucket_storage(&bucket).feed_ms);
+        if !(extends_all && self.may(Role::Read, BACKUPS)) {
+            self.caller.as_ref().map_or(Ok(()), |caller| caller.check(Role::Owner, &bucket))?;
+        }
         let owned = || known.iter().filter(|name| self.may(Role::Owner, name)).count();
         if !is_known && !self.may(Role::Operator, "*") && owned() >= OWNED_BUCKETS_MAX {
             return Err(refused(format!("an owner can set options for at most {OWNED_BUCKETS_MAX} bucket names")));
