@@ -2,6 +2,7 @@
 //! reply; it makes no decisions. If the caller goes away, the handler is dropped, but the operations that it has started still finish.
 
 mod changes;
+mod feed;
 mod groups;
 pub mod kv;
 pub mod listing;

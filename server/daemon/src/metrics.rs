@@ -75,6 +75,8 @@ pub(crate) fn metrics(node: &Arc<NodeParts>) -> Vec<Metric> {
 const COUNTED: &[(&str, &str, &str)] = &[
     ("overloads", "quorate_overloads", "Operations rejected because too many were in flight"),
     ("reads_shared", "quorate_shared_reads", "Reads that a busy worker handed to an idle one"),
+    ("feed_entries", "quorate_feed_entries", "Keys sent to consumers of change feeds"),
+    ("feed_gaps", "quorate_feed_gaps", "Feed requests for changes that the node's log no longer has"),
     ("writes_paced", "quorate_paced_writes", "Background writes delayed for other clients"),
     ("expired", "quorate_expired_operations", "Operations dropped because their deadline passed before they started"),
     ("late_attempts", "quorate_late_attempts", "Write attempts refused because their time limit had passed"),
@@ -276,6 +278,7 @@ fn about_store(node: &NodeParts, store: &StoreStatus) -> Vec<Metric> {
             "Disk space used by tables, excluding journals",
             sum(|shard| shard.disk_bytes),
         ),
+        Metric::gauge("quorate_feed_log_bytes", "Size of the logs of change feeds", node.store.feed_bytes() as f64),
         Metric::counter(
             "quorate_store_compacted_bytes",
             "Disk space freed by compacting data files",

@@ -20,6 +20,10 @@ use crate::process::clock::wall_ms;
 /// follow them one by one.
 const LAYOUTS_KEPT: u64 = 32;
 
+/// Within a feed's retention, layouts name the former owners that its consumers must read. They are kept up to this encoded
+/// size; a consumer that needs an older one is reset.
+const FEED_LAYOUT_BYTES: usize = 4 << 20;
+
 impl Membership {
     /// Applies the next layout. Blocks until it is durable here and the store has taken in its partitions; a layout that is here already is
     /// no error. If anything fails, the layout stays decided and is fetched again.
@@ -124,7 +128,8 @@ impl Membership {
             .map(|row| row.view.lo)
             .min();
         let needed = needed.unwrap_or(u64::MAX).min(known.ring.oldest_wanted());
-        let before = needed.min(known.ring.epoch().saturating_sub(LAYOUTS_KEPT));
+        let before =
+            needed.min(known.ring.epoch().saturating_sub(LAYOUTS_KEPT)).min(self.oldest_for_feeds(&known.ring));
         if known.ring.layouts().next().is_none_or(|oldest| oldest.epoch >= before) {
             return Ok(());
         }
@@ -133,6 +138,17 @@ impl Membership {
         ring.forget_before(before);
         self.publish(known.next(Arc::new(ring), self.id));
         Ok(())
+    }
+
+    /// The epoch before the oldest change of owners that a consumer within the retention may not have seen.
+    fn oldest_for_feeds(&self, ring: &Ring) -> u64 {
+        let Some(retention_ms) = self.store.feed_retention_ms() else { return u64::MAX };
+        let is_recent = |learned_ms: u64| wall_ms().saturating_sub(learned_ms) <= retention_ms;
+        let skipped = ring.layouts().count().saturating_sub(FEED_LAYOUT_BYTES / ring.newest().encode().len());
+        let moves = |layout: &&Arc<Layout>| layout.spans.runs().iter().any(|run| run.span.since == layout.epoch);
+        let mut epochs = ring.layouts().skip(skipped).filter(moves).map(|layout| layout.epoch);
+        let oldest = epochs.find(|epoch| self.store.learned_ms(*epoch).is_ok_and(|at| at.is_some_and(is_recent)));
+        oldest.map_or(u64::MAX, |epoch| epoch - 1)
     }
 
     fn keep_layout(&self, layout: &Layout) -> Result<(), Failure> {

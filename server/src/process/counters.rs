@@ -89,6 +89,8 @@ counters! {
     reads_shared: "reads that a busy worker handed to an idle one",
     writes_paced: "background writes delayed for other clients",
     lingers_cut_short: "completed operations that stopped waiting for late replicas because too many were already waiting",
+    feed_entries: "keys sent to consumers of change feeds",
+    feed_gaps: "feed requests for changes that this node's log no longer has",
     quorum_timeouts: "operations that timed out",
     overloads: "operations refused because too many were in flight",
     expired: "operations dropped because their deadline had passed before any work was done",

@@ -7,6 +7,7 @@ use capnp::Error;
 use control::ClusterState;
 use dynamo::{
     command::Command,
+    feed::log::{ALL_BUCKETS, Page, Request},
     group::{Detail, OwnerList, Query},
     ident::is_items_name,
     operation::{Action, ErrorCode, Failure, Operation, Reply},
@@ -16,15 +17,15 @@ use schema::{
     common_capnp::request_header,
     convert::{
         ChangesPage, ChangesRequest, ReplyHeader, RequestHeader, Scan, ScanPage, StoredChange, TraceContext,
-        decode_delete, decode_get, decode_list_query, decode_operations, decode_put, decode_scan, encode_changes_page,
-        encode_delta, encode_failure, encode_owner_list, encode_replies, encode_reply, encode_ring, encode_scan_page,
-        refusal,
+        decode_delete, decode_feed_request, decode_get, decode_list_query, decode_operations, decode_put, decode_scan,
+        encode_changes_page, encode_delta, encode_failure, encode_feed_page, encode_owner_list, encode_replies,
+        encode_reply, encode_ring, encode_scan_page, refusal,
     },
     kv_capnp::{kv, status_reply},
 };
 use wire::ConnectionHandle;
 
-use super::{Arrival, changes, list_length, listing, rules};
+use super::{Arrival, changes, feed, list_length, listing, rules};
 use crate::worker::{AdmissionLimit, Begun, Intake, NodeParts, Terms};
 
 /// Cap'n Proto counts sizes in words.
@@ -127,6 +128,19 @@ impl Kv {
         if let Some(caller) = &self.intake.caller {
             caller.check_page(asked.bucket.as_deref())?;
         }
+        Ok(page)
+    }
+
+    /// As for changes, the caller's right is checked before and after the wait.
+    async fn feed_page(&self, asked: Request) -> Result<Page, Failure> {
+        let (driver, caller) = (&self.intake.driver, self.intake.caller.as_ref());
+        let bucket = Some(asked.bucket.clone()).filter(|name| name != ALL_BUCKETS);
+        caller.map_or(Ok(()), |caller| caller.admit_page(bucket.as_deref()))?;
+        driver.node.membership.check_enabled(Feature::StorageOptions)?;
+        let page = feed::next_page(&driver.node, asked).await?;
+        caller.map_or(Ok(()), |caller| caller.check_page(bucket.as_deref()))?;
+        driver.counters.feed_entries.add(page.entries.len() as u64);
+        driver.counters.feed_gaps.add(page.gap.is_some().into());
         Ok(page)
     }
 
@@ -313,6 +327,18 @@ impl kv::Server for Kv {
         let mut reply = wire.get().init_reply();
         arrival.reply_header(self.admission()).encode(reply.reborrow().init_header());
         encode_changes_page(reply, &page);
+        Ok(())
+    }
+
+    async fn feed(self: Rc<Self>, params: kv::FeedParams, mut wire: kv::FeedResults) -> Result<(), Error> {
+        let arrival = Arrival::now(&self.intake.driver);
+        let request = params.get()?.get_request()?;
+        let (header, asked) = (RequestHeader::decode(request.get_header()), decode_feed_request(request));
+        drop(params);
+        let page = async { self.feed_page(arrival.lifecycle().check_serving().and(header).and(asked)?).await }.await;
+        let mut reply = wire.get().init_reply();
+        arrival.reply_header(self.admission()).encode(reply.reborrow().init_header());
+        encode_feed_page(reply, &page);
         Ok(())
     }
 

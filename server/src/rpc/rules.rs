@@ -44,6 +44,7 @@ pub(super) const KV: Rules = &[
     ("status", Rule::User),
     ("changes", Rule::Buckets),
     ("list", Rule::Buckets),
+    ("feed", Rule::Buckets),
 ];
 
 pub const ADMIN: Rules = &[

@@ -1,0 +1,83 @@
+//! `Kv.feed`: the keys in this node's durable change log, or in its records for a consumer that starts over. The
+//! consumer reads their values itself.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use dynamo::{
+    feed::log::{self, ALL_BUCKETS, Entry, Page, Request},
+    layout::bucket_of,
+    operation::{ErrorCode, Failure},
+    peer::TreePath,
+    record,
+};
+use tokio::time::{Instant, sleep_until};
+
+use super::{changes::departed, listing::corrupt};
+use crate::{membership::RingSnapshot, worker::NodeParts};
+
+/// A page of a scan reads no further chunk after this long, because the worker's other requests wait.
+const SCAN_TIME: Duration = Duration::from_millis(2);
+
+pub(super) async fn next_page(node: &NodeParts, mut asked: Request) -> Result<Page, Failure> {
+    let (mut logs, mut rings) = (node.store.feed_changes(), node.membership.changes());
+    let known = Arc::clone(&rings.borrow_and_update());
+    let (layout, segment) = (known.layout(), asked.segment);
+    let until = Instant::now() + Duration::from_millis(asked.wait_ms.into());
+    // Before the log is read, so that it has all that a complete partition has received.
+    let owned = || segment.partitions(layout.partition_bits).filter(|partition| is_owner(&known, *partition));
+    let incomplete = owned().filter(|partition| !node.membership.is_complete(&known, *partition)).collect();
+    let row = |partition| node.store.partition_status(layout.partition_bits, partition).filter(|row| !row.is_moved);
+    let moving = log::moving(layout, segment, |partition| Some(row(partition)?.view));
+    let page = loop {
+        if let Some(after) = asked.scan {
+            let first = layout.partition(&after.id());
+            break scan(node, &asked, owned().filter(|at| *at >= first), layout.partition_bits)?;
+        }
+        let page = node.store.read_feed(&asked)?;
+        if !page.entries.is_empty() || page.gap.is_some() || page.next != page.end || Instant::now() >= until {
+            break page;
+        }
+        tokio::select! {
+            () = sleep_until(until) => break page,
+            _ = rings.changed() => break page,
+            Ok(()) = logs.changed() => asked.after = page.next,
+        }
+    };
+    let history = log::history(&known.ring, segment, asked.since_epoch);
+    Ok(Page { epoch: layout.epoch, moving, incomplete, departed: departed(node, &known), history, ..page })
+}
+
+fn is_owner(known: &RingSnapshot, partition: u32) -> bool {
+    known.layout().owners(partition).any(|owner| Some(owner) == known.me)
+}
+
+fn scan(node: &NodeParts, asked: &Request, partitions: impl Iterator<Item = u32>, bits: u8) -> Result<Page, Failure> {
+    let (bucket, began) = (Some(asked.bucket.as_str()).filter(|name| *name != ALL_BUCKETS), Instant::now());
+    let mut page = node.store.read_feed(&Request { limit: 0, ..asked.clone() })?;
+    let after = asked.scan.max(asked.segment.key_before());
+    for partition in partitions {
+        let chunk = node.store.snapshot().scan_bucket(bucket, (partition, bits), after).map_err(corrupt)?;
+        if !chunk.unreadable.is_empty() {
+            return Err(Failure::new(ErrorCode::Corrupt, "this node has a damaged record; ask another owner"));
+        }
+        for (store_key, record) in chunk.records.iter().filter(|(key, _)| asked.segment.contains(&key.id())) {
+            let Some(((name, key), digest)) = record::names(record).zip(log::logged_digest(None, Some(record))) else {
+                continue;
+            };
+            if bucket.is_none_or(|bucket| bucket.as_bytes() == bucket_of(name)) {
+                let [bucket, key] = [name, key].map(Bytes::copy_from_slice);
+                page.entries.push(Entry { bucket, key, digest, ..Entry::default() });
+            }
+            if page.entries.len() >= asked.limit as usize {
+                return Ok(Page { scan: Some(*store_key), ..page });
+            }
+        }
+        // A page that ends with a partition makes the next one read its empty rest first.
+        let reached = chunk.next.unwrap_or(TreePath::of_partition(partition, bits).last_key());
+        if chunk.next.is_some() || Some(reached) > after && began.elapsed() > SCAN_TIME {
+            return Ok(Page { scan: Some(reached), ..page });
+        }
+    }
+    Ok(page)
+}
