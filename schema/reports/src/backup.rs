@@ -1,7 +1,9 @@
 //! What a cluster remembers of backups and restores, and the JSON of `Admin.backups`. Nodes never touch the backups
 //! themselves: the command reads and writes them.
 
-use dynamo::settings::Settings;
+use std::collections::BTreeMap;
+
+use dynamo::{settings::Settings, upgrade::Feature};
 use serde::{Deserialize, Serialize};
 
 /// The cluster setting with the latest backups, as JSON.
@@ -16,6 +18,12 @@ pub const SETTING_IMPORTING: &str = "backup.importing";
 /// The cluster setting with a random id that a cluster shares with those restored from it. The ring's id won't do: a new
 /// cluster with the same configuration has the same one.
 pub const SETTING_LINEAGE: &str = "backup.lineage";
+
+/// The cluster setting with the time in milliseconds at which the cluster was restored, which tells it from its original.
+pub const SETTING_RESTORED: &str = "backup.restored";
+
+/// The prefix of the settings that regions exchange: one for each lineage, with its [`SETTING_RESTORED`].
+const SHARED_LINEAGE: &str = "backup.lineages.";
 
 /// The error of clients, and the warning in a node's status, during a restore.
 pub const RESTORING: &str = "a backup is being restored, and clients are refused until `quorate backup restore` \
@@ -36,6 +44,10 @@ pub enum BackupAction {
     Identify {
         lineage: String,
     },
+    /// Log the changes of all buckets for at least this long. Only an explicit request overrides an operator's choice.
+    KeepLog { retention_ms: u64, is_explicit: bool },
+    /// Return only the next page of this node's log of all buckets. An empty cursor counts as a gap.
+    Changes { cursor: Vec<u64> },
     /// Add a completed backup to the history.
     Record(BackupSummary),
     /// Make all nodes refuse clients.
@@ -72,6 +84,23 @@ pub struct BackupReport {
     pub record_bytes_max: u64,
     /// Whether `cluster.secret` is set.
     pub has_secret: bool,
+    /// See [`lineages`].
+    pub lineages: BTreeMap<String, u64>,
+    pub has_enabled_log: bool,
+    pub log: LogPage,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LogPage {
+    /// The store keys that have changed, in base64.
+    pub keys: String,
+    /// Opaque; empty if the node has no log. After a gap, it is the end of the log.
+    pub cursor: Vec<u64>,
+    pub has_gap: bool,
+    pub has_more: bool,
+    /// The records in this node's replicas.
+    pub records: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,13 +121,17 @@ pub struct BackupSummary {
     pub cluster: String,
     pub started_ms: u64,
     pub finished_ms: u64,
-    /// Including tombstones.
+    /// Including tombstones. An increment from the log derives it from the nodes' counts.
     pub records: u64,
     /// The size of the segments that it added, and of all that a restore reads.
     pub bytes_written: u64,
     pub bytes_total: u64,
     pub incremental: bool,
     pub encrypted: bool,
+    /// Whether it read only the keys in the change log.
+    pub from_log: bool,
+    /// When it, or a backup that it builds on, last found damaged files; 0 if none has.
+    pub damage_found_ms: u64,
 }
 
 impl BackupHistory {
@@ -117,6 +150,26 @@ impl BackupHistory {
         self.backups.truncate(HISTORY_MAX);
         serde_json::to_vec(&self.backups).expect("strings and numbers are serializable")
     }
+}
+
+/// The lineages of all present and former regions, each with the time of its restore, or 0.
+pub fn lineages(settings: &Settings) -> BTreeMap<String, u64> {
+    let time = |text: &[u8]| String::from_utf8_lossy(text).parse::<u64>().unwrap_or(0);
+    let own = text_of(settings, SETTING_LINEAGE).map(|name| (name, settings.get(SETTING_RESTORED).map_or(0, time)));
+    settings.under(SHARED_LINEAGE).map(|(name, text)| (name.to_owned(), time(text))).chain(own).collect()
+}
+
+/// [`Settings::shared`] with the [`lineages`]. Regions must agree on the result, and earlier releases would drop them,
+/// so a region announces its own only once it is upgraded.
+pub fn shared_settings(settings: &Settings) -> Settings {
+    let (mut shared, is_upgraded) = (settings.shared(), settings.version() >= Feature::StorageOptions.since());
+    for (lineage, restored_ms) in lineages(settings) {
+        let name = format!("{SHARED_LINEAGE}{lineage}");
+        if is_upgraded || settings.get(&name).is_some() {
+            shared.set_versioned(&name, restored_ms.to_string().into(), restored_ms);
+        }
+    }
+    shared
 }
 
 pub fn restoring(settings: &Settings) -> Option<String> {

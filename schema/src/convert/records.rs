@@ -24,6 +24,8 @@ pub struct ExportRequest {
     pub last: StoreKey,
     /// Ascending. These records are listed without their bytes.
     pub known: Vec<RecordId>,
+    /// Ascending. Unless it is empty, only these keys are read, from the partition of the first.
+    pub keys: Vec<StoreKey>,
     /// Whether the caller can decode fences and pins.
     pub with_guards: bool,
 }
@@ -85,6 +87,7 @@ impl ExportRequest {
         wire.set_epoch(self.epoch);
         wire.set_after(&self.after.0);
         wire.set_last(&self.last.0);
+        wire.set_keys(&encode_store_keys(&self.keys));
         wire.set_with_guards(self.with_guards);
         wire.set_known(&RecordId::encode_all(&self.known));
     }
@@ -93,10 +96,13 @@ impl ExportRequest {
         let (after, last) = (store_key("after", wire.get_after())?, store_key("last", wire.get_last())?);
         let known = bounded_data("known", wire.get_known(), RECORDS_MAX * size_of::<RecordId>())?;
         let known = RecordId::decode_all(&known).ok_or_else(|| invalid("known", "expected 16 bytes per record"))?;
+        let keys = decode_store_keys(&bounded_data("keys", wire.get_keys(), RECORDS_MAX * size_of::<StoreKey>())?);
+        let keys =
+            keys.filter(|keys| keys.is_sorted()).ok_or_else(|| invalid("keys", "expected ascending store keys"))?;
         if after >= last {
             return Err(invalid("last", "must be greater than after"));
         }
-        Ok(Self { epoch: wire.get_epoch(), after, last, known, with_guards: wire.get_with_guards() })
+        Ok(Self { epoch: wire.get_epoch(), after, last, known, keys, with_guards: wire.get_with_guards() })
     }
 }
 
@@ -135,6 +141,15 @@ impl ExportPage {
         }
         Ok(Self { records, last: store_key("last", wire.get_last())?, floor_clock: wire.get_floor_clock() })
     }
+}
+
+pub fn encode_store_keys(keys: &[StoreKey]) -> Vec<u8> {
+    keys.iter().flat_map(|key| key.0).collect()
+}
+
+pub fn decode_store_keys(bytes: &[u8]) -> Option<Vec<StoreKey>> {
+    let (keys, rest) = bytes.as_chunks();
+    rest.is_empty().then(|| keys.iter().copied().map(StoreKey).collect())
 }
 
 pub fn encode_import(mut wire: import_request::Builder<'_>, epoch: u64, records: &[Bytes]) {

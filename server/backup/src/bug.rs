@@ -8,6 +8,14 @@ pub(crate) enum Bug {
     IncrementByClock,
     /// An increment does not list the keys that are gone.
     IncrementKeepsRemovedKey,
+    /// An increment uses a log that has lost entries.
+    IncrementIgnoresGap,
+    /// An increment uses the logs although partitions have moved.
+    IncrementIgnoresRingChange,
+    /// Records are read from a majority that need not include the nodes whose logs were read.
+    IncrementOmitsWitness,
+    /// Merging layers forgets the keys that they removed.
+    LayerMergeDropsRemovals,
     /// A strong key is taken from its replicas without a strong read.
     BackupTakesUndecidedValue,
     /// The manifest is published before all segments are stored.

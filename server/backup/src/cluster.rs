@@ -4,7 +4,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use admin::{
     AdminError, ErrorKind,
-    client::{ClusterConnection, Context, Key, clock_now},
+    backup::{BackupAction, BackupReport, LogPage},
+    client::{JsonMethod, ClusterConnection, Context, Key, clock_now},
 };
 use bytes::Bytes;
 use dynamo::{
@@ -25,6 +26,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct Placement {
     pub(crate) epoch: u64,
     pub(crate) owners: Vec<NodeIndex>,
+    /// The epoch since which it has had these owners.
+    pub(crate) since: u64,
     pub(crate) last: StoreKey,
 }
 
@@ -32,6 +35,7 @@ pub(crate) trait Cluster {
     fn placement(&self, key: &StoreKey) -> Placement;
     fn is_strong(&self, bucket: &[u8]) -> bool;
     async fn export(&self, node: NodeIndex, request: ExportRequest) -> Result<ExportPage>;
+    async fn changes(&self, node: NodeIndex, cursor: Vec<u64>) -> Result<LogPage>;
     async fn import(&self, node: NodeIndex, epoch: u64, records: Vec<Bytes>) -> Result<()>;
     /// A read at `quorum`, or a strong one.
     async fn read(&self, address: &Address) -> Result<Vec<Sibling>>;
@@ -42,8 +46,9 @@ pub(crate) trait Cluster {
 impl Cluster for ClusterConnection {
     fn placement(&self, key: &StoreKey) -> Placement {
         let layout = self.layout();
-        let owners = layout.owners(layout.partition(&key.id())).collect();
-        Placement { epoch: layout.epoch, owners, last: StoreKey::last_with(key.first_bits(), layout.partition_bits) }
+        let partition = layout.partition(&key.id());
+let (owners, since) = (layout.owners(partition).collect(), layout.settled_view(partition).lo);
+        Placement { epoch: layout.epoch, owners, since, last: StoreKey::last_with(key.first_bits(), layout.partition_bits) }
     }
 
     fn is_strong(&self, bucket: &[u8]) -> bool {
@@ -52,6 +57,12 @@ impl Cluster for ClusterConnection {
 
     async fn export(&self, node: NodeIndex, request: ExportRequest) -> Result<ExportPage> {
         self.patient_node(node).export_records(request).await.map_err(|error| of_node(self, node, error))
+    }
+
+    async fn changes(&self, node: NodeIndex, cursor: Vec<u64>) -> Result<LogPage> {
+        let action = BackupAction::Changes { cursor };
+        let report: BackupReport = self.patient_node(node).call_serialized(JsonMethod::Backups, &action).await?;
+        Ok(report.log)
     }
 
     async fn import(&self, node: NodeIndex, epoch: u64, records: Vec<Bytes>) -> Result<()> {

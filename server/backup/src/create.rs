@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use admin::{
     AdminError, ErrorKind,
-    backup::{self, BackupAction, BackupSummary},
+    backup::{self, BackupAction, BackupReport, BackupSummary},
     client::{ClusterConnection, sleep, wall_ms},
     upgrade,
 };
@@ -13,9 +13,10 @@ use serde::Serialize;
 
 use crate::{
     Observer, Repository, Result,
+    changes::Positions,
     cluster::retry,
-    export::Export,
-    lock::LEASE,
+    export::{Export, Previous},
+    lock::{LEASE, Lock, relocking},
     majority::MajorityReader,
     manifest::{Manifest, Properties, decode_users, encode_users},
     random, refused,
@@ -25,7 +26,15 @@ use crate::{
 const HINTS_WAIT_MAX: Duration = Duration::from_secs(30);
 const HINTS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// An increment this soon after the previous backup shows a schedule for which the log costs less than the walks.
+const FREQUENT: Duration = Duration::from_secs(15 * 60);
+
+/// The log outlasts the interval by this much, for backups that are slow or fail.
+const LOG_MARGIN: Duration = Duration::from_secs(6 * 3600);
+
 pub struct CreateOptions {
+    /// The interval at which the caller repeats the backup.
+    pub every: Option<Duration>,
     /// Share no segment with earlier backups.
     pub is_full: bool,
     /// How long to retry while a partition has no majority.
@@ -54,10 +63,10 @@ pub async fn create(
     let layout = connection.layout();
     let ring = format!("{:032x}", layout.cluster);
     let identify = BackupAction::Identify { lineage: format!("{:032x}", u128::from_be_bytes(random()?)) };
-    let cluster = backup::apply(connection, &identify).await?.lineage.unwrap_or_else(|| ring.clone());
-    let summary = BackupSummary { cluster: cluster.clone(), started_ms: wall_ms(), ..BackupSummary::default() };
-    let complete = async |manifest: &mut Manifest| {
+    let report = backup::apply(connection, &identify).await?;
+    let complete = async |manifest: &mut Manifest| -> Result<()> {
         manifest.users = encode_users(&retry(options.wait, async || users(connection).await).await?);
+        manifest.settings.clone_from(&report.settings);
         // A bucket that was dropped meanwhile may have records in the backup.
         let epoch = connection.overview(&[]).await.map_or(0, |overview| overview.epoch);
         let buckets = layout.buckets.clone().into_iter().chain(connection.layout_since(epoch).await.buckets.clone());
@@ -65,23 +74,79 @@ pub async fn create(
         (manifest.cluster_version, manifest.summary.finished_ms) = (format_version(connection).await.0, wall_ms());
         Ok(())
     };
-    let created = repository.locked(LEASE, observer, async |lock| {
-        let reader = MajorityReader::new(connection, options.wait);
-        let export = Export::begin(repository, lock, reader, summary, options.is_full, observer).await?;
+    let attempt = async |lock: &Lock| -> Result<Created> {
+        let (mut previous, started_ms) = (Previous::find(repository, observer).await?, wall_ms());
+        let base = previous.manifest.as_ref().filter(|_| !options.is_full);
+        // All regions continue a location under the lineage that began it.
+        let lineage = base.map(|base| &base.summary.cluster).filter(|it| report.lineages.contains_key(*it));
+        let cluster = lineage.or(report.lineage.as_ref()).unwrap_or(&ring).clone();
+        let restored_ms = report.lineages.get(&cluster).copied().unwrap_or(0);
         // Otherwise the schedule of an empty replacement cluster would bury, and then prune, the backups that it needs.
-        let is_related = |previous: &String| [&cluster, &ring].contains(&previous);
-        if !options.is_full && !export.previous_cluster.as_ref().is_none_or(is_related) {
+        if base.is_some_and(|base| ![&cluster, &ring].contains(&&base.summary.cluster)) {
             return Err(refused("the latest backup in this location is of another cluster; nothing was written")
                 .next("restore it first, use another location, or take this one over with --full"));
         }
+        let is_exclusive = match base {
+            Some(base) if base.restored_ms == restored_ms => base.is_exclusive,
+            Some(base) => check_succession(base, restored_ms, &report, observer).map(|()| false)?,
+            None => options.is_full,
+        };
+        let elapsed = base.map(|base| Duration::from_millis(started_ms.abs_diff(base.summary.started_ms)));
+        if options.every.is_some() || elapsed.is_some_and(|elapsed| elapsed <= FREQUENT) {
+            keep_log(connection, options.every, observer).await;
+        }
+        // Another region or a restored copy has other logs, which may well have the same positions.
+        let source = format!("{ring}/{}/{restored_ms}", report.lineage.as_deref().unwrap_or_default());
+        if let Some(previous) = previous.manifest.as_mut().filter(|previous| previous.source != source) {
+            previous.positions = Positions::default();
+        }
+        let summary = BackupSummary { cluster, started_ms, incremental: !options.is_full, ..BackupSummary::default() };
+        let reader = MajorityReader::new(connection, options.wait);
+        let export = Export::begin(repository, lock, reader, summary, previous, observer).await?;
         let hints = await_handoff(connection, options.wait.min(HINTS_WAIT_MAX)).await;
-        Ok(Created { summary: export.run(complete).await?, resumed: export.is_resumed, hints })
-    });
-    let created = created.await?;
+        let summary = export.run(async |manifest: &mut Manifest| {
+            (manifest.source, manifest.restored_ms, manifest.is_exclusive) = (source, restored_ms, is_exclusive);
+            complete(manifest).await
+        });
+        Ok(Created { summary: summary.await?, resumed: export.is_resumed, hints })
+    };
+    let created = relocking(observer, async || Box::pin(repository.locked(LEASE, observer, &attempt)).await).await?;
     if let Err(error) = backup::apply(connection, &BackupAction::Record(created.summary.clone())).await {
         observer.note(&format!("the backup is complete, but the cluster's metrics won't show it: {error}"));
     }
     Ok(created)
+}
+
+/// Decides between clusters of one lineage: a restored copy continues the backups only while its original makes none.
+fn check_succession(latest: &Manifest, restored_ms: u64, report: &BackupReport, observer: &dyn Observer) -> Result<()> {
+    let BackupSummary { id, finished_ms, .. } = &latest.summary;
+    let is_known = report.history.backups.iter().any(|known| known.id == *id && known.finished_ms == *finished_ms);
+    let (writer, is_refused) = match restored_ms > latest.restored_ms {
+        true => ("the cluster of which this one is a restored copy", *finished_ms > restored_ms && !is_known),
+        false => ("a restored copy of this cluster", latest.is_exclusive),
+    };
+    let message = format!("the latest backup, {id}, was made by {writer}");
+    if is_refused {
+        return Err(refused(format!("{message}, which still uses this location; nothing was written"))
+            .next("use another location, or take this one over with --full"));
+    }
+    observer
+        .note(&format!("warning: {message}, and is now superseded; if both clusters run, give each its own location"));
+    Ok(())
+}
+
+/// Has the nodes log all buckets. Without a log, backups are only slower.
+async fn keep_log(connection: &ClusterConnection, every: Option<Duration>, observer: &dyn Observer) {
+    let retention_ms = (every.unwrap_or_default() + LOG_MARGIN).as_millis() as u64;
+    match backup::apply(connection, &BackupAction::KeepLog { retention_ms, is_explicit: every.is_some() }).await {
+        Ok(report) if report.has_enabled_log => {
+            observer.note("enabled the change log for all buckets, so that increments read only the changed keys");
+        }
+        Err(error) if every.is_some() => {
+            observer.note(&format!("can't enable the change log, so increments may read all keys: {error}"));
+        }
+        Ok(_) | Err(_) => {}
+    }
 }
 
 /// The newest cluster version whose formats the data may have. No node uses a version until all are prepared for it.

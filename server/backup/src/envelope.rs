@@ -1,7 +1,7 @@
 //! How bytes are stored: compressed, optionally encrypted, and checksummed together with their name.
 //!
 //! ```text
-//! "QBAK" | format u8 = 1 | encrypted u8 | body | BLAKE3 of the name and all bytes before it
+//! "QBAK" | format u8 | encrypted u8 | body | BLAKE3 of the name and all bytes before it
 //! body: a DEFLATE stream; if encrypted, a 24-byte nonce and XChaCha20-Poly1305 of that, with the name as associated data
 //! ```
 //!
@@ -20,6 +20,8 @@ use crate::{Result, damaged, random};
 
 const MAGIC: &[u8] = b"QBAK";
 const FORMAT: u8 = 1;
+/// The format of a manifest with layers, which earlier releases must refuse rather than ignore.
+const FORMAT_LAYERS: u8 = 2;
 const NONCE_BYTES: usize = 24;
 
 /// 128 bits in hexadecimal. The key is not stretched, so a password would be too weak.
@@ -70,20 +72,34 @@ pub(crate) fn seal(key: Option<&Key>, name: &str, plain: &[u8], compression: Com
     Ok(sealed)
 }
 
-pub(crate) fn open(key: Option<&Key>, name: &str, sealed: &[u8]) -> Result<Vec<u8>> {
+/// Gives a sealed manifest the format that has layers.
+pub(crate) fn mark_layered(name: &str, sealed: &mut Vec<u8>) {
+    sealed.truncate(sealed.len() - blake3::OUT_LEN);
+    sealed[MAGIC.len()] = FORMAT_LAYERS;
+    let sum = checksum(name, sealed);
+    sealed.extend(sum);
+}
+
+/// Verifies the checksum. Returns the format, whether the body is encrypted, and the body.
+pub(crate) fn check<'a>(name: &str, sealed: &'a [u8]) -> Result<(u8, bool, &'a [u8])> {
     let intact = sealed.split_last_chunk().filter(|(bytes, sum)| checksum(name, bytes) == **sum);
     let Some([format, is_encrypted, body @ ..]) = intact.and_then(|(bytes, _)| bytes.strip_prefix(MAGIC)) else {
         return Err(damaged(name, "is truncated or altered: its checksum does not match"));
     };
-    if *format != FORMAT {
-        let message = format!("{name} has backup format {format}, but this release reads format {FORMAT}");
+    Ok((*format, *is_encrypted != 0, body))
+}
+
+pub(crate) fn open(key: Option<&Key>, name: &str, sealed: &[u8]) -> Result<Vec<u8>> {
+    let (format, is_encrypted, body) = check(name, sealed)?;
+    if ![FORMAT, FORMAT_LAYERS].contains(&format) {
+        let message = format!("{name} has backup format {format}, but this release reads up to format {FORMAT_LAYERS}");
         return Err(AdminError::invalid(message).next("use a newer release"));
     }
     let mismatch = |problem: &str, next: &str| {
         AdminError::invalid(format!("{problem}; nothing was changed")).next(format!("{next}; a location has one key"))
     };
     let decrypted;
-    let compressed = match (key, *is_encrypted != 0) {
+    let compressed = match (key, is_encrypted) {
         (None, false) => body,
         (None, true) => return Err(mismatch("the backups here are encrypted", "pass their key with --key-file")),
         // Accepting it would let anyone who can write to the storage forge a backup.

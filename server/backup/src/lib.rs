@@ -2,20 +2,23 @@
 //! nothing of the format.
 //!
 //! A backup is a *manifest* that divides the key space into *ranges*. Each range is a chain of immutable *segments*: one
-//! with all its records, then one for each backup that found changes. Backups share segments.
+//! with all its records, then one for each *walk* of the cluster that found changes. Increments from the change log add
+//! *layers* of segments over the ranges instead. Backups share segments.
 //!
-//! From the bottom up: `envelope`, `repository`, `lock`, `manifest` and `segment` are the storage; `cluster` is what is
-//! needed from the nodes; `majority`, `export` and `import` move records; `create`, `verify`, `restore` and `prune` are
-//! the operations.
+//! From the bottom up: `envelope`, `repository`, `lock`, `manifest`, `segment`, `layer` and `scrub` are the storage;
+//! `cluster` is what is needed from the nodes; `changes`, `majority`, `export` and `import` move records; `create`,
+//! `verify`, `restore` and `prune` are the operations.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod bug;
+mod changes;
 mod cluster;
 mod create;
 mod envelope;
 mod export;
 mod import;
+mod layer;
 mod location;
 mod lock;
 mod majority;
@@ -23,6 +26,7 @@ mod manifest;
 mod prune;
 mod repository;
 mod restore;
+mod scrub;
 mod segment;
 #[cfg(test)]
 mod tests;
@@ -33,7 +37,7 @@ use admin::{AdminError, ErrorKind};
 pub use create::{CreateOptions, Created, create};
 pub use envelope::Key;
 pub use import::Selection;
-pub use manifest::{ids, summary};
+pub use manifest::{ids, summaries, summary};
 pub use prune::{Pruned, Retention, prune};
 pub use repository::Repository;
 pub use restore::{RestoreOptions, Restored, restore};
@@ -43,6 +47,9 @@ type Result<T> = std::result::Result<T, AdminError>;
 
 /// Ranges that are processed concurrently: enough to overlap the nodes, compression and storage. It bounds the memory.
 const RANGES_IN_FLIGHT: usize = 4;
+
+/// Manifests that are read concurrently, so that a day of minutely backups takes few round trips.
+const MANIFESTS_IN_FLIGHT: usize = 32;
 
 /// Receives the progress of an operation.
 pub trait Observer {

@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::DirBuilderExt, path::PathBuf, sync::Arc, time::Durat
 use admin::AdminError;
 use object_store::{
     ClientConfigKey, ObjectStore, RetryConfig,
-    aws::{AmazonS3Builder, AmazonS3ConfigKey as Setting},
+    aws::{AmazonS3Builder, AmazonS3ConfigKey as Setting, Checksum},
     local::LocalFileSystem,
     path::Path,
     prefix::PrefixStore,
@@ -13,12 +13,17 @@ use object_store::{
 
 use crate::Result;
 
-/// Rides out throttling, but reports an endpoint that is down within seconds.
+/// The library's own retries, which report a wrong endpoint within seconds. The repository rides out longer trouble.
 const RETRIES_MAX: usize = 6;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Enough for the segments in flight on a link of 256 kbit/s. `AWS_TIMEOUT` overrides it.
+const REQUEST_TIMEOUT: &str = "10m";
+
 pub(crate) struct Location {
     pub(crate) store: Arc<dyn ObjectStore>,
+    /// The same store with a checksum in each upload, which Object Lock requires and some other services reject.
+    pub(crate) checksummed: Option<Arc<dyn ObjectStore>>,
     /// An absolute path, or a URL without credentials.
     pub(crate) name: String,
     pub(crate) folder: Option<PathBuf>,
@@ -30,6 +35,9 @@ impl Location {
             None if text.to_ascii_lowercase().starts_with("s3:") => {
                 Err(AdminError::invalid("expected s3://BUCKET/PREFIX"))
             }
+            // The text is not repeated, because it may have credentials.
+            None if is_remote(text) => Err(AdminError::invalid("HOST:PATH is not a supported kind of location")
+                .next("mount the remote folder, or use s3://BUCKET/PREFIX; begin a local folder of that name with ./")),
             None => folder(text, creates),
             Some((scheme, path)) if scheme.eq_ignore_ascii_case("file") => folder(path, creates),
             Some((scheme, path)) if scheme.trim().eq_ignore_ascii_case("s3") => s3(path.trim()),
@@ -39,6 +47,11 @@ impl Location {
     }
 }
 
+/// Whether scp, restic or rclone would take it for another machine. A folder that exists keeps working.
+fn is_remote(text: &str) -> bool {
+    text.split('/').next().is_some_and(|first| first.contains(':')) && !std::path::Path::new(text).is_dir()
+}
+
 fn folder(path: &str, creates: bool) -> Result<Location> {
     let unusable = |error: String| AdminError::failed(format!("can't use the folder {path:?}: {error}"));
     // A backup has all data, so a new folder is private.
@@ -46,7 +59,12 @@ fn folder(path: &str, creates: bool) -> Result<Location> {
     let folder = created.and_then(|()| fs::read_dir(path)).and_then(|_| fs::canonicalize(path));
     let folder = folder.map_err(|error| unusable(error.to_string()))?;
     let store = LocalFileSystem::new_with_prefix(&folder).map_err(|error| unusable(error.to_string()))?;
-    Ok(Location { store: Arc::new(store.with_fsync(true)), name: folder.display().to_string(), folder: Some(folder) })
+    Ok(Location {
+        store: Arc::new(store.with_fsync(true)),
+        checksummed: None,
+        name: folder.display().to_string(),
+        folder: Some(folder),
+    })
 }
 
 fn s3(path: &str) -> Result<Location> {
@@ -58,7 +76,11 @@ fn s3(path: &str) -> Result<Location> {
         AdminError::invalid("expected s3://BUCKET/PREFIX").next("pass credentials and options in AWS_* variables")
     })?;
     let retry = RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
-    let mut builder = AmazonS3Builder::new().with_retry(retry);
+    // Objects are deleted one by one anyway, and some services have no bulk delete.
+    let mut builder = AmazonS3Builder::new()
+        .with_retry(retry)
+        .with_disable_bulk_delete(true)
+        .with_config(Setting::Client(ClientConfigKey::Timeout), REQUEST_TIMEOUT);
     // Unlike `from_env`, this ignores empty variables and the line breaks that secrets often end with.
     for (name, value) in std::env::vars_os() {
         let (name, value) = (name.to_string_lossy().to_ascii_lowercase(), value.to_string_lossy());
@@ -83,9 +105,13 @@ fn s3(path: &str) -> Result<Location> {
     #[expect(deprecated, reason = "`ring` lacks only post-quantum key exchange, and builds everywhere")]
     drop(tokio_rustls::rustls::crypto::ring::default_provider().install_default());
     let name = format!("s3://{bucket}/{prefix}");
-    let store = builder.with_bucket_name(bucket).build();
-    let store = store.map_err(|error| AdminError::invalid(format!("can't use {name}: {}", explain(&error))))?;
-    Ok(Location { store: Arc::new(PrefixStore::new(store, prefix)), name, folder: None })
+    let build = |builder: AmazonS3Builder| -> Result<Arc<dyn ObjectStore>> {
+        let store = builder.with_bucket_name(bucket).build();
+        let store = store.map_err(|error| AdminError::invalid(format!("can't use {name}: {}", explain(&error))))?;
+        Ok(Arc::new(PrefixStore::new(store, prefix.clone())))
+    };
+    let (store, checksummed) = (build(builder.clone())?, build(builder.with_checksum_algorithm(Checksum::SHA256))?);
+    Ok(Location { store, checksummed: Some(checksummed), name, folder: None })
 }
 
 /// Without credentials the library would ask the EC2 metadata service, which hangs everywhere else.

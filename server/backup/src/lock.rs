@@ -13,7 +13,8 @@ use std::{
 };
 
 use admin::{AdminError, ErrorKind};
-use tokio::time::sleep;
+use object_store::ObjectMeta;
+use tokio::time::{sleep, timeout};
 
 use crate::{
     Observer, Repository, Result,
@@ -25,6 +26,23 @@ pub(crate) const LEASE: Duration = Duration::from_secs(60);
 
 /// Renewals per lease. A contender waits for one to tell a live holder from a dead one.
 const RENEWALS: u32 = 20;
+
+/// The error code of an expired lease.
+const EXPIRED: &str = "lock_expired";
+
+/// How often an operation takes the lock again. Each time, the storage has stalled for most of a minute.
+const RELOCKS_MAX: usize = 20;
+
+/// Repeats an operation whose lease has expired. It must start over, because another process may have pruned meanwhile.
+pub(crate) async fn relocking<T>(observer: &dyn Observer, operation: impl AsyncFn() -> Result<T>) -> Result<T> {
+    for _ in 0..RELOCKS_MAX {
+        match operation().await {
+            Err(error) if error.code == EXPIRED => observer.note(&format!("{}; resuming", error.message)),
+            result => return result,
+        }
+    }
+    operation().await
+}
 
 pub(crate) struct Lock {
     lease: Duration,
@@ -39,7 +57,8 @@ impl Lock {
         let age = |(instant, time): (Instant, SystemTime)| instant.elapsed().max(time.elapsed().unwrap_or_default());
         if self.renewed.get().is_some_and(|renewed| age(renewed) > self.lease * 3 / 4) {
             let message = "the lock on the backup location has expired, because this process or the storage stalled";
-            return Err(AdminError::new(ErrorKind::Unavailable, message).next("run the command again"));
+            let error = AdminError::new(ErrorKind::Unavailable, message).next("run the command again");
+            return Err(AdminError { code: EXPIRED, ..error });
         }
         Ok(())
     }
@@ -61,7 +80,8 @@ impl Repository {
         let renewals = async {
             while lock.check().is_ok() {
                 sleep(lease / RENEWALS).await;
-                drop(self.renew(&lock).await);
+                // One request that hangs must not cost the lease.
+                drop(timeout(lease / 2, self.renew(&lock)).await);
             }
             // The work fails at its own next check, where it can clean up.
             std::future::pending().await
@@ -77,7 +97,10 @@ impl Repository {
 
     /// Gives up the lease of a cancelled operation. If that fails, the lease expires.
     pub async fn unlock(&self) {
-        drop(tokio::time::timeout(LEASE / RENEWALS, self.delete(&self.holder)).await);
+        if let Ok(Err(_)) = timeout(LEASE / RENEWALS, self.delete(&self.holder)).await {
+            // Where objects can't be deleted, an empty lease is a released one.
+            drop(timeout(LEASE / RENEWALS, self.put(&self.holder, "")).await);
+        }
     }
 
     async fn renew(&self, lock: &Lock) -> Result<()> {
@@ -96,15 +119,17 @@ impl Repository {
             let mut leases = self.list(LOCKS).await?;
             let unlisted = || AdminError::failed("the storage does not list an object that was just written");
             let now = leases.remove(&self.holder).ok_or_else(unlisted)?.last_modified;
-            leases.retain(|name, _| is_random_name(name));
+            leases.retain(|name, rival| is_random_name(name) && rival.size > 0);
+            let is_expired = |rival: &ObjectMeta| (now - rival.last_modified).to_std().is_ok_and(|age| age > lease);
+            for (name, _) in leases.iter().filter(|(_, rival)| is_expired(rival)) {
+                // Its holder has stopped, whether or not the storage permits this.
+                drop(self.delete(name).await);
+            }
+            leases.retain(|_, rival| !is_expired(rival));
             if leases.is_empty() {
                 return Ok(());
             }
             for (name, rival) in leases {
-                if (now - rival.last_modified).to_std().is_ok_and(|age| age > lease) {
-                    self.delete(&name).await?;
-                    continue;
-                }
                 match first_seen.insert(name, rival.last_modified) {
                     None => observer.note(&format!("waiting up to {lease:?} for the lock of another process")),
                     Some(before) if before != rival.last_modified => return Err(self.busy()),

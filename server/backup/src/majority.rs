@@ -36,10 +36,12 @@ pub(crate) const KNOWN_MAX: usize = 1000;
 const READS_IN_FLIGHT: usize = 128;
 
 pub(crate) struct MajorityReader<'a, C> {
-    cluster: &'a C,
+    pub(crate) cluster: &'a C,
     wait: Duration,
     /// The nodes whose last request failed. They are asked last.
-    suspects: RefCell<BTreeSet<NodeIndex>>,
+    pub(crate) suspects: RefCell<BTreeSet<NodeIndex>>,
+    /// The nodes that are read even if a majority does not need them ([`crate::changes`]). One that fails is removed.
+    pub(crate) witnesses: RefCell<BTreeSet<u16>>,
     /// The highest fencing token so far.
     pub(crate) strong_clock: Cell<u64>,
 }
@@ -49,7 +51,7 @@ pub(crate) type Page = (Vec<ExportedRecord>, StoreKey);
 
 impl<'a, C: Cluster> MajorityReader<'a, C> {
     pub(crate) fn new(cluster: &'a C, wait: Duration) -> Self {
-        Self { cluster, wait, suspects: RefCell::default(), strong_clock: Cell::new(0) }
+        Self { cluster, wait, suspects: RefCell::default(), witnesses: RefCell::default(), strong_clock: Cell::new(0) }
     }
 
     /// The first page of a span. Records in `known`, which ascends, may come without their bytes.
@@ -59,16 +61,25 @@ impl<'a, C: Cluster> MajorityReader<'a, C> {
             known = &known[..KNOWN_MAX];
             span.last = span.last.min(StoreKey::last_with(known[KNOWN_MAX - 1].position(), 64));
         }
+        self.read(span, known, &[]).await
+    }
+
+    /// The first page of the records of these keys, which ascend and are not empty.
+    pub(crate) async fn lookup(&self, keys: &[StoreKey]) -> Result<Page> {
+        self.read(Span { last: keys[keys.len() - 1], ..Span::ALL }, &[], keys).await
+    }
+
+    async fn read(&self, span: Span, known: &[RecordId], keys: &[StoreKey]) -> Result<Page> {
         let (mut records, last) = retry(self.wait, async || {
             // If only some owners still have a known record, its bytes are needed after all.
             for known in [known, &[]] {
-                let (copies, last) = self.copies(span, known).await?;
+                let (copies, last) = self.copies(span, known, keys).await?;
                 let merged = copies.chunk_by(|one, other| one.key == other.key).map(merge);
                 if let Some(records) = merged.collect::<Result<Option<Vec<_>>>>()? {
                     return Ok((records, last));
                 }
             }
-            Err(AdminError::failed("a node withheld a record; please report this bug"))
+            Err(withheld())
         })
         .await?;
         let mut strong = Vec::new();
@@ -85,18 +96,22 @@ impl<'a, C: Cluster> MajorityReader<'a, C> {
         Ok((records, last))
     }
 
-    /// The distinct copies that a majority has, sorted by key. One counts as accepted if all of them accepted it.
-    async fn copies(&self, Span { after, last }: Span, known: &[RecordId]) -> Result<Page> {
-        let Placement { epoch, owners, .. } = self.cluster.placement(&after.successor());
+    /// The distinct copies that a majority has, sorted by key. One counts as accepted if a majority accepted it.
+    async fn copies(&self, Span { after, last }: Span, known: &[RecordId], keys: &[StoreKey]) -> Result<Page> {
+        let Placement { epoch, owners, .. } = self.cluster.placement(keys.first().unwrap_or(&after.successor()));
         let required = if Bug::BackupReadsOneOwner.is_on() { Required::Count(1) } else { Required::Majority };
         let mut read = RangeRead::new(owners, required, |owner| self.suspects.borrow().contains(owner));
-        let mut request = ExportRequest { epoch, after, last, known: known.to_vec(), with_guards: true };
+        let mut request =
+            ExportRequest { epoch, after, last, known: known.to_vec(), keys: keys.to_vec(), with_guards: true };
         let (mut copies, mut errors) = (Vec::new(), Vec::new());
-        while let Some(owner) = read.next_needed() {
+        let is_witness =
+            |owner: &NodeIndex| self.witnesses.borrow().contains(&owner.0) && !Bug::IncrementOmitsWitness.is_on();
+        while let Some(owner) = read.next_spare(is_witness).or_else(|| read.next_needed()) {
             let page = match self.cluster.export(owner, request.clone()).await {
                 Ok(page) => page,
                 Err(error) => {
                     self.suspects.borrow_mut().insert(owner);
+                    self.witnesses.borrow_mut().remove(&owner.0);
                     read.on_failure(owner, Cause::Other);
                     errors.push(error);
                     continue;
@@ -110,16 +125,16 @@ impl<'a, C: Cluster> MajorityReader<'a, C> {
             request.known.truncate(RECORDS_MAX);
             copies.extend(page.records);
             read.on_answer(owner);
-            if read.has_quorum() {
-                copies.retain(|copy| copy.key <= request.last);
-                // The sort is stable, so the copy with the bytes stays.
-                copies.sort_by_key(|copy| (copy.key, copy.id));
-                for equal in copies.chunk_by_mut(|one, other| (one.key, one.id) == (other.key, other.id)) {
-                    equal[0].is_accepted = equal.iter().filter(|copy| copy.is_accepted).count() == read.needed();
-                }
-                copies.dedup_by_key(|copy| (copy.key, copy.id));
-                return Ok((copies, request.last));
+        }
+        if read.has_quorum() {
+            copies.retain(|copy| copy.key <= request.last);
+            // The sort is stable, so the copy with the bytes stays.
+            copies.sort_by_key(|copy| (copy.key, copy.id));
+            for equal in copies.chunk_by_mut(|one, other| (one.key, one.id) == (other.key, other.id)) {
+                equal[0].is_accepted = equal.iter().filter(|copy| copy.is_accepted).count() >= read.needed();
             }
+            copies.dedup_by_key(|copy| (copy.key, copy.id));
+            return Ok((copies, request.last));
         }
         let reasons: Vec<&str> = errors.iter().map(|error| &*error.message).collect();
         let message = format!("can't read a partition from a majority of its owners ({})", reasons.join("; "));
@@ -181,6 +196,10 @@ fn encode(address: &Address, object: &Object) -> ExportedRecord {
         id: RecordId::of(&address.store_key, &bytes),
         bytes: Some(bytes.into()),
     }
+}
+
+pub(crate) fn withheld() -> AdminError {
+    AdminError::failed("a node withheld a record; please report this bug")
 }
 
 pub(crate) fn decode(key: &StoreKey, bytes: &Bytes) -> Result<Record> {

@@ -10,15 +10,20 @@ use dynamo::{
     layout::{BucketProperties, ConflictRule, Level, bucket_of_str},
 };
 use flate2::Compression;
-use serde::{Deserialize, Serialize};
+use futures_util::{Stream, StreamExt, stream};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use time::{OffsetDateTime, format_description::well_known::Iso8601};
 
-use crate::{Repository, Result, compute, damaged, envelope, repository::MANIFESTS, segment::Segment};
+use crate::{
+    MANIFESTS_IN_FLIGHT, Repository, Result, changes::Positions, compute, damaged, envelope, layer::Layer,
+    repository::MANIFESTS, segment::Segment,
+};
 
 /// The manifest of an interrupted backup. It can't be restored; the next backup builds on it.
 pub(crate) const CHECKPOINT: &str = "checkpoint";
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Manifest {
     pub(crate) summary: BackupSummary,
     /// The cluster version whose formats the records and users have.
@@ -28,8 +33,22 @@ pub(crate) struct Manifest {
     pub(crate) buckets: BTreeMap<String, Properties>,
     /// An encoded [`AccessTable`], in base64.
     pub(crate) users: String,
+    pub(crate) settings: BTreeMap<String, String>,
     /// Ascending; the last one ends at the greatest key.
     pub(crate) ranges: Vec<Range>,
+    /// When the walk that produced the ranges began.
+    pub(crate) walked_ms: u64,
+    /// The changes since then, oldest first.
+    pub(crate) layers: Vec<Layer>,
+    pub(crate) positions: Positions,
+    /// Identifies the ring whose logs the positions refer to.
+    pub(crate) source: String,
+    /// The name of the segment that was last checked for damage.
+    pub(crate) scrubbed: String,
+    /// When the cluster was restored; 0 for the original of its lineage.
+    pub(crate) restored_ms: u64,
+    /// Whether the cluster has taken the location over with a full backup.
+    pub(crate) is_exclusive: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -85,8 +104,23 @@ pub async fn ids(repository: &Repository) -> Result<Vec<String>> {
     Ok(names.map(|name| name[MANIFESTS.len() + 1..].to_owned()).filter(|id| time_of(id).is_some()).collect())
 }
 
+/// The summaries of these backups, in the same order.
+pub fn summaries(repository: &Repository, ids: &[String]) -> impl Stream<Item = Result<BackupSummary>> {
+    stream::iter(ids).map(move |id| summary(repository, id)).buffered(MANIFESTS_IN_FLIGHT)
+}
+
 pub async fn summary(repository: &Repository, id: &str) -> Result<BackupSummary> {
-    Ok(Manifest::read(repository, &name_of(id)).await?.summary)
+    #[derive(Deserialize)]
+    struct Head {
+        summary: BackupSummary,
+    }
+    let Head { summary } = read_json(repository, &name_of(id)).await?;
+    Ok(BackupSummary { location: repository.location.name.clone(), ..summary })
+}
+
+async fn read_json<T: DeserializeOwned>(repository: &Repository, name: &str) -> Result<T> {
+    let json = envelope::open(repository.key.as_ref(), name, &repository.get(name, None).await?)?;
+    serde_json::from_slice(&json).map_err(|error| damaged(name, &format!("is malformed: {error}")))
 }
 
 pub(crate) fn name_of(id: &str) -> String {
@@ -138,9 +172,7 @@ impl Manifest {
     }
 
     pub(crate) async fn read(repository: &Repository, name: &str) -> Result<Self> {
-        let json = envelope::open(repository.key.as_ref(), name, &repository.get(name, None).await?)?;
-        let mut manifest: Self =
-            serde_json::from_slice(&json).map_err(|error| damaged(name, &format!("is malformed: {error}")))?;
+        let mut manifest: Self = read_json(repository, name).await?;
         let is_complete = manifest.ranges.last().is_some_and(|range| range.last == [u8::MAX; 32]);
         if !is_complete || manifest.spans().any(|(span, _)| span.after >= span.last) {
             return Err(damaged(name, "does not cover all keys"));
@@ -154,7 +186,11 @@ impl Manifest {
         let json = serde_json::to_vec(self).map_err(|error| AdminError::failed(error.to_string()))?;
         let (key, sealed_name) = (repository.key.clone(), name.to_owned());
         let sealed = compute(move || envelope::seal(key.as_ref(), &sealed_name, &json, Compression::default()));
-        repository.put(name, sealed.await?).await
+        let mut sealed = sealed.await?;
+        if !self.layers.is_empty() {
+            envelope::mark_layered(name, &mut sealed);
+        }
+        repository.put(name, sealed).await
     }
 
     pub(crate) fn spans(&self) -> impl Iterator<Item = (Span, &Range)> {
@@ -165,7 +201,8 @@ impl Manifest {
     }
 
     pub(crate) fn segments(&self) -> impl Iterator<Item = &Segment> {
-        self.ranges.iter().flat_map(|range| &range.segments)
+        let layers = self.layers.iter().flat_map(|layer| &layer.files).map(|file| &file.segment);
+        self.ranges.iter().flat_map(|range| &range.segments).chain(layers)
     }
 
     /// The properties that applied to a stored bucket name.
@@ -182,6 +219,8 @@ impl Range {
 }
 
 impl Span {
+    pub(crate) const ALL: Self = Self { after: StoreKey([0; 32]), last: StoreKey([u8::MAX; 32]) };
+
     pub(crate) fn contains(&self, key: &StoreKey) -> bool {
         self.after < *key && *key <= self.last
     }

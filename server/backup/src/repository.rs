@@ -1,11 +1,16 @@
 //! The objects of all backups in one location.
 
-use std::collections::BTreeMap;
+use std::{
+    cell::Cell,
+    collections::BTreeMap,
+    error::Error,
+    time::{Duration, Instant},
+};
 
 use admin::AdminError;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use object_store::{ObjectMeta, ObjectStoreExt, PutPayload};
+use object_store::{ObjectMeta, ObjectStoreExt, PutPayload, client::HttpError, path::Path};
 
 use crate::{
     Key, Result, damaged,
@@ -17,64 +22,121 @@ pub(crate) const MANIFESTS: &str = "manifests";
 pub(crate) const SEGMENTS: &str = "segments";
 pub(crate) const LOCKS: &str = "locks";
 
+/// The error code of a delete that the storage's retention forbids.
+pub(crate) const RETAINED: &str = "retained";
+
+/// The pause between the library's rounds of retries, which have their own backoff.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
 pub struct Repository {
     pub(crate) location: Location,
     pub(crate) key: Option<Key>,
     /// The name of this process's lease.
     pub(crate) holder: String,
+    /// How long a request is retried while the storage is throttling or unavailable.
+    pub wait: Duration,
+    has_responded: Cell<bool>,
+    needs_checksums: Cell<bool>,
 }
 
 impl Repository {
     /// `creates` says whether a missing folder is created.
     pub fn open(location: &str, key: Option<Key>, creates: bool) -> Result<Self> {
-        Ok(Self { location: Location::open(location, creates)?, key, holder: random_name(LOCKS)? })
+        Self::new(Location::open(location, creates)?, key)
+    }
+
+    pub(crate) fn new(location: Location, key: Option<Key>) -> Result<Self> {
+        let (holder, has_responded, needs_checksums) = (random_name(LOCKS)?, Cell::new(false), Cell::new(false));
+        Ok(Self { location, key, holder, wait: Duration::ZERO, has_responded, needs_checksums })
     }
 
     /// Stores an object atomically and durably.
     pub(crate) async fn put(&self, name: &str, bytes: impl Into<PutPayload>) -> Result<()> {
-        self.location
-            .store
-            .put(&name.into(), bytes.into())
-            .await
-            .map(drop)
-            .map_err(|error| self.failed("write to", &error))
+        let (path, payload): (Path, PutPayload) = (name.into(), bytes.into());
+        loop {
+            let has_checksum = self.needs_checksums.get();
+            let store = self.location.checksummed.as_ref().filter(|_| has_checksum).unwrap_or(&self.location.store);
+            match self.retry(async || store.put(&path, payload.clone()).await).await {
+                Err(error) if !has_checksum && says(&error, &["md5", "checksum", "object lock"]) => {
+                    self.needs_checksums.set(true)
+                }
+                stored => return stored.map(drop).map_err(|error| self.failed("write to", &error)),
+            }
+        }
     }
 
     /// An object, or its first `bytes`.
     pub(crate) async fn get(&self, name: &str, bytes: Option<u64>) -> Result<Bytes> {
-        let (store, path) = (&self.location.store, name.into());
-        let read = match bytes {
+        let (store, path) = (&self.location.store, Path::from(name));
+        let read = self.retry(async || match bytes {
             Some(bytes) => store.get_range(&path, 0..bytes).await,
-            None => async { store.get(&path).await?.bytes().await }.await,
-        };
-        read.map_err(|error| match error {
+            None => store.get(&path).await?.bytes().await,
+        });
+        read.await.map_err(|error| match error {
             object_store::Error::NotFound { .. } => damaged(name, "is missing"),
             error => self.failed("read from", &error),
         })
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {
-        match self.location.store.delete(&name.into()).await {
+        match self.retry(async || self.location.store.delete(&name.into()).await).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) if says(&error, &["object lock", "objectlock", "retention", "worm", "immutable"]) => {
+                Err(AdminError { code: RETAINED, ..self.failed("delete from", &error) })
+            }
             Err(error) => Err(self.failed("delete from", &error)),
         }
     }
 
     /// The objects in a folder, by their full names.
     pub(crate) async fn list(&self, folder: &str) -> Result<BTreeMap<String, ObjectMeta>> {
-        let objects = self.location.store.list(Some(&folder.into())).map_ok(|meta| (meta.location.to_string(), meta));
-        objects.try_collect().await.map_err(|error| self.failed("list", &error))
+        let objects =
+            || self.location.store.list(Some(&folder.into())).map_ok(|meta| (meta.location.to_string(), meta));
+        self.retry(async || objects().try_collect().await).await.map_err(|error| self.failed("list", &error))
     }
 
     /// The size of each stored segment.
     pub(crate) async fn sizes(&self) -> Result<BTreeMap<String, u64>> {
-        let sizes = self.location.store.list(Some(&SEGMENTS.into())).map_ok(|meta| (meta.location.into(), meta.size));
-        sizes.try_collect().await.map_err(|error| self.failed("list", &error))
+        Ok(self.list(SEGMENTS).await?.into_iter().map(|(name, meta)| (name, meta.size)).collect())
     }
 
-    pub(crate) fn failed(&self, verb: &str, error: &(dyn std::error::Error + 'static)) -> AdminError {
+    async fn retry<T>(&self, request: impl AsyncFn() -> object_store::Result<T>) -> object_store::Result<T> {
+        let mut failing_since = None;
+        loop {
+            match request().await {
+                Err(error)
+                    if self.is_transient(&error)
+                        && failing_since.get_or_insert_with(Instant::now).elapsed() < self.wait => {}
+                result => return result.inspect(|_| self.has_responded.set(true)),
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    fn is_transient(&self, error: &(dyn Error + 'static)) -> bool {
+        let mut causes = std::iter::successors(Some(error), |&cause| cause.source());
+        match causes.find_map(|cause| cause.downcast_ref::<HttpError>()) {
+            // An endpoint that has never responded is probably the wrong one.
+            Some(_) => self.has_responded.get(),
+            None => {
+                let is_busy = |status: &&str| response(error).starts_with(*status);
+                ["408", "429", "500", "502", "503", "504"].iter().any(is_busy) || says(error, &["requesttimeout"])
+            }
+        }
+    }
+
+    pub(crate) fn failed(&self, verb: &str, error: &(dyn Error + 'static)) -> AdminError {
         AdminError::failed(format!("can't {verb} {}: {}", self.location.name, explain(error)))
     }
+}
+
+/// The status and body of an error response, in lowercase. The library exposes them only in its message.
+fn response(error: &dyn Error) -> String {
+    error.to_string().split_once("status code: ").map(|(_, rest)| rest.to_ascii_lowercase()).unwrap_or_default()
+}
+
+fn says(error: &dyn Error, phrases: &[&str]) -> bool {
+    phrases.iter().any(|phrase| response(error).contains(phrase))
 }
 
 /// Names are never reused, so a delayed write or delete can't hit an object of a later backup.

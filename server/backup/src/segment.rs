@@ -39,8 +39,14 @@ pub(crate) struct Segment {
 #[derive(Default)]
 pub(crate) struct Draft {
     pub(crate) index: Index,
+    pub(crate) data: Data,
+}
+
+/// The records of a segment that is being filled.
+#[derive(Default)]
+pub(crate) struct Data {
     pub(crate) record_bytes: u64,
-    data: Vec<u8>,
+    packed: Vec<u8>,
     scratch: Vec<u8>,
 }
 
@@ -55,23 +61,34 @@ pub(crate) type Records = Vec<(StoreKey, Bytes)>;
 
 impl Draft {
     pub(crate) fn add(&mut self, id: RecordId, record: &[u8]) {
-        let stored = record::pack(record, &mut self.scratch).unwrap_or(record);
-        self.data.extend((stored.len() as u32).to_be_bytes());
-        self.data.extend_from_slice(stored);
-        self.record_bytes += record.len() as u64;
+        self.data.add(record);
         self.index.added.push(id);
     }
 
     /// Stores it, unless it is empty.
     pub(crate) async fn write(self, repository: &Repository) -> Result<Option<Segment>> {
-        let Self { index: Index { added, removed }, record_bytes, data, .. } = self;
+        let Self { index: Index { added, removed }, data } = self;
         if added.is_empty() && removed.is_empty() {
             return Ok(None);
         }
+        let count = (added.len() as u32).to_be_bytes().to_vec();
+        let index = [count, RecordId::encode_all(&added), RecordId::encode_all(&removed)].concat();
+        data.write(repository, index).await.map(Some)
+    }
+}
+
+impl Data {
+    pub(crate) fn add(&mut self, record: &[u8]) {
+        let stored = if record.is_empty() { record } else { record::pack(record, &mut self.scratch).unwrap_or(record) };
+        self.packed.extend((stored.len() as u32).to_be_bytes());
+        self.packed.extend_from_slice(stored);
+        self.record_bytes += record.len() as u64;
+    }
+
+    pub(crate) async fn write(self, repository: &Repository, index: Vec<u8>) -> Result<Segment> {
+        let Self { record_bytes, packed: data, .. } = self;
         let (name, key) = (random_name(SEGMENTS)?, repository.key.clone());
         let (segment, parts) = compute(move || {
-            let count = (added.len() as u32).to_be_bytes().to_vec();
-            let index = [count, RecordId::encode_all(&added), RecordId::encode_all(&removed)].concat();
             let index = envelope::seal(key.as_ref(), &index_name(&name), &index, Compression::none())?;
             let data = envelope::seal(key.as_ref(), &name, &data, Compression::fast())?;
             let (index_bytes, bytes) = (index.len() as u64, (index.len() + data.len()) as u64);
@@ -79,7 +96,7 @@ impl Draft {
         })
         .await?;
         repository.put(&segment.name, PutPayload::from_iter(parts)).await?;
-        Ok(Some(segment))
+        Ok(segment)
     }
 }
 
@@ -89,7 +106,7 @@ impl Range {
         let reads = self.segments.iter().map(|segment| repository.get(&segment.name, Some(segment.index_bytes)));
         let mut ids = BTreeSet::new();
         for (segment, sealed) in self.segments.iter().zip(try_join_all(reads).await?) {
-            let index = segment.open_index(repository.key.as_ref(), &sealed)?;
+            let index = segment.decode_index(&segment.open_index(repository.key.as_ref(), &sealed)?)?;
             for id in &index.removed {
                 ids.remove(id);
             }
@@ -123,8 +140,30 @@ impl Range {
 }
 
 impl Segment {
-    fn open_index(&self, key: Option<&Key>, sealed: &[u8]) -> Result<Index> {
-        let plain = envelope::open(key, &index_name(&self.name), sealed)?;
+    /// Reads it and verifies its checksums.
+    pub(crate) async fn check(&self, repository: &Repository) -> Result<()> {
+        let object = repository.get(&self.name, None).await?;
+        let (index, data) = self.split(&object)?;
+        envelope::check(&index_name(&self.name), index).and(envelope::check(&self.name, data)).map(drop)
+    }
+
+    /// Opens the index at the start of the object.
+    pub(crate) fn open_index(&self, key: Option<&Key>, object: &[u8]) -> Result<Vec<u8>> {
+        envelope::open(key, &index_name(&self.name), object.get(..self.index_bytes as usize).unwrap_or_default())
+    }
+
+    /// The index and the data.
+    pub(crate) fn unseal(&self, key: Option<&Key>, object: &[u8]) -> Result<[Vec<u8>; 2]> {
+        let (index, data) = self.split(object)?;
+        Ok([self.open_index(key, index)?, envelope::open(key, &self.name, data)?])
+    }
+
+    fn split<'a>(&self, object: &'a [u8]) -> Result<(&'a [u8], &'a [u8])> {
+        let parts = object.split_at_checked(self.index_bytes as usize).filter(|_| object.len() as u64 == self.bytes);
+        parts.ok_or_else(|| damaged(&self.name, &format!("has {} bytes instead of {}", object.len(), self.bytes)))
+    }
+
+    fn decode_index(&self, plain: &[u8]) -> Result<Index> {
         let index = plain.split_first_chunk().and_then(|(count, ids)| {
             let (added, removed) = ids.split_at_checked(u32::from_be_bytes(*count) as usize * size_of::<RecordId>())?;
             Some(Index { added: RecordId::decode_all(added)?, removed: RecordId::decode_all(removed)? })
@@ -133,10 +172,8 @@ impl Segment {
     }
 
     fn open(&self, key: Option<&Key>, object: &[u8], span: Span) -> Result<(Index, Records)> {
-        let parts = object.split_at_checked(self.index_bytes as usize).filter(|_| object.len() as u64 == self.bytes);
-        let (index, data) = parts
-            .ok_or_else(|| damaged(&self.name, &format!("has {} bytes instead of {}", object.len(), self.bytes)))?;
-        let (index, data) = (self.open_index(key, index)?, envelope::open(key, &self.name, data)?);
+        let [index, data] = self.unseal(key, object)?;
+        let index = self.decode_index(&index)?;
         let (mut rest, mut scratch) = (&data[..], Vec::new());
         let next = |id: &RecordId| {
             let length = rest.try_get_u32().ok()? as usize;

@@ -1,6 +1,7 @@
 //! The real export, storage and import against a simulated cluster and an in-memory object store. `tests/e2e` has the
 //! same on real processes.
 
+mod increments;
 mod limits;
 mod model;
 mod simulation;
@@ -17,13 +18,12 @@ use object_store::memory::InMemory;
 use self::model::{Model, STRONG};
 use crate::{
     Observer, Repository, Result, Selection,
-    export::Export,
+    export::{Export, Previous},
     import::Source,
     location::Location,
     lock::LEASE,
     majority::MajorityReader,
     manifest::{Manifest, Properties, encode_users},
-    repository::{LOCKS, random_name},
 };
 
 struct Silent;
@@ -37,11 +37,8 @@ impl Observer for Silent {
 /// One location, as two processes see it.
 fn repositories() -> [Repository; 2] {
     let store = Arc::new(InMemory::new());
-    [(); 2].map(|()| Repository {
-        location: Location { store: store.clone(), name: "memory".to_owned(), folder: None },
-        key: None,
-        holder: random_name(LOCKS).unwrap(),
-    })
+    let location = || Location { store: store.clone(), checksummed: None, name: "memory".to_owned(), folder: None };
+    [(); 2].map(|()| Repository::new(location(), None).unwrap())
 }
 
 async fn back_up(cluster: &Model, repository: &Repository) -> Result<BackupSummary> {
@@ -62,10 +59,10 @@ async fn back_up_with(
         manifest.users = encode_users(&AccessTable::default());
         Ok(())
     };
-    let summary = BackupSummary { started_ms: cluster.tick(), ..BackupSummary::default() };
+    let summary = BackupSummary { started_ms: cluster.tick(), incremental: true, ..BackupSummary::default() };
     let reader = MajorityReader::new(cluster, Duration::ZERO);
     to.locked(lease, &Silent, async |lock| {
-        Export::begin(to, lock, reader, summary, false, &Silent).await?.run(complete).await
+        Export::begin(to, lock, reader, summary, Previous::find(to, &Silent).await?, &Silent).await?.run(complete).await
     })
     .await
 }
@@ -73,7 +70,7 @@ async fn back_up_with(
 async fn restore(repository: &Repository, id: &str, selection: &Selection, cluster: &Model) -> Result<()> {
     let manifest = &Manifest::find(repository, Some(id)).await?;
     let source =
-        Source { repository, manifest, selection, observer: &Silent, now: dynamo::hlc::clock_of(cluster.tick()) };
+        Source::new(repository, manifest, selection, &Silent, dynamo::hlc::clock_of(cluster.tick()));
     match selection.is_everything() {
         true => source.import(cluster, Duration::ZERO).await,
         false => source.overwrite(cluster, Duration::ZERO).await.map(drop),

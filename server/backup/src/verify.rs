@@ -36,7 +36,7 @@ pub struct Verified {
 /// Verifies the backup with this id, or the latest.
 pub async fn verify(repository: &Repository, id: Option<&str>, observer: &dyn Observer) -> Result<Verified> {
     let manifest = &Manifest::find(repository, id).await?;
-    Source { repository, manifest, selection: &Selection::default(), observer, now: clock_now() }.verify().await
+    Source::new(repository, manifest, &Selection::default(), observer, clock_now()).verify().await
 }
 
 impl Source<'_> {

@@ -1,14 +1,17 @@
 //! `quorate backup`: arguments, progress and output. The crate `backup` does the work.
 
+mod prune;
 mod restore;
 
 use std::{cell::RefCell, fs::File, io::Read, path::PathBuf, time::Duration};
 
-use admin::{AdminError, backup::BackupSummary};
-use backup::{CreateOptions, Key, Observer, Repository, Retention};
-use clap::{ArgGroup, Args, Subcommand, value_parser};
+use admin::{AdminError, ErrorKind, backup::BackupSummary, client::ClusterConnection};
+use backup::{CreateOptions, Created, Key, Observer, Repository};
+use clap::{ArgGroup, Args, Subcommand};
 use daemon::signals::TerminationSignals;
+use futures_util::StreamExt;
 use serde_json::json;
+use tokio::time::{Instant, sleep_until};
 
 use crate::{
     arguments::{self, Cluster},
@@ -22,6 +25,7 @@ pub const HELP: &str = "S3 is configured by AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS
 
 Examples:
   quorate backup create s3://backups/shop --key-file backup.key
+  quorate backup create /var/backups/quorate --every 1m --keep-within 1d --keep-daily 30
   quorate backup list /var/backups/quorate
   quorate backup restore /var/backups/quorate
   quorate backup restore /var/backups/quorate --bucket carts --key ann
@@ -29,6 +33,12 @@ Examples:
 
 /// A longer file is not a key, and may be a device that never ends.
 const KEY_FILE_BYTES_MAX: u64 = 4096;
+
+/// Pruning reads the manifests of all kept backups, so `create --every` does it only this often.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// Ids have this resolution.
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// The resolution of the progress bar.
 const PROGRESS_STEPS: u64 = 1_000_000;
@@ -40,17 +50,26 @@ pub enum Backup {
     List(Offline),
     Verify(Verify),
     Restore(restore::Restore),
-    Prune(Prune),
+    Prune(prune::Prune),
 }
 
 /// Back up all keys, bucket properties, users and limits.
 ///
 /// Only what changed since the latest backup is copied. An interrupted backup resumes when you run the command again.
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("retention").multiple(true).requires("every")))]
 pub struct Create {
     /// Copy everything, and share no files with earlier backups.
     #[arg(long)]
     full: bool,
+
+    /// Back up at this interval until stopped, and prune hourly by any --keep options. Enables the change log for all
+    /// buckets.
+    #[arg(long, value_name = "TIME", value_parser = arguments::duration_with_unit)]
+    every: Option<Duration>,
+
+    #[command(flatten)]
+    keep: prune::Keep,
 
     #[command(flatten)]
     online: Online,
@@ -67,26 +86,6 @@ pub struct Verify {
     offline: Offline,
 }
 
-/// Delete old backups. A backup stays if either option keeps it, and the latest always stays.
-#[derive(Debug, Args)]
-#[command(group(ArgGroup::new("retention").required(true).multiple(true)))]
-pub struct Prune {
-    /// Keep this many of the latest backups.
-    #[arg(long, value_name = "COUNT", group = "retention", value_parser = value_parser!(u32).range(1..))]
-    keep: Option<u32>,
-
-    /// Keep the backups that are younger than this, such as 30d.
-    #[arg(long, value_name = "TIME", group = "retention", value_parser = arguments::duration_with_unit)]
-    keep_within: Option<Duration>,
-
-    /// Only show what would be deleted.
-    #[arg(long)]
-    dry_run: bool,
-
-    #[command(flatten)]
-    offline: Offline,
-}
-
 #[derive(Debug, Args)]
 struct Storage {
     /// A folder, or s3://BUCKET/PREFIX.
@@ -96,6 +95,10 @@ struct Storage {
     /// The encryption key: a file with at least 32 random characters.
     #[arg(long, value_name = "FILE", env = "QUORATE_BACKUP_KEY_FILE")]
     key_file: Option<PathBuf>,
+
+    /// How long to keep retrying a request while S3 is throttling or unavailable.
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = arguments::duration)]
+    storage_timeout: Duration,
 }
 
 #[derive(Debug, Args)]
@@ -135,39 +138,87 @@ impl Backup {
 
 impl Create {
     fn run(self) -> Result<Exit, CommandError> {
-        let Online { storage, wait_timeout, cluster } = self.online;
-        let options = CreateOptions { is_full: self.full, wait: wait_timeout };
-        let created = client::with_connection(&cluster, async |connection| {
-            storage.run(true, async |to, terminal| backup::create(connection, to, &options, terminal).await).await
-        })?;
-        if created.hints > 0 {
-            eprintln!(
-                "quorate: {} hints were undelivered; writes below `quorum` may be missing",
-                grouped(created.hints)
-            );
+        let Online { storage, wait_timeout, cluster } = &self.online;
+        self.keep.confirm()?;
+        let options = CreateOptions { every: self.every, is_full: self.full, wait: *wait_timeout };
+        let created = client::with_connection(cluster, async |connection| {
+            storage
+                .run(true, async |to, terminal| match self.every {
+                    Some(every) => Err(self.repeat(every, connection, to, options, terminal).await),
+                    None => backup::create(connection, to, &options, terminal).await,
+                })
+                .await
+        });
+        match created {
+            Ok(created) => cluster.output.print(&created, &describe(&created)),
+            Err(CommandError { exit: Exit::Interrupted, .. }) if self.every.is_some() => Ok(Exit::Done),
+            Err(error) => Err(error),
         }
-        let summary = &created.summary;
-        let text = format!(
-            "created backup {} ({}{}): {} records, {} written, {} in total",
-            summary.id,
-            kind(summary),
-            if created.resumed { ", resumed" } else { "" },
-            grouped(summary.records),
-            bytes(summary.bytes_written),
-            bytes(summary.bytes_total)
-        );
-        cluster.output.print(&created, &text)
     }
+
+    /// Backs up until a failure needs an operator.
+    async fn repeat(
+        &self,
+        every: Duration,
+        connection: &ClusterConnection,
+        to: &Repository,
+        mut options: CreateOptions,
+        terminal: &Terminal,
+    ) -> AdminError {
+        let (mut prune_at, mut has_succeeded) = (Instant::now(), false);
+        loop {
+            let began = Instant::now();
+            let created = backup::create(connection, to, &options, terminal).await;
+            terminal.0.take();
+            match created {
+                Ok(created) => {
+                    (options.is_full, has_succeeded) = (false, true);
+                    let (text, is_json) = (describe(&created), self.online.cluster.output == Output::Json);
+                    // A closed output is no reason to stop backing up.
+                    drop(output::print_line(if is_json { json!(created).to_string() } else { text }));
+                    if let Some(retention) = self.keep.retention().filter(|_| began >= prune_at) {
+                        prune_at = began + PRUNE_INTERVAL;
+                        match backup::prune(to, &retention, terminal).await {
+                            Ok(pruned) => terminal.note(&format!("pruned {} backups", pruned.removed.len())),
+                            Err(error) => terminal.note(&format!("pruning failed: {error}")),
+                        }
+                    }
+                }
+                Err(error @ AdminError { kind: ErrorKind::Invalid | ErrorKind::Refused, .. }) => return error,
+                Err(error @ AdminError { kind: ErrorKind::Failed, .. }) if !has_succeeded => return error,
+                Err(error) => terminal.note(&format!("this backup failed, but the schedule continues: {error}")),
+            }
+            sleep_until(began + every.max(INTERVAL_MIN)).await;
+        }
+    }
+}
+
+/// Also warns of undelivered hints.
+fn describe(created: &Created) -> String {
+    if created.hints > 0 {
+        eprintln!("quorate: {} hints were undelivered; writes below `quorum` may be missing", grouped(created.hints));
+    }
+    let summary = &created.summary;
+    format!(
+        "created backup {} ({}{}): {} records, {} written, {} in total",
+        summary.id,
+        kind(summary),
+        if created.resumed { ", resumed" } else { "" },
+        grouped(summary.records),
+        bytes(summary.bytes_written),
+        bytes(summary.bytes_total)
+    )
 }
 
 fn list(Offline { storage, output }: &Offline) -> Result<Exit, CommandError> {
     let (mut backups, mut damaged) = (Vec::new(), Vec::new());
     client::block_on(storage.run(false, async |repository, terminal| {
-        for id in backup::ids(repository).await? {
-            match backup::summary(repository, &id).await {
+        let ids = backup::ids(repository).await?;
+        for (id, summary) in ids.iter().zip(backup::summaries(repository, &ids).collect::<Vec<_>>().await) {
+            match summary {
                 Err(error) if error.code == backup::DAMAGED => {
                     terminal.note(&error.message);
-                    damaged.push(id);
+                    damaged.push(id.clone());
                 }
                 summary => backups.push(summary?),
             }
@@ -197,20 +248,6 @@ impl Verify {
     }
 }
 
-impl Prune {
-    fn run(self) -> Result<Exit, CommandError> {
-        let Offline { storage, output } = self.offline;
-        let rules =
-            Retention { count: self.keep.unwrap_or(1) as usize, within: self.keep_within, is_dry_run: self.dry_run };
-        let pruned =
-            client::block_on(storage.run(false, async |from, terminal| backup::prune(from, &rules, terminal).await))?;
-        let (remove, free) = if self.dry_run { ("would remove", "would free") } else { ("removed", "freed") };
-        let mut lines: Vec<String> = pruned.removed.iter().map(|id| format!("{remove} {id}")).collect();
-        lines.push(format!("{free} {}; {} backups remain", bytes(pruned.bytes_freed), pruned.kept.len()));
-        output.print(&pruned, &lines.join("\n"))
-    }
-}
-
 impl Storage {
     /// Opens the location, and runs an operation until it ends or a signal arrives.
     async fn run<T>(
@@ -218,7 +255,8 @@ impl Storage {
         creates: bool,
         operation: impl AsyncFnOnce(&Repository, &Terminal) -> Result<T, AdminError>,
     ) -> Result<T, CommandError> {
-        let (repository, terminal) = (Repository::open(&self.location, self.key()?, creates)?, Terminal::default());
+        let (mut repository, terminal) = (Repository::open(&self.location, self.key()?, creates)?, Terminal::default());
+        repository.wait = self.storage_timeout;
         let mut signals = TerminationSignals::listen()?;
         tokio::select! {
             result = operation(&repository, &terminal) => Ok(result?),

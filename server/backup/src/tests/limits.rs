@@ -18,18 +18,18 @@ use crate::{
 };
 
 /// The items of a group are adjacent, so they all fall into one partition.
-fn item(number: usize) -> Address {
+pub(super) fn item(number: usize) -> Address {
     Address::named("plain", Some(b"group"), number.to_string().into())
 }
 
-fn filled(keys: usize, page_records: usize) -> Model {
+pub(super) fn filled(keys: usize, page_records: usize) -> Model {
     let mut cluster = Model::new(3, 2);
     cluster.page_records = page_records;
     (0..keys).for_each(|number| cluster.put(&item(number), "first"));
     cluster
 }
 
-async fn assert_restores(repository: &Repository, cluster: &Model) {
+pub(super) async fn assert_restores(repository: &Repository, cluster: &Model) {
     let empty = Model::new(1, 0);
     restore(repository, "latest", &Selection::default(), &empty).await.unwrap();
     assert!(empty.contents() == cluster.contents());

@@ -5,7 +5,8 @@ use std::{
     collections::BTreeMap,
 };
 
-use admin::{AdminError, ErrorKind};
+use admin::{AdminError, ErrorKind, backup::LogPage};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use dynamo::{
     hlc,
@@ -18,7 +19,7 @@ use dynamo::{
         register::{Ballot, Register},
     },
 };
-use schema::convert::{ExportPage, ExportRequest};
+use schema::convert::{ExportPage, ExportRequest, encode_store_keys};
 
 use crate::{
     Result,
@@ -41,10 +42,15 @@ pub(super) struct Model {
     pub(super) pages_left: Cell<u64>,
     /// Records that were sent with their bytes.
     pub(super) sent: Cell<usize>,
+    /// Records that the nodes have read.
+    pub(super) read: Cell<usize>,
+    pub(super) has_logs: bool,
+    /// The entries of all nodes' logs. Trimmed ones have no key.
+    pub(super) log: RefCell<Vec<(usize, Option<StoreKey>)>>,
     pub(super) epoch: u64,
     pub(super) page_records: usize,
     bits: u8,
-    wall_ms: Cell<u64>,
+    pub(super) wall_ms: Cell<u64>,
 }
 
 impl Model {
@@ -55,6 +61,9 @@ impl Model {
             down: Cell::new(None),
             pages_left: Cell::new(u64::MAX),
             sent: Cell::new(0),
+            read: Cell::new(0),
+            has_logs: false,
+            log: RefCell::default(),
             epoch: 1,
             page_records: 3,
             bits,
@@ -87,8 +96,13 @@ impl Model {
 
     /// Stores a write on these nodes.
     pub(super) fn store(&self, address: &Address, object: &Object, nodes: impl IntoIterator<Item = usize>) {
-        let replicas = &mut *self.nodes.borrow_mut();
-        if nodes.into_iter().map(|node| merge(&mut replicas[node], address, object)).count() > replicas.len() / 2 {
+        let (replicas, mut count) = (&mut *self.nodes.borrow_mut(), 0);
+        for node in nodes {
+            merge(&mut replicas[node], address, object);
+            self.log.borrow_mut().push((node, Some(address.store_key)));
+            count += 1;
+        }
+        if count > replicas.len() / 2 {
             merge(&mut self.acknowledged.borrow_mut(), address, object);
         }
     }
@@ -98,6 +112,7 @@ impl Model {
     }
 
     pub(super) fn reap(&self, address: &Address) {
+        self.log.borrow_mut().extend(self.all().map(|node| (node, Some(address.store_key))));
         for replica in self.nodes.borrow_mut().iter_mut().chain([&mut *self.acknowledged.borrow_mut()]) {
             replica.remove(&address.store_key);
         }
@@ -137,7 +152,12 @@ fn merge(replica: &mut Replica, address: &Address, object: &Object) {
 impl Cluster for Model {
     fn placement(&self, key: &StoreKey) -> Placement {
         let owners = self.all().map(|node| NodeIndex(node as u16)).collect();
-        Placement { epoch: self.epoch, owners, last: StoreKey::last_with(key.first_bits(), self.bits) }
+        Placement {
+            epoch: self.epoch,
+            owners,
+            since: self.epoch,
+            last: StoreKey::last_with(key.first_bits(), self.bits),
+        }
     }
 
     fn is_strong(&self, bucket: &[u8]) -> bool {
@@ -150,14 +170,37 @@ impl Cluster for Model {
         if self.down.get() == Some(node) || self.pages_left.get() == 0 {
             return Err(AdminError::new(ErrorKind::Unavailable, "down"));
         }
-        let (replicas, first) = (self.nodes.borrow(), request.after.successor());
+        let (replicas, first) =
+            (self.nodes.borrow(), request.keys.first().copied().unwrap_or(request.after.successor()));
         // The pages of different owners end at different keys.
         let (last, limit) = (self.placement(&first).last.min(request.last), self.page_records + (node + 1) % 3);
-        let stored = replicas[node].range(first..=last).take(limit);
+        let stored = replicas[node]
+            .range(first..=last)
+            .filter(|(key, _)| request.keys.is_empty() || request.keys.contains(key))
+            .take(limit);
         let records: Vec<_> =
             stored.map(|(key, (address, it))| request.entry(*key, record::encode(address, it).into())).collect();
+        self.read.update(|read| read + records.len());
         self.sent.update(|sent| sent + records.iter().filter(|record| record.bytes.is_some()).count());
         Ok(ExportPage { last: records.get(limit - 1).map_or(last, |record| record.key), records, floor_clock: 0 })
+    }
+
+    async fn changes(&self, NodeIndex(node): NodeIndex, cursor: Vec<u64>) -> Result<LogPage> {
+        let (node, log) = (usize::from(node), self.log.borrow());
+        if self.down.get() == Some(node) {
+            return Err(AdminError::new(ErrorKind::Unavailable, "down"));
+        }
+        let start = cursor.first().map_or(log.len(), |at| *at as usize);
+        let end = log.len().min(start + 20);
+        let keys: Option<Vec<_>> = log[start..end].iter().filter(|(of, _)| *of == node).map(|(_, key)| *key).collect();
+        let end = if keys.is_some() { end } else { log.len() };
+        Ok(LogPage {
+            has_gap: cursor.is_empty() || keys.is_none(),
+            keys: STANDARD.encode(encode_store_keys(&keys.unwrap_or_default())),
+            cursor: if self.has_logs { vec![end as u64] } else { Vec::new() },
+            has_more: end < log.len(),
+            records: self.nodes.borrow()[node].len() as u64,
+        })
     }
 
     async fn import(&self, node: NodeIndex, _: u64, records: Vec<Bytes>) -> Result<()> {

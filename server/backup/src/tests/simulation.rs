@@ -35,6 +35,9 @@ async fn every_mistake_in_the_bug_bank_is_found() {
         Bug::BackupReadsOneOwner,
         Bug::IncrementByClock,
         Bug::IncrementKeepsRemovedKey,
+        Bug::IncrementIgnoresGap,
+        Bug::IncrementIgnoresRingChange,
+        Bug::LayerMergeDropsRemovals,
         Bug::BackupTakesUndecidedValue,
         Bug::ManifestBeforeSegments,
         Bug::PruneDuringCreate,
@@ -56,7 +59,7 @@ async fn every_mistake_in_the_bug_bank_is_found() {
 async fn run(seed: u64) -> Result<()> {
     let (random, [repository, rival]) = (&mut Random::new(seed), repositories());
     let mut cluster = Model::new(*random.choose(&[3, 5]), random.below(5) as u8);
-    cluster.epoch = 9;
+    (cluster.epoch, cluster.has_logs) = (9, !seed.is_multiple_of(3));
     let (mut expected, mut hints) = (BTreeMap::new(), Vec::new());
     for round in 0..8 {
         for (address, object) in hints.drain(..) {
@@ -65,7 +68,18 @@ async fn run(seed: u64) -> Result<()> {
         for _ in 0..if round == 0 { KEYS } else { *random.choose(&[0, 5, 10, 60]) } {
             write(&cluster, random, &mut hints);
         }
-        cluster.down.set(Some(random.index(6)));
+        match random.below(12) {
+            0 => cluster.log.borrow_mut().iter_mut().for_each(|(_, key)| *key = None),
+            // The entries stay behind with the former owners.
+            1 => {
+                cluster.log.borrow_mut().iter_mut().for_each(|(node, _)| *node = usize::MAX);
+                cluster.epoch += 1;
+            }
+            _ => {}
+        }
+        if random.below(2) == 0 {
+            cluster.down.set(Some(random.index(6)));
+        }
         let (crashes, prunes) = (random.below(4) == 0, random.below(4) == 0);
         cluster.pages_left.set(if crashes { random.below(60) } else { u64::MAX });
         let retention = Retention { count: 3, ..Retention::default() };

@@ -1,7 +1,9 @@
 //! This node's part in backups and restores: it exports and imports the records of its own replicas, and keeps the
 //! cluster closed to clients during a restore. The caller chooses the replicas and counts their replies.
 
-use std::sync::Arc;
+mod log;
+
+use std::{collections::BTreeMap, sync::Arc};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -17,7 +19,7 @@ use dynamo::{
 use futures_util::{StreamExt, TryStreamExt, stream};
 use reports::{
     backup::{
-        BackupAction, BackupHistory, BackupReport, BackupSummary, SETTING_HISTORY, SETTING_IMPORTING, SETTING_LINEAGE,
+        SETTING_RESTORED, lineages, BackupAction, BackupHistory, BackupReport, BackupSummary, SETTING_HISTORY, SETTING_IMPORTING, SETTING_LINEAGE,
         SETTING_RESTORING, text_of,
     },
     names::list,
@@ -33,31 +35,41 @@ const CALLS_MAX: usize = 32;
 
 impl Admin {
     pub(super) async fn export(&self, request: ExportRequest) -> Result<ExportPage, Failure> {
-        let (node, first) = (&self.driver.node, request.after.successor());
+        let (node, first) = (&self.driver.node, request.keys.first().copied().unwrap_or(request.after.successor()));
         node.membership.check_open()?;
         check_owner_of(&self.driver, request.epoch, &first)?;
         self.audit((!self.has_exported.replace(true)).then(|| "exportRecords".to_owned()));
-        let (store, bits) = (Arc::clone(&node.store), node.membership.layout().partition_bits);
-        let (partition, after) = (first.id().prefix(bits), request.after);
-        let corrupt = |message| Failure::with_message(ErrorCode::Corrupt, message);
-        let scan = move || store.snapshot().scan(partition, bits, Some(after)).map_err(|why| corrupt(why.to_string()));
-        let chunk = unblocked(scan).await?;
+        let bits = node.membership.layout().partition_bits;
+        let (partition, last) = (first.id().prefix(bits), StoreKey::last_with(first.first_bits(), bits).min(request.last));
+        let (records, last) = match request.keys.is_empty() {
+            true => self.scan_records(partition, bits, request.after, last).await?,
+            false => self.look_up(request.keys.clone(), last).await?,
+        };
         // The partition may have been handed off and removed during the read.
         check_owner_of(&self.driver, request.epoch, &first)?;
-        let mut last = chunk.next.unwrap_or(StoreKey::last_with(first.first_bits(), bits)).min(request.last);
-        if let Some(&damaged) = chunk.unreadable.first().filter(|key| **key <= last) {
-            node.maintenance.corrupt(damaged);
-            // The page ends before the damage, so that other owners only have to cover the rest.
-            let before = chunk.records.iter().map(|(key, _)| *key).rfind(|key| *key < damaged);
-            last = before.ok_or_else(|| corrupt(format!("partition {partition} has damaged records")))?;
-        }
-        let records = chunk.records.into_iter().take_while(|(key, _)| *key <= last);
+        let records = records.into_iter().take_while(|(key, _)| *key <= last);
         let floor_clock = node.store.partition_status(bits, partition).map_or(0, |status| status.floor_clock);
         let mut records: Vec<_> = records.map(|(key, record)| request.entry(key, record)).collect();
         // After a promotion, only a strong read can tell whether votes still count.
         let role = node.membership.regions.role();
         records.iter_mut().for_each(|record| record.is_accepted &= role.decides && role.ballot_base == 0);
         Ok(ExportPage { records, last, floor_clock: floor_clock.max(role.floor_clock) })
+    }
+
+    /// A page of a partition's records, and the key up to which they are complete.
+    async fn scan_records(&self, partition: u32, bits: u8, after: StoreKey, last: StoreKey) -> Result<(Vec<(StoreKey, Bytes)>, StoreKey), Failure> {
+        let store = Arc::clone(&self.driver.node.store);
+        let corrupt = |message| Failure::with_message(ErrorCode::Corrupt, message);
+        let scan = move || store.snapshot().scan(partition, bits, Some(after)).map_err(|why| corrupt(why.to_string()));
+        let chunk = unblocked(scan).await?;
+        let mut last = chunk.next.unwrap_or(last).min(last);
+        if let Some(&damaged) = chunk.unreadable.first().filter(|key| **key <= last) {
+            self.driver.node.maintenance.corrupt(damaged);
+            // The page ends before the damage, so that other owners only have to cover the rest.
+            let before = chunk.records.iter().map(|(key, _)| *key).rfind(|key| *key < damaged);
+            last = before.ok_or_else(|| corrupt(format!("partition {partition} has damaged records")))?;
+        }
+        Ok((chunk.records, last))
     }
 
     pub(super) async fn import(&self, epoch: u64, records: Vec<Bytes>) -> Result<(), Failure> {
@@ -95,11 +107,18 @@ impl Admin {
 
     pub(super) async fn answer_backups(&self, action: BackupAction) -> Result<BackupReport, Failure> {
         let (node, mut users) = (&self.driver.node, String::new());
-        if !matches!(action, BackupAction::Status | BackupAction::Users | BackupAction::Identify { .. }) {
+        if !matches!(action, BackupAction::Status | BackupAction::Users | BackupAction::Changes { .. } | BackupAction::Identify { .. }) {
             upgrade::require(&NodeHost::new(node), Feature::Restores, false).await?;
         }
         match action {
             BackupAction::Status => {}
+            BackupAction::Changes { cursor } => {
+                return Ok(BackupReport { log: self.log_page(&cursor).await?, ..BackupReport::default() });
+            }
+            BackupAction::KeepLog { retention_ms, is_explicit } => {
+                let has_enabled_log = self.keep_log(retention_ms, is_explicit).await?;
+                return Ok(BackupReport { has_enabled_log, ..BackupReport::default() });
+            }
             BackupAction::Users => {
                 self.audit(Some("export users".to_owned()));
                 users = STANDARD.encode(node.access.snapshot().table.encode());
@@ -156,6 +175,8 @@ impl Admin {
             value_bytes_max: node.config.value_bytes_max.into(),
             record_bytes_max: node.membership.record_bytes_max() as u64,
             has_secret: !node.membership.secrets.known().current.is_default(),
+            lineages: self.lineages().await?,
+            ..BackupReport::default()
         })
     }
 
@@ -174,6 +195,7 @@ impl Admin {
         let others = node.membership.counted_members(&layout).into_iter().filter(|one| one.id != node.membership.id);
         let syncs = stream::iter(others).map(|member| compare_users(&peers, member));
         syncs.buffer_unordered(CALLS_MAX).try_collect::<Vec<_>>().await?;
+        self.set(SETTING_RESTORED, wall_ms().max(backup.finished_ms).to_string()).await?;
         self.set(SETTING_LINEAGE, backup.cluster.clone()).await?;
         self.remember(backup).await?;
         self.set(SETTING_RESTORING, "").await?;
@@ -203,6 +225,11 @@ impl Admin {
     async fn backup_history(&self) -> Result<BackupHistory, Failure> {
         let membership = Arc::clone(&self.driver.node.membership);
         unblocked(move || Ok(BackupHistory::of(&membership.settings()))).await
+    }
+
+    async fn lineages(&self) -> Result<BTreeMap<String, u64>, Failure> {
+        let membership = Arc::clone(&self.driver.node.membership);
+        unblocked(move || Ok(lineages(&membership.settings()))).await
     }
 
     async fn remember(&self, backup: BackupSummary) -> Result<(), Failure> {

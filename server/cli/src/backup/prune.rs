@@ -1,0 +1,141 @@
+//! `quorate backup prune`, and the retention options that it shares with `create --every`.
+
+use std::time::Duration;
+
+use admin::format::parse_seconds;
+use backup::Retention;
+use clap::{ArgGroup, Args, value_parser};
+use dynamo::hlc;
+
+use super::{Offline, restore::is_confirmed};
+use crate::{
+    client,
+    exit::{CommandError, Exit},
+    output::{self, bytes},
+};
+
+/// A shorter `--keep-within` may be a mistake: in restic, `m` is a month.
+const WITHIN_PLAUSIBLE: Duration = Duration::from_secs(3600);
+
+/// Delete old backups. A backup stays if any option keeps it, and the latest always stays.
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("retention").required(true).multiple(true)))]
+pub struct Prune {
+    #[command(flatten)]
+    keep: Keep,
+
+    /// Only show what would be deleted.
+    #[arg(long)]
+    dry_run: bool,
+
+    #[command(flatten)]
+    offline: Offline,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Keep {
+    /// Keep this many of the latest backups.
+    #[arg(long, value_name = "COUNT", group = "retention", value_parser = value_parser!(u32).range(1..))]
+    keep: Option<u32>,
+
+    /// Keep the backups that are younger than this, such as 90m (minutes), 30d, 6mo or 1y.
+    #[arg(long, value_name = "TIME", group = "retention", value_parser = parse_age)]
+    keep_within: Option<Duration>,
+
+    /// Keep the last backup of each hour, for this many hours that have one.
+    #[arg(long, value_name = "COUNT", group = "retention", value_parser = value_parser!(u32).range(1..))]
+    keep_hourly: Option<u32>,
+
+    /// Keep the last backup of each day in UTC, for this many days that have one.
+    #[arg(long, value_name = "COUNT", group = "retention", value_parser = value_parser!(u32).range(1..))]
+    keep_daily: Option<u32>,
+
+    /// Do not ask to confirm a --keep-within under an hour.
+    #[arg(long, short)]
+    yes: bool,
+}
+
+impl Prune {
+    pub(super) fn run(self) -> Result<Exit, CommandError> {
+        let Offline { storage, output } = self.offline;
+        if !self.dry_run {
+            self.keep.confirm()?;
+        }
+        let rules = Retention { is_dry_run: self.dry_run, ..self.keep.retention().unwrap_or_default() };
+        let pruned =
+            client::block_on(storage.run(false, async |from, terminal| backup::prune(from, &rules, terminal).await))?;
+        let (remove, free) = if self.dry_run { ("would remove", "would free") } else { ("removed", "freed") };
+        let mut lines: Vec<String> = pruned.removed.iter().map(|id| format!("{remove} {id}")).collect();
+        lines.extend(self.keep.keep_within.zip(rules.since_ms).map(|(within, since_ms)| cutoff(within, since_ms)));
+        lines.push(format!("{free} {}; {} backups remain", bytes(pruned.bytes_freed), pruned.kept.len()));
+        output.print(&pruned, &lines.join("\n"))
+    }
+}
+
+impl Keep {
+    /// The rules as of now; `None` without any option.
+    pub(super) fn retention(&self) -> Option<Retention> {
+        let [count, hourly, daily] = [self.keep, self.keep_hourly, self.keep_daily].map(|it| it.unwrap_or(0) as usize);
+        let since_ms = self.keep_within.map(ago_ms);
+        (count + hourly + daily > 0 || since_ms.is_some()).then_some(Retention {
+            count,
+            since_ms,
+            hourly,
+            daily,
+            is_dry_run: false,
+        })
+    }
+
+    pub(super) fn confirm(&self) -> Result<(), CommandError> {
+        let Some(within) = self.keep_within.filter(|within| *within < WITHIN_PLAUSIBLE && !self.yes) else {
+            return Ok(());
+        };
+        eprintln!("quorate: warning: {}; `m` means minutes, and `mo` months", cutoff(within, ago_ms(within)));
+        let declined = CommandError::usage("not confirmed; nothing was changed").next("correct it, or pass --yes");
+        client::block_on(async { is_confirmed().await.then_some(()).ok_or(declined) })
+    }
+}
+
+fn ago_ms(age: Duration) -> u64 {
+    client::wall_ms().saturating_sub(age.as_millis().try_into().unwrap_or(u64::MAX))
+}
+
+fn cutoff(within: Duration, since_ms: u64) -> String {
+    let (time, age) = (output::clock(hlc::clock_of(since_ms)), output::duration(within.as_secs()));
+    format!("the cutoff of --keep-within is {time} UTC, {age} ago")
+}
+
+/// A duration that may begin with years and months. They have their greatest lengths, so that no backup goes too early.
+fn parse_age(text: &str) -> Result<Duration, String> {
+    const FORM: &str = "expected a positive number followed by s, m (minutes), h, d, mo or y, such as 30d or 1y6mo";
+    let text = text.trim().to_lowercase();
+    if !text.ends_with(char::is_alphabetic) {
+        return Err("add a unit, such as h or d".to_owned());
+    }
+    let (mut rest, mut seconds) = (&text[..], 0.0);
+    for (unit, days) in [("y", 366.0), ("mo", 31.0)] {
+        if let Some((number, after)) = rest.split_once(unit)
+            && let Ok(number) = number.trim().parse::<f64>()
+        {
+            (rest, seconds) = (after, seconds + number * days * 86_400.0);
+        }
+    }
+    if seconds > 0.0 && rest.contains('m') {
+        return Err("`m` means minutes; write months as `mo`".to_owned());
+    }
+    seconds += if rest.is_empty() { 0.0 } else { parse_seconds(rest).map_err(|_| FORM)? };
+    Duration::try_from_secs_f64(seconds).ok().filter(|age| !age.is_zero()).ok_or_else(|| FORM.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parse_age;
+
+    #[test]
+    fn an_age_may_have_months_and_years() {
+        let minutes = |text| parse_age(text).ok().map(|age| age.as_secs() / 60);
+        assert_eq!(["1m", "1h30m"].map(minutes), [Some(1), Some(90)]);
+        assert_eq!(["1mo", "400d", "2Y", "1y1mo1d"].map(minutes), [31, 400, 732, 398].map(|days| Some(days * 1440)));
+        assert_eq!(["30", "0mo", "-1y", "mo", "1y6m", "1y6"].map(minutes), [None; 6]);
+    }
+}
