@@ -128,7 +128,7 @@ impl Problem {
             "not_found" => StatusCode::NOT_FOUND,
             "method_not_allowed" => StatusCode::METHOD_NOT_ALLOWED,
             "request_timeout" => StatusCode::REQUEST_TIMEOUT,
-            "conflict" | "too_many_siblings" => StatusCode::CONFLICT,
+            "conflict" | "siblings" | "too_many_siblings" => StatusCode::CONFLICT,
             "compacted" => StatusCode::GONE,
             "too_large" => StatusCode::PAYLOAD_TOO_LARGE,
             "unsupported_media_type" => StatusCode::UNSUPPORTED_MEDIA_TYPE,
