@@ -109,7 +109,6 @@ async fn decide_alone(
         let message = "a recovery can't change buckets; nothing was done. Use `quorate ring stage undo --bucket NAME`";
         return Err(refused(message.to_owned()));
     }
-    let _turn = host.state().bucket_queue.turn.lock().await;
     let first = old.members.iter().find(|it| it.state == MemberState::Active && survey.has_answered(it.id));
     if first.is_none_or(|first| first.id != host.id()) || survey.epoch().max(host.ring().epoch()) != old.epoch {
         let message = "only the first remaining node can recover the ring, from the latest layout; nothing was done";
@@ -118,9 +117,7 @@ async fn decide_alone(
     let layout = new.clone();
     host.blocking(move |host| host.apply_layout(layout)).await.map_err(Failure::after_another)?;
     tracing::warn!(target: LOG, epoch = new.epoch, "committed a layout without a majority of the acceptors");
-    // A canceled request may have stored its layout first.
-    let stored = host.layout();
-    Ok(decision(host, &stored, stored.hash() != new.hash()))
+    Ok(decision(host, new, false))
 }
 
 /// Refuses to make a quorum depend on leaving nodes that don't respond. If their disks are gone, nothing could show that they
