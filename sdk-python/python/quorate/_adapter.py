@@ -1,4 +1,4 @@
-"""What the framework adapters share: a strong bucket that is created on first use, and the format of keys and values.
+"""What the framework adapters share: a bucket that is created on first use, and the format of keys and values.
 
 It imports no framework.
 """
@@ -10,10 +10,14 @@ import logging
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, NamedTuple
+from datetime import UTC, datetime
+from typing import Any, Literal, NamedTuple
 
-from quorate import Bucket, Client, ConflictError, Context, QuorateError, connect, from_env
-from quorate._types import WhenFull
+from quorate import Bucket, Client, ConflictError, Context, Found, QuorateError, connect, from_env
+from quorate._types import ConflictRule, WhenFull
+
+SessionRule = Literal["strong", "siblings"]
+Fields = dict[str, Any]
 
 KEY_BYTES_MAX = 1024
 """The longest key that nodes accept."""
@@ -23,6 +27,9 @@ LOGGED_OUT = b""
 
 LOGGED_OUT_SECONDS = 24 * 3600
 """How long `LOGGED_OUT` stays. It must outlast every request that loaded the session before the logout."""
+
+_SIBLING_SECONDS = 31 * 24 * 3600
+"""How long `LOGGED_OUT` outlasts its session where a cut-off region may renew that: the longest default lifetime."""
 
 _LOG_INTERVAL_SECONDS = 60
 """A full cache skips every write, which must not flood the log."""
@@ -45,12 +52,15 @@ class CacheOptions(NamedTuple):
 
 
 class Storage:
-    """A strong bucket. Nothing is sent until its first use.
+    """An adapter's bucket. Nothing is sent until its first use.
 
     A cache skips a write that does not fit, and deletes the value that it would have replaced. Sessions never skip.
     """
 
-    def __init__(self, client: Client, name: str, cache: CacheOptions | None) -> None:
+    def __init__(self, client: Client, name: str, cache: CacheOptions | None, rule: ConflictRule) -> None:
+        if cache is None:
+            check_session_rule(rule)
+        self.rule: ConflictRule = rule
         self._client, self._name, self._cache = client, name, cache
         self._exists = self._evicts = False
         self._next_log = time.monotonic()
@@ -61,12 +71,18 @@ class Storage:
         if not self._exists:
             self._ensure()
             self._exists = True
-        return self._client.bucket(self._name)
+        return self._client.bucket(self._name, level=level_for(self.rule), resolver=latest)
+
+    def get(self, key: bytes) -> Found | None:
+        found = self.bucket.get(key)
+        return None if found is None or found.value == LOGGED_OUT else found
 
     def add(self, key: bytes, value: bytes, ttl: float | None) -> bool:
         """Writes a value unless the key has one. With a `ttl` that is not positive, it only checks."""
         if is_over(ttl):
             return not self.bucket.exists(key)
+        if self.rule != "strong":
+            return not self.bucket.exists(key) and self.set(key, value, ttl)
         try:
             self.bucket.put(key, value, context=Context.ABSENT, ttl=ttl)
         except QuorateError as error:
@@ -100,7 +116,7 @@ class Storage:
         """Like `set`, but only if the key has a value, and returns whether it had. `None` keeps the value."""
         if is_over(ttl):
             return self.delete(key)
-        while (found := self.bucket.get(key)) is not None:
+        while (found := self.get(key)) is not None:
             try:
                 self.bucket.put(key, found.value if value is None else value, context=found.context, ttl=ttl)
             except ConflictError:
@@ -114,7 +130,14 @@ class Storage:
     def increment(self, key: bytes, delta: int, ttl: float | None) -> int:
         """Returns the sum. Skipping the write loses the counter, so only a cache that asked for eviction does."""
         try:
-            return self.bucket.increment(key, delta, ttl=ttl)
+            if self.rule == "strong":
+                return self.bucket.increment(key, delta, ttl=ttl)
+            if (found := self.get(key)) is None:
+                self.bucket.put(key, str(delta), ttl=ttl)
+                return delta
+            total = int(found.value) + delta
+            self.bucket.put(key, str(total), expires_at=found.expires_at)
+            return total
         except QuorateError as error:
             if not (self._evicts and self._skips(error)):
                 raise
@@ -141,16 +164,16 @@ class Storage:
         max_bytes, when_full = self._cache or (None, None)
         when_full = when_full or ("evict" if max_bytes else None)
         try:
-            self._client.ensure_bucket(self._name, conflict_rule="strong", max_bytes=max_bytes, when_full=when_full)
+            self._client.ensure_bucket(self._name, conflict_rule=self.rule, max_bytes=max_bytes, when_full=when_full)
             self._evicts = when_full == "evict"
         except QuorateError as error:
             if (max_bytes, when_full) == (None, None) or error.code not in ("unsupported", "forbidden"):
                 raise
-            self._client.ensure_bucket(self._name, conflict_rule="strong")
+            self._client.ensure_bucket(self._name, conflict_rule=self.rule)
             _log.warning("the cache %s ignores max_bytes and when_full until it restarts: %s", self._name, error)
 
     def _take(self, key: bytes) -> bytes | None:
-        while (found := self.bucket.get(key)) is not None:
+        while (found := self.get(key)) is not None:
             with suppress(ConflictError):
                 self.bucket.delete(key, context=found.context)
                 return found.value
@@ -171,21 +194,42 @@ class Storage:
         return True
 
 
-_storages: dict[tuple[str | None, str, CacheOptions | None], Storage] = {}
+_storages: dict[tuple[str | None, str, CacheOptions | None, ConflictRule], Storage] = {}
 
 
-def storage(url: str | None, default_bucket: str, cache: CacheOptions | None = None) -> Storage:
+def storage(url: str | None, default_bucket: str, rule: ConflictRule, cache: CacheOptions | None = None) -> Storage:
     """Returns the process's storage for a URL, or for the environment's cluster if there is none.
 
     Django creates a backend for every thread and asyncio task, and they must not each open connections. A bucket in
     `QUORATE_URL` is the application's own, so it is never used.
     """
-    key = (url, default_bucket, cache)
+    key = (url, default_bucket, cache, rule)
     if key not in _storages:
         client = connect(url, lazy=True) if url else from_env(lazy=True)
         name = client.name if url and client.name != "default" else default_bucket
-        _storages.setdefault(key, Storage(client, name, cache))
+        _storages.setdefault(key, Storage(client, name, cache, rule))
     return _storages[key]
+
+
+def check_session_rule(rule: str) -> None:
+    if rule not in ("strong", "siblings"):
+        raise ValueError(f"sessions need the conflict rule strong or siblings, so that a logout wins; got {rule!r}")
+
+
+def level_for(rule: ConflictRule) -> Literal["quorum"] | None:
+    """A user's next request must find the last write, whichever server handles it."""
+    return None if rule == "strong" else "quorum"
+
+
+def latest(values: list[bytes]) -> bytes:
+    return LOGGED_OUT if LOGGED_OUT in values else values[-1]
+
+
+def sibling_logout_ttl(session: Found | None) -> float | None:
+    """With siblings, a concurrent save stays in the key, and is hidden only as long as `LOGGED_OUT` lives."""
+    now = datetime.now(UTC)
+    end = now if session is None else session.expires_at
+    return None if end is None else (end - now).total_seconds() + _SIBLING_SECONDS
 
 
 def is_over(ttl: float | None) -> bool:
@@ -216,12 +260,12 @@ def is_counter(data: bytes) -> bool:
     return not data.startswith(_SERIALIZED)
 
 
-def unless_logged_out(data: bytes) -> Callable[[list[bytes]], bytes]:
-    """Returns a merge function for `update` that writes `data`, or raises `LoggedOut`."""
-
-    def merge(values: list[bytes]) -> bytes:
-        if LOGGED_OUT in values:
-            raise LoggedOut
-        return data
-
-    return merge
+def merge_fields(loaded: Fields, own: Fields, stored: list[Fields], serialize: Callable[[Any], object]) -> Fields:
+    """Applies a request's changes to the stored versions of its session. A removal wins: it may be a logout."""
+    merged = dict(loaded)
+    for version in [*stored, own]:
+        for name, value in version.items():
+            if name not in loaded or serialize(value) != serialize(loaded[name]):
+                merged[name] = value
+    removed = {name for version in [*stored, own] for name in loaded.keys() - version.keys()}
+    return {name: value for name, value in merged.items() if name not in removed}

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import inspect
+from contextvars import ContextVar
 from datetime import timedelta
 from itertools import islice
-from typing import Any
+from typing import Any, cast
 
 from cachelib import BaseCache
 from cachelib.serializers import BaseSerializer
@@ -14,15 +16,17 @@ from quorate._adapter import (
     LOGGED_OUT,
     LOGGED_OUT_SECONDS,
     CacheOptions,
+    Fields,
     LoggedOut,
     decode,
     encode,
     is_over,
+    merge_fields,
+    sibling_logout_ttl,
     storage,
     stored_key,
-    unless_logged_out,
 )
-from quorate._types import WhenFull
+from quorate._types import ConflictRule, WhenFull
 
 __all__ = ["Cache", "SessionCache"]
 
@@ -31,15 +35,18 @@ _Timeout = int | timedelta | None
 _DELETE_BATCH = 1000
 """How many keys `clear` holds in memory: one page of a scan."""
 
+_loaded: ContextVar[tuple[SessionCache, str, bytes] | None] = ContextVar("quorate.cachelib.loaded", default=None)
+"""The session that the current request has loaded. Flask-Session does not tell `set` what has changed."""
+
 
 class Cache(BaseCache):
-    """Keeps pickled values in a strong bucket: the one in the URL's path, or `cachelib`.
+    """Keeps pickled values in the bucket in the URL's path, or in `cachelib`.
 
     Without a URL, it uses the cluster of `quorate.from_env`. A timeout of 0 means no expiry. If the cluster is
     unavailable, calls raise `QuorateError`, except that `set_many` and `delete_many` report the keys that succeeded.
 
     With `max_bytes`, the bucket evicts entries at that size per node, unless `when_full` is `reject`. A write that does
-    not fit is skipped and logged.
+    not fit is skipped and logged. `add`, `inc` and `dec` are atomic only if `conflict_rule` is `strong`.
     """
 
     serializer = BaseSerializer()
@@ -55,13 +62,14 @@ class Cache(BaseCache):
         ignore_delete_many_errors: bool = True,
         max_bytes: int | str | None = None,
         when_full: WhenFull | None = None,
+        conflict_rule: ConflictRule = "strong",
     ) -> None:
         super().__init__(default_timeout, ignore_delete_many_errors)
-        self.key_prefix = key_prefix or ""
+        self.key_prefix = (key_prefix or "") + _flask_caching_prefix()
         options = CacheOptions(max_bytes, when_full)
         if self._holds_sessions and options != (None, None):
             raise TypeError("SessionCache takes neither max_bytes nor when_full, because eviction would end sessions")
-        self._storage = storage(url, self._default_bucket, None if self._holds_sessions else options)
+        self._storage = storage(url, self._default_bucket, conflict_rule, None if self._holds_sessions else options)
 
     def get(self, key: str) -> Any:
         return self._decode(self._storage.bucket.get(self._key(key)))
@@ -135,29 +143,59 @@ class SessionCache(Cache):
     """A cache for Flask-Session, in the bucket in the URL's path or in `flask-sessions`.
 
     After `delete`, it refuses to `set` the key for a day. Flask-Session saves a session at the end of every request,
-    which in an ordinary cache undoes a concurrent logout.
+    which in an ordinary cache undoes a concurrent logout. For the same reason, a `set` after a `get` writes only the
+    fields that have changed.
     """
 
     _default_bucket = "flask-sessions"
     _holds_sessions = True
 
+    def get(self, key: str) -> Any:
+        found = self._storage.get(self._key(key))
+        _loaded.set(None if found is None else (self, key, found.value))
+        return self._decode(found)
+
     def has(self, key: str) -> bool:
-        return self.get(key) is not None
+        return self._storage.get(self._key(key)) is not None
 
     def set(self, key: str, value: Any, timeout: _Timeout = None) -> bool:
         if is_over(ttl := self._ttl(timeout)):
             self.delete(key)
             return True
+        bucket, data, loaded = self._storage.bucket, self._encode(value), None
+        if (last := _loaded.get()) and last[:2] == (self, key):
+            loaded = last[2]
+            _loaded.set(None)
+        # Where a cut-off region has changed the session, a new version of the old data would compete with the change.
+        may_touch = self._storage.rule != "strong" and loaded and decode(loaded, self.serializer.loads) == value
+        if may_touch and ttl and bucket.touch(self._key(key), ttl):
+            return True
         try:
-            self._storage.bucket.update(self._key(key), unless_logged_out(self._encode(value)), ttl=ttl)
+            bucket.update(self._key(key), lambda stored: self._merge(loaded, data, stored), ttl=ttl)
         except LoggedOut:
             return False
         return True
 
     def delete(self, key: str) -> bool:
-        existed = self.has(key)
-        self._storage.set(self._key(key), LOGGED_OUT, LOGGED_OUT_SECONDS)
-        return existed
+        found = self._storage.bucket.get(self._key(key))
+        ttl = LOGGED_OUT_SECONDS if self._storage.rule == "strong" else sibling_logout_ttl(found)
+        self._storage.set(self._key(key), LOGGED_OUT, ttl)
+        return found is not None and found.value != LOGGED_OUT
+
+    def _merge(self, loaded: bytes | None, data: bytes, stored: list[bytes]) -> bytes:
+        if stored in ([], [loaded]):
+            return data
+        before, own = self._fields(loaded), self._fields(data)
+        # Showing the last flashed message also deletes a session. That must not discard a login.
+        if LOGGED_OUT in stored and not (before.keys() == {"_flashes"} and own.keys() - before.keys()):
+            raise LoggedOut
+        if not (before and own):
+            return data
+        return self._encode(merge_fields(before, own, [self._fields(each) for each in stored], self._serialize))
+
+    def _fields(self, data: bytes | None) -> Fields:
+        value = decode(data, self.serializer.loads) if data else None
+        return cast("Fields", value) if isinstance(value, dict) else {}
 
     # The batches of `Cache` would bypass `set` and `delete`.
 
@@ -166,3 +204,18 @@ class SessionCache(Cache):
 
     def delete_many(self, *keys: str) -> list[Any]:
         return BaseCache.delete_many(self, *keys)
+
+
+def _flask_caching_prefix() -> str:
+    """The `CACHE_KEY_PREFIX` of the Flask-Caching that is creating this backend, if any.
+
+    Flask-Caching passes no configuration to a backend with "cachelib" in its import path, and does not keep it either,
+    so only its stack frame has it. Its default prefix is left out, as in the keys that earlier releases wrote.
+    """
+    frame = inspect.currentframe()
+    while frame is not None:
+        if frame.f_globals.get("__name__") == "flask_caching" and "config" in frame.f_locals:
+            prefix = frame.f_locals["config"].get("CACHE_KEY_PREFIX")
+            return "" if prefix in (None, "flask_cache_") else str(prefix)
+        frame = frame.f_back
+    return ""

@@ -5,32 +5,56 @@ app.add_middleware(SessionMiddleware, store=SessionStore("quorate://127.0.0.1:76
 
 from __future__ import annotations
 
+import json
 from contextvars import ContextVar
 from datetime import timedelta
+from typing import cast
 
 import starsessions
 
 from quorate import AsyncBucket, AsyncClient, connect_async
-from quorate._adapter import LOGGED_OUT, LOGGED_OUT_SECONDS, LoggedOut, stored_key, unless_logged_out
+from quorate._adapter import (
+    LOGGED_OUT,
+    LOGGED_OUT_SECONDS,
+    Fields,
+    LoggedOut,
+    SessionRule,
+    check_session_rule,
+    latest,
+    level_for,
+    merge_fields,
+    sibling_logout_ttl,
+    stored_key,
+)
 
 __all__ = ["SessionStore"]
 
 _BUCKET = "starlette-sessions"
 
-_unknown_id: ContextVar[str | None] = ContextVar("quorate.starlette.unknown_id", default=None)
-"""The session ID for which the current request found no session. starsessions does not pass that on to `write`."""
+_METADATA = "__metadata__"
+"""The field that starsessions adds to every session."""
+
+_loaded: ContextVar[tuple[str, bytes] | None] = ContextVar("quorate.starlette.loaded", default=None)
+"""The ID and the data that the current request has read. starsessions does not pass them on to `write`."""
 
 
 class SessionStore(starsessions.SessionStore):
-    """Keeps sessions in a strong bucket, which it creates on first use.
+    """Keeps sessions in a bucket with `conflict_rule`, which it creates on first use.
 
     `db` is a client or a URL. The default bucket is the one in the URL's path, or `starlette-sessions`. `idle_ttl` is
     how long a session without a lifetime is kept after its last request.
     """
 
     def __init__(
-        self, db: AsyncClient | str, *, bucket: str | None = None, idle_ttl: float | timedelta = timedelta(days=30)
+        self,
+        db: AsyncClient | str,
+        *,
+        bucket: str | None = None,
+        idle_ttl: float | timedelta = timedelta(days=30),
+        conflict_rule: SessionRule = "strong",
     ) -> None:
+        check_session_rule(conflict_rule)
+        self._rule: SessionRule = conflict_rule
         if isinstance(db, str):
             db = connect_async(db, lazy=True)
         if bucket is None and db.name != "default":
@@ -41,29 +65,56 @@ class SessionStore(starsessions.SessionStore):
     async def read(self, session_id: str, lifetime: int) -> bytes:
         found = await (await self._bucket()).get(_key(session_id))
         data = b"" if found is None else found.value
-        _unknown_id.set(None if data else session_id)
+        _loaded.set((session_id, data))
         return data
 
     async def write(self, session_id: str, data: bytes, lifetime: int, ttl: int) -> str:
-        """Saves a session and returns its ID. If it was removed meanwhile, returns a new ID that has no data."""
-        if _unknown_id.get() == session_id:
+        """Saves a session and returns its ID. If it was removed meanwhile, returns a new ID without the old fields."""
+        loaded = last[1] if (last := _loaded.get()) and last[0] == session_id else None
+        if loaded == b"":
             # The request began without data, so this is a new session, and must not have an ID that the browser chose.
             session_id = starsessions.generate_session_id()
         seconds = max(ttl, 1) if lifetime else self._idle_ttl
+        bucket = await self._bucket()
         try:
-            await (await self._bucket()).update(_key(session_id), unless_logged_out(data), ttl=seconds)
+            await bucket.update(_key(session_id), lambda stored: _merge(loaded, data, stored), ttl=seconds)
+            if loaded:
+                _loaded.set((session_id, data))
         except LoggedOut:
-            return starsessions.generate_session_id()
+            # starsessions also removes a session whose last flash message was shown. That must not discard a login.
+            session_id, before = starsessions.generate_session_id(), _fields(loaded)
+            added = {name: value for name, value in _fields(data).items() if name not in before or name == _METADATA}
+            if before and added.keys() - {_METADATA}:
+                await bucket.put(_key(session_id), json.dumps(added), ttl=seconds)
         return session_id
 
     async def remove(self, session_id: str) -> None:
-        await (await self._bucket()).put(_key(session_id), LOGGED_OUT, ttl=LOGGED_OUT_SECONDS)
+        bucket, key = await self._bucket(), _key(session_id)
+        ttl = LOGGED_OUT_SECONDS if self._rule == "strong" else sibling_logout_ttl(await bucket.get(key))
+        await bucket.put(key, LOGGED_OUT, ttl=ttl)
 
     async def _bucket(self) -> AsyncBucket:
         if not self._exists:
-            await self._db.ensure_bucket(self._name, conflict_rule="strong")
+            await self._db.ensure_bucket(self._name, conflict_rule=self._rule)
             self._exists = True
-        return self._db.bucket(self._name)
+        return self._db.bucket(self._name, level=level_for(self._rule), resolver=latest)
+
+
+def _merge(loaded: bytes | None, data: bytes, stored: list[bytes]) -> bytes:
+    if LOGGED_OUT in stored:
+        raise LoggedOut
+    if stored in ([], [loaded]) or not ((before := _fields(loaded)) and (own := _fields(data))):
+        return data
+    return json.dumps(merge_fields(before, own, [_fields(each) for each in stored], json.dumps)).encode()
+
+
+def _fields(data: bytes | None) -> Fields:
+    """Empty if the application's serializer does not write the session as a JSON object."""
+    try:
+        fields = json.loads(data or b"")
+    except ValueError:
+        return {}
+    return cast("Fields", fields) if isinstance(fields, dict) and _METADATA in fields else {}
 
 
 def _key(session_id: str) -> bytes:

@@ -22,10 +22,11 @@ _TTL_MIN = 0.001
 
 
 class Cache(BaseCache):
-    """Keeps pickled values in a strong bucket: the one in the URL's path, or `django-cache`.
+    """Keeps pickled values in the bucket in the URL's path, or in `django-cache`.
 
     Without `LOCATION`, it uses the cluster of `quorate.from_env`. With `max_bytes` in `OPTIONS`, the bucket evicts
     entries at that size per node, unless `when_full` is `reject`. A write that does not fit is skipped and logged.
+    `add`, `incr` and `decr` are atomic only if the option `conflict_rule` is `strong`, the default.
     """
 
     def __init__(self, location: str | Sequence[str], params: dict[str, Any]) -> None:
@@ -33,7 +34,8 @@ class Cache(BaseCache):
         # Django's own options are in upper case, and those of its Redis and Memcached backends in lower case.
         options = {name.lower(): value for name, value in params.get("OPTIONS", {}).items()}
         url = location if isinstance(location, str) else ",".join(location)
-        self._storage = storage(url, "django-cache", CacheOptions(options.get("max_bytes"), options.get("when_full")))
+        limits = CacheOptions(options.get("max_bytes"), options.get("when_full"))
+        self._storage = storage(url, "django-cache", options.get("conflict_rule", "strong"), limits)
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         key = self._key(key, version)
@@ -51,7 +53,7 @@ class Cache(BaseCache):
         self._storage.set(self._key(key, version), encode(value, pickle.dumps), self._ttl(timeout))
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        # `Bucket.touch` can neither shorten nor remove a TTL.
+        # `Bucket.expire` cannot shorten a TTL in a last-writer-wins bucket.
         return self._storage.replace(self._key(key, version), None, self._ttl(timeout))
 
     def delete(self, key: Any, version: int | None = None) -> bool:

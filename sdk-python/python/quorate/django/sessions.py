@@ -12,13 +12,15 @@ from typing import Any
 from django.conf import settings
 from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
 
-from quorate._adapter import Storage, storage, stored_key
+from quorate._adapter import LOGGED_OUT, Storage, sibling_logout_ttl, storage, stored_key
 
 __all__ = ["SessionStore"]
 
 
 class SessionStore(SessionBase):
-    """Keeps signed sessions in a strong bucket: the one in the URL's path, or `django-sessions`.
+    """Keeps signed sessions in the bucket in the URL's path, or in `django-sessions`.
+
+    The bucket is strong, unless `SESSION_QUORATE_CONFLICT_RULE` is `siblings`.
 
     Without `SESSION_QUORATE_URL`, it uses the cluster of `quorate.from_env`. Saving a session that another request has
     deleted raises `UpdateError`. The base class provides the async methods.
@@ -30,10 +32,10 @@ class SessionStore(SessionBase):
     _get_new_session_key: Any
 
     def exists(self, session_key: str | None) -> bool:
-        return session_key is not None and _storage().bucket.exists(_key(session_key))
+        return session_key is not None and _storage().get(_key(session_key)) is not None
 
     def load(self) -> dict[str, Any]:
-        found = None if self.session_key is None else _storage().bucket.get(_key(self.session_key))
+        found = None if self.session_key is None else _storage().get(_key(self.session_key))
         if found is None:
             self._session_key = None
             return {}
@@ -61,8 +63,13 @@ class SessionStore(SessionBase):
             raise UpdateError
 
     def delete(self, session_key: str | None = None) -> None:
-        if key := session_key or self.session_key:
-            _storage().bucket.delete(_key(key))
+        if not (name := session_key or self.session_key):
+            return
+        bucket, key = _storage().bucket, _key(name)
+        if _storage().rule == "strong":
+            bucket.delete(key)
+        else:
+            bucket.put(key, LOGGED_OUT, ttl=sibling_logout_ttl(bucket.get(key)))
 
     @classmethod
     def clear_expired(cls) -> None:
@@ -70,7 +77,8 @@ class SessionStore(SessionBase):
 
 
 def _storage() -> Storage:
-    return storage(getattr(settings, "SESSION_QUORATE_URL", None), "django-sessions")
+    rule: Any = getattr(settings, "SESSION_QUORATE_CONFLICT_RULE", "strong")
+    return storage(getattr(settings, "SESSION_QUORATE_URL", None), "django-sessions", rule)
 
 
 def _key(session_key: str) -> bytes:
