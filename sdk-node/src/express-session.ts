@@ -15,7 +15,7 @@ import { Store } from 'express-session';
 import type { SessionData } from 'express-session';
 
 import { Client } from './client.js';
-import { bucketInUrl, Namespace, lazyStrongBucket } from './namespace.js';
+import { bucketInUrl, Namespace, lazyBucket } from './namespace.js';
 import { milliseconds, wrongType } from './options.js';
 
 /** A cookie without an expiry lasts until the browser closes, which the server never learns. */
@@ -28,8 +28,10 @@ const MAX_AGE_DRIFT_MS = 100;
 export interface SessionStoreOptions {
   /** The client, which may be lazy. The store never closes it. */
   readonly client: Client;
-  /** The strong bucket to use, created if necessary. The default is the URL's bucket, or else `express-sessions`. */
+  /** The bucket to use, created if necessary. The default is the URL's bucket, or else `express-sessions`. */
   readonly bucket?: string | undefined;
+  /** The bucket's conflict rule; `strong` by default. With `siblings`, sessions work in a cut-off region. */
+  readonly conflictRule?: 'strong' | 'siblings' | undefined;
   /** How long an idle session lives if its cookie has no expiry, in milliseconds. The default is one day. */
   readonly ttlMs?: number | undefined;
 }
@@ -43,7 +45,7 @@ interface Origin {
 }
 
 /**
- * Stores sessions as JSON in a strong bucket, until their cookies expire.
+ * Stores sessions as JSON in a bucket, until their cookies expire.
  *
  * A request cannot revive a session that was destroyed, cleared or expired after the request loaded it: its changes are
  * discarded. If concurrent requests change a live session, the last one to save wins.
@@ -60,7 +62,11 @@ export class SessionStore extends Store {
       throw wrongType('client', 'a Client, such as Client.lazy(url)', options?.client);
     }
     const bucket = options.bucket ?? bucketInUrl(options.client) ?? 'express-sessions';
-    this.#keys = new Namespace(lazyStrongBucket(options.client, bucket), 'session');
+    const { client, conflictRule = 'strong' } = options;
+    if (conflictRule !== 'strong' && conflictRule !== 'siblings') {
+      throw wrongType('conflictRule', 'strong or siblings, so that a logout wins', conflictRule);
+    }
+    this.#keys = new Namespace(lazyBucket(client, bucket, { conflictRule }), 'session', conflictRule === 'siblings');
     this.#defaultTtlMs = milliseconds('ttlMs', options.ttlMs) || DEFAULT_TTL_MS;
   }
 

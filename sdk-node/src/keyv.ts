@@ -14,7 +14,7 @@ import { EventEmitter } from 'node:events';
 import type { Bucket } from './bucket.js';
 import { Client } from './client.js';
 import { QuorateError } from './errors.js';
-import { bucketInUrl, inBatches, Namespace, lazyStrongBucket } from './namespace.js';
+import { bucketInUrl, inBatches, Namespace, lazyBucket } from './namespace.js';
 import { wrongType } from './options.js';
 
 /** A full cache skips every write, which must not flood the log. */
@@ -22,8 +22,10 @@ const WARNING_INTERVAL_MS = 60_000;
 
 /** Options for {@link KeyvQuorate}. */
 export interface KeyvQuorateOptions {
-  /** The strong bucket to use, which is created if necessary. The default is the URL's bucket, or else `keyv`. */
+  /** The bucket to use, which is created if necessary. The default is the URL's bucket, or else `keyv`. */
   readonly bucket?: string | undefined;
+  /** The bucket's conflict rule; `strong` by default. With another, the cache works in a cut-off region. */
+  readonly conflictRule?: 'strong' | 'siblings' | 'last-writer-wins' | undefined;
   /** The bucket's quota on each node: bytes, or a size such as `'2GiB'`. */
   readonly maxBytes?: number | string | undefined;
   /** What the bucket does at its quota. With `maxBytes`, the default is `evict`. */
@@ -38,7 +40,7 @@ export interface KeyvQuorateEntry {
 }
 
 /**
- * Stores Keyv's entries in a strong bucket, and connects at the first call. Keys may have any length.
+ * Stores Keyv's entries in a bucket, and connects at the first call. Keys may have any length.
  *
  * Keyv sets the adapter's namespace, so each `Keyv` needs its own adapter. Adapters can share a client.
  */
@@ -58,18 +60,27 @@ export class KeyvQuorate extends EventEmitter {
       throw wrongType('KeyvQuorate', 'a quorate:// URL or a Client', client);
     }
     this.#ownClient = client === cluster ? undefined : client;
-    const { maxBytes, whenFull = maxBytes ? 'evict' : undefined } = options;
-    this.#bucket = lazyStrongBucket(client, options.bucket ?? bucketInUrl(client) ?? 'keyv', { maxBytes, whenFull });
+    const { conflictRule, maxBytes, whenFull = maxBytes ? 'evict' : undefined } = options;
+    const name = options.bucket ?? bucketInUrl(client) ?? 'keyv';
+    this.#bucket = lazyBucket(client, name, { conflictRule, maxBytes, whenFull });
   }
 
   // Keyv 6 detects an adapter's abilities by its methods being `async`, so all of them must be.
 
   async get(key: string): Promise<string | undefined> {
-    return this.#keys.get(key);
+    try {
+      return await this.#keys.get(key);
+    } catch (error) {
+      // Keyv 5 turns a failed `get` into a miss without reporting it, but forwards its adapter's events.
+      if (this.listenerCount('error') > 0) {
+        this.emit('error', error);
+      }
+      throw error;
+    }
   }
 
   async getMany(keys: string[]): Promise<Array<string | undefined>> {
-    return inBatches(keys, (key) => this.get(key));
+    return inBatches(keys, (key) => this.#keys.get(key));
   }
 
   async has(key: string): Promise<boolean> {

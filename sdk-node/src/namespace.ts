@@ -1,4 +1,4 @@
-/** The storage that the framework adapters share: text values under keys of any length, in a strong bucket. */
+/** The storage that the framework adapters share: text values under keys of any length. */
 
 import { createHash } from 'node:crypto';
 
@@ -7,6 +7,7 @@ import type { Client } from './client.js';
 import { ConflictError, QuorateError } from './errors.js';
 import { wrongType } from './options.js';
 import type { EnsureBucketOptions } from './options.js';
+import { lastWritten } from './resolvers.js';
 
 /** The cluster's limit on the length of a key. */
 const KEY_BYTES_MAX = 1024;
@@ -16,6 +17,9 @@ const NAMESPACE_LENGTH_MAX = 256;
 
 /** Keys per batch, so that a long list stays far below the client's limit on queued operations. */
 const BATCH_KEYS = 500;
+
+/** How long a delete marker outlasts its value, which a cut-off region may renew. Few sessions live longer. */
+const MARKER_MS = 31 * 24 * 60 * 60 * 1000;
 
 /** A value to write. One with a TTL of zero or less deletes its key. */
 export interface Entry {
@@ -29,26 +33,27 @@ export function bucketInUrl(client: Client): string | undefined {
   return client.name === 'default' ? undefined : client.name;
 }
 
-/** Returns a function that creates the strong bucket at its first call, and tries again at the next if that fails. */
-export function lazyStrongBucket(
+/** Returns a function that creates the bucket at its first call, and tries again at the next if that fails. */
+export function lazyBucket(
   client: Client,
   name: string,
-  options: Pick<EnsureBucketOptions, 'maxBytes' | 'whenFull'> = {},
+  { conflictRule = 'strong', ...options }: Pick<EnsureBucketOptions, 'conflictRule' | 'maxBytes' | 'whenFull'>,
 ): () => Promise<Bucket> {
   let bucket: Promise<Bucket> | undefined;
   const ensure = async (): Promise<Bucket> => {
     try {
-      return await client.ensureBucket(name, { ...options, conflictRule: 'strong' });
+      await client.ensureBucket(name, { ...options, conflictRule });
     } catch (error) {
       const hasOptions = (options.maxBytes ?? options.whenFull) !== undefined;
       if (!(hasOptions && error instanceof QuorateError && ['unsupported', 'forbidden'].includes(error.code))) {
         throw error;
       }
-      const plain = await client.ensureBucket(name, { conflictRule: 'strong' });
+      await client.ensureBucket(name, { conflictRule });
       const warning = `the cache ${name} ignores maxBytes and whenFull until it restarts: ${error.message}`;
       process.emitWarning(warning, 'QuorateWarning');
-      return plain;
     }
+    // A user's next request must find the last write, whichever server handles it.
+    return client.bucket(name, conflictRule === 'strong' ? {} : { level: 'quorum', resolver: latest });
   };
   return () => {
     bucket ??= ensure().catch((error: unknown) => {
@@ -64,14 +69,18 @@ export function lazyStrongBucket(
  *
  * A key that reaches the length limit is cut to exactly that length, and ends in its hash. Its value then starts with a
  * line that holds the whole key as JSON, for iteration.
+ *
+ * With `marksDeletes`, a delete writes an empty value, which hides its siblings. A plain delete would lose to them.
  */
 export class Namespace {
   readonly #bucket: () => Promise<Bucket>;
   readonly #prefix: string;
+  readonly #marksDeletes: boolean;
 
-  constructor(bucket: () => Promise<Bucket>, namespace: string) {
+  constructor(bucket: () => Promise<Bucket>, namespace: string, marksDeletes = false) {
     const escaped = namespace.replace(/[%/]/g, encodeURIComponent);
     this.#bucket = bucket;
+    this.#marksDeletes = marksDeletes;
     this.#prefix = `${escaped.length > NAMESPACE_LENGTH_MAX ? sha256(namespace) : escaped}/`;
   }
 
@@ -83,7 +92,10 @@ export class Namespace {
     const bucket = await this.#bucket();
     const stored = this.#storedKey(key);
     const found = await bucket.get(stored);
-    return found === null ? undefined : { value: this.#decode(stored, found.value)[1], expiresAt: found.expiresAt };
+    if (found === null || this.#isMarker(found.value)) {
+      return undefined;
+    }
+    return { value: this.#decode(stored, found.value)[1], expiresAt: found.expiresAt };
   }
 
   async has(key: string): Promise<boolean> {
@@ -94,19 +106,20 @@ export class Namespace {
   async put({ key, value, ttlMs }: Entry): Promise<void> {
     const bucket = await this.#bucket();
     if (ttlMs !== undefined && ttlMs <= 0) {
-      await bucket.delete(this.#storedKey(key));
+      await this.delete(key);
     } else {
       await bucket.put(this.#storedKey(key), this.#encode(key, value), { ttlMs });
     }
   }
 
-  /** Atomically changes a key's value and TTL. Does nothing if the key has no value. */
+  /** Changes a key's value and TTL, atomically in a strong bucket. Does nothing if the key has no value. */
   async replace(key: string, change: (value: string) => string, ttlMs: number): Promise<void> {
     const bucket = await this.#bucket();
     const stored = this.#storedKey(key);
     const absent = new Error('the key has no value');
-    const merge = ([current]: readonly Buffer[]): string => {
-      if (current === undefined) {
+    const merge = (values: readonly Buffer[]): string => {
+      const current = latest(values);
+      if (values.length === 0 || this.#isMarker(current)) {
         throw absent;
       }
       return this.#encode(key, change(this.#decode(stored, current)[1]));
@@ -126,10 +139,10 @@ export class Namespace {
 
   async delete(key: string): Promise<void> {
     const bucket = await this.#bucket();
-    await bucket.delete(this.#storedKey(key));
+    await (this.#marksDeletes ? markDeleted(bucket, this.#storedKey(key)) : bucket.delete(this.#storedKey(key)));
   }
 
-  /** Deletes a key, and returns whether it had a value. Of several concurrent calls, one gets `true`. */
+  /** Deletes a key, and returns whether it had a value. In a strong bucket, one of concurrent calls gets `true`. */
   async deleteIfPresent(key: string): Promise<boolean> {
     const bucket = await this.#bucket();
     const stored = this.#storedKey(key);
@@ -155,7 +168,7 @@ export class Namespace {
   async *entries(): AsyncGenerator<[key: string, value: string], void> {
     const bucket = await this.#bucket();
     for await (const { key, found } of bucket.scan({ prefix: this.#prefix, values: true })) {
-      if (found !== undefined) {
+      if (found !== undefined && !this.#isMarker(found.value)) {
         yield this.#decode(key, found.value);
       }
     }
@@ -164,7 +177,7 @@ export class Namespace {
   async count(): Promise<number> {
     const bucket = await this.#bucket();
     let count = 0;
-    for await (const _ of bucket.scan({ prefix: this.#prefix })) {
+    for await (const _ of this.#marksDeletes ? this.entries() : bucket.scan({ prefix: this.#prefix })) {
       count += 1;
     }
     return count;
@@ -174,6 +187,10 @@ export class Namespace {
     const bucket = await this.#bucket();
     const batch: Buffer[] = [];
     const flush = async (): Promise<void> => {
+      if (this.#marksDeletes) {
+        await Promise.all(batch.splice(0).map((key) => markDeleted(bucket, key)));
+        return;
+      }
       const failure = (await bucket.deleteMany(batch.splice(0))).find((result) => result instanceof QuorateError);
       if (failure !== undefined) {
         throw failure;
@@ -185,6 +202,10 @@ export class Namespace {
       }
     }
     await flush();
+  }
+
+  #isMarker(value: Buffer): boolean {
+    return this.#marksDeletes && value.length === 0;
   }
 
   #storedKey(key: string): Buffer {
@@ -220,6 +241,18 @@ export async function inBatches<T, R>(items: readonly T[], call: (item: T) => Pr
     results.push(...(await Promise.all(items.slice(at, at + BATCH_KEYS).map(call))));
   }
   return results;
+}
+
+/** Of concurrent values, a delete marker or else the last one. */
+function latest(values: readonly Buffer[]): Buffer {
+  return values.find((value) => value.length === 0) ?? lastWritten(values);
+}
+
+async function markDeleted(bucket: Bucket, key: Buffer): Promise<void> {
+  const found = await bucket.get(key);
+  if (found?.value.length !== 0) {
+    await bucket.put(key, '', { expiresAt: new Date(Number(found?.expiresAt ?? Date.now()) + MARKER_MS) });
+  }
 }
 
 function sha256(text: string): string {

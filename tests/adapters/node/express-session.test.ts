@@ -5,7 +5,7 @@ import type { AddressInfo } from 'node:net';
 import { promisify } from 'node:util';
 import express from 'express';
 import session, { type SessionOptions } from 'express-session';
-import { Client } from 'quorate';
+import { Client, Context } from 'quorate';
 import { SessionStore, type SessionStoreOptions } from 'quorate/express-session';
 import { describe, expect, inject, it, onTestFinished } from 'vitest';
 
@@ -197,4 +197,20 @@ it('keeps applications apart whose URLs name different buckets', async () => {
   const { id, cookie } = await admin.visit('login=ann');
   expect(await client.exists(`session/${id}`)).toBe(true);
   expect((await shop.visit('', cookie)).user).toBeUndefined();
+});
+
+it.each(['destroy', 'clear'])('keeps a session in an ordinary bucket ended after %s', async (end) => {
+  const bucket = `ordinary-${end}`;
+  const server = await serve({}, { bucket, conflictRule: 'siblings' });
+  const { id, cookie } = await server.visit('login=ann');
+  const saved = JSON.stringify(await server.get(id));
+  const saveInAnotherRegion = () =>
+    server.client.bucket(bucket).put(`session/${id}`, `${saved} `, { context: Context.EMPTY, level: 'quorum' });
+  await saveInAnotherRegion();
+  expect(await server.visit('note=tea', cookie)).toMatchObject({ user: 'ann' });
+  const slow = await server.hold('note=late', cookie);
+  await (end === 'clear' ? server.clear() : server.destroy(id));
+  await saveInAnotherRegion();
+  await slow.finish();
+  expect([await server.get(id), await server.length(), await server.all()]).toEqual([null, 0, {}]);
 });

@@ -2,7 +2,7 @@
 
 import Keyv5 from 'keyv';
 import Keyv6 from 'keyv6';
-import { Client, ClientClosedError, ConflictError, QuorateError } from 'quorate';
+import { Client, ClientClosedError, ConflictError, Context, QuorateError } from 'quorate';
 import { KeyvQuorate } from 'quorate/keyv';
 import { afterAll, describe, expect, inject, it, onTestFinished, vi } from 'vitest';
 
@@ -158,4 +158,22 @@ it('creates its bucket at the first call, and tries again after a failure', asyn
 
 it('refuses a malformed URL at once', () => {
   expect(() => new KeyvQuorate('quorate://127.0.0.1?levle=one')).toThrow(/levle/);
+});
+
+it('reports a failed get, which Keyv 5 throws only on request', async () => {
+  const store = new KeyvQuorate(url());
+  await store.disconnect();
+  const [keyv, listener] = [new Keyv5(store), vi.fn()];
+  keyv.on('error', listener);
+  expect(await keyv.get('key')).toBeUndefined();
+  expect(listener).toHaveBeenCalledOnce();
+  await expect(new Keyv5(store, { throwOnErrors: true }).get('key')).rejects.toThrow(ClientClosedError);
+});
+
+it('returns the last of concurrent values from an ordinary bucket', async () => {
+  const store = new KeyvQuorate(client, { bucket: 'ordinary', conflictRule: 'siblings' });
+  await store.set('key', 'first');
+  await client.bucket('ordinary').put('/key', 'last', { context: Context.EMPTY, level: 'quorum' });
+  expect(await collect(store.iterator())).toEqual(new Map([['key', 'last']]));
+  expect([await store.get('key'), await store.delete('key'), await store.has('key')]).toEqual(['last', true, false]);
 });
