@@ -29,9 +29,10 @@ const CALLS: Record<string, string[]> = {
   explain: ['key'],
   put: ['key', 'value', 'context', 'ttl_ms', 'expires_at_ms', 'codec'],
   touch: ['key', 'ttl_ms'],
+  expire: ['key', 'ttl_ms'],
   delete: ['key', 'context'],
   update: ['key', 'add', 'ttl_ms'],
-  increment: ['key', 'by', 'ttl_ms'],
+  increment: ['key', 'by', 'minimum', 'maximum', 'ttl_ms'],
   compare_and_set: ['key', 'expected', 'value'],
   lock: ['key', 'ttl_ms', 'wait_ms', 'holder', 'auto_renew'],
   wait_lost: ['lock'],
@@ -42,7 +43,7 @@ const CALLS: Record<string, string[]> = {
   delete_many: ['keys'],
   counter: ['key', 'call', 'by', 'ttl_ms'],
   set: ['key', 'call', 'members', 'ttl_ms'],
-  map: ['key', 'call', 'field', 'fields', 'value', 'by', 'count', 'ttl_ms'],
+  map: ['key', 'call', 'field', 'fields', 'value', 'by', 'count', 'changes', 'ttl_ms'],
   list: ['prefix', 'start', 'end', 'after', 'limit', 'reverse', 'values'],
   count: [],
   trim: ['keep_last'],
@@ -250,6 +251,7 @@ export class Scenario {
           ? bucket.put(pattern.data(step.key), pattern.data(step.value), options)
           : coded().put(pattern.data(step.key), step.value ?? null, options),
       touch: () => bucket.touch(pattern.data(step.key), Number(step.ttl_ms), { ...options, ttlMs: undefined } as typeof options),
+      expire: () => bucket.expire(pattern.data(step.key), (step.ttl_ms ?? null) as number | null),
       counter: () => dataType(bucket, step, options),
       set: () => dataType(bucket, step, options),
       map: () => dataType(bucket, step, options),
@@ -267,7 +269,10 @@ export class Scenario {
       drop_bucket: () => client.dropBucket(whole.name, options).then(done),
       delete: () => bucket.delete(pattern.data(step.key), options),
       update: () => bucket.update(pattern.data(step.key), (values) => pattern.union(values, String(step.add)), options),
-      increment: () => bucket.increment(pattern.data(step.key), step.by as number | undefined, options),
+      increment: () => {
+        const { by, minimum, maximum } = step as Record<string, number | undefined>;
+        return bucket.increment(pattern.data(step.key), by, { ...options, minimum, maximum });
+      },
       compare_and_set: () => bucket.compareAndSet(pattern.data(step.key), pattern.data(step.expected), pattern.data(step.value), options),
       lock: () => {
         const { ttl_ms: ttlMs, wait_ms: waitMs, holder, auto_renew: autoRenew } = step;
@@ -440,6 +445,7 @@ function dataType(bucket: Keyspace, step: Step, options: Record<string, unknown>
     'map put': () => map.put(field, step.value ?? null, options),
     'map increment': () => map.increment(field, by, options),
     'map remove': () => map.remove(step.fields as string[], options),
+    'map edit': () => map.edit(step.changes as Parameters<typeof map.edit>[0], options),
     'map delete': () => map.delete(options),
     'map get': async () => valued([...(await map.get(options))]),
     'map top': async () => valued(await map.top(Number(step.count), options)),

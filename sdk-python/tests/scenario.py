@@ -32,9 +32,10 @@ CALLS: dict[str, tuple[set[str], tuple[str, ...]]] = {
     "get": ({"key", "single", "renew_ms"}, (*READ, "renew")),
     "get_value": ({"key", "codec"}, READ),
     "touch": ({"key", "ttl_ms"}, ("ttl", "timeout")),
+    "expire": ({"key", "ttl_ms"}, ("timeout",)),
     "counter": ({"key", "call", "by", "ttl_ms"}, ("by", "ttl", "level", "timeout")),
     "set": ({"key", "call", "members", "ttl_ms"}, ("ttl", "level", "timeout")),
-    "map": ({"key", "call", "field", "fields", "value", "by", "count", "ttl_ms"}, ("by", "count", "ttl", "level", "timeout")),
+    "map": ({"key", "call", "field", "fields", "value", "by", "count", "changes", "ttl_ms"}, ("by", "count", "ttl", "level", "timeout")),
     "list": ({*LIST}, (*LIST, "level", "r", "timeout")),
     "count": (set(), ("level", "timeout")),
     "trim": ({"keep_last"}, ("keep_last", "level", "timeout")),
@@ -50,7 +51,7 @@ CALLS: dict[str, tuple[set[str], tuple[str, ...]]] = {
     "put": ({"key", "value", "codec", "context", "ttl_ms", "expires_at_ms"}, (*WRITE, "context", "ttl", "expires_at")),
     "delete": ({"key", "context"}, (*WRITE, "context")),
     "update": ({"key", "add", "ttl_ms"}, ("level", "r", "w", "n", "timeout", "ttl")),
-    "increment": ({"key", "by", "ttl_ms"}, ("by", "ttl")),
+    "increment": ({"key", "by", "minimum", "maximum", "ttl_ms"}, ("by", "minimum", "maximum", "ttl")),
     "compare_and_set": ({"key", "expected", "value"}, ()),
     "lock": ({"key", "ttl_ms", "wait_ms", "holder", "auto_renew"}, ("ttl", "wait", "holder", "auto_renew")),
     "wait_lost": ({"lock"}, ()),
@@ -208,7 +209,7 @@ class Scenario:
             raise Slip(f"a {step['do']} has no method {step['call']}")
         arguments = [step[field] for field in ("field", "value") if field in step]
         arguments += [*step.get("members", ()), *step.get("fields", ())]
-        result = await self._called(getattr(handle, step["call"]), *arguments, **options)
+        result = await self._called(getattr(handle, step["call"]), *arguments, **options, **step.get("changes", {}))
         match step["do"], step["call"]:
             case ("counter", "get") | ("ranking", "score" | "rank" | "count" | "clear"):
                 return pattern.Value(result)
@@ -261,6 +262,8 @@ class Scenario:
         match name:
             case "put":
                 return [pattern.data(step["key"]), step["value"] if "codec" in step else pattern.data(step["value"])]
+            case "expire":
+                return [pattern.data(step["key"]), self._option("ttl", step)]
             case "compare_and_set":
                 return [pattern.data(step[field]) for field in ("key", "expected", "value")]
             case "update":

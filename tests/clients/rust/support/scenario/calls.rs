@@ -107,6 +107,7 @@ impl Scenario<'_> {
             "count" | "trim" | "clear" => self.whole_group(name, step, &bucket).await,
             "ranking" => self.ranking(step, &client, &bucket).await,
             "touch" => self.touch(step, &bucket).await,
+            "expire" => self.expire(step, &bucket).await,
             "list" => self.list(step, &bucket).await,
             "ensure_bucket" | "buckets" | "empty_bucket" | "drop_bucket" => {
                 self.manage(name, step, &client, &bucket).await
@@ -208,11 +209,13 @@ impl Scenario<'_> {
     }
 
     async fn change(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
-        self.check_call(step, &["key", "by", "ttl_ms", "expected", "value"])?;
+        self.check_call(step, &["key", "by", "minimum", "maximum", "ttl_ms", "expected", "value"])?;
         let key = bytes(&step["key"])?;
         if name == "increment" {
             let by = step["by"].as_i64().unwrap_or(1);
+            let range = step["minimum"].as_i64().unwrap_or(i64::MIN)..=step["maximum"].as_i64().unwrap_or(i64::MAX);
             let total = match milliseconds(step, "ttl_ms") {
+                ttl if range != (i64::MIN..=i64::MAX) => bucket.increment_within(key, by, range, ttl).await,
                 Some(ttl) => bucket.increment_with_ttl(key, by, ttl).await,
                 None => bucket.increment(key, by).await,
             };

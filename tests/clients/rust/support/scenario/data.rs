@@ -1,6 +1,6 @@
 //! The steps for counters, sets, maps, groups, TTLs, codecs and the management of buckets.
 
-use quorate::{Bucket, Client, ConflictRule, Error, Stored};
+use quorate::{Bucket, Client, ConflictRule, Error, Stored, types::Edit};
 use serde_json::{Value, json};
 
 use super::{
@@ -19,7 +19,10 @@ const RULES: [(&str, ConflictRule); 3] = [
 impl Scenario<'_> {
     /// A method of a counter, set or map.
     pub(super) async fn data_type(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
-        self.check_call(step, &["key", "call", "by", "members", "field", "fields", "value", "count", "ttl_ms"])?;
+        self.check_call(
+            step,
+            &["key", "call", "by", "members", "field", "fields", "value", "count", "ttl_ms", "changes"],
+        )?;
         let (bucket, key) = (self.with_defaults(bucket, step)?, bytes(&step["key"])?);
         let (counter, set, map) = (bucket.counter(key.clone()), bucket.set(key.clone()), bucket.map(key));
         let (by, field) = (step["by"].as_i64().unwrap_or(1), step["field"].as_str().unwrap_or_default());
@@ -36,6 +39,7 @@ impl Scenario<'_> {
             ("map", "put") => stored(map.put(field, &step["value"]).await),
             ("map", "increment") => stored(map.increment(field, by).await),
             ("map", "remove") => stored(map.remove(texts("fields")).await),
+            ("map", "edit") => stored(map.edit(edits(&step["changes"])).await),
             ("map", "delete") => stored(map.delete().await),
             ("map", "get") => map.get().await.map(|fields| value(json!(Vec::from_iter(fields)))),
             ("map", "top") => map.top(step["count"].as_u64().unwrap_or(0) as usize).await.map(|top| value(json!(top))),
@@ -47,6 +51,12 @@ impl Scenario<'_> {
         self.check_call(step, &["key", "ttl_ms"])?;
         let ttl = milliseconds(step, "ttl_ms").ok_or("ttl_ms is a number")?;
         Ok(bucket.touch(bytes(&step["key"])?, ttl).await.map(|exists| json!({ "is": "exists", "exists": exists })))
+    }
+
+    pub(super) async fn expire(&self, step: &Value, bucket: &Bucket) -> Called {
+        self.check_call(step, &["key", "ttl_ms"])?;
+        let exists = bucket.expire(bytes(&step["key"])?, milliseconds(step, "ttl_ms")).await;
+        Ok(exists.map(|exists| json!({ "is": "exists", "exists": exists })))
     }
 
     /// A put or a `get_value` through a codec.
@@ -173,4 +183,13 @@ impl Scenario<'_> {
 
 fn value(value: Value) -> Value {
     json!({ "is": "value", "value": value })
+}
+
+fn edits(changes: &Value) -> Vec<Edit> {
+    let fields = |name: &str| changes[name].as_object().cloned().unwrap_or_default().into_iter();
+    let removed = changes["remove"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    (removed.map(|field| Edit::Remove(field.to_owned())))
+        .chain(fields("put").map(|(field, value)| Edit::Put(field, value.to_string())))
+        .chain(fields("increment").map(|(field, by)| Edit::Increment(field, by.as_i64().unwrap_or(0))))
+        .collect()
 }
