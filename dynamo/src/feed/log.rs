@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::{
     bug::{self, Bug},
     ident::{NodeId, StoreKey},
-    layout::{Layout, MemberState, NodeIndex, View},
+    layout::{Layout, MemberState, NodeIndex},
     record,
     replica::WriteOperation,
     ring::Ring,
@@ -66,13 +66,8 @@ pub struct Request {
 pub struct Page {
     /// The epoch of the node's newest layout.
     pub epoch: u64,
-    /// The node's views of its partitions in the segment that are not settled under that layout, taken before the
-    /// logs were read.
-    pub moving: Vec<View>,
-    /// The partitions of the segment that it owns under that layout and was still receiving then.
+    /// The partitions of the segment that it owns under that layout and was still receiving before it read the logs.
     pub incomplete: Vec<u32>,
-    /// Leaving members that have handed everything over or were replaced. They may be switched off.
-    pub departed: Vec<NodeIndex>,
     /// Where a scan continues; `None` at its end. Its entries have no positions, and `end` is taken before them.
     pub scan: Option<StoreKey>,
     pub history: History,
@@ -183,10 +178,4 @@ pub fn history(ring: &Ring, segment: Segment, since_epoch: u64) -> History {
         }
     }
     History::Earlier(earlier.into_iter().collect())
-}
-
-/// The views for [`Page::moving`]. `view_of` returns the node's view of a partition, unless it has no data for it.
-pub fn moving(layout: &Layout, segment: Segment, view_of: impl Fn(u32) -> Option<View>) -> Vec<View> {
-    let unstable = segment.partitions(layout.partition_bits).filter(|at| !layout.spans.of(*at).is_stable());
-    unstable.filter_map(view_of).filter(|view| *view != layout.settled_view(view.prefix)).collect()
 }

@@ -4,14 +4,14 @@ use capnp::struct_list;
 use dynamo::{
     feed::log::{ALL_BUCKETS, Configuration, Entry, History, PAGE_ENTRIES_MAX, Page, Position, Request},
     ident::{KEY_BYTES_MAX, NodeId, StoreKey, is_bucket_name},
-    layout::{NODES_MAX, NodeIndex, PARTITION_BITS_MAX, View},
+    layout::PARTITION_BITS_MAX,
     operation::Failure,
     segment::Segment,
 };
 
 use super::{
-    CHANGES_WAIT_MS_MAX, bounded_data, check_limit, decode_fixed, decode_optional_failure, encode_failure,
-    failure::encode_nodes, invalid, list_length, malformed, strict_text,
+    CHANGES_WAIT_MS_MAX, bounded_data, check_limit, decode_fixed, decode_optional_failure, encode_failure, invalid,
+    list_length, malformed, strict_text,
 };
 use crate::kv_capnp as wire;
 
@@ -62,17 +62,8 @@ pub fn encode_feed_page(mut wire: wire::feed_reply::Builder<'_>, page: &Result<P
     }
     encode_cursor(wire.reborrow().init_next(list_length(page.next.len())), &page.next);
     encode_cursor(wire.reborrow().init_end(list_length(page.end.len())), &page.end);
-    encode_nodes(wire.reborrow().init_departed(list_length(page.departed.len())), &page.departed);
     let mut list = wire.reborrow().init_incomplete(list_length(page.incomplete.len()));
     (0..).zip(&page.incomplete).for_each(|(at, partition)| list.set(at, *partition));
-    let mut list = wire.reborrow().init_moving(list_length(page.moving.len()));
-    for (at, view) in (0..).zip(&page.moving) {
-        let mut wire = list.reborrow().get(at);
-        wire.set_prefix(view.prefix);
-        wire.set_bits(view.bits);
-        wire.set_lo(view.lo);
-        wire.set_hi(view.hi);
-    }
     wire.set_has_data_loss(page.history == History::DataLoss);
     if let History::Earlier(earlier) = &page.history {
         let mut list = wire.reborrow().init_earlier(list_length(earlier.len()));
@@ -112,11 +103,7 @@ pub fn decode_feed_page(wire: wire::feed_reply::Reader<'_>) -> Result<Page, Fail
     })?;
     Ok(Page {
         epoch: wire.get_epoch(),
-        moving: decode_list("moving", wire.get_moving(), PARTITIONS_MAX, |view| {
-            Ok(View { prefix: view.get_prefix(), bits: view.get_bits(), lo: view.get_lo(), hi: view.get_hi() })
-        })?,
         incomplete: decode_list("incomplete", wire.get_incomplete(), PARTITIONS_MAX, Ok)?,
-        departed: decode_list("departed", wire.get_departed(), NODES_MAX, |index| Ok(NodeIndex(index)))?,
         scan: wire.has_scan().then(|| decode_fixed("scan", wire.get_scan()).map(StoreKey)).transpose()?,
         history: match (wire.get_has_data_loss(), wire.has_earlier()) {
             (true, _) => History::DataLoss,

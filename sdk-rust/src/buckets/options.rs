@@ -47,9 +47,7 @@ pub async fn set_options(client: &Client, name: &str, change: OptionChange) -> R
 pub fn parse_retention(text: &str) -> Result<u64, String> {
     match text {
         "off" => Ok(0),
-        _ => {
-            wire::time::parse_seconds(text).map(|seconds| (seconds * 1e3).ceil() as u64).map_err(|why| why + ", or off")
-        }
+        _ => wire::parse_seconds(text).map(|seconds| (seconds * 1e3).ceil() as u64).map_err(|why| why + ", or off"),
     }
 }
 

@@ -13,7 +13,7 @@ use dynamo::{
 };
 use tokio::time::{Instant, sleep_until};
 
-use super::{changes::departed, listing::corrupt};
+use super::listing::corrupt;
 use crate::{membership::RingSnapshot, worker::NodeParts};
 
 /// A page of a scan reads no further chunk after this long, because the worker's other requests wait.
@@ -27,8 +27,6 @@ pub(super) async fn next_page(node: &NodeParts, mut asked: Request) -> Result<Pa
     // Before the log is read, so that it has all that a complete partition has received.
     let owned = || segment.partitions(layout.partition_bits).filter(|partition| is_owner(&known, *partition));
     let incomplete = owned().filter(|partition| !node.membership.is_complete(&known, *partition)).collect();
-    let row = |partition| node.store.partition_status(layout.partition_bits, partition).filter(|row| !row.is_moved);
-    let moving = log::moving(layout, segment, |partition| Some(row(partition)?.view));
     let page = loop {
         if let Some(after) = asked.scan {
             let first = layout.partition(&after.id());
@@ -45,7 +43,7 @@ pub(super) async fn next_page(node: &NodeParts, mut asked: Request) -> Result<Pa
         }
     };
     let history = log::history(&known.ring, segment, asked.since_epoch);
-    Ok(Page { epoch: layout.epoch, moving, incomplete, departed: departed(node, &known), history, ..page })
+    Ok(Page { epoch: layout.epoch, incomplete, history, ..page })
 }
 
 fn is_owner(known: &RingSnapshot, partition: u32) -> bool {
