@@ -1,6 +1,6 @@
 //! The bug bank of the storage engine: mistakes that one with a journal, overlays, a cache and indexes can make, each
 //! behind a failpoint where it would be made. Only the tests of this crate switch them on (`wal/commit_log/bugs.rs`,
-//! `index/tests/bugs.rs`, `lmdb/compression/tests.rs`, `feed/tests.rs`), to show that they notice every one.
+//! `index/tests/bugs.rs`, `lmdb/compression/tests.rs`, `index/tests/feed.rs`), to show that they notice every one.
 
 /// Defines the mistakes, one line each: what goes wrong, its name. Each list has its own test.
 macro_rules! bugs {

@@ -4,6 +4,7 @@ mod bounds;
 mod bugs;
 mod damage;
 mod dead;
+mod feed;
 mod interruptions;
 mod model;
 mod rankings;
@@ -32,7 +33,7 @@ use super::entries::{Marker, Scope};
 use crate::{
     api::{listing::GroupWalk, store::Store},
     config::StoreConfig,
-    lmdb::schema::{INDEXES, TREES},
+    lmdb::schema::{FEEDS, TREES},
     tests::{BITS, TEST_TIMEOUT, config, open, view},
 };
 
@@ -172,7 +173,7 @@ impl Fixture {
 
     fn entries(&self, prefix: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
         let (view, mut entries) = (self.store.shard(0).tables.view().unwrap(), Vec::new());
-        let walked = view.walk(TREES, &[INDEXES], &mut |key, value| {
+        let walked = view.walk(TREES, &[FEEDS], &mut |key, value| {
             entries.extend(key.starts_with(prefix).then(|| (key.to_vec(), value.to_vec())));
             ControlFlow::Continue(())
         });

@@ -22,7 +22,7 @@ impl Fixture {
     }
 
     /// Opens a copy of the files as a crash between two commits would leave them.
-    fn crashed(&self) -> Self {
+    pub(super) fn crashed(&self) -> Self {
         let (shard, directory) = (self.store.shard(0), tempfile::tempdir().unwrap());
         let ((paused, has_paused), (_resumer, resume)) = (mpsc::channel(), mpsc::channel());
         *shard.tables.pause() = Some(Pause { paused, resume });

@@ -1,0 +1,162 @@
+//! The feed's logs, which share their table with the indexes: a reader gets every change or a gap.
+
+use std::panic;
+
+use bytes::Bytes;
+use dynamo::{
+    feed::log::{ALL_BUCKETS, Position, Request},
+    operation::ErrorCode,
+    replica::WriteOperation,
+    segment::Segment,
+};
+
+use super::{Fixture, item, keys, name, wait_until};
+use crate::{
+    api::store::Store,
+    bug::{self, Bug, FEED},
+    config::StoreConfig,
+    lmdb::schema::FEEDS,
+    tests::{BITS, config, view},
+};
+
+const DAY_MS: u64 = 86_400_000;
+
+fn request(bucket: &str) -> Request {
+    Request { bucket: bucket.to_owned(), limit: 7, ..Request::default() }
+}
+
+impl Fixture {
+    fn logging(self, buckets: &[&str], retention_ms: u64) -> Self {
+        self.store.set_feeds(buckets.iter().map(|name| ((*name).to_owned(), retention_ms)).collect());
+        self.checkpoint();
+        self
+    }
+
+    fn end(&self) -> Vec<Position> {
+        self.store.read_feed(&request("default")).unwrap().end
+    }
+
+    /// The logged keys, sorted; `None` at a gap.
+    fn read_log(&self, mut request: Request) -> Option<Vec<Bytes>> {
+        let mut keys = Vec::new();
+        loop {
+            let page = Some(self.store.read_feed(&request).unwrap()).filter(|page| page.gap.is_none())?;
+            assert!(page.entries.len() <= request.limit as usize);
+            keys.extend(page.entries.into_iter().map(|entry| entry.key));
+            if page.next == page.end {
+                keys.sort();
+                return Some(keys);
+            }
+            request.after = page.next;
+        }
+    }
+
+    fn logged_after(&self, after: &[Position]) -> Option<Vec<Bytes>> {
+        self.read_log(Request { after: after.to_vec(), ..request("default") })
+    }
+}
+
+#[test]
+fn the_log_survives_a_crash_and_an_old_copy_rejects_later_positions() {
+    let node = Fixture::new().logging(&["default"], DAY_MS);
+    node.put(keys("default", 0..200), 0);
+    let (copy, common) = (node.crashed(), node.end());
+    node.put(keys("default", 200..205), 0);
+    // Stored logs continue before the node has named them.
+    copy.put(keys("default", 300..310), 0);
+    let copy = copy.logging(&["default"], DAY_MS);
+    assert_eq!(copy.logged_after(&[]), Some((0..200).chain(300..310).map(name).collect()));
+    assert_eq!(copy.logged_after(&common), Some((300..310).map(name).collect()));
+    assert_eq!((copy.logged_after(&node.end()), node.logged_after(&copy.end())), (None, None));
+}
+
+#[test]
+fn the_log_has_items_deletes_and_expiries_but_not_the_reaping_of_tombstones() {
+    let mut node = Fixture::new().logging(&["default"], DAY_MS);
+    node.put([item(0)], 1_000);
+    node.delete(keys("default", 1..2).chain(keys("other", 2..3)));
+    assert_eq!(node.logged_after(&[]), Some(vec![item(0).key, name(1)]));
+    let written = node.end();
+    node.now_ms += 10_000;
+    node.write(node.scan(None, (0, 0)).iter().map(|record| {
+        let store_key = dynamo::ident::StoreKey::of(&record.bucket, &record.key);
+        WriteOperation::Reap {
+            view: view(store_key.id().prefix(BITS)),
+            store_key,
+            digest: record.digest,
+            clock: node.now(),
+        }
+    }));
+    assert_eq!(node.logged_after(&written), Some(vec![item(0).key]));
+    assert_eq!(node.store.read_feed(&request("other")).unwrap_err().code, ErrorCode::InvalidRequest);
+}
+
+#[test]
+fn the_log_of_all_buckets_serves_each_bucket_and_segment_across_shards() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::open(&StoreConfig { shards: Some(4), ..config(directory.path()) }).unwrap();
+    store.create_partitions((0..1 << BITS).map(view)).unwrap();
+    let node = Fixture { store, directory, now_ms: 1 }.prepare().logging(&[ALL_BUCKETS], DAY_MS);
+    node.put(keys("default", 0..100).chain(keys("other", 100..200)), 0);
+    assert_eq!(node.read_log(request(ALL_BUCKETS)), Some((0..200).map(name).collect()));
+    for segment in (0..3).map(|index| Segment::new(index, 3).unwrap()) {
+        let expected = (100..200).map(name).filter(|key| segment.contains_key(b"other", key));
+        assert_eq!(node.read_log(Request { segment, ..request("other") }), Some(expected.collect()));
+    }
+}
+
+#[test]
+fn a_log_that_was_off_for_a_write_has_a_gap() {
+    let node = Fixture::new().logging(&["default"], DAY_MS);
+    node.put(keys("default", 0..1), 0);
+    let (before, node) = (node.end(), node.logging(&[], 0));
+    node.put(keys("default", 1..2), 0);
+    let node = node.logging(&["default"], DAY_MS);
+    let start = node.end();
+    node.put(keys("default", 2..3), 0);
+    assert_eq!((node.logged_after(&[]), node.logged_after(&before)), (None, None));
+    assert_eq!(node.logged_after(&start), Some(vec![name(2)]));
+}
+
+#[test]
+fn a_damaged_or_missing_block_is_a_gap_in_the_log() {
+    let node = Fixture::new().logging(&["default"], DAY_MS);
+    let ends = [0, 1, 2, 3, 4].map(|number| {
+        node.put(keys("default", number..number + 1), 0);
+        node.end()
+    });
+    node.harm(&[FEEDS], 1, |key, _| key.clear());
+    assert_eq!(node.logged_after(&ends[0]), None);
+    node.harm(&[FEEDS], 2, |_, block| block[52] ^= 1);
+    assert_eq!(node.logged_after(&ends[1]), None);
+    assert_eq!(node.logged_after(&ends[3]), Some(vec![name(4)]));
+}
+
+#[test]
+fn an_expired_or_disabled_log_frees_its_blocks_and_its_end_stays_valid() {
+    let node = Fixture::new().logging(&["default", "other"], DAY_MS);
+    node.put(keys("default", 0..200).chain(keys("other", 0..200)), 0);
+    let (end, node) = (node.end(), node.logging(&["default"], 1));
+    wait_until("the logs are empty", || {
+        node.store.shard(0).queue.wake();
+        node.store.feed_bytes() == 0
+    });
+    assert!(node.entries(&[FEEDS]).is_empty());
+    let node = node.logging(&["default"], DAY_MS);
+    node.put(keys("default", 0..1), 0);
+    assert_eq!((node.logged_after(&[]), node.logged_after(&end)), (None, Some(vec![name(0)])));
+}
+
+#[test]
+#[ignore = "long"]
+fn every_bug_of_the_log_fails_its_test() {
+    for made in FEED {
+        let test: fn() = match made {
+            Bug::FeedSkipsMissingBlock => a_damaged_or_missing_block_is_a_gap_in_the_log,
+            Bug::FeedHidesLateStart => a_log_that_was_off_for_a_write_has_a_gap,
+            _ => the_log_survives_a_crash_and_an_old_copy_rejects_later_positions,
+        };
+        bug::switch_on(Some(*made));
+        assert!(panic::catch_unwind(test).is_err(), "{made:?} is not noticed");
+    }
+}
