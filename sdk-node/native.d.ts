@@ -47,7 +47,7 @@ export declare class Native {
   updateWrite(slot: number, generation: number, withdrawable: boolean, update: NativeUpdate, merged: Uint8Array): void
   /** Begins a scan. */
   scan(request: Uint8Array): NativeScan
-  /** Begins a watch. */
+  /** Begins a watch or a feed. */
   watch(request: Uint8Array): NativeScan
   /** Reads the next page of a scan or a watch. */
   scanPage(slot: number, generation: number, withdrawable: boolean, scan: NativeScan): void

@@ -104,7 +104,8 @@ pub struct Feed {
     pass_ended: Option<Tick>,
     polled: Tick,
     is_passing: bool,
-    /// Whether the feed starts now, and is still looking for the ends of the logs.
+    /// Whether the pass only takes the ends of the logs. Nothing is scanned before it is over, because a later position
+    /// could be past the delete of a key that was delivered.
     is_anchoring: bool,
     /// Whether the application has asked for more since it took the last [`Event::CaughtUp`].
     is_wanted: bool,
@@ -157,6 +158,7 @@ impl Feed {
         };
         if let Start::Token(token) = &start {
             token.check_same_feed(&feed.head)?;
+            feed.is_anchoring = token.is_syncing && token.cursors.is_empty();
             (feed.head, feed.token) = (token.clone(), Some(token.clone()));
             let cursors = mem::take(&mut feed.head.cursors).into_iter();
             feed.sources.extend(cursors.map(|(node, cursor)| (node, Source::new(Some(cursor)))));
@@ -194,6 +196,11 @@ impl Feed {
         self.begin_fetches(now, &mut calls);
         self.advance_token();
         calls
+    }
+
+    /// Whether [`Feed::next_event`] has an event after the last poll.
+    pub fn has_event(&self) -> bool {
+        !self.output.is_empty()
     }
 
     pub fn wake_at(&self) -> Option<Tick> {
@@ -250,8 +257,7 @@ impl Feed {
         self.output = [Output::Event(Event::Reset), Output::Token(self.head.clone())].into();
         (self.records, self.states) =
             (Cache::new(self.options.cache_keys, true), Cache::new(self.options.cache_keys, true));
-        (self.output_bytes, self.is_anchoring, self.is_passing, self.has_unread_pass) = (0, false, false, false);
-        self.sources.clear();
+        (self.output_bytes, self.is_anchoring, self.is_passing, self.has_unread_pass) = (0, true, false, false);
         self.enter_layout();
     }
 }

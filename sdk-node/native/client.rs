@@ -337,14 +337,17 @@ impl Native {
         Ok(NativeScan(self.connected()?.bucket(&request.target)?.scan_pages_in(&options, range)))
     }
 
-    /// Begins a watch.
+    /// Begins a watch or a feed.
     #[napi(catch_unwind)]
     pub fn watch(&mut self, mut request: &[u8]) -> napi::Result<NativeScan> {
         let request = request::read(&mut request).map_err(|_| misused())?;
-        let RequestKind::Watch(options, resync, segment) = request.want else { return Err(misused()) };
         let bucket = self.connected()?.bucket(&request.target)?.clone();
         let bucket = request.options.timeout.into_iter().fold(bucket, Bucket::timeout);
-        Ok(NativeScan(bucket.watch_pages_with(options, resync, segment)))
+        Ok(NativeScan(match request.want {
+            RequestKind::Watch(options, resync, segment) => bucket.watch_pages_with(options, resync, segment),
+            RequestKind::Feed { since, existing, segment } => bucket.feed_pages(since, existing, segment),
+            _ => return Err(misused()),
+        }))
     }
 
     /// Reads the next page of a scan or a watch.

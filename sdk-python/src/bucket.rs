@@ -221,6 +221,21 @@ macro_rules! methods {
                 Ok(ScanPages(ProcessBound::new(self.0.native()?.scan_pages_in(&options, range))))
             }
 
+            #[pyo3(signature = (since, existing, segment, timeout, /))]
+            fn feed_pages(
+                &self,
+                since: Optional<'_, '_>,
+                existing: bool,
+                segment: Optional<'_, '_>,
+                timeout: Optional<'_, '_>,
+            ) -> PyResult<ScanPages> {
+                let _guard = ExitGuard::new();
+                let (since, segment) = (argument::text_or_empty(since, "since")?, argument::segment(segment)?);
+                let timeout = argument::duration(timeout, "timeout")?;
+                let bucket = timeout.into_iter().fold(self.0.native()?.clone(), quorate::Bucket::timeout);
+                Ok(ScanPages(ProcessBound::new(bucket.feed_pages(since, existing, segment))))
+            }
+
             #[pyo3(signature = (segment, prefix, since, resync, all_buckets, timeout, /))]
             fn watch_pages(
                 &self,

@@ -9,6 +9,7 @@ mod busy_poll;
 mod connecting;
 mod dispatcher;
 pub(crate) mod endpoints;
+mod feed;
 pub(crate) mod jobs;
 mod lease;
 mod queue;

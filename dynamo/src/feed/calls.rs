@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
-    ident::{NodeId, StoreKey},
+    ident::NodeId,
     layout::Level,
     operation::{Action, Consistency, ErrorCode, Operation, Outcome, Reply, Sibling},
     tick::Tick,
@@ -53,12 +53,10 @@ impl Feed {
         let is_scanned = source.fetched.as_ref().is_some_and(|cursor| cursor.scan.is_some());
         let next = match source.fetched.clone() {
             None => {
-                let first = self.options.segment.key_before().unwrap_or(StoreKey([0; 32]));
-                Cursor {
-                    positions: page.end.clone(),
-                    scan: (self.head.is_syncing && !omits_scan).then_some(first),
-                    gap: 0,
-                }
+                Cursor { positions: page.end.clone(), scan: self.head.first_scan().filter(|_| !omits_scan), gap: 0 }
+            }
+            Some(cursor) if is_scanned && bug::is_on(Bug::FeedPositionsAfterScan) => {
+                Cursor { scan: page.scan, positions: page.end.clone(), ..cursor }
             }
             Some(cursor) if is_scanned => Cursor { scan: page.scan, ..cursor },
             Some(cursor) => {
@@ -72,15 +70,7 @@ impl Feed {
                 }
             }
         };
-        let next =
-            if is_scanned && next.scan.is_none() && bug::is_on(Bug::FeedPositionsAfterScan) && !page.end.is_empty() {
-                Cursor { positions: page.end.clone(), ..next }
-            } else {
-                next
-            };
-        let is_end = !is_scanned
-            && next.scan.is_none()
-            && next.positions.iter().zip(&page.end).all(|(at, end)| at.index >= end.index);
+        let is_end = !is_scanned && next.positions.iter().zip(&page.end).all(|(at, end)| at.index >= end.index);
         if bug::is_on(Bug::FeedCursorBeforeDelivery) {
             self.output.push_back(Output::Cursor(node, next.clone()));
         }
@@ -188,7 +178,8 @@ impl Feed {
                     source.read = Some(Read { id: self.calls, keys });
                 }
             }
-            self.output.extend(source.advance(self.passes).map(|cursor| Output::Cursor(node, cursor)));
+            let cursor = source.advance(self.passes).filter(|_| !self.is_anchoring);
+            self.output.extend(cursor.map(|cursor| Output::Cursor(node, cursor)));
         }
     }
 
@@ -216,7 +207,7 @@ impl Feed {
                 after,
                 scan,
                 limit: if source.fetched.is_some() { limit as u32 } else { 0 },
-                wait_ms: if is_held { hold_ms } else { 0 },
+                wait_ms: if is_held && scan.is_none() { hold_ms } else { 0 },
                 since_epoch: if self.earlier.is_none() { self.head.epoch } else { 0 },
             };
             self.calls += 1;

@@ -27,7 +27,8 @@ impl Feed {
         let partitions = self.options.segment.partitions(self.layout.partition_bits);
         self.current = partitions.map(|partition| configuration(&self.layout, partition)).collect();
         if self.is_anchoring {
-            self.head.epoch = self.layout.epoch;
+            (self.head.epoch, self.pass_ended) = (self.layout.epoch, None);
+            self.sources.clear();
         }
         if !(self.is_passing && bug::is_on(Bug::FeedEpochAtPassEnd)) {
             let has_none = self.head.epoch == self.layout.epoch || bug::is_on(Bug::FeedIgnoresEarlierOwners);
@@ -47,11 +48,11 @@ impl Feed {
         let followed: BTreeSet<NodeId> = members.map(|member| member.id).filter(|id| owners.contains(id)).collect();
         // A token from a newer layout may name nodes that this one lacks.
         self.sources.retain(|node, _| followed.contains(node) || self.head.epoch > self.layout.epoch);
-        let starts_at_end = self.is_anchoring || self.head.is_syncing || bug::is_on(Bug::FeedNewLogStartsAtEnd);
+        let starts_at_end = self.is_anchoring || bug::is_on(Bug::FeedNewLogStartsAtEnd);
         for node in followed {
             let source = self.sources.entry(node).or_insert_with(|| Source::new(None));
             if source.fetched.is_none() && !starts_at_end {
-                *source = Source::new(Some(Cursor::default()));
+                *source = Source::new(Some(Cursor { scan: self.head.first_scan(), ..Cursor::default() }));
             }
         }
         let reads = self.sources.values().filter_map(|source| source.read.as_ref());
@@ -139,17 +140,18 @@ impl Feed {
     }
 
     fn end_pass(&mut self, now: Tick) {
-        let markers = [self.head.is_syncing.then_some(Event::Synced), (!self.is_anchoring).then_some(Event::CaughtUp)];
+        let markers = [self.head.is_syncing.then_some(Event::Synced), Some(Event::CaughtUp)];
+        let [synced, caught_up] = markers.map(|marker| marker.filter(|_| !self.is_anchoring).map(Output::Event));
         // The other logs have made up for the gaps that were known when the pass began.
         self.sources.values_mut().filter(|source| source.gap_pass < self.passes).for_each(Source::clear_gap);
         self.has_news = self.is_anchoring || self.sources.values().any(|source| source.gap() > 0);
         self.is_wanted &= self.is_anchoring;
         self.has_unread_pass = !self.is_anchoring;
-        (self.head.is_syncing, self.is_anchoring, self.is_passing, self.pass_ended) = (false, false, false, Some(now));
+        self.head.is_syncing &= self.is_anchoring;
+        (self.is_anchoring, self.is_passing, self.pass_ended) = (false, false, Some(now));
         self.follow_owners();
         let mut token = self.head.clone();
         token.cursors.extend(self.sources.iter().filter_map(|(node, source)| Some((*node, source.done.clone()?))));
-        let [synced, caught_up] = markers.map(|marker| marker.map(Output::Event));
         self.output.extend([synced, Some(Output::Token(token)), caught_up].into_iter().flatten());
     }
 

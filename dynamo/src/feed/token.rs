@@ -72,6 +72,11 @@ impl Token {
         if self.segment == own.segment { Ok(()) } else { Err(TokenError::OtherSegment(self.segment)) }
     }
 
+    /// Where the scan of a node begins, if it needs one.
+    pub(super) fn first_scan(&self) -> Option<StoreKey> {
+        self.is_syncing.then(|| self.segment.key_before().unwrap_or(StoreKey([0; 32])))
+    }
+
     pub(super) fn is_of(&self, layout: &Layout) -> bool {
         (self.cluster, self.generation) == (layout.cluster, layout.generation)
     }

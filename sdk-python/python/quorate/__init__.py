@@ -16,12 +16,12 @@ from __future__ import annotations
 
 from quorate import _interpreter as _interpreter  # isort: skip (first: it raises an error where the native module must not be loaded)
 from quorate import codecs, errors, resolvers, values
-from quorate._async import AsyncBucket, AsyncClient, AsyncGroup, AsyncLock, AsyncWatch
+from quorate._async import AsyncBucket, AsyncClient, AsyncFeed, AsyncGroup, AsyncLock, AsyncWatch
 from quorate._async_datatypes import AsyncCounter, AsyncMap, AsyncSet
 from quorate._async_ranking import AsyncRanking
 from quorate._connect import ConnectOptions, connect, connect_async, from_env, from_env_async
 from quorate._native import Absent, Context, Found, Scanned, Session, Stored, __version__
-from quorate._sync import Bucket, Client, Group, Lock, Watch
+from quorate._sync import Bucket, Client, Feed, Group, Lock, Watch
 from quorate._sync_datatypes import Counter, Map, Set
 from quorate._sync_ranking import Ranking
 from quorate._types import AsyncMerge, ConflictRule, Data, Duration, Level, Merge, Resolver
@@ -46,12 +46,13 @@ from quorate.errors import (
     UnauthenticatedError,
     UnavailableError,
 )
-from quorate.values import BucketInfo, Change, Explanation, Node, NodeStats, Page, RankingPage, Receipt, Ring, Sibling, Stats
+from quorate.values import BucketInfo, Change, Explanation, FeedEvent, Node, NodeStats, Page, RankingPage, Receipt, Ring, Sibling, Stats
 
 __all__ = [
     "Absent",
     "AsyncBucket",
     "AsyncClient",
+    "AsyncFeed",
     "AsyncCounter",
     "AsyncGroup",
     "AsyncLock",
@@ -76,6 +77,8 @@ __all__ = [
     "Data",
     "Duration",
     "Explanation",
+    "Feed",
+    "FeedEvent",
     "ForbiddenError",
     "ForkedClientError",
     "Found",

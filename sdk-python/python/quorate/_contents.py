@@ -9,9 +9,9 @@ from typing import Any
 from quorate import _native
 from quorate._native import Scanned
 from quorate._types import T
-from quorate.values import Change
+from quorate.values import Change, FeedEvent
 
-__all__ = ["change", "content", "fields", "members"]
+__all__ = ["change", "content", "feed_event", "fields", "members"]
 
 
 def members(texts: Sequence[bytes]) -> frozenset[str]:
@@ -33,6 +33,13 @@ def change(item: Scanned[T], has_codec: bool) -> Change[T]:
     decoded = item.content
     value = item.value if item.siblings and (decoded is None or not has_codec) else None
     return Change(item.bucket, item.key, value, written.clock, written.expires, group=item.group, content=decoded)
+
+
+def feed_event(item: Scanned[T]) -> FeedEvent[T]:
+    """The event that an item of a feed's page stands for."""
+    key, found = item.key, item.found
+    kind: Any = item.bucket if not key else "delete" if found is None else "put"
+    return FeedEvent(kind, key, item.group, found)
 
 
 def content(values: Sequence[bytes]) -> int | frozenset[str] | dict[str, Any] | None:

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, Generic, Literal
 from quorate._types import Compression, ConflictRule, Level, T, WhenFull
 
 if TYPE_CHECKING:
-    from quorate._native import Scanned
+    from quorate._native import Found, Scanned
 
-__all__ = ["BucketInfo", "Change", "Explanation", "Node", "NodeStats", "Page", "RankingPage", "Receipt", "Ring", "Sibling", "Stats"]
+__all__ = ["BucketInfo", "Change", "Explanation", "FeedEvent", "Node", "NodeStats", "Page", "RankingPage", "Receipt", "Ring", "Sibling", "Stats"]
 
 _CLOCK_COUNTER_BITS = 16
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -96,6 +96,35 @@ class Change(Generic[T]):
     def expires_at(self) -> datetime | None:
         """The expiry time according to the nodes' clocks, or `None` if the value has no TTL."""
         return _EPOCH + timedelta(milliseconds=self.expires >> _CLOCK_COUNTER_BITS) if self.expires else None
+
+
+@dataclass(frozen=True, slots=True)
+class FeedEvent(Generic[T]):
+    """An event of a change feed."""
+
+    kind: Literal["put", "delete", "reset", "synced", "caught_up"]
+    """
+    * `put`: the key has the value in `found`.
+    * `delete`: the key was deleted or has expired.
+    * `reset`: discard your copy of the bucket or segment. All existing values follow, and then `synced`.
+    * `caught_up`: nothing more is pending. An idle feed repeats it every ten seconds.
+    """
+    key: bytes = b""
+    """The key of a `put` or `delete`. For an item of a group, its sort key."""
+    group: bytes | None = None
+    """The group, if the key is an item of one."""
+    found: Found[T] | None = None
+    """For a `put`, what `get` returns."""
+
+    @property
+    def value(self) -> T | None:
+        """The same as `found.value`, or `None` unless the event is a `put`."""
+        return None if self.found is None else self.found.value
+
+    @property
+    def content(self) -> int | frozenset[str] | dict[str, Any] | None:
+        """What the key contains, if it is a counter, set or map."""
+        return None if self.found is None else self.found.content
 
 
 @dataclass(frozen=True, slots=True)

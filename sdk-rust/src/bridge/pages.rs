@@ -1,7 +1,7 @@
-//! Scans and watches that are read page by page, and the pages of groups.
+//! Scans, watches and feeds that are read page by page, and the pages of groups.
 
 use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -15,7 +15,10 @@ use futures_util::{FutureExt, StreamExt};
 use tokio::sync::Notify;
 
 use super::Answer;
-use crate::{Bucket, Change, Consistency, Context, Error, Found, Page, Scan, Scanned, Segment, Watch, deadline};
+use crate::{
+    Bucket, Change, Consistency, Context, Error, Feed, FeedChange, FeedEvent, Found, Page, Scan, Scanned, Segment,
+    Watch, deadline,
+};
 
 /// Keys in a page at most: as many as a scan reads together.
 const PAGE_KEYS_MAX: usize = 256;
@@ -96,7 +99,7 @@ pub struct ScanPages {
 
 enum State {
     Open(Box<Scan>),
-    Watching(Box<Watch>),
+    Watching(Changes),
     /// A page is being read.
     Busy,
     /// The error of a key after the page that was returned last, or the error that ended a watch.
@@ -104,6 +107,22 @@ enum State {
     Over,
     /// It was ended by its reader.
     NoMore,
+}
+
+enum Changes {
+    Watch(Box<Watch>),
+    Feed(Box<Feed>),
+}
+
+impl Bucket {
+    /// Starts a [`Feed`] on behalf of a language binding. Its pages work like those of a watch, but a delete has no
+    /// `found`, and a marker is an empty key with the marker's name as its bucket.
+    #[doc(hidden)]
+    pub fn feed_pages(&self, since: String, existing: bool, segment: Segment) -> Arc<ScanPages> {
+        let feed = Changes::Feed(Box::new(self.changes().since(&since).existing(existing).segment(segment)));
+        let timeout = self.defaults().timeout.saturating_mul(2) + WATCH_PAGE * 2;
+        Arc::new(ScanPages::new_in(State::Watching(feed), timeout, since))
+    }
 }
 
 impl ScanPages {
@@ -132,7 +151,7 @@ impl ScanPages {
             .segment(segment)
             .resync(resync);
         let timeout = bucket.defaults().timeout.saturating_mul(2) + WATCH_PAGE;
-        Self::new_in(State::Watching(Box::new(watch)), timeout, options.since)
+        Self::new_in(State::Watching(Changes::Watch(Box::new(watch))), timeout, options.since)
     }
 
     fn new_in(state: State, timeout: Duration, token: String) -> Self {
@@ -228,7 +247,7 @@ impl ScanPages {
         Ok(page)
     }
 
-    async fn next_changes(&self, watch: Box<Watch>) -> Result<Vec<Scanned>, Error> {
+    async fn next_changes(&self, watch: Changes) -> Result<Vec<Scanned>, Error> {
         // While it waits, a page has taken nothing from the watch.
         let mut ending = Ending { pages: self, state: State::Watching(watch) };
         let left = self.shown().1.clone();
@@ -238,8 +257,10 @@ impl ScanPages {
         let read = {
             let State::Watching(watch) = &mut ending.state else { return Ok(Vec::new()) };
             let page = async {
-                let page = page_of(watch).await;
-                (page, watch.token())
+                match watch {
+                    Changes::Watch(watch) => (page_of(watch).await, watch.token()),
+                    Changes::Feed(feed) => (page_of_feed(feed).await, feed.token()),
+                }
             };
             tokio::select! {
                 read = page => Some(read),
@@ -272,6 +293,24 @@ async fn page_of(watch: &mut Watch) -> Result<Vec<Scanned>, Error> {
         }
     }
     Ok(page)
+}
+
+async fn page_of_feed(feed: &mut Feed) -> Result<Vec<Scanned>, Error> {
+    if !feed.has_begun() {
+        return feed.start().await.map(|()| Vec::new());
+    }
+    let events = tokio::time::timeout(WATCH_PAGE, feed.next_batch()).await.unwrap_or(Ok(Vec::new()))?;
+    let scanned = |event: FeedEvent| {
+        let (bucket, key, found) = match event {
+            FeedEvent::Change(FeedChange { bucket, group: None, key, found }) => (bucket, key, found),
+            FeedEvent::Change(FeedChange { bucket, group: Some(group), key, found }) => {
+                (items_name(&bucket), item_key(&group, &key), found)
+            }
+            marker => (marker.kind().to_owned(), Bytes::new(), None),
+        };
+        Scanned { bucket, key, siblings: 0, value_bytes: 0, found }
+    };
+    Ok(events.into_iter().map(scanned).collect())
 }
 
 impl Change {

@@ -1,6 +1,7 @@
 //! The results of reads, writes, scans and watches as JSON, the same from the command and over HTTP.
 
 use dynamo::{ident::KeyName, operation::Sibling};
+pub use quorate::FeedEvent;
 use serde_json::{Value, json};
 
 use crate::{
@@ -98,6 +99,25 @@ pub fn change_as_json(change: &ChangeOfKey, token: &str) -> Value {
     }
     insert_clock(&mut object, change.clock);
     object
+}
+
+/// A batch of a feed's events as JSON lines, the last of which has the token.
+pub fn feed_lines(events: &[FeedEvent], token: &str) -> String {
+    let line = |(at, event): (usize, &FeedEvent)| {
+        let mut object = json!({"kind": event.kind()});
+        if let FeedEvent::Change(change) = event {
+            insert_name(&mut object, change.name());
+            if let Some(found) = &change.found {
+                object["siblings"] = found.siblings().iter().map(sibling_as_json).collect();
+                object["context"] = found.context().to_string().into();
+            }
+        }
+        if at + 1 == events.len() {
+            object["token"] = token.into();
+        }
+        object.to_string() + "\n"
+    };
+    events.iter().enumerate().map(line).collect()
 }
 
 /// The key that has changed.

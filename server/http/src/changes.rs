@@ -1,5 +1,5 @@
 //! `/v1/buckets/BUCKET/changes`: the changes of a bucket, or the same for a group, as JSON lines, as they happen. The last line
-//! says where to continue; a list without it was cut off.
+//! says where to continue; a list without it was cut off. `/v1/buckets/BUCKET/feed` is the same for the change feed.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -25,8 +25,8 @@ use super::{
     streaming::{error_line, lines_response},
 };
 use admin::{
-    client::{ClusterConnection, Marker, Watch},
-    kv::change_as_json,
+    client::{ClusterConnection, Error, Marker, Watch},
+    kv::{FeedEvent, change_as_json, feed_lines},
 };
 
 /// How long a request waits for changes, unless it says so. Proxies break connections that are silent for longer.
@@ -61,15 +61,53 @@ pub(super) async fn watch(
     let watch = scope.group().map_or_else(|| bucket.watch(), |group| bucket.group(group).watch());
     let mut watch = watch.prefix(parameters.prefix).segment(parameters.segment).since(&since).resync(parameters.resync);
     // An error before the first change has a status of its own.
-    watch.start().await.map_err(|error| match error.code() {
-        // The token is of another cluster, and will never work.
-        "wrong_cluster" => Problem::of(&error).with_status(StatusCode::GONE),
-        _ => Problem::of(&error),
-    })?;
+    watch.start().await.map_err(refusal)?;
     let until = Instant::now() + parameters.timeout.unwrap_or(WAIT).min(WAIT_MAX);
     let (left, stopped) = (parameters.limit.unwrap_or(usize::MAX), gateway.stopped.clone());
     let lines = lines(Watching { watch, until, left, is_listing: false, stopped, _session: session });
     Ok(lines_response(Body::from_stream(lines.map(|line| Ok::<_, Infallible>(Bytes::from(line))))))
+}
+
+pub(super) async fn feed(
+    State(gateway): State<Arc<Gateway>>,
+    Extension(origin): Extension<Arc<Origin>>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response<Body>, Problem> {
+    let Parameters { since, existing, follow, timeout, segment, .. } =
+        Parameters::of(&uri, &["since", "existing", "follow", "timeout", "segment"])?;
+    let name = Scope::routed(&uri)?.bucket()?;
+    let session = gateway.session(&origin, &headers).await?;
+    let feed = session.whole_bucket(&name).changes().segment(segment);
+    let mut feed = feed.since(&since.unwrap_or_default()).existing(existing.unwrap_or(true));
+    feed.start().await.map_err(refusal)?;
+    let until = Instant::now() + timeout.unwrap_or(WAIT).min(WAIT_MAX);
+    // The session keeps the client from counting as idle.
+    let chunks = stream::unfold(Some((feed, gateway.stopped.clone(), session)), move |open| async move {
+        let (mut feed, mut stopped, session) = open?;
+        let batch = tokio::select! {
+            batch = timeout_at(until, feed.next_batch()) => batch.unwrap_or(Ok(Vec::new())),
+            _ = stopped.wait_for(|is_stopped| *is_stopped) => Ok(Vec::new()),
+        };
+        let events = match batch {
+            Ok(events) => events,
+            Err(error) => return Some((error_line(&Problem::of(&error)), None)),
+        };
+        let lines = feed_lines(&events, &feed.token());
+        Some(match events.last() {
+            Some(last) if follow || *last != FeedEvent::CaughtUp => (lines, Some((feed, stopped, session))),
+            _ => (format!("{lines}{}\n", json!({"next": feed.token()})), None),
+        })
+    });
+    Ok(lines_response(Body::from_stream(chunks.map(|lines| Ok::<_, Infallible>(Bytes::from(lines))))))
+}
+
+fn refusal(error: Error) -> Problem {
+    match error.code() {
+        // The token is of another cluster, and will never work.
+        "wrong_cluster" => Problem::of(&error).with_status(StatusCode::GONE),
+        _ => Problem::of(&error),
+    }
 }
 
 fn lines(watching: Watching) -> impl Stream<Item = String> + Send {

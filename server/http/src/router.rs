@@ -65,6 +65,7 @@ fn routes() -> Vec<Route> {
     vec![
         ("get", "/v1/buckets/{bucket}/keys", get(listing::list)),
         ("get", "/v1/buckets/{bucket}/changes", get(changes::watch)),
+        ("get", "/v1/buckets/{bucket}/feed", get(changes::feed)),
         ("get", "/v1/buckets/{bucket}/groups/{group}/keys", get(listing::list_group)),
         ("get", "/v1/buckets/{bucket}/groups/{group}/changes", get(changes::watch)),
         ("get", "/v1/buckets/{bucket}/groups/{group}/count", get(groups::serve)),
@@ -329,7 +330,7 @@ async fn has_route(connection: &Connection, head: &Parts) -> bool {
 
 /// The path of a list or a watch.
 fn streamed(path: &str) -> Option<Scope<'_>> {
-    Scope::of(path).filter(|scope| matches!(scope.rest, "keys" | "changes"))
+    Scope::of(path).filter(|scope| matches!(scope.rest, "keys" | "changes" | "feed"))
 }
 
 /// Counts a complete response until it is sent. Over HTTP/2 it does not wait for memory: hundreds could wait on one connection.

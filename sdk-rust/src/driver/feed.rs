@@ -1,0 +1,59 @@
+//! The calls of a change feed. They bypass the engine's routing and retries, because each must reach one given node.
+
+use std::{rc::Rc, time::Duration};
+
+use dynamo::{
+    feed::log::{Page, Request},
+    ident::NodeId,
+    operation::{Operation, Reply},
+};
+use schema::convert::{self, ReplyHeader};
+
+use super::{Driver, jobs::connection_lost};
+use crate::Error;
+
+impl Driver {
+    pub(crate) async fn feed_page(
+        self: Rc<Self>,
+        node: NodeId,
+        request: Request,
+        timeout: Duration,
+    ) -> Result<Page, Error> {
+        let budget = timeout + Duration::from_millis(request.wait_ms.into());
+        let page = self.within(budget, async {
+            let mut call = self.capabilities(node).await?.kv.feed_request();
+            let mut wire = call.get().init_request();
+            self.header(budget).encode(wire.reborrow().init_header());
+            convert::encode_feed_request(wire, &request);
+            let response = call.send().promise.await.map_err(|error| match error.kind {
+                capnp::ErrorKind::Unimplemented => {
+                    Error::unsupported("a node is too old to support change feeds; upgrade all nodes")
+                }
+                _ => connection_lost(error),
+            })?;
+            let reply = response.get().and_then(|results| results.get_reply()).map_err(connection_lost)?;
+            Ok((ReplyHeader::decode(reply.get_header()), convert::decode_feed_page(reply)))
+        });
+        self.page_of(node, page.await).map_err(|failure| failure.error)
+    }
+
+    pub(crate) async fn read_at(
+        self: Rc<Self>,
+        node: NodeId,
+        gets: Vec<Operation>,
+        budget: Duration,
+    ) -> Result<Vec<Reply>, Error> {
+        let replies = self.within(budget, async {
+            let mut call = self.capabilities(node).await?.kv.execute_request();
+            let mut wire = call.get().init_request();
+            // The node gives up first, so that one slow key does not cost the results of the others.
+            self.header(budget * 3 / 4).encode(wire.reborrow().init_header());
+            convert::encode_operations(wire.init_operations(gets.len() as u32), &gets);
+            let response = call.send().promise.await.map_err(connection_lost)?;
+            let reply = response.get().and_then(|results| results.get_reply()).map_err(connection_lost)?;
+            let results = reply.get_results().map_err(connection_lost)?;
+            Ok((ReplyHeader::decode(reply.get_header()), convert::decode_replies(results, gets.len())))
+        });
+        self.page_of(node, replies.await).map_err(|failure| failure.error)
+    }
+}
