@@ -140,7 +140,10 @@ async fn keep_log(connection: &ClusterConnection, every: Option<Duration>, obser
     let retention_ms = (every.unwrap_or_default() + LOG_MARGIN).as_millis() as u64;
     match backup::apply(connection, &BackupAction::KeepLog { retention_ms, is_explicit: every.is_some() }).await {
         Ok(report) if report.has_enabled_log => {
-            observer.note("enabled the change log for all buckets, so that increments read only the changed keys");
+            observer.note(
+                "enabled the change log for all buckets, so that increments read only the changed keys; \
+                 `quorate bucket set '*' --feed off` disables it",
+            );
         }
         Err(error) if every.is_some() => {
             observer.note(&format!("can't enable the change log, so increments may read all keys: {error}"));

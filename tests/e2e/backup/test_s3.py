@@ -73,4 +73,5 @@ def test_a_wrong_location_or_missing_credentials_are_explained(tmp_path):
     assert "expected s3://" in command.run("backup list s3:/backups", code=2)
     assert "add a unit" in command.run("backup prune --keep-within 30", tmp_path, code=2)
     assert "not a supported" in command.run("backup list ftp://backups", code=2)
+    assert "HOST:PATH" in command.run("backup list user@localhost:/backups", code=2)
     assert "can't use the folder" in command.run("backup list", tmp_path / "missing", code=1)

@@ -1,0 +1,100 @@
+"""Repeated backups: increments from the change log, damage, pruning, and clusters that share a location."""
+
+import json
+import os
+import pty
+import subprocess
+
+import pytest
+from backups import Command, metric
+from cluster import Cluster, binary
+
+
+def warnings_of(command, line, folder):
+    with command.start(line, folder) as process:
+        err = process.communicate()[1]
+    assert process.returncode == 0, err
+    return err
+
+
+@pytest.mark.long
+def test_increments_from_the_log_follow_drops_crashes_and_gaps(tmp_path):
+    with Cluster(3) as old:
+        command = Command(old)
+        command.fill(4000, value_bytes=2000)
+        command("bucket create seats --conflict-rule strong")
+        command("kv put key value --bucket dropped --level all")
+        with command.start("backup create --every 1s --keep 1", tmp_path) as schedule:
+            try:
+                assert [json.loads(schedule.stdout.readline())["from_log"] for _ in range(2)] == [False, True]
+            finally:
+                schedule.terminate()
+        assert schedule.returncode == 0
+        command("bucket set * --feed off")
+        command("kv put unlogged value --level all")
+        assert not any(command("backup create", tmp_path)["from_log"] for _ in range(2))
+        command("bucket set * --feed 1h")
+        assert not command("backup create", tmp_path)["from_log"]
+        for line in ("bucket drop dropped --yes", "kv put 1a ann --bucket seats", "kv delete 7 --level quorum"):
+            command(line)
+            assert command("backup create", tmp_path)["from_log"]
+        old.nodes[0].kill()
+        # More than a page of one partition.
+        items = [json.dumps({"group": "big", "key": str(key), "value": "v" * 400_000}) for key in range(5)]
+        command.run("kv load - --level quorum", stdin="\n".join(items))
+        assert command("backup create", tmp_path)["from_log"]
+        old.nodes[0].start()
+        old.nodes[0].wait_for_peers(2)
+        assert command("backup create", tmp_path)["from_log"]
+        expected = command.dump()
+    command("backup prune --keep-hourly 1", tmp_path)
+    with Cluster(1) as new:
+        Command(new)("backup restore", tmp_path)
+        assert Command(new).dump() == expected
+
+
+def test_damage_is_replaced_and_a_restored_copy_yields_to_its_original(tmp_path):
+    with Cluster(1) as first, Cluster(1) as second:
+        original, copy = Command(first), Command(second)
+        original.fill(20)
+        original("backup create", tmp_path)
+        assert metric(first.nodes[0], "quorate_backup_damaged") == 0
+        file = max(tmp_path.glob("segments/*"))
+        file.write_bytes(file.read_bytes()[:-8] + bytes(8))
+        assert file.name in warnings_of(original, "backup create", tmp_path)
+        assert original("backup create", tmp_path)["from_log"]
+        assert metric(first.nodes[0], "quorate_backup_damaged") == 1
+        assert copy("backup restore", tmp_path)["keys"] == 20
+
+        for command in (copy, original):
+            assert "superseded" in warnings_of(command, "backup create", tmp_path)
+        assert "restored copy" in copy.run("backup create", tmp_path, code=8)
+        copy("backup create --full", tmp_path)
+        copy("backup create", tmp_path)
+        assert "restored copy" in original.run("backup create", tmp_path, code=8)
+
+
+@pytest.mark.long
+def test_a_promoted_region_continues_the_backups(tmp_path):
+    with Cluster(1) as first, Cluster(1) as second:
+        eu, us = Command(first), Command(second)
+        eu.fill(20)
+        eu("backup create", tmp_path / "eu")
+        us("backup create", tmp_path / "us")
+        eu(f"region add us {second.endpoints} --this-region eu")
+        eu("region promote us")
+        for command, folder in ((us, "eu"), (us, "us"), (eu, "eu")):
+            created = command("backup create", tmp_path / folder)
+            assert (created["incremental"], created["from_log"], created["records"]) == (True, False, 20)
+
+
+def test_a_short_retention_is_confirmed_only_on_a_terminal(tmp_path):
+    assert "means minutes" in warnings_of(Command(), "backup prune --keep-within 1m", tmp_path)
+    assert "cutoff" in Command(QUORATE_OUTPUT="table").run("backup prune --keep-within 1mo", tmp_path)
+    keyboard, terminal = pty.openpty()
+    for answer, code in ((b"n\n", 2), (b"y\n", 0)):
+        os.write(keyboard, answer)
+        line = [binary(), "backup", "prune", tmp_path, "--keep-within", "1m"]
+        assert subprocess.run(line, env={}, stdin=terminal, stderr=terminal, check=False).returncode == code
+    os.close(keyboard)
+    os.close(terminal)
