@@ -128,7 +128,8 @@ export class ReplicatedMap<T = Json> {
   edit(changes: MapChanges<T>, options?: PutManyOptions): Promise<Stored> {
     return this.#key.edit(options, () => {
       MAP_CHANGES.check(changes);
-      const [puts, increments] = [fieldsOf('put', changes.put), fieldsOf('increment', changes.increment)];
+      const puts = fieldsOf<T>('put', changes.put);
+      const increments = fieldsOf<number | bigint>('increment', changes.increment);
       return [
         ...editsOf(Change.Remove, 'field', changes.remove ?? []),
         ...puts.map(([field, value]): Edit => [Change.Put, field, stringifyJson(value)]),

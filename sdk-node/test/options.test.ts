@@ -41,7 +41,10 @@ it('an option is refused if ignoring it would change the result', async () => {
     [(options) => db.putMany([{ key: 'refused', value: 'a', ...(options as object) }]), { ttl: 60 }],
     [(options) => db.deleteMany(['refused'], options), { context }],
     [(options) => db.update('refused', () => 'a', options), expiry],
-    [(options) => strong.increment('refused', 1, options), expiry],
+    [(options) => strong.increment('refused', 1, options), { ...expiry, min: 0 }],
+    [(options) => db.counter('refused').add(-1, options), { minimum: 0, maximum: 5 }],
+    [(changes) => db.map('refused').edit(changes), { set: { a: 1 }, ttlMs: 60 }],
+    [(options) => db.expire('refused', 60, options), { NX: true }],
     [(options) => strong.lock('refused', { ttlMs: 60, ...(options as object) }), { wait: 5, auto_renew: true }],
     [(options) => db.scan(options), { reverse: true, keyPrefix: 'a' }],
     [(options) => db.group('g').list(options), { from: 'a', cursor: 'a', desc: true }],
@@ -148,4 +151,10 @@ it('trim and clear delete nothing if an argument is wrong', async () => {
     await assert.rejects(ranking.clear(wrong(options)), TypeError);
   }
   assert.deepEqual(await ranking.top(10, { bigint: true }), [['tea', 1n]]);
+});
+
+it('handles refuse a TTL instead of ignoring it', () => {
+  for (const handle of [db.counter, db.set, db.map, db.group, db.ranking]) {
+    assert.throws(() => Reflect.apply(handle, db, ['key', { ttlMs: 60 }]), TypeError);
+  }
 });

@@ -160,6 +160,35 @@ def test_updates_and_touches_are_refused_until_finalization(release):
         assert operator.run("kv", "counter", "get", "a").strip() == "2"
 
 
+def test_bounds_and_expire_hold_at_every_step_of_an_upgrade():
+    with Cluster(nodes=3, program=THIRD) as cluster, quorate.connect(cluster.endpoints, timeout=60) as db:
+        operator = Operator(cluster)
+        operator.wait_until_connected()
+        stock = db.ensure_bucket("stock", conflict_rule="strong")
+
+        def check():
+            for key in "abcdef":
+                stock.put(key, "3")
+                assert stock.increment(key, -2, minimum=0) == 1
+                with pytest.raises(quorate.ConflictError, match="minimum"):
+                    stock.increment(key, -2, minimum=0)
+                assert stock.get_value(key) == b"1"
+                db.counter(key).add(level="quorum")
+                for bucket, ttl in ((stock, 600), (stock, None), (db, 600), (db, None)):
+                    assert bucket.expire(key, ttl)
+                    assert bool(bucket.get(key, level="quorum").expires_at) == bool(ttl)
+
+        check()
+        for node in cluster.nodes:
+            node.stop()
+            node.program = None
+            node.start()
+            operator.wait_until_connected()
+            check()
+        operator.run("upgrade", "finalize")
+        check()
+
+
 def add_user(operator, name, *rights):
     """Returns the token when every node accepts it."""
     token, own = operator.ask("auth", "add", name, *rights)["token"], operator.token
