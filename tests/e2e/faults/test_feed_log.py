@@ -57,7 +57,7 @@ class Mirror:
                 elif event.kind == "delete":
                     self.values.pop(event.key, None)
             self.token = feed.token
-        stored = {key: found.value for key, found in self.bucket.items()}
+        stored = {entry.key: entry.found.value for entry in self.bucket.scan(values=True)}
         assert not self.values.items() ^ stored.items()
         return resets
 
@@ -83,6 +83,12 @@ def restart(ring: Region, skew_seconds: int = 0) -> None:
     for node in ring.nodes:
         node.wait()
         node.wait_for_peers(len(ring.nodes) - 1)
+
+
+def begin_join(ring: Region) -> None:
+    ring.cluster.add_node().wait_for_log("staged to join")
+    plan = json.loads(ring.run("ring plan --output json"))["plan"]
+    ring.run(f"ring commit --epoch {plan['epoch']} --plan {plan['hash']}")
 
 
 def skewed_clock(folder: Path, seconds: int) -> str:
@@ -113,11 +119,9 @@ def test_a_consumer_resumes_after_many_writes_sigkill_a_join_and_a_promotion(wor
     us.revive()
     mirror.write(quarters[1], WRITES // 2)
 
-    eu.cluster.add_node().wait_for_log("staged to join")
-    plan = json.loads(eu.run("ring plan --output json"))["plan"]
-    eu.run(f"ring commit --epoch {plan['epoch']} --plan {plan['hash']}")
+    begin_join(eu)
     mirror.write(quarters[2], WRITES // 2)
-    eu.run("ring wait")
+    eu.run("ring transfers --wait")
     wait_for_replication(eu)
 
     eu.run("region promote us")
@@ -137,10 +141,8 @@ def test_a_token_survives_compaction_and_more_layouts_than_a_node_usually_keeps(
     mirror = Mirror(ring)
     mirror.write(range(1_000), 1_000)
     ring.run("node compact n1")
-    ring.cluster.add_node().wait_for_log("staged to join")
-    plan = json.loads(ring.run("ring plan --output json"))["plan"]
-    ring.run(f"ring commit --epoch {plan['epoch']} --plan {plan['hash']}")
-    ring.run("ring wait")
+    begin_join(ring)
+    ring.run("ring transfers --wait")
     for number in range(40):
         ring.db.ensure_bucket(f"other{number}", conflict_rule="lww")
     restart(ring)
