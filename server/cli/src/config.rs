@@ -8,6 +8,11 @@ use daemon::{
     config::{Source, default_file},
 };
 
+use crate::{
+    exit::{CommandError, Exit, conclude},
+    output,
+};
+
 /// The exit code of a wrong configuration or command line; nothing was attempted.
 pub(super) const EXIT_CONFIGURATION: u8 = 2;
 
@@ -25,10 +30,7 @@ pub enum Config {
 impl Config {
     pub fn run(self) -> ExitCode {
         match self {
-            Self::Default => {
-                print!("{}", default_file());
-                ExitCode::SUCCESS
-            }
+            Self::Default => print(default_file().trim_end()),
             // Environment variables are left out: only the file is checked.
             Self::Check { file } => {
                 let mut notes = Vec::new();
@@ -42,8 +44,7 @@ impl Config {
                         if !findings.errors.is_empty() {
                             return ExitCode::from(EXIT_CONFIGURATION);
                         }
-                        println!("{}: valid; node {} of {}", file.display(), config.name, config.members().len());
-                        ExitCode::SUCCESS
+                        print(&format!("{}: valid; node {} of {}", file.display(), config.name, config.members().len()))
                     }
                     Err(error) => {
                         eprintln!("quorate: {error}");
@@ -53,4 +54,8 @@ impl Config {
             }
         }
     }
+}
+
+fn print(text: &str) -> ExitCode {
+    conclude(output::print_line(text).map(|()| Exit::Done).map_err(CommandError::from))
 }

@@ -1,6 +1,19 @@
 //! The `quorate` command: its subcommands. Each has a module of its own below this one, whose `run` returns an exit
 //! code; scripts rely on the meaning of the codes.
 
+#![deny(clippy::print_stdout)]
+
+/// Replaces the standard macro, which panics if standard error is a closed pipe.
+macro_rules! eprint {
+    ($($text:tt)*) => { $crate::print_error(format_args!($($text)*)) };
+}
+
+/// The same with a line end.
+macro_rules! eprintln {
+    () => { eprint!("\n") };
+    ($($text:tt)*) => { eprint!("{}\n", format_args!($($text)*)) };
+}
+
 pub mod arguments;
 pub mod auth;
 pub mod autopilot;
@@ -36,7 +49,12 @@ pub mod upgrade;
 pub mod url;
 mod user_session;
 
-use std::{process::ExitCode, sync::LazyLock};
+use std::{
+    fmt,
+    io::{self, Write},
+    process::ExitCode,
+    sync::LazyLock,
+};
 
 use clap::{Parser, Subcommand};
 
@@ -161,4 +179,9 @@ impl Cli {
             Command::Completions(completions) => conclude(completions.run()),
         }
     }
+}
+
+fn print_error(text: fmt::Arguments<'_>) {
+    // There is nowhere left to report a failure.
+    let _ = io::stderr().write_fmt(text);
 }
