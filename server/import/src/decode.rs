@@ -17,18 +17,17 @@ const READ_BYTES: usize = 256 << 10;
 /// The most bytes that are needed to recognise a kind of file: no signature here is longer.
 const SIGNATURE_BYTES: usize = 16;
 
+const RDB_ADVICE: &str = "serve it with `redis-server --bind 127.0.0.1 --port 6390 --save '' --dir DIRECTORY \
+    --dbfilename dump.rdb` (or valkey-server), then run `quorate kv load redis://127.0.0.1:6390`";
+
+pub(crate) const REPLAY_ADVICE: &str =
+    "replay it into an empty server with `redis-cli --pipe < FILE`, then run `quorate kv load redis://HOST:PORT`";
+
 /// The beginnings of files without text, what they are, and how to get their records.
-const SIGNATURES: [(&[u8], &str, &str); 14] = [
-    (
-        b"REDIS",
-        "a Redis snapshot (RDB)",
-        "export the data as JSON lines with redis-dump (https://github.com/delano/redis-dump)",
-    ),
-    (
-        b"*",
-        "a Redis append-only file (AOF)",
-        "export the data as JSON lines with redis-dump (https://github.com/delano/redis-dump)",
-    ),
+const SIGNATURES: [(&[u8], &str, &str); 15] = [
+    (b"REDIS", "a Redis snapshot (RDB)", RDB_ADVICE),
+    (b"VALKEY0", "a Valkey snapshot (RDB)", RDB_ADVICE),
+    (b"*", "a Redis append-only file (AOF)", REPLAY_ADVICE),
     (b"PK\x03\x04", "a ZIP archive or an Excel workbook", "unzip it, or save the sheet as \"CSV UTF-8\""),
     (b"\xd0\xcf\x11\xe0", "a legacy Excel workbook", "save the sheet as \"CSV UTF-8\""),
     (b"BZh", "compressed with bzip2", "bzcat FILE | quorate kv load -"),

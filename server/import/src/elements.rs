@@ -1,11 +1,11 @@
 //! Reads records that are not separated by lines: elements of an array, objects written over several lines, and the
-//! fields of one object whose names are the keys. Reading may begin before or after any element.
+//! fields of one object whose names are the keys.
 
 use std::io::{self, BufRead};
 
 use serde_json::value::RawValue;
 
-use crate::{Line, Options, Position, RECORD_BYTES_MAX, Record, Refusal, json, layout};
+use crate::{Line, Options, Origin, Position, RECORD_BYTES_MAX, Record, Refusal, json, layout};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Container {
@@ -27,13 +27,14 @@ pub(crate) struct Elements<R> {
     options: Options,
     buffer: Vec<u8>,
     is_over: bool,
+    pub(crate) origin: Origin,
 }
 
 impl<R: BufRead> Elements<R> {
     /// Reads from `input`, whose next byte is the one after `place`.
     pub(crate) fn new(input: R, place: Position, container: Container, options: Options) -> Self {
         let place = Position { line: place.line.max(1), ..place };
-        Self { input, place, container, options, buffer: Vec::new(), is_over: false }
+        Self { input, place, container, options, buffer: Vec::new(), is_over: false, origin: Origin::default() }
     }
 
     pub(crate) fn advance(&mut self) -> Result<Option<(Position, Line)>, Refusal> {
@@ -55,7 +56,7 @@ impl<R: BufRead> Elements<R> {
             Container::Object => self.member()?,
             Container::Sequence | Container::Array | Container::Field => {
                 self.value()?;
-                Record::read(&self.buffer, &self.options)
+                Record::read_with_origin(&self.buffer, &self.options, &mut self.origin)
             }
         };
         let line = match element {

@@ -2,17 +2,19 @@
 //! (`etcdctl get -w json`) and Consul (`consul kv export`, its HTTP API). Each object is recognised by fields that
 //! Quorate's records do not have.
 //!
-//! Base64 in an export is stored decoded. Data that a record can't hold is refused, not dropped.
+//! Base64 in an export is stored decoded, except inside JSON. Data that a record can't hold is refused, not dropped.
 
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use dynamo::operation::value_hash;
 use serde_json::value::RawValue;
 
 use crate::{
-    Options,
+    Options, Origin,
     json::{self, Members, Outline},
     record::{self, Record, Value},
+    sort_key,
 };
 
 const ATTRIBUTE_TYPES: [&str; 10] = ["S", "N", "B", "BOOL", "NULL", "M", "L", "SS", "NS", "BS"];
@@ -20,18 +22,24 @@ const ATTRIBUTE_TYPES: [&str; 10] = ["S", "N", "B", "BOOL", "NULL", "M", "L", "S
 /// The types of values in Redis, as exports name them.
 const REDIS_TYPES: [&str; 7] = ["string", "hash", "list", "set", "zset", "stream", "ReJSON-RL"];
 
+/// DynamoDB does not delete an item whose TTL is further in the past than five years.
+const TTL_AGE_MAX_MS: u64 = 1_826 * 86_400_000;
+
+const REDIS_DUMP_NOTE: &str = "redis-dump's hashes, sets, lists and sorted sets are stored as JSON text, and its TTLs \
+    restart now; `quorate kv load redis://HOST` keeps types and expiry times";
+
 /// Reads an object that another store has exported; `None` if it is none.
-pub(crate) fn read(members: &Members<'_>, options: &Options) -> Option<Result<Record, String>> {
+pub(crate) fn read(members: &Members<'_>, options: &Options, origin: &mut Origin) -> Option<Result<Record, String>> {
     let has = |name: &str| members.iter().any(|(field, _)| field == name);
     let field = |name: &str| members.iter().find(|(field, _)| field == name).map(|(_, raw)| *raw);
     if let [(only, raw)] = members.as_slice()
         && matches!(only.as_ref(), "Item" | "PutRequest")
     {
         let inner = json::members(raw.get().as_bytes()).ok()?;
-        return if only == "Item" { Some(item(&inner, options)) } else { read(&inner, options) };
+        return if only == "Item" { Some(item(&inner, options, origin)) } else { read(&inner, options, origin) };
     }
     if !members.is_empty() && members.iter().all(|(_, raw)| attribute(raw).is_some()) {
-        return Some(item(members, options));
+        return Some(item(members, options, origin));
     }
     if has("key") && (has("create_revision") || has("mod_revision")) {
         return Some(etcd(field));
@@ -44,12 +52,21 @@ pub(crate) fn read(members: &Members<'_>, options: &Options) -> Option<Result<Re
         return Some(consul(field("key")?, field("value"), field("flags")));
     }
     let kind = field("type").and_then(json::string).filter(|kind| REDIS_TYPES.contains(&kind.as_str()));
-    (has("key") && has("value") && kind.is_some()).then(|| redis(field))
+    (has("key") && has("value") && kind.is_some()).then(|| {
+        let record = redis(field)?;
+        let is_exact = kind.as_deref() == Some("string") && record.values[0].expires_unix_ms.is_none();
+        origin.note = (!is_exact).then(|| REDIS_DUMP_NOTE.into());
+        Ok(record)
+    })
+}
+
+pub(crate) fn digest(bytes: &[u8]) -> u64 {
+    value_hash(bytes) as u64
 }
 
 /// Whether an object looks like an export of another store, even if it is invalid.
 pub(crate) fn is_read(text: &[u8], options: &Options) -> bool {
-    json::members(text).is_ok_and(|members| read(&members, options).is_some())
+    json::members(text).is_ok_and(|members| read(&members, options, &mut Origin::default()).is_some())
 }
 
 /// redis-dump writes `{"db":0,"key":"a","ttl":-1,"type":"string","value":"x","size":1}`, with the rest of its time in seconds. Other tools
@@ -78,7 +95,7 @@ fn redis<'a>(field: impl Fn(&str) -> Option<&'a RawValue>) -> Result<Record, Str
     Record::checked(None, key.into(), vec![Value { bytes, expires_unix_ms }])
 }
 
-fn now_unix_ms() -> u64 {
+pub(crate) fn now_unix_ms() -> u64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
@@ -106,7 +123,7 @@ fn consul(key: &RawValue, value: Option<&RawValue>, flags: Option<&RawValue>) ->
 }
 
 /// An item of DynamoDB. Its key is one of its attributes, and exports do not say which.
-fn item(attributes: &Members<'_>, options: &Options) -> Result<Record, String> {
+fn item(attributes: &Members<'_>, options: &Options, origin: &mut Origin) -> Result<Record, String> {
     let field = |wanted: &str| {
         let found = attributes.iter().find(|(name, _)| name == wanted).and_then(|(_, raw)| attribute(raw));
         found.ok_or_else(|| format!("the attribute `{wanted}` is missing"))
@@ -114,15 +131,46 @@ fn item(attributes: &Members<'_>, options: &Options) -> Result<Record, String> {
     let Some(key) = &options.key_field else {
         return Err("this is a DynamoDB item; specify its key attribute with --key-field".into());
     };
-    let key = scalar(field(key)?)?.ok_or("the key is not a string, number or binary attribute")?;
+    // A binary partition key stays in base64, because the name of a group can't contain a zero byte.
+    let group = options.group_field.as_deref().map(field).transpose()?.map(|(_, content)| json::string(content));
+    let group = group.map(|name| name.ok_or("the group is not a string, number or binary attribute")).transpose()?;
+    let key = match field(key)? {
+        number @ ("N", _) if group.is_some() => sort_key::of_number(&plain(number)?)?.into(),
+        other => scalar(other)?.ok_or("the key is not a string, number or binary attribute")?,
+    };
+    let whole = object(attributes)?;
+    origin.digest = Some(digest(whole.as_bytes()));
     let value = match &options.value_field {
         Some(value) => {
             let value = field(value)?;
             scalar(value)?.map_or_else(|| plain(value).map(Bytes::from), Ok)?
         }
-        None => object(attributes)?.into(),
+        None => whole.into(),
     };
-    Record::checked(None, key, vec![value.into()])
+    let expires_unix_ms = item_expiry(attributes, options, &mut origin.note);
+    Record::checked(None, key, vec![Value { bytes: value, expires_unix_ms }])?.in_group(group.map(Bytes::from))
+}
+
+/// When DynamoDB would delete an item. It keeps those whose TTL attribute is invalid.
+fn item_expiry(attributes: &Members<'_>, options: &Options, note: &mut Option<String>) -> Option<u64> {
+    let is_ttl =
+        |name: &str| options.expires_field.as_ref().map_or_else(|| record::is_time_to_live(name), |it| it == name);
+    let (name, raw) = attributes.iter().find(|(name, _)| is_ttl(name))?;
+    let seconds = attribute(raw).filter(|(kind, _)| *kind == "N").and_then(|(_, content)| json::string(content));
+    if options.expires_field.is_none() {
+        *note =
+            seconds.map(|_| format!("the items will not expire; if `{name}` is their TTL, add --expires-field {name}"));
+        return None;
+    }
+    let time = seconds.and_then(|seconds| record::expiry_in_seconds(&seconds).ok()?);
+    let time = time.filter(|time| time + TTL_AGE_MAX_MS > now_unix_ms());
+    *note = time.is_none().then(|| {
+        format!(
+            "as in DynamoDB, items do not expire if `{name}` is not a number of seconds since 1970, or is more than \
+             five years old"
+        )
+    });
+    time
 }
 
 fn attribute(raw: &RawValue) -> Option<(&'static str, &RawValue)> {
@@ -143,16 +191,16 @@ fn scalar((kind, content): (&str, &RawValue)) -> Result<Option<Bytes>, String> {
     }
 }
 
-/// An attribute as ordinary JSON.
+/// An attribute as ordinary JSON. Binary data stays in base64.
 fn plain((kind, content): (&str, &RawValue)) -> Result<String, String> {
     let texts = || {
         serde_json::from_str::<Vec<String>>(content.get()).map_err(|_| "a set contains an element that is not a string")
     };
     match kind {
-        "S" | "BOOL" => json::compact(content.get()),
+        "S" | "B" | "BOOL" => json::compact(content.get()),
         "N" => json::string(content).ok_or_else(|| "a number attribute is not encoded as a string".into()),
         "NULL" => Ok("null".into()),
-        "SS" => Ok(format!("[{}]", texts()?.iter().map(|text| json::quote(text)).collect::<Vec<_>>().join(","))),
+        "SS" | "BS" => Ok(format!("[{}]", texts()?.iter().map(|text| json::quote(text)).collect::<Vec<_>>().join(","))),
         "NS" => Ok(format!("[{}]", texts()?.join(","))),
         "M" => object(&json::members(content.get().as_bytes()).map_err(|_| "malformed map")?),
         "L" => {
@@ -161,10 +209,7 @@ fn plain((kind, content): (&str, &RawValue)) -> Result<String, String> {
                 list.into_iter().map(|raw| plain(attribute(raw).ok_or("malformed list")?)).collect();
             Ok(format!("[{}]", items?.join(",")))
         }
-        _ => Err(
-            "the item has binary attributes, which can't be stored as JSON; choose one attribute with --value-field"
-                .into(),
-        ),
+        _ => Err(format!("unknown attribute type {kind}")),
     }
 }
 

@@ -1,9 +1,12 @@
 //! An input from its first byte to its last record: its encoding and layout, and its records one by one.
 
-use std::io::{BufRead, BufReader, Cursor, Read};
+use std::{
+    io::{BufRead, BufReader, Cursor, Read},
+    mem,
+};
 
 use crate::{
-    Line, Options, Position, Refusal, decode,
+    Line, Options, Origin, Position, Refusal, decode,
     elements::Elements,
     layout::{self, Layout},
     lines::Lines,
@@ -59,22 +62,24 @@ impl Input {
         Ok(Self { text: Box::new(text), plan })
     }
 
-    /// How it is read, for reading the same input again.
     pub fn plan(&self) -> &Plan {
         &self.plan
     }
 
-    /// Its records, from the beginning, or from after `resumed`; everything before that is skipped.
-    pub fn records(mut self, resumed: Option<Position>) -> Result<Records, Refusal> {
-        let from = resumed.filter(|place| place.end_offset > 0).unwrap_or(self.plan.start);
-        decode::skip(&mut self.text, from.end_offset)?;
-        Ok(self.plan.records(self.text, from))
+    pub fn records(self) -> Result<Records, Refusal> {
+        let Self { mut text, plan: Plan { layout, start, options, .. } } = self;
+        decode::skip(&mut text, start.end_offset)?;
+        Ok(Records(match layout {
+            Layout::Lines => Kind::Lines(Lines::new(text, start, options)),
+            Layout::Elements(container) => Kind::Elements(Elements::new(text, start, container, options)),
+            Layout::Table(columns) => Kind::Table(Table::new(text, start, columns, options)),
+        }))
     }
 }
 
 impl Plan {
-    /// Whether offsets are those of the input itself, so that reading may begin in the middle of it.
-    pub fn is_seekable(&self) -> bool {
+    /// Whether offsets are those of the input itself.
+    pub fn is_plain(&self) -> bool {
         self.undone.is_empty()
     }
 
@@ -84,17 +89,6 @@ impl Plan {
         parts.extend(self.remark.clone());
         parts.extend(self.layout.name());
         (!parts.is_empty()).then(|| parts.join(", "))
-    }
-
-    /// The records of a text whose next byte is the one after `from`.
-    pub fn records(&self, text: impl BufRead + Send + 'static, from: Position) -> Records {
-        let text: Box<dyn BufRead + Send> = Box::new(text);
-        let options = self.options.clone();
-        Records(match &self.layout {
-            Layout::Lines => Kind::Lines(Lines::new(text, from, options)),
-            Layout::Elements(container) => Kind::Elements(Elements::new(text, from, *container, options)),
-            Layout::Table(columns) => Kind::Table(Table::new(text, from, columns.clone(), options)),
-        })
     }
 }
 
@@ -113,6 +107,15 @@ impl Records {
             Kind::Lines(lines) => Ok(lines.advance()?),
             Kind::Elements(elements) => elements.advance(),
             Kind::Table(table) => table.advance(),
+        }
+    }
+
+    /// The origin of the line that was just read. Call it after every line.
+    pub fn take_origin(&mut self) -> Origin {
+        match &mut self.0 {
+            Kind::Lines(lines) => mem::take(&mut lines.origin),
+            Kind::Elements(elements) => mem::take(&mut elements.origin),
+            Kind::Table(_) => Origin::default(),
         }
     }
 }

@@ -3,7 +3,7 @@
 //! however many lines follow.
 
 use crate::{
-    Options, Position, Refusal,
+    GROUP_ADVICE, Options, Position, Refusal, decode,
     elements::Container,
     exports,
     json::Outline,
@@ -285,7 +285,8 @@ fn check_item(text: &[u8], options: &Options) -> Result<(), Refusal> {
     match exports::item_attributes(text, &Outline::of(text)) {
         Some(attributes) if options.key_field.is_none() => Err(Refusal::with(
             format!("the input is a DynamoDB export, which does not identify the key attribute: {attributes}"),
-            "use --key-field ATTRIBUTE; the whole item becomes the value unless you add --value-field",
+            "use --key-field PARTITION_KEY or, if the table has a sort key, --group-field PARTITION_KEY --key-field \
+             SORT_KEY; name a TTL attribute with --expires-field",
         )),
         _ => Ok(()),
     }
@@ -328,13 +329,14 @@ fn lines_like(first: &[u8], seen: &TextHead<'_>, text: &[u8], options: &Options)
              .{name}) * 1000 | floor) else . end | del(.{name})' FILE | quorate kv load -"
         )
     } else if options.key_field.is_some() {
-        format!("--key-field and --value-field must name existing fields: {}", outline.names())
+        format!("--key-field, --group-field and --value-field must name existing fields: {}", outline.names())
     } else if outline.has("key") && outline.has("value") {
-        "--key-field key --value-field value ignores other fields; --key-field key alone stores the whole object as \
-         the value"
-            .into()
+        record::extra_field_advice(outline.has("bucket") || outline.has("group"))
     } else {
-        format!("use --key-field NAME and --value-field NAME to choose from these fields: {}", outline.names())
+        format!(
+            "use --key-field NAME and --value-field NAME to choose from these fields: {}. {GROUP_ADVICE}",
+            outline.names()
+        )
     };
     Err(Refusal::with(format!("the lines are not records: {}", reason.trim_start_matches("not a record: ")), next))
 }
@@ -348,8 +350,10 @@ fn unknown_fields(outline: &Outline) -> Refusal {
     }
     Refusal::with(
         format!("the objects have no field `key`, only {}", outline.names()),
-        "use --key-field NAME to choose the key; the whole object becomes the value unless you add --value-field. If \
-         the field names are the keys: jq '.[]' FILE | quorate kv load -",
+        format!(
+            "use --key-field NAME to choose the key; the whole object becomes the value unless you add --value-field. \
+             {GROUP_ADVICE}. If the field names are the keys: jq '.[]' FILE | quorate kv load -"
+        ),
     )
 }
 
@@ -378,7 +382,7 @@ pub(crate) fn unknown(text: &[u8]) -> Refusal {
         return Refusal::new(record::not_utf8(text));
     }
     if REDIS_COMMANDS.iter().any(|command| text.trim_ascii_start().starts_with(command)) {
-        return Refusal::with("the input contains Redis commands", "export the data as JSON lines with redis-dump");
+        return Refusal::with("the input contains Redis commands", decode::REPLAY_ADVICE);
     }
     Refusal::with(
         format!("the input holds no records; its first line is `{}`", excerpt(text)),

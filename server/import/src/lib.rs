@@ -3,8 +3,9 @@
 //!
 //! Reading has layers, each in a module of its own. [`decode`] decompresses the bytes and converts them to UTF-8.
 //! [`layout`] recognises from the beginning how the file contains records. One of three readers then extracts them one
-//! by one: [`lines`], [`elements`] or [`table`]. [`record`] and [`foreign`] interpret a JSON object as a record,
+//! by one: [`lines`], [`elements`] or [`table`]. [`record`] and [`exports`] interpret a JSON object as a record,
 //! whichever store exported it. Everything streams: memory holds only one record and the beginning of the file.
+//! [`live`] gets the same records from a running Redis.
 //!
 //! Nothing is guessed except windows-1252, where the letters leave no doubt ([`windows_1252`]). If a file can be read in two
 //! ways, reading ends with a [`Refusal`] that names the option or the change that decides it. A file without records
@@ -17,8 +18,10 @@ mod input;
 mod json;
 mod layout;
 mod lines;
+pub mod live;
 pub mod readable;
 mod record;
+mod sort_key;
 mod table;
 mod windows_1252;
 
@@ -41,10 +44,26 @@ pub struct Options {
     pub key_field: Option<String>,
     /// The field or column that holds the value. If only the key is named, the whole object or row is the value.
     pub value_field: Option<String>,
+    /// The field or column that holds the group. The key is then a sort key.
+    pub group_field: Option<String>,
+    /// The field or column that holds the expiry time, in seconds since 1970.
+    pub expires_field: Option<String>,
 }
 
+/// What the reader knows about a record besides its content.
+#[derive(Clone, Debug, Default)]
+pub struct Origin {
+    /// A hash of the original, if it is from an export in which every record has its own key.
+    pub digest: Option<u64>,
+    /// What the user should know about its conversion.
+    pub note: Option<String>,
+}
+
+/// Added to advice that could otherwise give several records one key.
+const GROUP_ADVICE: &str = "If it takes two fields to identify a record, name the first with --group-field";
+
 impl Options {
-    /// Whether the chosen fields are those of a record. Then only unknown fields are left out, and its bucket and
+    /// Whether the chosen fields are those of a record. Then only unknown fields are left out, and its bucket, group and
     /// expiry are kept.
     fn are_of_records(&self) -> bool {
         let is = |chosen: &Option<String>, name: &str| {

@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, Read};
 
-use crate::{Line, Options, Position, RECORD_BYTES_MAX, Record};
+use crate::{Line, Options, Origin, Position, RECORD_BYTES_MAX, Record};
 
 pub(crate) struct Lines<R> {
     input: R,
@@ -10,12 +10,13 @@ pub(crate) struct Lines<R> {
     buffer: Vec<u8>,
     line_bytes_max: usize,
     options: Options,
+    pub(crate) origin: Origin,
 }
 
 impl<R: BufRead> Lines<R> {
     /// Reads from `input`, whose next byte is the one after `place`.
     pub(crate) fn new(input: R, place: Position, options: Options) -> Self {
-        Self { input, place, buffer: Vec::new(), line_bytes_max: RECORD_BYTES_MAX, options }
+        Self { input, place, buffer: Vec::new(), line_bytes_max: RECORD_BYTES_MAX, options, origin: Origin::default() }
     }
 
     pub(crate) fn advance(&mut self) -> io::Result<Option<(Position, Line)>> {
@@ -41,7 +42,7 @@ impl<R: BufRead> Lines<R> {
         } else if text.is_empty() {
             Line::Blank
         } else {
-            Record::read(text, &self.options).map_or_else(Line::Bad, Line::Record)
+            Record::read_with_origin(text, &self.options, &mut self.origin).map_or_else(Line::Bad, Line::Record)
         };
         Ok(Some((self.place, line)))
     }

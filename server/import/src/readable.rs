@@ -57,17 +57,20 @@ pub fn compact(text: &str) -> Result<String, String> {
     json::compact(raw.get())
 }
 
+pub(crate) fn encode(kind: Kind, raw: &RawValue) -> Result<Bytes, String> {
+    state(parse(kind, raw)?)
+}
+
 /// The bytes of a new state with this content.
 ///
 /// Its writer is derived from the content. If a file is loaded twice and the two writes end up as siblings, they are then
 /// one state; with random writers, their counters would add up.
-pub(crate) fn encode(kind: Kind, raw: &RawValue) -> Result<Bytes, String> {
-    let value = parse(kind, raw)?;
+pub(crate) fn state(value: Value) -> Result<Bytes, String> {
     let writer = value_hash(text(&value)?.as_bytes()) as u64;
     let state = State::from_value(value, writer).map_err(|failure| failure.message.into_owned())?;
     match state.kind() {
         Some(_) => Ok(state.encode().into()),
-        None => Err(format!("the {kind} is empty, and an empty {kind} is not stored; omit the record")),
+        None => Err("the set or map is empty, and is therefore not stored; omit the record".into()),
     }
 }
 

@@ -31,9 +31,9 @@ use serde::{Serializer, ser::SerializeMap};
 use serde_json::value::RawValue;
 
 use crate::{
-    Options, exports,
+    GROUP_ADVICE, Options, Origin, exports,
     json::{self, Members},
-    readable,
+    readable, sort_key,
 };
 
 /// Fields that only a record has: an object with one of them is a record, or an attempt at one.
@@ -82,12 +82,17 @@ impl Record {
     }
 
     pub(crate) fn read(text: &[u8], options: &Options) -> Result<Self, String> {
+        Self::read_with_origin(text, options, &mut Origin::default())
+    }
+
+    pub(crate) fn read_with_origin(text: &[u8], options: &Options, origin: &mut Origin) -> Result<Self, String> {
         let members = json::members(text).map_err(|error| match std::str::from_utf8(text) {
             Ok(_) => format!("not a record: {error}"),
             Err(_) => not_utf8(text),
         })?;
-        if let Some(record) = exports::read(&members, options) {
-            return record;
+        if let Some(record) = exports::read(&members, options, origin) {
+            return record
+                .inspect(|record| _ = origin.digest.get_or_insert_with(|| exports::digest(&record.values[0].bytes)));
         }
         match &options.key_field {
             Some(key) => Self::from_chosen_fields(&members, key, options),
@@ -186,10 +191,17 @@ impl Record {
             let found = members.iter().find(|(name, _)| name == wanted).map(|(_, raw)| *raw);
             found.ok_or_else(|| format!("the field `{wanted}` is missing"))
         };
-        let key = match json::string(field(key)?) {
-            Some(text) => text,
-            // The user has chosen this field, so a whole number is accepted as a key.
-            None => whole_number(field(key)?).ok_or_else(|| format!("`{key}` is neither a string nor an integer"))?,
+        // The user has chosen these fields, so a whole number is accepted as a name.
+        let name_in = |wanted: &str| {
+            let raw = field(wanted)?;
+            json::string(raw)
+                .or_else(|| whole_number(raw))
+                .ok_or_else(|| format!("`{wanted}` is neither a string nor an integer"))
+        };
+        let mut group = options.group_field.as_deref().map(name_in).transpose()?.map(Bytes::from);
+        let key = match field(key)?.get() {
+            number if group.is_some() && !number.starts_with('"') => sort_key::of_number(number)?,
+            _ => name_in(key)?,
         };
         let value = match &options.value_field {
             Some(value) => json::text(field(value)?)?,
@@ -206,12 +218,17 @@ impl Record {
             for (name, raw) in members.iter().filter(|(_, raw)| raw.get() != NULL) {
                 match name.to_ascii_lowercase().as_str() {
                     "bucket" => bucket = Some(json::string(raw).ok_or("the bucket name is not a string")?),
+                    "group" if group.is_none() => group = Some(name_in(name)?.into()),
+                    "group_base64" if group.is_none() => group = Some(decode(name, raw)?),
                     EXPIRES => expires_unix_ms = expiries(raw, 1)?[0],
                     _ => {}
                 }
             }
         }
-        Self::checked(bucket, key.into(), vec![Value { bytes: value.into(), expires_unix_ms }])
+        if let Some(raw) = options.expires_field.as_deref().and_then(|name| field(name).ok()) {
+            expires_unix_ms = expiry_in_seconds(json::string(raw).as_deref().unwrap_or(raw.get()))?;
+        }
+        Self::checked(bucket, key.into(), vec![Value { bytes: value.into(), expires_unix_ms }])?.in_group(group)
     }
 
     /// The kind and the JSON text of a readable counter, set or map.
@@ -276,7 +293,7 @@ fn is_left_out(name: &str, raw: &RawValue, members: &Members<'_>) -> bool {
 pub(crate) fn is_time_to_live(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     (name.starts_with("expir") && name != EXPIRES)
-        || name == "time_to_live"
+        || matches!(name.as_str(), "time_to_live" | "timetolive")
         || name.split(['_', '-', '.']).any(|word| word.starts_with("ttl"))
 }
 
@@ -305,6 +322,21 @@ pub(crate) fn expiry(text: &str) -> Result<Option<u64>, String> {
         Ok(time) if fraction.bytes().all(|digit| digit == b'0') => Ok(Some(time).filter(|time| *time > 0)),
         _ => Err(format!("{EXPIRES} must be an integer (milliseconds since 1970), not `{text}`")),
     }
+}
+
+/// Converts the content of `--expires-field` to milliseconds. A duration or another unit would expire at once or never.
+pub(crate) fn expiry_in_seconds(text: &str) -> Result<Option<u64>, String> {
+    match text.trim().parse::<f64>() {
+        _ if expiry(text) == Ok(None) => Ok(None),
+        Ok(seconds) if SECONDS.contains(&(seconds as u64)) => Ok(Some((seconds * 1_000.0).round() as u64)),
+        _ => Err(format!("the expiry time `{text}` is not in seconds since 1970")),
+    }
+}
+
+/// What to do about a field besides `key` and `value`. Storing the whole record would ignore its bucket and its group.
+pub(crate) fn extra_field_advice(has_bucket_or_group: bool) -> String {
+    let whole = if has_bucket_or_group { "" } else { "; --key-field key alone stores the whole record as the value" };
+    format!("--key-field key --value-field value ignores unknown fields{whole}. {GROUP_ADVICE}")
 }
 
 fn key_text(raw: &RawValue) -> Result<Bytes, String> {

@@ -9,7 +9,7 @@ use std::io::{self, BufRead};
 use bytes::Bytes;
 
 use crate::{
-    Line, Options, Position, RECORD_BYTES_MAX, Record, Refusal, json,
+    GROUP_ADVICE, Line, Options, Position, RECORD_BYTES_MAX, Record, Refusal, json,
     layout::{self, Layout, TextHead},
     record::{self, Value},
 };
@@ -40,10 +40,9 @@ enum Role {
     Value,
     ValueBase64,
     Expires,
-    /// A part of the value, with this name.
-    Part(String),
-    /// The key, and part of the value.
-    KeyAndPart(String),
+    ExpiresInSeconds,
+    /// A part of the value, with its name and its other role.
+    Part(String, Box<Self>),
     /// A column that was not chosen.
     Ignored,
     /// A column without a name, which must be empty: spreadsheets add such columns.
@@ -137,15 +136,25 @@ fn roles(names: &[String], options: &Options) -> Result<Option<Vec<Role>>, Refus
         if !has(key) || options.value_field.as_ref().is_some_and(|value| !has(value)) {
             return Ok(None);
         }
-        let role = |name: &String| match &options.value_field {
-            _ if name.is_empty() => Role::Empty,
-            Some(value) if is(name, value) => Role::Value,
-            Some(_) if is(name, key) => Role::Key,
-            Some(_) if options.are_of_records() && is(name, "bucket") => Role::Bucket,
-            Some(_) if options.are_of_records() && is(name, "expires_unix_ms") => Role::Expires,
-            Some(_) => Role::Ignored,
-            None if is(name, key) => Role::KeyAndPart(name.clone()),
-            None => Role::Part(name.clone()),
+        if let Some(missing) = options.group_field.iter().chain(&options.expires_field).find(|name| !has(name)) {
+            return Err(Refusal::new(format!("the table has no column `{missing}`, only `{}`", names.join("`, `"))));
+        }
+        let role = |name: &String| {
+            let is_chosen = |field: &Option<String>| field.as_ref().is_some_and(|field| is(name, field));
+            let is_kept = |column: &str| options.are_of_records() && is(name, column);
+            let role = match name.as_str() {
+                "" => return Role::Empty,
+                _ if is_chosen(&options.value_field) => Role::Value,
+                _ if is(name, key) => Role::Key,
+                _ if is_chosen(&options.group_field) || is_kept("group") && options.group_field.is_none() => {
+                    Role::Group
+                }
+                _ if is_chosen(&options.expires_field) => Role::ExpiresInSeconds,
+                _ if is_kept("bucket") => Role::Bucket,
+                _ if is_kept("expires_unix_ms") => Role::Expires,
+                _ => Role::Ignored,
+            };
+            if options.value_field.is_some() { role } else { Role::Part(name.clone(), Box::new(role)) }
         };
         return numbered(names.iter().map(role).collect());
     }
@@ -169,8 +178,9 @@ fn roles(names: &[String], options: &Options) -> Result<Option<Vec<Role>>, Refus
     if let Some(unknown) = names.iter().zip(&roles).find_map(|(name, role)| role.is_none().then_some(name)) {
         let next = if record::is_time_to_live(unknown) {
             "rename it to expires_unix_ms and use milliseconds since 1970; otherwise the values would never expire"
+                .into()
         } else {
-            "--key-field key --value-field value ignores it; --key-field key alone stores the whole row as the value"
+            record::extra_field_advice(count([Role::Bucket, Role::Group]) > 0)
         };
         return Err(Refusal::with(
             format!("the table has an unknown column `{unknown}` in addition to key and value"),
@@ -201,8 +211,10 @@ fn without_header(text: &[u8], separators: &[u8]) -> Refusal {
                 "the input is a table whose header has no columns `key` and `value`, only `{}`",
                 names.join("`, `")
             ),
-            "use --key-field NAME --value-field NAME or, if the first line is a record, add a header with `key` and \
-             `value`",
+            format!(
+                "use --key-field NAME --value-field NAME or, if the first line is a record, add a header with `key` \
+                 and `value`. {GROUP_ADVICE}"
+            ),
         ),
         None => layout::unknown(text),
     }
@@ -259,8 +271,12 @@ impl Columns {
                  quoted"
             ));
         }
-        for (role, field) in self.roles.iter().zip(fields) {
+        for (mut role, field) in self.roles.iter().zip(fields) {
             let text = || std::str::from_utf8(field).map_err(|_| record::not_utf8(field));
+            if let Role::Part(name, other) = role {
+                parts.push(format!("{}:{}", json::quote(name), json::quote(text()?)));
+                role = other;
+            }
             match role {
                 Role::Bucket => bucket = Some(text()?.to_owned()).filter(|name| !name.is_empty()),
                 Role::Group => group = Some(unrounded(text()?)?).filter(|name| !name.is_empty()),
@@ -269,12 +285,8 @@ impl Columns {
                 Role::Value => value = Some(Bytes::from(text()?.to_owned())),
                 Role::ValueBase64 => value = Some(record::decode_text("value_base64", text()?)?),
                 Role::Expires => expires = record::expiry(text()?)?,
-                Role::Part(name) => parts.push(format!("{}:{}", json::quote(name), json::quote(text()?))),
-                Role::KeyAndPart(name) => {
-                    key = Some(unrounded(text()?)?);
-                    parts.push(format!("{}:{}", json::quote(name), json::quote(text()?)));
-                }
-                Role::Ignored => {}
+                Role::ExpiresInSeconds => expires = record::expiry_in_seconds(text()?)?,
+                Role::Ignored | Role::Part(..) => {}
                 Role::Empty | Role::RowNumber if field.is_empty() => {}
                 Role::RowNumber if field.iter().all(u8::is_ascii_digit) => {}
                 Role::Empty | Role::RowNumber => return Err("an unnamed column contains data".into()),

@@ -2,7 +2,7 @@
 //! command line that resumes an interrupted run.
 
 use std::{
-    env,
+    env, io,
     path::PathBuf,
     time::{Duration, Instant},
 };
@@ -17,6 +17,8 @@ use crate::{
     arguments,
     client::{Error, clock_now},
     encoding::in_shell,
+    exit::{CommandError, Exit},
+    output::{self, Output},
 };
 
 /// Arguments of commands on many records.
@@ -50,6 +52,20 @@ pub(super) fn unexpired_values(record: &Record) -> Vec<(&Value, Option<Duration>
         None => Some(None),
     };
     record.values.iter().filter_map(|value| Some((value, rest(value)?))).collect()
+}
+
+/// Prints a command's summary, and returns its exit code, which a closed pipe must not turn into success.
+pub(super) fn summarize(
+    format: Output,
+    json: &serde_json::Value,
+    text: &str,
+    problems: u64,
+) -> Result<Exit, CommandError> {
+    let printed = if format == Output::Json { output::print_json(json) } else { output::print_line(text) };
+    match printed {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
+        _ => Ok(if problems == 0 { Exit::Done } else { Exit::Different }),
+    }
 }
 
 /// This command line with `--resume`, without the files that are done.

@@ -1,34 +1,38 @@
-//! `quorate kv load`: writes the records of files into the cluster. A load can be resumed, and every record that it
-//! leaves out is reported with a reason.
+//! `quorate kv load`: writes the records of files or of Redis into the cluster. A load can be resumed, and every record
+//! that it leaves out is reported with a reason.
 
 use std::{
     io::{self, BufWriter, Write},
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use clap::Args;
 use daemon::signals::TerminationSignals;
 use dynamo::{layout::ConflictRule, operation::Consistency};
 use import::{Line, Position, Record};
+use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::{
-    bulk::{Bulk, RetryPolicy, resume_command, unexpired_values},
+    bulk::{Bulk, RetryPolicy, resume_command, summarize, unexpired_values},
+    collisions::Collisions,
+    live::{Live, Sweep},
     pipeline::{self, Counts, NotDone, RecordHandler, Rejects, Saver, StopSignal},
-    source::{Files, describe_all},
+    source::{Checks, Files},
     state::{LoadState, StateFile},
 };
 use crate::{
     arguments::{Cluster, Replicas},
     client::{self, ClusterConnection, Context, Error, Key},
+    encoding::key_cell,
     exit::{CommandError, Exit},
-    output::{self, Output},
+    output,
 };
 
 const STATE_SUFFIX: &str = ".load-state";
 
-/// Load records from `kv dump` output, JSON, CSV, or exports from other stores.
+/// Load records from `kv dump` output, JSON, CSV, exports from other stores, or a running Redis.
 #[derive(Debug, Args)]
 #[command(after_help = "A record is a JSON object such as {\"key\":\"ann\",\"value\":\"text\"}. Use key_base64 and \
         value_base64 for binary data, \"bucket\" to choose a bucket, \"group\" for an item of a group, \
@@ -36,9 +40,13 @@ const STATE_SUFFIX: &str = ".load-state";
         \"counter\", \"set\" or \"map\" in place of the value replaces the key with that content. CSV and TSV files need a header with the columns key and value. The \
         format is detected from the content; use --dry-run to preview the result.
 
-Records with the same key are written in file order, so the last one wins. Each key is read before it is written, so \
-        the record replaces the value across the cluster and not just on one node, and loading a file twice changes \
-        nothing. --blind skips the read.
+Records with the same key are written in file order, so the last one wins, with a warning. In another store's export \
+        they are an error. Each key is read before it is written, so the record replaces the value across the cluster \
+        and not just on one node, and loading a file twice changes nothing. --blind skips the read.
+
+From Redis or Valkey, strings, hashes, sets, lists and sorted sets become values, maps, sets, groups and rankings. \
+        Each replaces both the key and the group of its name. Run the command again to catch up. Keys that were \
+        deleted in Redis remain, unless you add --prune. The password may be in REDISCLI_AUTH.
 
 --resume continues an interrupted load, repeating at most the last second of work.
 
@@ -48,6 +56,8 @@ Examples:
   quorate kv load people.csv --key-field email --dry-run
   quorate kv load index.jsonl --level all --rejects refused.jsonl
   quorate kv load apart.jsonl --as-sibling
+  quorate kv load data/*.json.gz --bucket orders --group-field PK --key-field SK --expires-field ttl
+  quorate kv load redis://127.0.0.1:6379/0 --bucket shop
   some-command | quorate kv load -")]
 pub struct Load {
     #[command(flatten)]
@@ -57,11 +67,12 @@ pub struct Load {
     #[arg(long, conflicts_with_all = ["resume", "state"])]
     dry_run: bool,
 
-    /// Resume an interrupted load of the same file.
+    /// Resume an interrupted load of the same input.
     #[arg(long)]
     resume: bool,
 
-    /// State file for --resume. Default: FILE.load-state, or none for standard input and pipes.
+    /// State file for --resume. Default: FILE.load-state, or none for standard input and pipes. For Redis, a
+    /// file in the current directory.
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
 
@@ -75,6 +86,10 @@ pub struct Load {
     #[arg(long = "as-sibling", alias = "beside", conflicts_with = "blind")]
     beside: bool,
 
+    /// Also delete the bucket's keys and groups that Redis does not have, whoever wrote them. `kv verify` lists them.
+    #[arg(long, conflicts_with_all = ["blind", "dry_run"], help_heading = "Redis")]
+    prune: bool,
+
     #[command(flatten)]
     bulk: Bulk,
 
@@ -85,21 +100,49 @@ pub struct Load {
     cluster: Cluster,
 }
 
+/// What a load has done so far.
+#[derive(Default)]
+struct Outcome {
+    counts: Counts,
+    repeated: u64,
+    /// Records that were refused before the load was interrupted.
+    refused_before: u64,
+    /// How to resume.
+    next: Option<String>,
+}
+
 impl Load {
-    pub(super) fn run(self) -> Result<Exit, CommandError> {
-        client::block_on(async {
-            self.files.check()?;
-            if self.dry_run { self.show().await } else { self.load().await }
-        })
+    pub(super) fn run(mut self) -> Result<Exit, CommandError> {
+        self.cluster.is_background = true;
+        let live = self.files.open()?;
+        let problem = match &live {
+            None if self.prune => "--prune needs a redis:// URL as the input",
+            None if self.state.is_some() && self.files.files.len() > 1 => {
+                "--state works with only one input file; load the files one at a time, or omit --state"
+            }
+            Some(_) if self.beside => "--as-sibling works only with files",
+            Some(live) if self.prune && live.database.keys() == 0 => {
+                "the Redis database is empty, so --prune would delete everything; check the URL"
+            }
+            _ if self.dry_run => return client::block_on(self.show(live)),
+            _ => return client::block_on(self.load(live)),
+        };
+        Err(CommandError::usage(problem))
     }
 
-    async fn show(self) -> Result<Exit, CommandError> {
+    async fn show(&self, live: Option<Live>) -> Result<Exit, CommandError> {
         let mut out = BufWriter::new(io::stdout().lock());
         let mut rejects = Rejects::open(self.bulk.rejects.as_deref(), false)?;
-        let (mut shown, sorter) = (0_u64, self.files.bucket_router());
-        for path in &self.files.files {
-            rejects.of = self.name_among_several(path);
-            let source = self.files.source(path, Position::default(), &sorter).await?;
+        let (mut shown, checks) = (0_u64, self.checks());
+        for number in 0..live.as_ref().map_or(self.files.files.len(), |live| live.database.primaries.len()) {
+            let source = match &live {
+                Some(live) => live.source(number, Position::default())?,
+                None => {
+                    let path = &self.files.files[number];
+                    rejects.of = self.name_among_several(path);
+                    self.files.source(path, Position::default(), &checks).await?
+                }
+            };
             while let Some(item) = source.next().await {
                 let item = item?;
                 match item.line {
@@ -108,40 +151,57 @@ impl Load {
                         shown += 1;
                     }
                     Line::Blank => {}
-                    Line::Bad(reason) => rejects.report(item.place, &reason)?,
+                    Line::Bad(reason) => rejects.report(source.line_number(item.place), &reason)?,
                 }
             }
         }
         out.flush()?;
         rejects.flush()?;
         rejects.conclude();
-        eprintln!("{} records would be loaded, {} refused", output::grouped(shown), output::grouped(rejects.count));
-        Ok(if rejects.count == 0 { Exit::Done } else { Exit::Different })
+        let mut text =
+            format!("{} records would be loaded, {} refused", output::grouped(shown), output::grouped(rejects.count));
+        if let Some(live) = live {
+            live.summarize(&mut json!({}), &mut text);
+        }
+        eprintln!("{text}");
+        checks.conclude().0.map(|()| if rejects.count == 0 { Exit::Done } else { Exit::Different })
     }
 
-    async fn load(mut self) -> Result<Exit, CommandError> {
-        self.cluster.is_background = true;
-        if self.state.is_some() && self.files.files.len() > 1 {
-            return Err(CommandError::usage("--state works with only one input file")
-                .next("load the files one at a time, or omit --state"));
-        }
+    async fn load(&self, mut live: Option<Live>) -> Result<Exit, CommandError> {
         let mut rejects = Rejects::open(self.bulk.rejects.as_deref(), self.resume)?;
-        let mut connection = None;
-        let (mut counts, mut end, mut next) = (Counts::default(), Ok(()), None);
+        let (mut outcome, checks) = (Outcome::default(), self.checks());
+        let mut end = match &mut live {
+            Some(live) => self.load_redis(live, &mut rejects, &mut outcome).await?,
+            None => self.load_files(&checks, &mut rejects, &mut outcome).await?,
+        };
+        rejects.conclude();
+        if end.is_ok() {
+            (end, outcome.repeated) = checks.conclude();
+        }
+        self.conclude(end, outcome, live.as_ref())
+    }
+
+    /// The inner error ends a load that has begun, and so has a summary.
+    async fn load_files(
+        &self,
+        checks: &Checks,
+        rejects: &mut Rejects,
+        outcome: &mut Outcome,
+    ) -> Result<Result<(), CommandError>, CommandError> {
+        let (mut connection, mut end) = (None, Ok(()));
         // From here on a signal does not end the process, so everything that may take long is awaited together with the
         // signals.
         let mut endings = TerminationSignals::listen()?;
-        let sorter = self.files.bucket_router();
-        // State files of files that are done. If later files may have the same keys, a resumed run needs these files
-        // again.
-        let mut finished: Vec<StateFile> = Vec::new();
-        for (number, path) in self.files.files.iter().enumerate() {
+        // Later files may have the same keys, so a resumed run needs the finished ones again, if they have a state file.
+        let (mut finished, mut stateless) = (Vec::new(), Vec::new());
+        for path in &self.files.files {
             rejects.of = self.name_among_several(path);
-            let state_file = self.state_file(path);
-            let earlier = self.earlier(state_file.as_ref())?;
+            let state_file = (self.state.is_some() || path.is_file()).then(|| self.state_file(path)).flatten();
+            let earlier: Option<LoadState> = self.earlier(state_file.as_ref())?;
             let start = earlier.as_ref().map_or(Ok(Position::default()), |state| state.position(path))?;
+            let refused_before = earlier.map_or(0, |state| state.refused);
             let begun = endings.unless(async {
-                let source = self.files.source(path, start, &sorter).await?;
+                let source = self.files.source(path, start, checks).await?;
                 if connection.is_none() {
                     connection = Some(client::connect(&self.cluster).await?);
                 }
@@ -150,58 +210,83 @@ impl Load {
             let begun = begun.await.transpose()?;
             let (ended, more) = match (begun, &connection) {
                 (Some(source), Some(connection)) => {
-                    let work = Writer {
-                        connection,
-                        consistency: self.replicas.consistency(),
-                        wait_timeout: self.bulk.wait_timeout,
-                        blind: self.blind,
-                        beside: self.beside,
+                    let mut save = |done, refused: u64| match &state_file {
+                        Some(file) => file.write(&LoadState::new(path, done, refused_before + refused)?),
+                        None => Ok(()),
                     };
-                    let saver = Saver {
-                        input: path,
-                        state_file: state_file.as_ref(),
-                        rejects: &mut rejects,
-                        refused_before: earlier.map_or(0, |state| state.refused),
-                    };
+                    let (work, saver) =
+                        (self.writer(connection, false), Saver { rejects: &mut *rejects, state: &mut save });
                     pipeline::run("loading", &source, &work, self.bulk.in_flight, start, saver, &mut endings).await
                 }
                 _ => (Err(pipeline::interrupted()), Counts::default()),
             };
-            counts += more;
+            outcome.counts += more;
+            outcome.refused_before += refused_before;
             end = ended;
             if end.is_err() {
-                next = state_file.map(|_| self.resumption(number));
+                outcome.next = state_file.map(|_| resume_command(&stateless));
                 break;
             }
+            stateless.extend(state_file.is_none().then(|| path.clone()));
             finished.extend(state_file);
-            if !self.files.target.merges() || number + 1 == self.files.files.len() {
-                finished.drain(..).try_for_each(|state_file| state_file.remove())?;
-            }
         }
-        rejects.conclude();
         if let Some(connection) = connection {
             connection.close().await;
         }
-        self.conclude(end, counts, next)
+        Ok(end.and_then(|()| finished.iter().try_for_each(StateFile::remove)))
     }
 
-    /// The command that continues this one after so many files.
-    fn resumption(&self, done: usize) -> String {
-        resume_command(if self.files.target.merges() { &[] } else { &self.files.files[..done] })
+    async fn load_redis(
+        &self,
+        live: &mut Live,
+        rejects: &mut Rejects,
+        outcome: &mut Outcome,
+    ) -> Result<Result<(), CommandError>, CommandError> {
+        let state_file = self.state_file(&live.file_name());
+        let connection = client::connect(&self.cluster).await?;
+        let start = live.checkpoint(self.earlier(state_file.as_ref())?, &connection);
+        // The command line may contain a password.
+        outcome.next = state_file.as_ref().map(|_| "run the same command with --resume".into());
+        outcome.refused_before = start.refused;
+        let (mut endings, mut end) = (TerminationSignals::listen()?, Ok(()));
+        if !self.blind {
+            let sweep = if self.prune { Sweep::DeleteAll } else { Sweep::DeleteStale };
+            let swept = endings.unless(live.sweep(&connection, self.replicas.consistency(), &self.bulk, sweep)).await;
+            end = swept.unwrap_or_else(|| Err(pipeline::interrupted()));
+        }
+        if end.is_ok() {
+            let (work, start) = (self.writer(&connection, true), (start, state_file.as_ref()));
+            (end, outcome.counts) = live.run("loading", &work, self.bulk.in_flight, start, rejects, &mut endings).await;
+        }
+        connection.close().await;
+        Ok(end.and_then(|()| state_file.iter().try_for_each(StateFile::remove)))
+    }
+
+    fn checks(&self) -> Checks {
+        // Siblings do not replace each other.
+        self.files.checks((!self.beside).then(Collisions::default))
+    }
+
+    fn writer<'a>(&self, connection: &'a ClusterConnection, is_live: bool) -> Writer<'a> {
+        Writer {
+            connection,
+            consistency: self.replicas.consistency(),
+            wait_timeout: self.bulk.wait_timeout,
+            blind: self.blind,
+            beside: self.beside,
+            names_keys: is_live,
+            has_exact_expiry: is_live || self.files.expires_field.is_some(),
+        }
     }
 
     fn name_among_several(&self, path: &Path) -> Option<String> {
         (self.files.files.len() > 1).then(|| path.display().to_string())
     }
 
-    /// The state file of a load, if it can have one: a pipe can't be read again, and the folder of a file may not be
-    /// writable.
+    /// The state file of a load, unless its folder is not writable.
     fn state_file(&self, path: &Path) -> Option<StateFile> {
         if let Some(chosen) = &self.state {
             return Some(StateFile { path: chosen.clone() });
-        }
-        if !path.is_file() {
-            return None;
         }
         let file = StateFile::next_to(path, STATE_SUFFIX);
         let is_writable = file.is_writable();
@@ -217,14 +302,14 @@ impl Load {
     }
 
     /// The state that an earlier load saved, if this one continues it.
-    fn earlier(&self, state_file: Option<&StateFile>) -> Result<Option<LoadState>, CommandError> {
+    fn earlier<S: DeserializeOwned>(&self, state_file: Option<&StateFile>) -> Result<Option<S>, CommandError> {
         match state_file {
             Some(file) if self.resume => file.resume("loading"),
             None if self.resume => Err(CommandError::usage("this input has no state file")
                 .next("pass --state FILE to both the first run and the resumed one")),
             Some(file) => {
-                if let Ok(Some(LoadState { line, .. })) = file.read() {
-                    eprintln!("note: an earlier load stopped at line {line}; use --resume to continue from there");
+                if file.path.exists() {
+                    eprintln!("note: an earlier load was interrupted; use --resume to continue it");
                 }
                 Ok(None)
             }
@@ -235,39 +320,46 @@ impl Load {
     fn conclude(
         &self,
         end: Result<(), CommandError>,
-        counts: Counts,
-        next: Option<String>,
+        outcome: Outcome,
+        live: Option<&Live>,
     ) -> Result<Exit, CommandError> {
+        let Outcome { counts, repeated, refused_before, next } = outcome;
         let seconds = counts.took.as_secs_f64().max(1e-9);
-        match self.cluster.output {
-            Output::Table => {
-                let expired = match counts.expired {
-                    0 => String::new(),
-                    expired => format!("; {} skipped because they have expired", output::grouped(expired)),
-                };
-                output::say!(
-                    "{} records ({}) loaded from {} in {:.1} s: {} records/s, {}/s; {} refused{expired}",
-                    output::grouped(counts.done),
-                    output::bytes(counts.bytes),
-                    describe_all(&self.files.files),
-                    seconds,
-                    output::grouped((counts.done as f64 / seconds) as u64),
-                    output::bytes((counts.bytes as f64 / seconds) as u64),
-                    output::grouped(counts.refused),
-                )?;
+        let mut text = format!(
+            "{} records ({}) loaded from {} in {seconds:.1} s: {} records/s, {}/s; {} refused",
+            output::grouped(counts.done),
+            output::bytes(counts.bytes),
+            self.files.describe(live),
+            output::grouped((counts.done as f64 / seconds) as u64),
+            output::bytes((counts.bytes as f64 / seconds) as u64),
+            output::grouped(counts.refused),
+        );
+        for (count, what) in [
+            (refused_before, "refused before the interruption"),
+            (counts.expired, "skipped because they have expired"),
+            (repeated, "overwritten by a duplicate key"),
+        ] {
+            if count > 0 {
+                text.push_str(&format!("; {} {what}", output::grouped(count)));
             }
-            Output::Json => output::print_json(&json!({
-                "loaded": counts.done,
-                "refused": counts.refused,
-                "expired": counts.expired,
-                "bytes": counts.bytes,
-                "seconds": seconds,
-                "records_per_second": counts.done as f64 / seconds,
-                "complete": end.is_ok(),
-            }))?,
         }
+        let mut json = json!({
+            "loaded": counts.done,
+            "refused": counts.refused,
+            "refused_before": refused_before,
+            "expired": counts.expired,
+            "repeated": repeated,
+            "bytes": counts.bytes,
+            "seconds": seconds,
+            "records_per_second": counts.done as f64 / seconds,
+            "complete": end.is_ok(),
+        });
+        if let Some(live) = live {
+            live.summarize(&mut json, &mut text);
+        }
+        let exit = summarize(self.cluster.output, &json, &text, counts.refused + refused_before)?;
         match end {
-            Ok(()) => Ok(if counts.refused == 0 { Exit::Done } else { Exit::Different }),
+            Ok(()) => Ok(exit),
             Err(mut error) => {
                 // The next step for a wrong file comes before that of resuming the load.
                 if !matches!(error.exit, Exit::Failed | Exit::Different) || error.next.is_none() {
@@ -285,10 +377,25 @@ struct Writer<'a> {
     wait_timeout: Duration,
     blind: bool,
     beside: bool,
+    /// Whether refusals name the key, for lack of a line number.
+    names_keys: bool,
+    /// Whether it sends expiry times, and not what is left of them.
+    has_exact_expiry: bool,
 }
 
 impl RecordHandler for Writer<'_> {
     async fn handle(&self, record: Record, stop: &StopSignal) -> Result<(), NotDone> {
+        match self.store(&record, stop).await {
+            Err(NotDone::Refused(reason)) if self.names_keys => {
+                Err(NotDone::Refused(format!("{}: {reason}", key_cell(record.address().name()))))
+            }
+            other => other,
+        }
+    }
+}
+
+impl Writer<'_> {
+    async fn store(&self, record: &Record, stop: &StopSignal) -> Result<(), NotDone> {
         if self.beside && record.is_readable {
             let reason = "--as-sibling would add this content to the stored one; use a dump made without --readable";
             return Err(NotDone::Refused(reason.into()));
@@ -301,12 +408,12 @@ impl RecordHandler for Writer<'_> {
         }
         let (mut retries, mut blind) = (RetryPolicy::new(self.wait_timeout), self.blind);
         loop {
-            if unexpired_values(&record).is_empty() {
+            if unexpired_values(record).is_empty() {
                 return Err(NotDone::Expired);
             }
             let written = match self.beside {
-                true => self.add(key, &record).await,
-                false => self.write(key, &record, blind).await,
+                true => self.add(key, record).await,
+                false => self.write(key, record, blind).await,
             };
             let Err(error) = written else { return Ok(()) };
             // What a failed attempt may have written must be replaced, too, so the next one reads the key first.
@@ -314,9 +421,7 @@ impl RecordHandler for Writer<'_> {
             retries.retry_after(error, stop).await?;
         }
     }
-}
 
-impl Writer<'_> {
     /// Adds the missing values. What an attempt added before its reply was lost is found by the next one.
     async fn add(&self, key: Key<'_>, record: &Record) -> Result<(), Error> {
         let consistency = self.consistency.in_bucket(key.bucket.as_bytes(), &self.connection.layout());
@@ -334,7 +439,11 @@ impl Writer<'_> {
         let consistency = self.consistency.in_bucket(key.bucket.as_bytes(), &self.connection.layout());
         let mut context = if blind { None } else { self.connection.present_versions(key, consistency).await? };
         for (value, ttl) in unexpired_values(record) {
-            self.connection.put(key, value.bytes.clone(), context, consistency, ttl).await?;
+            let bytes = value.bytes.clone();
+            match value.expires_unix_ms.filter(|_| self.has_exact_expiry).map(Duration::from_millis) {
+                Some(time) => self.connection.put_until(key, bytes, context, consistency, UNIX_EPOCH + time).await?,
+                None => self.connection.put(key, bytes, context, consistency, ttl).await?,
+            };
             context = Some(Context::EMPTY);
         }
         Ok(())

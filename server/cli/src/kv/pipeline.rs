@@ -25,8 +25,7 @@ use tokio::{
 
 use super::{
     prefix::Prefix,
-    source::{Item, Source},
-    state::{LoadState, StateFile},
+    source::{Extent, Item, Source},
 };
 use crate::{
     exit::{CommandError, Exit},
@@ -88,11 +87,9 @@ impl StopSignal {
 
 /// Keeps the reports of a running pipeline, and the state for a resumed one.
 pub(super) struct Saver<'a> {
-    pub(super) input: &'a Path,
-    /// `None` for a command that is not resumed.
-    pub(super) state_file: Option<&'a StateFile>,
     pub(super) rejects: &'a mut Rejects,
-    pub(super) refused_before: u64,
+    /// Saves the position up to which everything is done, and how many records this run has refused.
+    pub(super) state: &'a mut dyn FnMut(Position, u64) -> Result<(), CommandError>,
 }
 
 impl Saver<'_> {
@@ -100,10 +97,7 @@ impl Saver<'_> {
     fn save(&mut self, done: Position, counts: &Counts) -> Result<(), CommandError> {
         // The reports first: the state says that they are complete.
         self.rejects.flush()?;
-        if let Some(file) = self.state_file {
-            file.write(&LoadState::new(self.input, done, self.refused_before + counts.refused)?)?;
-        }
-        Ok(())
+        (self.state)(done, counts.refused)
     }
 }
 
@@ -134,7 +128,12 @@ pub(super) async fn run(
     saver: Saver<'_>,
     endings: &mut TerminationSignals,
 ) -> (Result<(), CommandError>, Counts) {
-    let mut progress = Progress::new(doing, Unit::Bytes, source.length, start.end_offset);
+    let (unit, total) = match source.extent {
+        Extent::Bytes(total) => (Unit::Bytes, total),
+        Extent::Keys(total) => (Unit::Share, total),
+    };
+    let reached = |place: Position| if unit == Unit::Bytes { place.end_offset } else { place.line };
+    let mut progress = Progress::new(doing, unit, total, reached(start));
     let (stopper, stop) = watch::channel(false);
     let shared = Shared {
         prefix: RefCell::new(Prefix::new(start)),
@@ -158,7 +157,7 @@ pub(super) async fn run(
                 _ = &mut slots => break,
                 () = &mut grace => break,
                 _ = ticks.tick() => {
-                    progress.show(shared.prefix.borrow().done().end_offset, shared.counts.borrow().done);
+                    progress.show(reached(shared.prefix.borrow().done()), shared.counts.borrow().done);
                     if saved.elapsed() >= SAVE_EVERY {
                         shared.save();
                         saved = Instant::now();
@@ -216,7 +215,7 @@ impl Shared<'_> {
                 Err(NotDone::Expired) => counts.expired += 1,
                 Err(NotDone::Refused(reason)) => {
                     counts.refused += 1;
-                    if let Err(error) = self.saver.borrow_mut().rejects.report(*place, &reason) {
+                    if let Err(error) = self.saver.borrow_mut().rejects.report(source.line_number(*place), &reason) {
                         return self.fail(error);
                     }
                 }
@@ -301,24 +300,25 @@ impl Rejects {
         Ok(Self { file: path.map(open).transpose()?.map(std::io::BufWriter::new), of: None, count: 0 })
     }
 
-    pub(super) fn report(&mut self, place: Position, reason: &str) -> Result<(), CommandError> {
+    pub(super) fn report(&mut self, number: Option<u64>, reason: &str) -> Result<(), CommandError> {
         if let Some(file) = &mut self.file {
-            let mut line = serde_json::json!({"line": place.line, "reason": reason});
+            let mut line = serde_json::json!({"line": number, "reason": reason});
             if let Some(of) = &self.of {
                 line["file"] = of.as_str().into();
             }
-            writeln!(file, "{line}")?;
+            writeln!(file, "{line}").map_err(unsaved)?;
         }
         self.count += 1;
         if self.count <= SHOWN_MAX {
             let of = self.of.as_ref().map_or(String::new(), |of| format!("{of}, "));
-            eprintln!("{of}line {}: {reason}", place.line);
+            let line = number.map_or(String::new(), |number| format!("line {number}: "));
+            eprintln!("{of}{line}{reason}");
         }
         Ok(())
     }
 
     pub(super) fn flush(&mut self) -> Result<(), CommandError> {
-        self.file.as_mut().map_or(Ok(()), |file| file.flush()).map_err(CommandError::from)
+        self.file.as_mut().map_or(Ok(()), |file| file.flush()).map_err(unsaved)
     }
 
     /// Prints how many reports were not shown.
@@ -328,4 +328,9 @@ impl Rejects {
             eprintln!("… and {} more lines{where_all}", crate::output::grouped(self.count - SHOWN_MAX));
         }
     }
+}
+
+/// Even a closed pipe is a failure here, because the command ends before its input does.
+fn unsaved(error: std::io::Error) -> CommandError {
+    CommandError::failed(format!("can't write to the --rejects file: {error}"))
 }

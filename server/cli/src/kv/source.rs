@@ -1,25 +1,32 @@
-//! The input of bulk commands: files, pipes or standard input, read on a thread of its own.
+//! The input of bulk commands: files, pipes, standard input or Redis, read on a thread of its own.
 //!
 //! A thread, because standard input may block for hours while writes in flight must still be acknowledged, and because
 //! parsing then uses another core. What was read and is not done yet is limited by bytes, not by a number of records.
 
 use std::{
+    collections::HashSet,
     fs::{self, File},
-    io::{self, BufReader, Read, Seek, SeekFrom},
+    io::{self, Read},
+    panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
     sync::{self, Arc, PoisonError},
     thread,
 };
 
 use clap::Args;
-use import::{Input, Line, Options, Position, Records, Refusal};
+use dynamo::ident::BUCKET_DEFAULT;
+use import::{Input, Line, Options, Origin, Position, Records, Refusal, live::is_url};
 use tokio::{
     runtime::Handle,
     sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc},
     task::spawn_blocking,
 };
 
-use super::target::{BucketRouter, Target};
+use super::{
+    collisions::Collisions,
+    live::{Live, RedisOptions},
+    target::{BucketRouter, Target},
+};
 use crate::exit::{CommandError, Exit};
 
 /// Bytes of records that are read and not done: far more than are ever in flight, little beside a desktop's memory.
@@ -31,12 +38,14 @@ const RECORD_OVERHEAD_BYTES: usize = 256;
 /// The capacity of the queue of lines; what limits them is the budget of bytes.
 const LINES_AHEAD_MAX: usize = 4_096;
 
-const READ_BYTES: usize = 256 << 10;
+/// Different notes about conversions that are printed. An input has a few at most, unless its field names are data.
+const NOTES_MAX: usize = 10;
 
 /// The files that a bulk command reads, and how.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(super) struct Files {
-    /// Input files in JSON, CSV or TSV, optionally compressed with gzip or zstd; - for standard input.
+    /// Input files in JSON, CSV or TSV, optionally compressed with gzip or zstd; - for standard input. Or one
+    /// redis:// or rediss:// URL.
     #[arg(value_name = "FILE", required = true)]
     pub(super) files: Vec<PathBuf>,
 
@@ -51,9 +60,20 @@ pub(super) struct Files {
     #[arg(long, value_name = "NAME", requires = "key_field", help_heading = "Files")]
     value_field: Option<String>,
 
+    /// Field or column that contains the group, such as a DynamoDB partition key. --key-field is then the sort key.
+    #[arg(long, value_name = "NAME", requires = "key_field", help_heading = "Files")]
+    group_field: Option<String>,
+
+    /// Field or column that contains the expiry time in seconds since 1970, such as a DynamoDB TTL attribute.
+    #[arg(long, value_name = "NAME", requires = "key_field", help_heading = "Files")]
+    pub(super) expires_field: Option<String>,
+
     /// Text encoding for input that is not UTF-8 and has no byte order mark, such as windows-1252 or shift_jis.
     #[arg(long, value_name = "NAME", help_heading = "Files")]
     encoding: Option<String>,
+
+    #[command(flatten)]
+    redis: RedisOptions,
 }
 
 /// A line that was read, and its part of the memory for such lines.
@@ -65,13 +85,35 @@ pub(super) struct Item {
 }
 
 /// Shared by the readers of all files of a command, because they may have the same keys.
-pub(super) type SharedBucketRouter = Arc<sync::Mutex<BucketRouter>>;
+#[derive(Clone)]
+pub(super) struct Checks(Arc<sync::Mutex<CheckState>>);
+
+struct CheckState {
+    router: BucketRouter,
+    collisions: Option<Collisions>,
+    notes: HashSet<String>,
+    /// The name from `--expires-field`, until a record expires.
+    unused_field: Option<String>,
+}
 
 #[derive(Debug)]
 pub(super) struct Source {
     lines: Mutex<mpsc::Receiver<Result<Item, CommandError>>>,
-    /// The number of bytes, if that is known.
-    pub(super) length: Option<u64>,
+    pub(super) extent: Extent,
+}
+
+/// The size of an input, if it is known.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Extent {
+    Bytes(Option<u64>),
+    Keys(Option<u64>),
+}
+
+/// The reading thread's end of a [`Source`].
+pub(super) struct Sink {
+    sender: mpsc::Sender<Result<Item, CommandError>>,
+    memory: Arc<Semaphore>,
+    runtime: Handle,
 }
 
 impl Files {
@@ -80,12 +122,40 @@ impl Files {
             encoding: self.encoding.clone(),
             key_field: self.key_field.clone(),
             value_field: self.value_field.clone(),
+            group_field: self.group_field.clone(),
+            expires_field: self.expires_field.clone(),
+        }
+    }
+
+    /// Connects to Redis if the input is its URL, and otherwise checks the files.
+    pub(super) fn open(&self) -> Result<Option<Live>, CommandError> {
+        match self.files.iter().filter_map(|path| path.to_str()).find(|text| is_url(text)) {
+            None if self.redis == RedisOptions::default() => self.check().map(|()| None),
+            None => Err(CommandError::usage("--prefix, --hash-strings and --redis-* need a redis:// URL as the input")),
+            Some(url)
+                if self.files.len() == 1
+                    && self.options() == Options::default()
+                    && self.target.from_bucket.is_none() =>
+            {
+                Live::open(url, &self.redis, self.target.bucket.as_deref().unwrap_or(BUCKET_DEFAULT)).map(Some)
+            }
+            Some(_) => Err(CommandError::usage("a Redis URL can't be combined with other inputs or options for files")
+                .next("load each database into its own bucket; for a cluster, name any one node")),
+        }
+    }
+
+    /// What the input is called in a summary. A URL may contain a password.
+    pub(super) fn describe(&self, live: Option<&Live>) -> String {
+        match (live, self.files.as_slice()) {
+            (Some(live), _) => format!("Redis at {}", live.database.name),
+            (None, [one]) => describe(one).display().to_string(),
+            (None, several) => format!("{} files", several.len()),
         }
     }
 
     /// Checks the beginning of every file, before anything is done with the first. Pipes are not opened here, because
     /// closing one again would end the process that writes to it; they are checked when it is their turn.
-    pub(super) fn check(&self) -> Result<(), CommandError> {
+    fn check(&self) -> Result<(), CommandError> {
         for path in self.files.iter().filter(|path| *path != Path::new("-")) {
             let metadata = fs::metadata(path).map_err(|error| CommandError::file("read", path, &error))?;
             if metadata.is_dir() {
@@ -99,67 +169,116 @@ impl Files {
         Ok(())
     }
 
-    pub(super) fn bucket_router(&self) -> SharedBucketRouter {
-        Arc::new(sync::Mutex::new(BucketRouter::new(&self.target)))
+    pub(super) fn checks(&self, collisions: Option<Collisions>) -> Checks {
+        let (router, unused_field) = (BucketRouter::new(&self.target), self.expires_field.clone());
+        Checks(Arc::new(sync::Mutex::new(CheckState { router, collisions, notes: HashSet::new(), unused_field })))
     }
 
-    /// Starts to read a file at `start`, as soon as there is something to read.
-    pub(super) async fn source(
-        &self,
-        path: &Path,
-        start: Position,
-        sorter: &SharedBucketRouter,
-    ) -> Result<Source, CommandError> {
-        // What is done already is read again if later records may have the same keys.
-        let resumed = Some(start).filter(|start| start.end_offset > 0 && !self.target.merges());
+    /// Starts to read a file, as soon as there is something to read. The records before `start` are only checked, because
+    /// later ones may have the same keys.
+    pub(super) async fn source(&self, path: &Path, start: Position, checks: &Checks) -> Result<Source, CommandError> {
         let (options, of) = (self.options(), path.to_owned());
         // A pipe may block for hours, even before it is open.
-        let opened = spawn_blocking(move || open_records(&of, &options, resumed)).await;
-        let (records, length) = opened.map_err(io::Error::from)??;
-        let (sender, receiver) = mpsc::channel(LINES_AHEAD_MAX);
-        let runtime = Handle::current();
-        let (sorter, path) = (Arc::clone(sorter), path.to_owned());
-        // The thread is not joined: it may be blocked in a read of standard input, and ends with the process.
-        let reader = move || read(records, start, &sorter, &path, &sender, &runtime);
-        thread::Builder::new().name("read-records".into()).spawn(reader)?;
-        Ok(Source { lines: Mutex::new(receiver), length })
+        let opened = spawn_blocking(move || open_records(&of, &options)).await;
+        let (mut records, length) = opened.map_err(io::Error::from)??;
+        let (checks, path) = (checks.clone(), path.to_owned());
+        Source::spawn(Extent::Bytes(length), move |sink| {
+            let mut offset = 0;
+            while let Some((place, line)) = records.advance().map_err(|refusal| refused(&path, refusal))? {
+                let line = checks.apply(line, records.take_origin())?;
+                offset = place.end_offset;
+                if offset > start.end_offset {
+                    sink.send(place, line)?;
+                }
+            }
+            match offset < start.end_offset {
+                true => Err(CommandError::failed("the input is shorter than when it was last read")
+                    .next("load it from the beginning, without --resume")),
+                false => Ok(()),
+            }
+        })
+    }
+}
+
+impl Checks {
+    fn apply(&self, line: Line, origin: Origin) -> Result<Line, CommandError> {
+        let Line::Record(record) = line else { return Ok(line) };
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(note) = origin.note.filter(|note| state.notes.len() < NOTES_MAX && !state.notes.contains(note)) {
+            eprintln!("note: {note}");
+            state.notes.insert(note);
+        }
+        if record.values.iter().any(|value| value.expires_unix_ms.is_some()) {
+            state.unused_field = None;
+        }
+        Ok(match (state.router.route(record)?, &mut state.collisions) {
+            (Line::Record(record), Some(collisions)) => collisions.check(record, origin.digest),
+            (line, _) => line,
+        })
+    }
+
+    /// Reports what only the whole input shows. Also returns the number of records that repeat a key.
+    pub(super) fn conclude(&self) -> (Result<(), CommandError>, u64) {
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(name) = &state.unused_field {
+            eprintln!("warning: no record has an expiry time in `{name}`; check --expires-field");
+        }
+        state.collisions.as_mut().map_or((Ok(()), 0), |collisions| (collisions.conclude(), collisions.repeated))
     }
 }
 
 impl Source {
+    /// Runs a reader. Its thread is not joined: it may be blocked in a read, and ends with the process.
+    pub(super) fn spawn(
+        extent: Extent,
+        read: impl FnOnce(&Sink) -> Result<(), CommandError> + Send + 'static,
+    ) -> Result<Self, CommandError> {
+        let (sender, receiver) = mpsc::channel(LINES_AHEAD_MAX);
+        let sink =
+            Sink { sender, memory: Arc::new(Semaphore::new(BYTES_AHEAD_MAX as usize)), runtime: Handle::current() };
+        thread::Builder::new().name("read-records".into()).spawn(move || {
+            // A panic must not look like the end of the input.
+            let end = catch_unwind(AssertUnwindSafe(|| read(&sink)));
+            if let Err(error) = end.unwrap_or_else(|_| Err(CommandError::failed("a bug stopped the input's reader"))) {
+                drop(sink.sender.blocking_send(Err(error)));
+            }
+        })?;
+        Ok(Self { lines: Mutex::new(receiver), extent })
+    }
+
     /// The next line, in order; `None` at the end.
     pub(super) async fn next(&self) -> Option<Result<Item, CommandError>> {
         self.lines.lock().await.recv().await
     }
+
+    pub(super) fn line_number(&self, place: Position) -> Option<u64> {
+        matches!(self.extent, Extent::Bytes(_)).then_some(place.line)
+    }
 }
 
-/// Opens an input, detects its format, and seeks to the first record to read. Also returns the number of bytes, if that
-/// is known.
-fn open_records(
-    path: &Path,
-    options: &Options,
-    resumed: Option<Position>,
-) -> Result<(Records, Option<u64>), CommandError> {
+impl Sink {
+    /// Waits for memory. Fails if the command no longer reads.
+    pub(super) fn send(&self, place: Position, line: Line) -> io::Result<()> {
+        // A record larger than the budget takes all of it, and is then the only one.
+        let share = u32::try_from(RECORD_OVERHEAD_BYTES + weight_bytes(&line)).unwrap_or(u32::MAX).min(BYTES_AHEAD_MAX);
+        let share = self.runtime.block_on(self.memory.clone().acquire_many_owned(share)).map_err(io::Error::other)?;
+        self.sender.blocking_send(Ok(Item { place, line, _share: share })).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+}
+
+/// Opens an input and detects its format. Also returns the number of bytes, if that is known.
+fn open_records(path: &Path, options: &Options) -> Result<(Records, Option<u64>), CommandError> {
     let (input, length): (Box<dyn Read + Send>, _) = match path == Path::new("-") {
         true => (Box::new(io::stdin()), None),
         false => open(path).map(|(file, length)| (Box::new(file) as Box<dyn Read + Send>, length))?,
     };
     let input = Input::open(input, options).map_err(|refusal| refused(path, refusal))?;
-    let plan = input.plan().clone();
-    if let Some(note) = plan.note() {
+    if let Some(note) = input.plan().note() {
         eprintln!("note: {} is read as {note}", describe(path).display());
     }
     // Offsets in decoded text say nothing about how much of the file is left.
-    let length = length.filter(|_| plan.is_seekable());
-    let records = match resumed.filter(|_| length.is_some()) {
-        Some(place) => {
-            let (mut file, _) = open(path)?;
-            file.seek(SeekFrom::Start(place.end_offset))?;
-            plan.records(BufReader::with_capacity(READ_BYTES, file), place)
-        }
-        None => input.records(resumed).map_err(|refusal| refused(path, refusal))?,
-    };
-    Ok((records, length))
+    let length = length.filter(|_| input.plan().is_plain());
+    Ok((input.records().map_err(|refusal| refused(path, refusal))?, length))
 }
 
 /// Opens a file; also returns its length, unless it is a pipe.
@@ -167,42 +286,6 @@ fn open(path: &Path) -> Result<(File, Option<u64>), CommandError> {
     let file = File::open(path).map_err(|error| CommandError::file("read", path, &error))?;
     let metadata = file.metadata()?;
     Ok((file, metadata.is_file().then_some(metadata.len())))
-}
-
-/// Sends the lines after `start` until the input ends or the receiver is gone.
-fn read(
-    mut records: Records,
-    start: Position,
-    sorter: &SharedBucketRouter,
-    path: &Path,
-    sender: &mpsc::Sender<Result<Item, CommandError>>,
-    runtime: &Handle,
-) {
-    let memory = Arc::new(Semaphore::new(BYTES_AHEAD_MAX as usize));
-    loop {
-        let (place, line) = match records.advance() {
-            Ok(None) => return,
-            Ok(Some((place, Line::Record(record)))) => {
-                let sorted = sorter.lock().unwrap_or_else(PoisonError::into_inner).route(record);
-                match sorted {
-                    Ok(line) => (place, line),
-                    Err(error) => return drop(sender.blocking_send(Err(error))),
-                }
-            }
-            Ok(Some(other)) => other,
-            Err(refusal) => return drop(sender.blocking_send(Err(refused(path, refusal)))),
-        };
-        if place.end_offset <= start.end_offset {
-            continue;
-        }
-        let bytes = RECORD_OVERHEAD_BYTES + weight_bytes(&line);
-        // A record larger than the budget takes all of it, and is then the only one.
-        let share = u32::try_from(bytes).unwrap_or(u32::MAX).min(BYTES_AHEAD_MAX);
-        let share = runtime.block_on(memory.clone().acquire_many_owned(share)).expect("the budget is never closed");
-        if sender.blocking_send(Ok(Item { place, line, _share: share })).is_err() {
-            return;
-        }
-    }
 }
 
 fn refused(path: &Path, refusal: Refusal) -> CommandError {
@@ -225,15 +308,8 @@ fn weight_bytes(line: &Line) -> usize {
 }
 
 /// What a path is called in messages.
-pub(super) fn describe(path: &Path) -> PathBuf {
+fn describe(path: &Path) -> PathBuf {
     if path == Path::new("-") { "standard input".into() } else { path.to_owned() }
-}
-
-pub(super) fn describe_all(paths: &[PathBuf]) -> String {
-    match paths {
-        [one] => describe(one).display().to_string(),
-        several => format!("{} files", several.len()),
-    }
 }
 
 #[cfg(test)]
@@ -248,11 +324,11 @@ mod tests {
     /// Reads these files, each from a place on.
     fn read(target: &Target, paths: &[(PathBuf, Position)]) -> Vec<Line> {
         let target = target.clone();
-        let files = Files { files: Vec::new(), target, key_field: None, value_field: None, encoding: None };
+        let files = Files { target, ..Files::default() };
         let lines = client::block_on(async {
-            let (sorter, mut lines) = (files.bucket_router(), Vec::new());
+            let (checks, mut lines) = (files.checks(None), Vec::new());
             for (path, start) in paths {
-                let source = files.source(path, *start, &sorter).await?;
+                let source = files.source(path, *start, &checks).await?;
                 while let Some(item) = source.next().await {
                     lines.push(item?.line);
                 }

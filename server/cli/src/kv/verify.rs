@@ -1,4 +1,4 @@
-//! `quorate kv verify`: reads every record of a file back from the cluster, and compares it byte for byte.
+//! `quorate kv verify`: reads every record of a file or of Redis back from the cluster, and compares it.
 
 use std::{cell::Cell, time::Duration};
 
@@ -6,31 +6,38 @@ use clap::Args;
 use daemon::signals::TerminationSignals;
 use dynamo::{
     crdt::Kind,
+    hlc,
     operation::{Consistency, Sibling},
 };
 use import::{Position, Record, Value, readable};
 use serde_json::json;
 
 use super::{
-    bulk::{Bulk, RetryPolicy, unexpired_values},
+    bulk::{Bulk, RetryPolicy, summarize, unexpired_values},
+    live::{Checkpoint, Live, Sweep},
     pipeline::{self, Counts, NotDone, RecordHandler, Rejects, Saver, StopSignal},
-    source::{Files, describe_all},
+    source::Files,
 };
 use crate::{
     arguments::{Cluster, Replicas},
     client::{self, ClusterConnection, Key, Lookup},
     encoding::{cell, key_cell, value_cell},
     exit::{CommandError, Exit},
-    output::{self, Output},
+    output,
 };
 
-/// Compare files of records with the cluster's data, byte for byte.
+/// Redis before 7.0 reports only the remaining time, so each read of an expiry time is off by a batch's round trip.
+const EXPIRY_TOLERANCE_MS: u64 = 2_000;
+
+/// Compare files of records, or a running Redis, with the cluster's data, byte for byte.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Each record must match the values that the cluster returns for its key at the given level, and a \
         value that expires in the file must also expire in the cluster. If a key appears more than once, each of its \
         records is compared. A \"counter\", \"set\" or \"map\" is compared by its content. \
         Files are read the same way as by `kv load`, with the same options.
+
+With a redis:// URL, expiry times must match too, and keys that only the bucket has count as differences.
 
 Examples:
   quorate kv verify index.jsonl
@@ -57,7 +64,7 @@ impl Verify {
     }
 
     async fn verify(self) -> Result<Exit, CommandError> {
-        self.files.check()?;
+        let mut live = self.files.open()?;
         let mut rejects = Rejects::open(self.bulk.rejects.as_deref(), false)?;
         let connection = client::connect(&self.cluster).await?;
         let work = Reader {
@@ -65,17 +72,24 @@ impl Verify {
             consistency: self.replicas.consistency(),
             wait_timeout: self.bulk.wait_timeout,
             differences: Cell::default(),
+            compares_expiry: live.is_some(),
         };
         let (mut counts, mut end) = (Counts::default(), Ok(()));
-        let (mut endings, sorter) = (TerminationSignals::listen()?, self.files.bucket_router());
-        for path in &self.files.files {
+        let (mut endings, checks) = (TerminationSignals::listen()?, self.files.checks(None));
+        if let Some(live) = &mut live {
+            let sweep = live.sweep(&connection, work.consistency, &self.bulk, Sweep::Report(&mut rejects));
+            endings.unless(sweep).await.ok_or_else(pipeline::interrupted)??;
+            let start = (Checkpoint::default(), None);
+            (end, counts) = live.run("verifying", &work, self.bulk.in_flight, start, &mut rejects, &mut endings).await;
+        }
+        for path in self.files.files.iter().filter(|_| live.is_none()) {
             rejects.of = (self.files.files.len() > 1).then(|| path.display().to_string());
-            let Some(source) = endings.unless(self.files.source(path, Position::default(), &sorter)).await else {
+            let Some(source) = endings.unless(self.files.source(path, Position::default(), &checks)).await else {
                 end = Err(pipeline::interrupted());
                 break;
             };
             let (source, in_flight, start) = (source?, self.bulk.in_flight, Position::default());
-            let saver = Saver { input: path, state_file: None, rejects: &mut rejects, refused_before: 0 };
+            let saver = Saver { rejects: &mut rejects, state: &mut |_, _| Ok(()) };
             let (ended, more) = pipeline::run("verifying", &source, &work, in_flight, start, saver, &mut endings).await;
             counts += more;
             end = ended;
@@ -85,7 +99,7 @@ impl Verify {
         }
         rejects.conclude();
         connection.close().await;
-        self.conclude(end, counts, work.differences.get())
+        self.conclude(end, counts, work.differences.get(), live.as_ref())
     }
 
     fn conclude(
@@ -93,42 +107,41 @@ impl Verify {
         end: Result<(), CommandError>,
         counts: Counts,
         differences: Differences,
+        live: Option<&Live>,
     ) -> Result<Exit, CommandError> {
         let seconds = counts.took.as_secs_f64().max(1e-9);
         let Differences { missing, siblings, different } = differences;
         let unreadable = counts.refused - missing - siblings - different;
-        match self.cluster.output {
-            Output::Table => {
-                output::say!(
-                    "{} records ({}) of {} match; checked in {:.1} s: {} records/s, {}/s",
-                    output::grouped(counts.done),
-                    output::bytes(counts.bytes),
-                    describe_all(&self.files.files),
-                    seconds,
-                    output::grouped(((counts.done + counts.refused) as f64 / seconds) as u64),
-                    output::bytes((counts.bytes as f64 / seconds) as u64),
-                )?;
-                if counts.refused > 0 {
-                    output::say!(
-                        "{missing} missing, {different} different, {siblings} with different siblings, {unreadable} \
-                         not compared"
-                    )?;
-                }
-            }
-            Output::Json => output::print_json(&json!({
-                "equal": counts.done,
-                "missing": missing,
-                "different": different,
-                "siblings": siblings,
-                "not_compared": unreadable,
-                "expired": counts.expired,
-                "bytes": counts.bytes,
-                "seconds": seconds,
-                "records_per_second": (counts.done + counts.refused) as f64 / seconds,
-                "complete": end.is_ok(),
-            }))?,
+        let mut text = format!(
+            "{} records ({}) of {} match; checked in {:.1} s: {} records/s, {}/s",
+            output::grouped(counts.done),
+            output::bytes(counts.bytes),
+            self.files.describe(live),
+            seconds,
+            output::grouped(((counts.done + counts.refused) as f64 / seconds) as u64),
+            output::bytes((counts.bytes as f64 / seconds) as u64),
+        );
+        if counts.refused > 0 {
+            text.push_str(&format!(
+                "\n{missing} missing, {different} different, {siblings} with different siblings, {unreadable} not compared"
+            ));
         }
-        end.map(|()| if counts.refused == 0 { Exit::Done } else { Exit::Different })
+        let mut json = json!({
+            "equal": counts.done,
+            "missing": missing,
+            "different": different,
+            "siblings": siblings,
+            "not_compared": unreadable,
+            "expired": counts.expired,
+            "bytes": counts.bytes,
+            "seconds": seconds,
+            "records_per_second": (counts.done + counts.refused) as f64 / seconds,
+            "complete": end.is_ok(),
+        });
+        if let Some(live) = live {
+            live.summarize(&mut json, &mut text);
+        }
+        end.and(summarize(self.cluster.output, &json, &text, counts.refused + live.map_or(0, |live| live.extra)))
     }
 }
 
@@ -144,6 +157,8 @@ struct Reader<'a> {
     consistency: Consistency,
     wait_timeout: Duration,
     differences: Cell<Differences>,
+    /// Whether the input knows every expiry time.
+    compares_expiry: bool,
 }
 
 impl RecordHandler for Reader<'_> {
@@ -186,7 +201,8 @@ impl Reader<'_> {
             (Some(content), [expected], [found]) => content_difference(&content, expected, found),
             _ => difference(&expected, found),
         };
-        match difference {
+        let expiry = || expiry_difference(expected.first()?, found.first()?).filter(|_| self.compares_expiry);
+        match difference.or_else(expiry) {
             None => Ok(()),
             Some(reason) => {
                 match found.len() == expected.len() {
@@ -198,6 +214,12 @@ impl Reader<'_> {
             }
         }
     }
+}
+
+fn expiry_difference(expected: &Value, found: &Sibling) -> Option<String> {
+    let (expected, found) = (expected.expires_unix_ms.map_or(0, hlc::clock_of), found.expires);
+    let apart_ms = hlc::wall_ms_of(expected.abs_diff(found));
+    (apart_ms > EXPIRY_TOLERANCE_MS).then(|| "the value matches, but its expiry time does not".to_owned())
 }
 
 /// How a value differs from a readable counter, set or map, which is compared by its content.
@@ -235,7 +257,7 @@ fn difference(expected: &[&Value], found: &[Sibling]) -> Option<String> {
     // A file may lack expiry times, so a value may expire that does not in the file. The time itself is not compared: a
     // load counts the rest of it anew.
     let is_kept = expected.iter().zip(&found).any(|(expected, found)| expected.1 && !found.1);
-    is_kept.then(|| "the value matches, but it expires in the file and never expires in the cluster".to_owned())
+    is_kept.then(|| "the value matches, but it expires in the input and never expires in the cluster".to_owned())
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use super::now_unix_ms;
 use crate::{Options, Record};
 
 fn read(line: &str, key: Option<&str>, value: Option<&str>) -> Result<(String, String), String> {
-    let options = Options { encoding: None, key_field: key.map(Into::into), value_field: value.map(Into::into) };
+    let options = Options { key_field: key.map(Into::into), value_field: value.map(Into::into), ..Options::default() };
     let record = Record::read(line.as_bytes(), &options)?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     Ok((text(&record.key), text(&record.values[0].bytes)))
@@ -50,5 +50,5 @@ fn an_item_of_dynamodb_needs_its_key_named() {
     assert_eq!(read(item, Some("id"), Some("age")), pair("user:1", "34"));
     let binary = r#"{"id":{"S":"p"},"photo":{"B":"ZGFyaw=="}}"#;
     assert_eq!(read(binary, Some("id"), Some("photo")), pair("p", "dark"));
-    assert!(read(binary, Some("id"), None).is_err());
+    assert_eq!(read(binary, Some("id"), None), pair("p", r#"{"id":"p","photo":"ZGFyaw=="}"#));
 }

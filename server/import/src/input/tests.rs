@@ -1,4 +1,4 @@
-//! The same few records as people have them, each file read whole and again from behind every one of its records.
+//! The same few records as people have them.
 
 use std::io::{BufReader, Cursor, Read, Write};
 
@@ -12,8 +12,8 @@ const LINES: &str = "{\"key\":\"user:1\",\"value\":\"Zoë, Zürich\"}\n{\"key\":
 
 type Read3 = Result<Vec<(Position, Result<(String, String), String>)>, Refusal>;
 
-fn read_with(bytes: &[u8], options: &Options, from: Option<Position>) -> Read3 {
-    let mut records = Input::open(Box::new(Cursor::new(bytes.to_vec())), options)?.records(from)?;
+fn read_with(bytes: &[u8], options: &Options) -> Read3 {
+    let mut records = Input::open(Box::new(Cursor::new(bytes.to_vec())), options)?.records()?;
     let mut all = Vec::new();
     while let Some((place, line)) = records.advance()? {
         match line {
@@ -33,22 +33,17 @@ fn option(encoding: &str) -> Options {
 }
 
 fn field(key: &str, value: Option<&str>) -> Options {
-    Options { key_field: Some(key.into()), value_field: value.map(Into::into), encoding: None }
+    Options { key_field: Some(key.into()), value_field: value.map(Into::into), ..Options::default() }
 }
 
-/// Reads it whole, and again from behind each record.
 fn read_as(bytes: &[u8], options: &Options) -> Vec<(String, String)> {
     let shown = String::from_utf8_lossy(bytes);
-    let all = read_with(bytes, options, None).unwrap_or_else(|refusal| panic!("{shown}: {refusal:?}"));
-    for (number, (place, _)) in all.iter().enumerate() {
-        let rest = read_with(bytes, options, Some(*place)).unwrap_or_else(|refusal| panic!("{shown}: {refusal:?}"));
-        assert_eq!(rest, all[number + 1..], "{shown} from {place:?}");
-    }
+    let all = read_with(bytes, options).unwrap_or_else(|refusal| panic!("{shown}: {refusal:?}"));
     all.into_iter().map(|(_, record)| record.unwrap_or_else(|reason| panic!("{shown}: {reason}"))).collect()
 }
 
 fn refused(bytes: &[u8], options: &Options) -> String {
-    match read_with(bytes, options, None) {
+    match read_with(bytes, options) {
         Err(Refusal::NotRecords { message, next }) => format!("{message}; {}", next.unwrap_or_default()),
         other => panic!("{} was read: {other:?}", String::from_utf8_lossy(bytes)),
     }
@@ -119,7 +114,7 @@ fn a_code_page_is_named_unless_its_letters_tell_it() {
     assert_eq!(read_as(LINES.as_bytes(), &option("windows-1252")), expected);
     assert!(note(LINES.as_bytes(), &option("windows-1252")).contains("UTF-8 (detected)"));
     let later = [bytes.to_vec(), b"{\"key\":\"a\",\"value\":\"1\"}\n".repeat(20_000), LINES.into()].concat();
-    assert!(matches!(read_with(&later, &Options::default(), None), Err(Refusal::Io(_))));
+    assert!(matches!(read_with(&later, &Options::default()), Err(Refusal::Io(_))));
     let table = "key,value\nユーザー,日本\n";
     assert_eq!(read_as(&SHIFT_JIS.encode(table).0, &option("Shift_JIS"))[0].1, "日本");
     assert!(refused(b"x", &option("klingon")).contains("unknown encoding `klingon`"));
@@ -151,7 +146,7 @@ fn one_object_may_hold_keys_and_values() {
     let expected = [("user:1", "Ann"), ("user:2", "{\"a\":1.50}"), ("n", "7"), ("b", "true")];
     assert_eq!(pairs, expected.map(|(key, value)| (key.to_owned(), value.to_owned())));
     let large: Vec<String> = (0..200_000).map(|at| format!("\"key-{at}\":\"value\"")).collect();
-    let all = read_with(format!("{{{}}}", large.join(",")).as_bytes(), &Options::default(), None).unwrap();
+    let all = read_with(format!("{{{}}}", large.join(",")).as_bytes(), &Options::default()).unwrap();
     assert_eq!((all.len(), all[199_999].1.as_ref().unwrap().0.as_str()), (200_000, "key-199999"));
 }
 
@@ -205,7 +200,7 @@ fn tables_may_be_put_behind_each_other() {
 
 #[test]
 fn rows_that_do_not_fit_their_header_are_refused() {
-    let all = read_with(b"key,value\na,1,2\nb\nc,3\n", &Options::default(), None).unwrap();
+    let all = read_with(b"key,value\na,1,2\nb\nc,3\n", &Options::default()).unwrap();
     assert_eq!(
         all.iter().map(|(place, record)| (place.line, record.is_ok())).collect::<Vec<_>>(),
         [(2, false), (3, false), (4, true)]
@@ -222,14 +217,14 @@ fn tables_of_pandas_and_r_number_their_rows() {
     }
     assert_eq!(read_as(b",id,name\n0,a,Ann\n", &field("id", None))[0].1, r#"{"id":"a","name":"Ann"}"#);
     // Text there belongs to a column whose name is missing.
-    let lost = read_with(b",key,value\nx,a,1\n", &Options::default(), None).unwrap();
+    let lost = read_with(b",key,value\nx,a,1\n", &Options::default()).unwrap();
     assert!(lost[0].1.as_ref().unwrap_err().contains("unnamed column"), "{lost:?}");
 }
 
 #[test]
 fn keys_that_a_spreadsheet_has_rounded_do_not_become_one() {
     let table = b"key,value\n1.23457E+11,a\n\"1,23457E+11\",b\n1E+11,c\n1.5E+3,d\nE+11,e\n123456789012,f\n";
-    let read = read_with(table, &Options::default(), None).unwrap();
+    let read = read_with(table, &Options::default()).unwrap();
     let refused = read.iter().filter(|(_, record)| record.as_ref().is_err_and(|reason| reason.contains("rounded")));
     assert_eq!(refused.map(|(place, _)| place.line).collect::<Vec<_>>(), [2, 3, 4]);
     assert_eq!(read.iter().filter(|(_, record)| record.is_ok()).count(), 3);
@@ -244,7 +239,7 @@ fn a_time_to_live_in_another_form_is_not_left_out_by_advice() {
     let said = refused(b"key,value,expires_at\ns,open,2030-01-01\n", &Options::default());
     assert!(said.contains("expires_unix_ms") && !said.contains("--value-field"), "{said}");
     let table = b"key,value,expires_unix_ms\na,1,\nb,1,NULL\nc,1,0\nd,1,1766102400000.0\ne,1,1.7661E+12\n";
-    let read = read_with(table, &Options::default(), None).unwrap();
+    let read = read_with(table, &Options::default()).unwrap();
     assert_eq!(read.iter().filter(|(_, record)| record.is_err()).map(|(place, _)| place.line).collect::<Vec<_>>(), [6]);
 }
 
@@ -267,7 +262,7 @@ fn leaving_a_field_out_keeps_bucket_and_expiry() {
         // As the message says.
         assert!(refused(file, &Options::default()).contains("--key-field key --value-field value"));
         let input = Input::open(Box::new(Cursor::new(file.to_vec())), &field("key", Some("value"))).unwrap();
-        let Some((_, Line::Record(record))) = input.records(None).unwrap().advance().unwrap() else { panic!() };
+        let Some((_, Line::Record(record))) = input.records().unwrap().advance().unwrap() else { panic!() };
         assert_eq!(record.bucket.as_deref(), Some("carts"));
         assert_eq!(record.values[0].expires_unix_ms, Some(1_766_102_400_000));
     }
@@ -368,7 +363,7 @@ fn lines_that_all_lack_the_same_are_refused_once() {
     let said = refused(line.as_bytes(), &field("id", None));
     assert!(said.contains("`id` is missing") && said.contains("key, value, note"), "{said}");
     // One that has what was asked for is enough to go on.
-    let some = read_with(format!("{line}{{\"id\":7}}\n").as_bytes(), &field("id", None), None).unwrap();
+    let some = read_with(format!("{line}{{\"id\":7}}\n").as_bytes(), &field("id", None)).unwrap();
     assert_eq!(some.iter().map(|(_, record)| record.is_ok()).collect::<Vec<_>>(), [false, true]);
 }
 
@@ -382,7 +377,7 @@ fn a_first_line_that_is_no_record_spoils_no_other() {
         "[INFO] done",
     ] {
         let file = format!("{first}\n{LINES}");
-        let all = read_with(file.as_bytes(), &Options::default(), None).unwrap();
+        let all = read_with(file.as_bytes(), &Options::default()).unwrap();
         assert_eq!(all.iter().filter(|(_, record)| record.is_ok()).count(), 3, "{file}");
         assert_eq!((all.len(), all[0].0.line), (4, 1), "{file}");
     }
@@ -396,7 +391,7 @@ fn comments_above_the_records_are_skipped() {
         for records in [LINES, &array, "{\n\"key\": \"a\",\n\"value\": \"1\"\n}\n", "key,value\na,1\n"] {
             let (file, options) = (format!("{comments}{records}"), Options::default());
             assert_eq!(read_as(file.as_bytes(), &options), read_as(records.as_bytes(), &options));
-            let line = |text: &str| read_with(text.as_bytes(), &options, None).unwrap()[0].0.line;
+            let line = |text: &str| read_with(text.as_bytes(), &options).unwrap()[0].0.line;
             assert_eq!(line(&file), line(records) + comments.lines().count() as u64, "{file}");
         }
     }
@@ -410,6 +405,6 @@ fn a_record_is_there_as_soon_as_its_line_is() {
     writer.write_all(LINES.as_bytes()).unwrap();
     // The writer stays open: a reader that waits for more hangs.
     let input = Input::open(Box::new(BufReader::new(reader)) as Box<dyn Read + Send>, &Options::default()).unwrap();
-    assert!(matches!(input.records(None).unwrap().advance().unwrap(), Some((_, Line::Record(_)))));
+    assert!(matches!(input.records().unwrap().advance().unwrap(), Some((_, Line::Record(_)))));
     drop(writer);
 }

@@ -1,0 +1,144 @@
+//! Converts Redis values to records, and counts them. What has no exact equivalent is refused.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use dynamo::crdt;
+
+use crate::{Record, Value, json, readable, sort_key::DIGITS};
+
+/// A larger set or map would refuse every addition.
+pub(super) const STATE_BYTES_MAX: usize = dynamo::replica::STATE_BYTES_MAX as usize;
+
+/// JavaScript would round larger integers in a map, so they stay strings.
+const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
+
+#[derive(Debug, Default)]
+pub struct Tally {
+    /// The keys that were read, by their type in Redis.
+    pub types: BTreeMap<String, u64>,
+    /// The keys and elements without an equivalent, by category.
+    pub unsupported: BTreeMap<String, u64>,
+}
+
+pub(super) struct Key {
+    pub(super) name: Bytes,
+    /// As `TYPE` returns it.
+    pub(super) kind: String,
+}
+
+pub(super) struct Unsupported {
+    category: String,
+    detail: String,
+}
+
+type Converted = Result<Record, Unsupported>;
+
+impl Tally {
+    pub fn merge(&mut self, other: Self) {
+        for (ours, theirs) in [(&mut self.types, other.types), (&mut self.unsupported, other.unsupported)] {
+            theirs.into_iter().for_each(|(name, count)| *ours.entry(name).or_default() += count);
+        }
+    }
+
+    pub(super) fn count(&mut self, key: &Key, elements: &[Bytes]) {
+        let is_sketch = key.kind == "string" && elements.iter().any(|value| value.starts_with(b"HYLL"));
+        *self.types.entry(if is_sketch { "hyperloglog".into() } else { key.kind.clone() }).or_default() += 1;
+    }
+
+    /// Counts a refusal, and returns its message.
+    pub(super) fn refuse(&mut self, key: &Key, Unsupported { category, detail }: Unsupported) -> String {
+        let message = format!("{}: {category}: {detail}", shown(&key.name));
+        *self.unsupported.entry(category).or_default() += 1;
+        message
+    }
+}
+
+impl Unsupported {
+    pub(super) fn new(category: impl Into<String>, detail: impl Into<String>) -> Self {
+        Self { category: category.into(), detail: detail.into() }
+    }
+}
+
+impl Key {
+    /// The record of a whole string, hash or set.
+    pub(super) fn record(&self, mut elements: Vec<Bytes>, expires: Option<u64>, hash_strings: bool) -> Converted {
+        if self.kind == "string" {
+            return self.named(None, elements.swap_remove(0), expires);
+        }
+        self.check_text(&elements)?;
+        // Scans may repeat elements, in any order. Equal content must give equal bytes, so that two writes merge.
+        let content = if self.kind == "set" {
+            elements.sort_unstable();
+            elements.dedup();
+            crdt::Value::Set(elements)
+        } else {
+            let field = |[name, value]: &[Bytes; 2]| (name.clone(), field_json(value, hash_strings));
+            let fields: BTreeMap<_, _> = elements.as_chunks::<2>().0.iter().map(field).collect();
+            crdt::Value::Map(fields.into_iter().collect())
+        };
+        let state = self.state(content)?;
+        if state.len() > STATE_BYTES_MAX {
+            return Err(self.oversized());
+        }
+        self.named(None, state, expires)
+    }
+
+    pub(super) fn list_item(&self, index: u64, value: Bytes, expires: Option<u64>) -> Converted {
+        self.named(Some(format!("{index:0>DIGITS$}").into()), value, expires)
+    }
+
+    pub(super) fn ranking_member(&self, member: &Bytes, score: &[u8], expires: Option<u64>) -> Converted {
+        self.check_text(std::slice::from_ref(member))?;
+        let number: f64 = String::from_utf8_lossy(score).parse().unwrap_or(f64::NAN);
+        let is_in_range = (i64::MIN as f64..i64::MAX as f64).contains(&number);
+        if !is_in_range || number.fract() != 0.0 {
+            let detail = format!("`{}` has {number}, and a ranking holds 64-bit integers", shown(member));
+            return Err(Unsupported::new(if is_in_range { "fractional score" } else { "score out of range" }, detail));
+        }
+        self.named(Some(member.clone()), self.state(crdt::Value::Counter(number as i64))?, expires)
+    }
+
+    pub(super) fn oversized(&self) -> Unsupported {
+        Unsupported::new(format!("oversized {}", self.kind), "a map or set holds 1 MiB; split it, or use a group")
+    }
+
+    fn check_text(&self, elements: &[Bytes]) -> Result<(), Unsupported> {
+        match elements.iter().all(|element| str::from_utf8(element).is_ok()) {
+            true => Ok(()),
+            false => {
+                Err(Unsupported::new(format!("binary data in a {}", self.kind), "fields and members must be UTF-8"))
+            }
+        }
+    }
+
+    fn state(&self, content: crdt::Value) -> Result<Bytes, Unsupported> {
+        readable::state(content).map_err(|reason| Unsupported::new(format!("invalid {}", self.kind), reason))
+    }
+
+    /// The record for this key, or for an item of the group of its name.
+    fn named(&self, item: Option<Bytes>, bytes: Bytes, expires_unix_ms: Option<u64>) -> Converted {
+        let (group, key) = item.map_or_else(|| (None, self.name.clone()), |item| (Some(self.name.clone()), item));
+        let is_readable = !matches!(self.kind.as_str(), "string" | "list");
+        Record::checked(None, key, vec![Value { bytes, expires_unix_ms }])
+            .and_then(|record| Record { is_readable, ..record }.in_group(group))
+            .map_err(|reason| Unsupported::new("invalid name", reason))
+    }
+}
+
+/// The index of the list element that has this sort key.
+pub(super) fn list_index(key: &[u8]) -> Option<u64> {
+    let is_index = key.len() == DIGITS && key.iter().all(u8::is_ascii_digit);
+    str::from_utf8(key).ok().filter(|_| is_index)?.parse().ok()
+}
+
+/// An integer if its text can be recovered, so that `increment` works where `HINCRBY` did; otherwise a string.
+fn field_json(value: &Bytes, hash_strings: bool) -> Bytes {
+    let text = String::from_utf8_lossy(value);
+    let is_exact = |number: i64| number.unsigned_abs() <= SAFE_INTEGER_MAX && number.to_string() == text;
+    if !hash_strings && text.parse().is_ok_and(is_exact) { value.clone() } else { json::quote(&text).into() }
+}
+
+fn shown(name: &[u8]) -> String {
+    str::from_utf8(name).map_or_else(|_| name.escape_ascii().to_string(), |text| text.escape_debug().to_string())
+}

@@ -1,0 +1,249 @@
+"""`kv load` and `kv verify` with a real Redis or Valkey, and with exports of DynamoDB."""
+
+import gzip
+import json
+import os
+import shutil
+import subprocess
+import time
+from contextlib import ExitStack
+
+import pytest
+from cluster import Cluster, binary, free_port
+from redis_server import Redis, valkey, wait_until
+
+LATER = int(time.time()) + 500 * 86_400
+
+
+class Kv:
+    """The `kv` commands on one bucket."""
+
+    def __init__(self, cluster, bucket):
+        self.options = ["--bucket", bucket, "--endpoints", cluster.endpoints, "--timeout", "30s", "--output", "json"]
+
+    def command(self, *words):
+        return [binary(), "kv", *map(str, words), *self.options]
+
+    def __call__(self, *words, code=0):
+        ran = subprocess.run(self.command(*words), capture_output=True, text=True, check=False)
+        assert ran.returncode == code, ran.stdout + ran.stderr
+        self.said = ran.stderr
+        return ran.stdout
+
+    def json(self, *words, code=0):
+        return json.loads(self(*words, code=code))
+
+    def content(self):
+        """The values, and expiry times if any, by key or by group and key."""
+        found = {}
+        for record in map(json.loads, self("dump", "--readable").splitlines()):
+            del record["bucket"]
+            name = "/".join(record.pop(field) for field in ("group", "key", "key_base64") if field in record)
+            found[name] = tuple(record.values()) if len(record) > 1 else record.popitem()[1]
+        return found
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(1) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def kv(cluster, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    return Kv(cluster, tmp_path.name)
+
+
+@pytest.fixture(params=["redis", pytest.param("valkey", marks=pytest.mark.long)])
+def program(request):
+    found = valkey() if request.param == "valkey" else shutil.which("redis-server")
+    return found or pytest.skip("needs redis-server, and micromamba to install Valkey")
+
+
+@pytest.fixture
+def redis(program):
+    with Redis(program) as server:
+        yield server
+
+
+only_valkey = pytest.mark.parametrize("program", ["valkey"], indirect=True)
+
+
+def run(redis, commands):
+    redis.run(command.split() for command in commands.split(";"))
+
+
+def test_types_and_expiry_times_are_kept(kv, redis):
+    run(redis, f"SET s x; HSET h n 2 zip 007 id {2**53 + 1}; SADD t b a; RPUSH l x x; ZADD z -3 tea")
+    redis.run([("SET", b"\xff\0", b"\xfe"), ("SET", "empty", ""), *(("EXPIREAT", key, LATER) for key in "shtlz")])
+    assert len(kv("load", redis.url, "--dry-run").splitlines()) == 8
+    assert kv.content() == {}
+    assert kv.json("load", redis.url)["types"] == {"string": 3, "hash": 1, "set": 1, "list": 1, "zset": 1}
+    expiring = {"s": "x", "h": {"n": 2, "zip": "007", "id": str(2**53 + 1)}, "t": ["a", "b"], "z/tea": -3}
+    expiring |= {f"l/{index:020}": "x" for index in range(2)}
+    assert kv.content() == {"/wA=": "/g==", "empty": ""} | {key: (it, LATER * 1000) for key, it in expiring.items()}
+    kv("verify", redis.url)
+    kv("map", "increment", "h", "n")
+    assert "tea" in kv("ranking", "top", "z")
+    run(redis, "PERSIST s; EXPIRE t 9000")
+    assert kv.json("verify", redis.url, code=5)["different"] == 3
+    kv("load", redis.url, "--hash-strings")
+    assert kv.content()["h"][0]["n"] == "2"
+
+
+def test_repeated_loads_converge_on_the_source(kv, redis):
+    one = "HSET h n 1 m 2; SADD t a b; RPUSH l a b; ZADD z 1 a 2 b; SET p x; RPUSH q x; RPUSH r x; HSET u a 1"
+    one += f"; SADD gone a; EXPIREAT h {LATER}"
+    other = "HSET h n 5; SADD t b; RPUSH l b; ZADD z 7 b; RPUSH p x; SADD q x; ZADD r 1 x; SET u x"
+    other += f"; EXPIREAT z {LATER}; EXPIREAT t {LATER}"
+    seen = {}
+    for commands in (one, one, other, one, one, other):
+        run(redis, f"FLUSHALL; {commands}")
+        assert kv.json("load", redis.url)["extra"] == (commands == other)
+        if commands == other:
+            assert kv.json("verify", redis.url, code=5)["extra"] == 1
+            assert kv.json("load", redis.url, "--prune", "--prefix", "g*")["removed"] == 0
+            assert kv.json("load", redis.url, "--prune")["removed"] == 1
+        kv("verify", redis.url)
+        content = kv.content()
+        assert seen.setdefault(commands, content) == content
+    expiring = {"t": (["b"], LATER * 1000), "z/b": (7, LATER * 1000)}
+    assert content == {"h": {"n": 5}, f"l/{0:020}": "b", f"p/{0:020}": "x", "q": ["x"], "r/x": 1, "u": "x", **expiring}
+    kv("load", f"{redis.url}/1", "--prune", code=2)
+
+
+def test_large_collections_are_read_in_pages(kv, redis):
+    names = [f"m{number:03}" for number in range(768)]
+    for number, name in enumerate(names):
+        run(redis, f"HSET h {name} x; SADD t {name}; RPUSH l {name}; ZADD z {number} {name}")
+    kv("load", redis.url)
+    items = {f"l/{at:020}": name for at, name in enumerate(names)} | {f"z/{name}": at for at, name in enumerate(names)}
+    assert kv.content() == {"h": dict.fromkeys(names, "x"), "t": names, **items}
+
+
+def test_what_has_no_equivalent_is_named(kv, redis):
+    run(redis, "XADD events * a 1; ZADD scores 1.5 half inf most 2 whole")
+    redis.run([("HSET", "big", "a", "x" * 2**20), ("SADD", "raw", b"\xff"), ("SET", "huge", "x" * 2**21)])
+    categories = ["stream", "fractional score", "score out of range", "oversized hash", "binary data in a set"]
+    assert kv.json("load", redis.url, code=5)["unsupported"] == dict.fromkeys(categories, 1)
+    assert all(name in kv.said for name in ("events:", "`half`", "`most`", "big:", "raw:", "huge:"))
+    assert kv.content() == {"scores/whole": 2}
+    kv("verify", redis.url, code=5)
+    redis("SAVE")
+    kv("load", redis.folder / "dump.rdb", code=5)
+    assert "--dbfilename" in kv.said
+
+
+@pytest.mark.long
+@only_valkey
+def test_expiring_fields_do_not_become_permanent(kv, redis):
+    run(redis, "HSET h a 1 b 2; HEXPIRE h 9000 FIELDS 1 b")
+    assert kv.json("load", redis.url, code=5)["unsupported"] == {"hash with field TTLs": 1}
+
+
+def test_servers_without_pexpiretime_keep_their_ttls(kv, program):
+    with Redis(program, "--rename-command", "PEXPIRETIME", "") as redis:
+        redis("SET", "s", "x", "EXAT", LATER)
+        kv("load", redis.url)
+    assert kv.content()["s"][1] == pytest.approx(LATER * 1000, abs=120_000)
+
+
+def test_a_cluster_is_read_with_tls_and_a_password(kv, program, tmp_path, monkeypatch):
+    for words in (["create-ca"], ["create-node", "r", "127.0.0.1"], ["create-client", "ann"]):
+        subprocess.run([binary(), "certs", *words, "--dir", tmp_path], check=True)
+    options = ["--cluster-enabled", "yes", "--tls-cluster", "yes", "--tls-ca-cert-file", tmp_path / "ca.crt"]
+    options += ["--tls-cert-file", tmp_path / "r.crt", "--tls-key-file", tmp_path / "r.key"]
+    ports = [(free_port(), free_port()) for _ in range(2)]
+    with ExitStack() as stack:
+        nodes = [stack.enter_context(Redis(program, *options, "--tls-port", p, "--cluster-port", b)) for p, b in ports]
+        for node, slots in zip(nodes, ("0 8191", "8192 16383"), strict=True):
+            run(node, f"CLUSTER ADDSLOTSRANGE {slots}")
+            run(node, "ACL SETUSER ann on >s3cr@t ~* +@read +@connection +info +cluster|slots +cluster|keyslot")
+        nodes[0]("CLUSTER", "MEET", "127.0.0.1", *ports[1])
+        wait_until(lambda: all(b"cluster_state:ok" in node("CLUSTER", "INFO") for node in nodes))
+        run(nodes[0], "SET b 1; ZADD {b}z 1 x 2 y")
+        run(nodes[1], "SET a 2; SET {a}gone 3")
+        tls = ["--redis-certificate", "ann.crt", "--redis-key", "ann.key", "--redis-ca", "ca.crt"]
+        address = f"127.0.0.1:{ports[0][0]}"
+        assert "s3cr" not in kv("load", f"rediss://ann:s3cr%40t@{address}", *tls) + kv.said
+        assert "s3cr" not in kv("load", f"rediss://ann:s3cr@{address}", *tls, code=1) + kv.said
+        monkeypatch.setenv("REDISCLI_AUTH", "s3cr@t")
+        url = f"rediss://ann@{address}"
+        kv("load", url, *tls[:4], code=1)
+        assert "certificate" in kv.said
+        nodes[0]("ZREM", "{b}z", "y")
+        nodes[1]("DEL", "{a}gone")
+        assert kv.json("load", url, *tls, "--prune")["removed"] == 2
+        assert kv.content() == {"a": "2", "b": "1", "{b}z/x": 1}
+        kv("verify", url, *tls)
+        run(nodes[0], "ACL SETUSER ann -cluster|slots")
+        kv("load", url, *tls, "--blind", code=1)
+        assert "NOPERM" in kv.said
+
+
+@pytest.mark.long
+@only_valkey
+def test_a_million_keys_verify_after_a_kill(kv, redis, tmp_path):
+    keys = int(200_000 * float(os.environ.get("QUORATE_PROOF", "1"))) * 5
+    shapes = ["SET k{0} v{0} EX 90000", "HSET k{0} n {0} s x", "SADD k{0} a {0}", "RPUSH k{0} a {0}", "ZADD k{0} {0} a"]
+    redis.run(shapes[number % 5].format(number).split() for number in range(keys))
+    with subprocess.Popen(kv.command("load", redis.url, "--in-flight", 8)) as load:
+        try:
+            wait_until(lambda: any(json.loads(it.read_text())["keys"] > 2000 for it in tmp_path.glob("*.load-state")))
+        finally:
+            load.kill()
+    assert 0 < sum(kv.json("load", redis.url, "--resume")["types"].values()) < keys
+    assert kv.json("verify", redis.url)["equal"] >= keys // 5 * 6
+    assert kv("dump").count("\n") == keys // 5 * 6
+
+
+def test_dynamodb_items_survive_in_any_form(kv, tmp_path):
+    numbers = ["-10", "-9.5", "0", "9", "10", "1E+2"]
+    ttls = [LATER] * 4 + [0, LATER * 1000, int(time.time()) - 60]
+    items = [
+        {"PK": {"S": "zoë"}, "SK": {"N": number}, "ttl": {"N": str(ttl)}, "photos": {"BS": ["/wA="]}}
+        for number, ttl in zip([*numbers, "7"], ttls, strict=True)
+    ]
+    lines = [json.dumps({"Item": item}, ensure_ascii=False) + "\n" for item in items]
+    parts = {f"{at}.json.gz": gzip.compress(line.encode()) for at, line in enumerate([*lines, ""])}
+    others = {"scan": json.dumps({"Items": items}, indent=2).encode("utf-16"), "ansi": "".join(lines).encode("cp1252")}
+    for name, content in (parts | others).items():
+        (tmp_path / name).write_bytes(content)
+    fields = ["--group-field", "PK", "--key-field", "SK", "--expires-field", "ttl"]
+    assert kv.json("load", *parts, *fields)["expired"] == 1
+    stored = [value if isinstance(value, tuple) else (value, None) for _, value in sorted(kv.content().items())]
+    assert [json.loads(value)["SK"] for value, _ in stored] == list(map(float, numbers))
+    assert [expiry for _, expiry in stored] == [LATER * 1000] * 4 + [None] * 2
+    assert json.loads(stored[0][0])["photos"] == ["/wA="]
+    for name in others:
+        assert kv.json("verify", name, *fields)["equal"] == 6
+    for more in (["--dry-run"], ["--value-field", "photos"]):
+        kv("load", *parts, "--key-field", "PK", *more, code=5)
+        assert "--group-field" in kv.said and "--expires-field ttl" in kv.said
+
+
+def test_repeated_keys_are_reported_and_advice_keeps_groups(kv, tmp_path):
+    rows = [{"group": group, "key": "k", "value": "v", "until": LATER} for group in "ab"]
+    (tmp_path / "lines").write_text("\n".join(map(json.dumps, rows)))
+    (tmp_path / "table").write_text(f"group,key,value,until\na,k,v,{LATER}\nb,k,v,{LATER}\n")
+    advice = "--key-field key --value-field value"
+    for name in ("lines", "table"):
+        kv("load", name, code=5)
+        assert advice in kv.said
+        kv("load", name, *advice.split(), "--expires-field", "until")
+        assert kv.content() == dict.fromkeys(["a/k", "b/k"], ("v", LATER * 1000))
+    for name in ("lines", "table"):
+        assert kv.json("load", name, "--key-field", "key", "--group-field", "group")["repeated"] == 0
+        assert kv.json("load", name, "--key-field", "key")["repeated"] == 1
+        assert "same key" in kv.said
+
+
+def test_a_closed_pipe_does_not_change_exit_codes(kv, tmp_path):
+    (tmp_path / "table").write_text("key,value\na,1\n")
+    commands = [kv.command("verify", "table"), kv.command("get", "a"), kv.command("load", "table")]
+    commands += [[binary(), "config", "default"], [binary(), "config", "check", "table"]]
+    reader, writer = os.pipe()
+    os.close(reader)
+    with open(writer, "wb") as pipe:
+        assert [subprocess.call(command, stdout=pipe, stderr=pipe) for command in commands] == [5, 3, 0, 0, 2]

@@ -1,0 +1,87 @@
+"""A real Redis or Valkey on loopback, as the source of imports in tests and benchmarks."""
+
+import os
+import shutil
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
+from pathlib import Path
+from typing import Any, Self
+
+from cluster import ROOT, WAIT_SECONDS, free_port
+
+VALKEY_VERSION = "9.1"
+
+
+def valkey() -> str | None:
+    """Valkey's server, which is installed from conda-forge if necessary; None without micromamba."""
+    prefix = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"), f"tools/valkey-{VALKEY_VERSION}")
+    program = prefix / "bin/valkey-server"
+    if not program.exists() and shutil.which("micromamba"):
+        package = f"valkey-server={VALKEY_VERSION}"
+        subprocess.run(["micromamba", "create", "-qy", "-p", prefix, "-c", "conda-forge", package], check=True)
+    return str(program) if program.exists() else None
+
+
+def wait_until(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + WAIT_SECONDS
+    while not condition():
+        assert time.monotonic() < deadline, "timed out"
+        time.sleep(0.02)
+
+
+class Redis:
+    """A server that runs inside a `with` block. Calling it runs a command."""
+
+    def __init__(self, program: str, *options: object) -> None:
+        self.port = free_port()
+        self.url = f"redis://127.0.0.1:{self.port}"
+        self._command = [program, "--bind", "127.0.0.1", "--port", str(self.port), "--save", "", *map(str, options)]
+
+    def __enter__(self) -> Self:
+        self._directory = tempfile.TemporaryDirectory()
+        self.folder = Path(self._directory.name)
+        self._process = subprocess.Popen(self._command, cwd=self.folder, stdout=subprocess.DEVNULL)
+        wait_until(self._connect)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stream.close()
+        self._process.kill()
+        self._process.wait()
+        self._directory.cleanup()
+
+    def __call__(self, *command: object) -> Any:
+        return self.run([command])
+
+    def run(self, commands: Iterable[Sequence[object]]) -> Any:
+        """Runs commands in pipelines, and returns the last reply."""
+        rest, reply = iter(commands), None
+        while batch := list(islice(rest, 1000)):
+            for command in batch:
+                words = [word if isinstance(word, bytes) else str(word).encode() for word in command]
+                self._stream.write(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(w), w) for w in words))
+            self._stream.flush()
+            reply = [self._reply() for _ in batch][-1]
+        return reply
+
+    def _connect(self) -> bool:
+        assert self._process.poll() is None, f"{self._command} ended"
+        with socket.socket() as connection:
+            if connection.connect_ex(("127.0.0.1", self.port)):
+                return False
+            self._stream = connection.makefile("rwb")
+        return True
+
+    def _reply(self) -> Any:
+        line = self._stream.readline()
+        kind, text = line[:1], line[1:-2]
+        assert kind not in (b"", b"-"), line
+        if kind == b"*":
+            return [self._reply() for _ in range(int(text))]
+        if kind == b"$":
+            return None if text == b"-1" else self._stream.read(int(text) + 2)[:-2]
+        return int(text) if kind == b":" else text
