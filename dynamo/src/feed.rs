@@ -7,6 +7,8 @@ mod calls;
 pub mod log;
 mod pass;
 mod source;
+#[cfg(test)]
+mod tests;
 mod token;
 
 use alloc::{

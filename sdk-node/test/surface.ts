@@ -13,7 +13,7 @@ const DECLARED: ReadonlyArray<readonly [shown: string, file: string, name: strin
   ['Bucket', 'bucket.d.ts', 'Bucket'],
   ['Bucket', 'bucket.d.ts', 'Keyspace'],
   ['Lock', 'lock.d.ts', 'Lock'],
-  ['Watch', 'watch.d.ts', 'Watch'],
+  ['Watch', 'change-stream.d.ts', 'ChangeStream'],
   ['Change', 'watch.d.ts', 'Change'],
   ['Session', 'session.d.ts', 'Session'],
   ['Context', 'context.d.ts', 'Context'],

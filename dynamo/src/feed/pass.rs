@@ -3,7 +3,7 @@
 //! A majority of owners that [are complete](crate::peer::PartitionStatus::is_complete) has logged every acknowledged
 //! write, except those to keys that were reaped before a move. All owners of that time have logged the latter, so one
 //! owner of each earlier configuration is enough. While too few owners are complete, a majority of every configuration
-//! since the ring was last settled will do.
+//! since the ring was last stable will do.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
@@ -103,13 +103,13 @@ impl Feed {
         let has_one_of =
             |nodes: &BTreeSet<NodeId>| earlier.iter().all(|set| set.owners.iter().any(|it| nodes.contains(it)));
         if !self.are_complete(&read) {
-            let is_settled = self.head.is_settled && !self.head.is_syncing;
-            if self.is_anchoring || is_settled && earlier.iter().all(|set| has_majority(set, &read)) {
+            let is_stable = self.head.is_stable && !self.head.is_syncing;
+            if self.is_anchoring || is_stable && earlier.iter().all(|set| has_majority(set, &read)) {
                 self.end_pass(now);
             }
         } else if has_one_of(&read) {
             let full = self.nodes(|_, source| source.reached.as_ref().is_some_and(Vec::is_empty));
-            self.head.is_settled = self.head.is_settled && earlier.is_empty()
+            self.head.is_stable = self.head.is_stable && earlier.is_empty()
                 || self.current.iter().flat_map(|set| &set.owners).all(|owner| full.contains(owner));
             (self.head.epoch, self.earlier) = (self.layout.epoch, Some(Vec::new()));
             self.end_pass(now);

@@ -1,0 +1,326 @@
+//! One schedule for each rule, on one partition. The simulator runs the consumer against whole clusters.
+
+use alloc::{collections::BTreeMap, sync::Arc, vec, vec::Vec};
+
+use bytes::Bytes;
+
+use super::{
+    Call, CallKind, Event, Feed, Options, Start, Token, TokenError,
+    log::{self, Entry, Page, Position, Request},
+};
+use crate::{
+    bug::{Bug, assert_noticed},
+    ident::StoreKey,
+    layout::{Layout, Level, NodeIndex, round_robin::one_partition, spans::Span},
+    operation::{Operation, Outcome, Receipt, Reply, Sibling},
+    ring::Ring,
+    segment::Segment,
+    tick::Tick,
+};
+
+const ALL: &[usize] = &[0, 1, 2];
+
+/// A record is a version number, and the highest one wins.
+type Records = BTreeMap<u8, u64>;
+
+#[derive(Default)]
+struct Node {
+    records: Records,
+    log: Vec<(u8, u64)>,
+    trimmed: usize,
+    is_down: bool,
+    is_receiving: bool,
+}
+
+struct World {
+    ring: Ring,
+    nodes: [Node; 5],
+    feed: Feed,
+    calls: Vec<Call>,
+    now: Tick,
+    mirror: Records,
+    resets: usize,
+    reads: usize,
+    pages: usize,
+}
+
+fn options() -> Options {
+    Options { page_entries: 8, cache_keys: 64, ..Options::new("b".into(), Segment::WHOLE) }
+}
+
+impl World {
+    /// A feed that has caught up with version 1 of key 0.
+    fn new() -> Self {
+        let layout = Arc::new(one_partition(1, None, &[0, 1, 2], &[], Span::stable(1)));
+        let feed = Feed::new(options(), Start::Now, Arc::clone(&layout)).unwrap();
+        let (ring, nodes, calls, mirror) = (Ring::new(layout), Default::default(), Vec::new(), Records::new());
+        let mut world = Self { ring, nodes, feed, calls, now: Tick(0), mirror, resets: 0, reads: 0, pages: 0 };
+        assert!(world.catches_up());
+        world.write(ALL, 0, 1);
+        world.assert_mirror(&[(0, 1)], 0);
+        world
+    }
+
+    fn write(&mut self, nodes: &[usize], key: u8, version: u64) {
+        for &at in nodes {
+            if self.nodes[at].records.insert(key, version) != Some(version) {
+                self.nodes[at].log.push((key, version));
+            }
+        }
+    }
+
+    fn reap(&mut self, nodes: &[usize], key: u8) {
+        self.write(nodes, key, u64::MAX);
+        self.nodes.iter_mut().for_each(|node| node.records.retain(|other, _| *other != key));
+    }
+
+    fn trim(&mut self, nodes: &[usize]) {
+        nodes.iter().for_each(|&at| self.nodes[at].trimmed = self.nodes[at].log.len());
+    }
+
+    fn move_to(&mut self, owners: &[u16], lost: &[u16]) {
+        let epoch = self.ring.epoch() + 1;
+        let layout = Arc::new(one_partition(epoch, Some(self.ring.newest()), owners, lost, Span::stable(epoch)));
+        self.ring.push(Arc::clone(&layout)).unwrap();
+        self.feed.set_layout(layout);
+    }
+
+    fn restart(&mut self, start: Start) {
+        self.feed = Feed::new(options(), start, Arc::clone(self.ring.newest())).unwrap();
+        self.calls.clear();
+    }
+
+    fn resume(&mut self) {
+        self.restart(Start::Token(Token::decode(&self.feed.token().unwrap().encode()).unwrap()));
+    }
+
+    /// Answers the calls, except those that wait at the end of a log.
+    fn step(&mut self) {
+        self.now = self.now.after(25);
+        for call in self.feed.poll(self.now) {
+            self.calls.retain(|old| {
+                old.node != call.node || [old, &call].iter().any(|it| matches!(it.kind, CallKind::Read(_)))
+            });
+            self.calls.push(call);
+        }
+        for call in core::mem::take(&mut self.calls) {
+            let at = call.node.0 as usize - 1;
+            let is_up = !self.nodes[at].is_down;
+            match &call.kind {
+                CallKind::Read(gets) => {
+                    let replies = is_up.then(|| gets.iter().map(|get| self.read(at, get)).collect());
+                    self.feed.on_read(call.node, call.id, replies, self.now);
+                }
+                CallKind::Page(asked) => {
+                    let page = self.page(at, asked);
+                    if is_up && asked.wait_ms > 1_000 && page.next == asked.after {
+                        self.calls.push(call);
+                        continue;
+                    }
+                    self.pages += 1;
+                    self.feed.on_page(call.node, call.id, is_up.then_some(page), self.now);
+                }
+            }
+        }
+    }
+
+    fn page(&self, at: usize, asked: &Request) -> Page {
+        let (node, position) = (&self.nodes[at], |index: usize| Position { index: index as u64, run: 0 });
+        let entry = |(key, digest): (u8, u64), index| Entry {
+            bucket: "b".into(),
+            key: vec![key].into(),
+            digest,
+            shard: 0,
+            position: position(index),
+        };
+        let mut page = Page {
+            epoch: self.ring.epoch(),
+            history: log::history(&self.ring, asked.segment, asked.since_epoch),
+            incomplete: if node.is_receiving { vec![0] } else { Vec::new() },
+            end: vec![position(node.log.len())],
+            ..Page::default()
+        };
+        let from = asked.after.first().map_or(0, |after| after.index as usize);
+        if let Some(after) = asked.scan {
+            let records = node.records.iter().map(|(key, version)| (StoreKey::of(b"b", &[*key]), (*key, *version)));
+            let first = records.filter(|(key, _)| *key > after).min();
+            (page.scan, page.entries) = (first.map(|it| it.0), first.iter().map(|it| entry(it.1, 0)).collect());
+        } else if from < node.trimmed && asked.limit > 0 {
+            (page.gap, page.next) = (Some(page.epoch), vec![position(node.trimmed)]);
+        } else {
+            let to = node.log.len().min(from + asked.limit as usize);
+            (page.entries, page.next) =
+                ((from..to).map(|at| entry(node.log[at], at + 1)).collect(), vec![position(to)]);
+        }
+        page
+    }
+
+    /// Reads from the coordinator and the next owner that is up.
+    fn read(&mut self, at: usize, get: &Operation) -> Reply {
+        self.reads += 1;
+        let key = get.address.key[0];
+        let mut quorum: Vec<usize> = self.ring.newest().owners(0).map(|owner| owner.0.into()).collect();
+        quorum.sort_by_key(|owner| (self.nodes[*owner].is_down, (owner + 5 - at) % 5));
+        quorum.truncate(if get.consistency.level == Some(Level::One) { 1 } else { 2 });
+        let version = quorum.iter().filter_map(|owner| self.nodes[*owner].records.get(&key).copied()).max();
+        let outcome = version.map_or(Outcome::NotFound { context: Bytes::new() }, |clock| {
+            self.write(if get.consistency.is_atomic() { &quorum } else { &[] }, key, clock);
+            let sibling = Sibling { value: Bytes::new(), value_bytes: 0, clock, hash: 0, expires: 0 };
+            Outcome::Found { siblings: vec![sibling], context: Bytes::new() }
+        });
+        let answered = quorum.iter().map(|owner| NodeIndex(*owner as u16)).collect();
+        Reply { outcome, receipt: Receipt { answered, ..Receipt::default() } }
+    }
+
+    /// Applies the next event, unless there is none for twenty seconds.
+    fn consume(&mut self) -> Option<Event> {
+        let event = (0..800).find_map(|_| {
+            self.step();
+            self.feed.next_event()
+        })?;
+        match &event {
+            Event::Change(address, Reply { outcome: Outcome::Found { siblings, .. }, .. }) => {
+                let version = siblings[0].clock;
+                assert!(self.mirror.insert(address.key[0], version) <= Some(version), "a key went back");
+            }
+            Event::Change(address, _) => drop(self.mirror.remove(&address.key[0])),
+            Event::Reset => (self.mirror, self.resets) = (Records::new(), self.resets + 1),
+            Event::Synced | Event::CaughtUp => {}
+        }
+        Some(event)
+    }
+
+    fn catches_up(&mut self) -> bool {
+        core::iter::from_fn(|| self.consume()).take(1_000).any(|event| event == Event::CaughtUp)
+    }
+
+    #[track_caller]
+    fn assert_mirror(&mut self, expected: &[(u8, u64)], resets: usize) {
+        assert!(self.catches_up());
+        assert_eq!((&self.mirror, self.resets), (&expected.iter().copied().collect(), resets));
+    }
+}
+
+#[test]
+fn a_backlog_larger_than_the_cache_is_read_once_and_an_idle_feed_rarely_polls() {
+    assert_noticed(Bug::FeedReadsOverlap, || {
+        let mut world = World::new();
+        (1..=255).for_each(|key| world.write(ALL, key, 1));
+        assert!(world.catches_up());
+        assert_eq!((world.mirror.len(), world.reads), (256, 256));
+        let (pages, began) = (world.pages, world.now);
+        assert!(world.catches_up() && world.now.since(began) > 1_000);
+        assert_eq!(world.pages - pages, 3);
+    });
+}
+
+#[test]
+fn a_delivered_state_is_on_a_majority_and_includes_the_logged_record() {
+    for bug in [Bug::FeedDeliversLocalRecord, Bug::FeedReadNotAtomic, Bug::FeedReadOmitsLogOwner] {
+        assert_noticed(bug, || {
+            let mut world = World::new();
+            world.write(&[0], 0, 3);
+            world.assert_mirror(&[(0, 3)], 0);
+            world.nodes[0].is_down = true;
+            world.write(&[2], 0, 2);
+            world.assert_mirror(&[(0, 3)], 0);
+        });
+    }
+}
+
+#[test]
+fn a_token_covers_only_the_events_that_were_taken() {
+    assert_noticed(Bug::FeedCursorBeforeDelivery, || {
+        let mut world = World::new();
+        (1..3).for_each(|key| world.write(ALL, key, 1));
+        world.consume();
+        world.resume();
+        world.assert_mirror(&[(0, 1), (1, 1), (2, 1)], 0);
+    });
+}
+
+#[test]
+fn a_pass_waits_for_a_majority_of_intact_logs_and_resets_only_if_there_is_none() {
+    assert_noticed(Bug::FeedPassReadsOneOwner, || {
+        let mut world = World::new();
+        for (trimmed, down, version) in [(0, 1, 2), (1, 2, 3)] {
+            world.write(&[trimmed, down], 0, version);
+            world.trim(&[trimmed]);
+            world.nodes[down].is_down = true;
+            assert!(!world.catches_up());
+            world.resume();
+            world.nodes[down].is_down = false;
+            world.assert_mirror(&[(0, version)], 0);
+        }
+        world.write(ALL, 0, 4);
+        world.trim(&[0, 1]);
+        world.assert_mirror(&[(0, 4)], 1);
+    });
+}
+
+#[test]
+fn a_delete_that_was_reaped_before_a_move_comes_from_a_former_owner() {
+    for bug in [Bug::FeedIgnoresEarlierOwners, Bug::FeedEpochAtPassEnd, Bug::FeedNewLogStartsAtEnd] {
+        assert_noticed(bug, || {
+            let mut world = World::new();
+            world.resume();
+            world.feed.next_event();
+            world.step();
+            world.reap(ALL, 0);
+            world.move_to(&[3, 4], &[]);
+            world.write(&[3, 4], 1, 1);
+            world.assert_mirror(&[(1, 1)], 0);
+            assert_eq!(world.feed.token().unwrap().cursors.len(), 2);
+        });
+    }
+}
+
+#[test]
+fn incomplete_owners_count_only_together_with_a_majority_of_the_former_ones() {
+    let mut world = World::new();
+    world.move_to(&[2, 3, 4], &[]);
+    (world.nodes[3].is_receiving, world.nodes[4].is_receiving) = (true, true);
+    assert!(world.catches_up());
+    (world.nodes[0].is_down, world.nodes[1].is_down) = (true, true);
+    assert!(!world.catches_up());
+    world.nodes[3].is_receiving = false;
+    world.assert_mirror(&[(0, 1)], 0);
+}
+
+#[test]
+fn accepted_data_loss_resets_the_feed() {
+    let mut world = World::new();
+    world.move_to(&[3, 4], &[0, 1, 2]);
+    world.assert_mirror(&[], 1);
+}
+
+#[test]
+fn an_interrupted_scan_continues_and_misses_no_concurrent_write() {
+    for bug in [Bug::FeedPositionsAfterScan, Bug::FeedScanOmitsLogOwner] {
+        assert_noticed(bug, || {
+            let mut world = World::new();
+            (1..20).for_each(|key| world.write(ALL, key, 1));
+            world.write(&[0], 20, 1);
+            world.restart(Start::Existing);
+            (0..10).for_each(|_| drop(world.consume()));
+            (0..20).for_each(|key| world.reap(ALL, key));
+            world.resume();
+            world.assert_mirror(&[(20, 1)], 1);
+        });
+    }
+}
+
+#[test]
+fn damaged_and_foreign_tokens_are_refused() {
+    let world = World::new();
+    let (token, layout) = (world.feed.token().unwrap(), &**world.ring.newest());
+    let bytes = token.encode();
+    assert!((0..bytes.len()).all(|length| Token::decode(&bytes[..length]) == Err(TokenError::Malformed)));
+    let refusal = |options, cluster| {
+        Feed::new(options, Start::Token(token.clone()), Arc::new(Layout { cluster, ..layout.clone() })).unwrap_err()
+    };
+    assert_eq!(refusal(options(), 2), TokenError::OtherCluster);
+    assert_eq!(refusal(Options { bucket: "c".into(), ..options() }, 1), TokenError::OtherBucket);
+    let segment = Segment::new(0, 2).unwrap();
+    assert_eq!(refusal(Options { segment, ..options() }, 1), TokenError::OtherSegment(Segment::WHOLE));
+}
