@@ -23,6 +23,8 @@ mod autopilot;
 #[cfg(feature = "bugs")]
 mod extended;
 #[cfg(feature = "bugs")]
+mod feeds;
+#[cfg(feature = "bugs")]
 mod plans;
 #[cfg(feature = "bugs")]
 mod reaping;

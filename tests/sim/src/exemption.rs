@@ -112,30 +112,21 @@ exemptions! {
         reason: "Otherwise every strong write would wait for other regions. The oracle forgets all earlier results.",
         manual: "Losing the primary region can roll back strong keys.";
 
-    WatchGap: Gap,
-        reason: "Bounded logs make some gaps inherent, but the oracle accepts any gap, justified or not.",
-        manual: "A watch can report a gap although it has missed nothing.";
-    WatchStuck: Gap,
-        reason: "The oracle does not judge a watch that still waits for a node or a probe when the run ends.",
-        manual: "There is no bound on how long a watch may hold back a change.";
+    WatchAwaitsLogs: Inherent,
+        reason: "The missing writes may be in the log of a node that is down.",
+        manual: "A watch waits while the nodes that are down or have lost their logs may be a majority of a key's owners.";
     WatchUnchosenVersion: Choice,
         reason: "Otherwise a watch would stop while an owner is unreachable.",
         manual: "In a strong bucket, a watch may deliver a version that never took effect.";
-    WatchRetry: Gap,
-        reason: "A replica logs only the newest version of a record.",
-        manual: "If a write's retry finds a later write to the same key, a watch may deliver only the later write.";
-    WatchClockSkew: Gap,
-        reason: "Logs tell new writes from repairs by their clocks.",
-        manual: "A watch can silently miss a write if clocks differ by over half a second, or if it arrives a minute late.";
-    WatchLateDelete: Gap,
-        reason: "Watches order changes by clock, not by causality, and do not see touches.",
-        manual: "A watch can miss a delete from another region after it has delivered a newer delete or expiring value.";
+    WatchMinorityWrite: Choice,
+        reason: "A watch would have to read every changed key atomically, as the feed does.",
+        manual: "A watch can miss a write that no majority acknowledged, or deliver one that is lost later.";
+    WatchLateCopy: Gap,
+        reason: "Replicas tell new writes from repairs by their clocks, and a token does not record skew.",
+        manual: "A watch can miss a write that is a minute old by a replica's clock when it arrives there.";
     WatchOverwrittenImport: Choice,
         reason: "Regions exchange records, not logs.",
         manual: "A write from another region produces no event if it is overwritten on the way.";
-    WatchImportDuringMove: Gap,
-        reason: "The oracle does not work out the joint quorum of an import.",
-        manual: "Delivery is not guaranteed for a write that arrives from another region while its partition is moving.";
 }
 
 /// How often each exemption fired.

@@ -244,6 +244,14 @@ sometimes! {
     region_older_imports,
     /// Corrupt records that were rebuilt in a region.
     region_rebuilt,
+    /// Mirrors of watches and feeds that were compared with the store.
+    mirrors,
+    /// Gaps that ended a watch.
+    watch_gaps,
+    /// Times that a feed caught up.
+    feed_passes,
+    /// Resets of a feed that had a token.
+    feed_resets,
     /// Versions from other regions that watches had to deliver.
     region_watched,
     /// Buckets that were changed through the primary.

@@ -73,6 +73,11 @@ pub enum Invariant {
     I31,
     /// An eviction deletes only a key of a cache bucket, and only the entry that it has sampled.
     I32,
+    /// A key's events in a change feed never go back, and include every acknowledged write when it has caught up.
+    I33,
+    /// When writes stop, the mirror that a watch or a feed has built equals the store. Neither is stuck, and each gap or
+    /// reset has a documented cause.
+    I34,
     /// The code under test never panics.
     Panic,
 }
@@ -112,6 +117,8 @@ impl Invariant {
             Self::I30 => "a lock-out is never early, and all nodes store it",
             Self::I31 => "only the reviewed plan is committed",
             Self::I32 => "an eviction deletes only the sampled entry of a cache",
+            Self::I33 => "a feed is in order, and complete when it has caught up",
+            Self::I34 => "a consumer's mirror converges, without needless gaps",
             Self::Panic => "the code under test never panics",
         }
     }

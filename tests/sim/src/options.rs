@@ -143,6 +143,11 @@ quorate-sim                    2,000 seeds and a table of their figures
     }
 
     pub fn plan(&self, seed: u64) -> Plan {
+        let plan = self.plan_without_feed(seed);
+        if seed.is_multiple_of(2) { plan.with_feed() } else { plan }
+    }
+
+    fn plan_without_feed(&self, seed: u64) -> Plan {
         if self.has_regions {
             return self.limited(Plan::with_regions(seed).with_retries().with_caches());
         }

@@ -12,6 +12,7 @@ use crate::random::Random;
 mod autopilot;
 mod extended;
 mod faults;
+mod feeds;
 mod reaping;
 mod regions;
 mod retries;
@@ -19,6 +20,7 @@ mod strong;
 
 pub use extended::Extended;
 pub use faults::{Fault, Faults};
+pub use feeds::FeedPlan;
 pub use reaping::Reaping;
 pub use regions::{KeyKind, RINGS_MAX, Regions, RingShape, Script};
 pub use retries::Workload;
@@ -117,6 +119,8 @@ pub struct Plan {
     pub extended: Option<Extended>,
     /// `None` if only operators change the ring.
     pub autopilot: Option<Policy>,
+    /// `None` if no change feed is enabled.
+    pub feed: Option<FeedPlan>,
     /// `None` for a single ring.
     pub regions: Option<Regions>,
 }
@@ -225,6 +229,7 @@ impl Plan {
             reaping: Reaping::OFF,
             extended: None,
             autopilot: None,
+            feed: None,
             regions: None,
         };
         plan.draw_reaping();

@@ -35,12 +35,14 @@ mod evicting;
 mod executor;
 mod extended;
 mod faults;
+mod feeds;
 #[path = "../../../dynamo/tests/support/hint_store.rs"]
 pub mod hint_store;
 mod hints;
 mod host;
 mod listing;
 mod losing;
+mod mirrors;
 mod moving;
 mod network;
 mod node;
@@ -62,6 +64,7 @@ use autopilot::Piloting;
 use clients::Client;
 use executor::Executor;
 use faults::FaultEnd;
+use feeds::Feeds;
 use network::Network;
 use node::Node;
 pub use operators::Outcome;
@@ -113,6 +116,7 @@ pub struct World {
     network: Network,
     oracle: Oracle,
     watches: Watches,
+    feeds: Feeds,
     piloting: Piloting,
     region: RegionState,
     trace: Trace,
@@ -155,6 +159,7 @@ impl World {
             operators: Rc::default(),
             locked_out: BTreeSet::new(),
             watches: Watches::new(plan.seed, &layout),
+            feeds: Feeds::new(&plan, &layout),
             piloting: Piloting::default(),
             region: RegionState::new(plan.nodes),
             decided: BTreeMap::from([(1, layout)]),
@@ -228,6 +233,7 @@ impl World {
         self.now_us = self.now_us.max(at_us);
         self.oracle.at(self.now_us);
         self.step_watchers();
+        self.step_feeds();
         let (code, whom) = event.code();
         self.trace.mix(&[self.now_us, code, whom]);
         let events_max = EVENTS_MAX * (self.now_us / 1_000_000).max(EVENTS_MAX_IN_S) / EVENTS_MAX_IN_S;

@@ -3,7 +3,7 @@
 
 use dynamo::bug::Bug;
 
-use super::{autopilot, extended, reaping, regions, retries};
+use super::{autopilot, extended, feeds, reaping, regions, retries};
 use crate::{
     invariant::Invariant,
     plan::{Fault, Faults, Levels, Limits, Plan, Reaping},
@@ -52,7 +52,6 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::RegisterPromiseForgotten, "no proposer ever gets a promise, so nothing is written"),
     (Bug::ViewWithoutBits, "a child has a configuration of its parent's name only while it has the same owners"),
     (Bug::VoteVoidByTimeout, "a vote must be two seconds late, and no later round may repeat it"),
-    (Bug::SkewedDeleteDropped, "a delete with a slow clock must reach the owners in separate attempts"),
     (Bug::GapClosedWhileWriting, "two replicas of one write must crash, each before it is read, one after the other"),
     (Bug::FinalizeSkipsAbsentNode, UPGRADES),
     (Bug::EnableBeforeFormat, UPGRADES),
@@ -169,7 +168,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Plan {
 }
 
 fn staged(bug: Bug, seed: u64) -> Option<Plan> {
-    [reaping::plan, extended::plan, autopilot::plan, regions::plan, retries::plan, lagging, competing]
+    [reaping::plan, extended::plan, autopilot::plan, regions::plan, retries::plan, feeds::plan, lagging, competing]
         .into_iter()
         .find_map(|plan| plan(bug, seed))
 }

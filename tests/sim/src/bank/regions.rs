@@ -20,6 +20,8 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
     let (stage, rates): (Stage, &[(Fault, u32)]) = match bug {
         Bug::LocalWriteAwaitsStream | Bug::FullQueueBlocks => (tiny, &[(Fault::RegionCut, 1_000)]),
         Bug::ImportMints | Bug::ImportIsStreamed => (tiny, &[]),
+        Bug::OlderSiblingNotLogged => (tiny, &[(Fault::RegionCut, 1_000)]),
+        Bug::WatchIgnoresPromotion => (strong, &[(Fault::Promote, 3_000)]),
         Bug::SkipEqualContext => (touching, &[]),
         Bug::StrippedBeatsTouch => (stripping, &[]),
         Bug::UnalignedSumOmitsRange => (syncing, &[]),

@@ -412,6 +412,13 @@ impl Oracle {
         row.fenced.values_mut().for_each(|known| *known = Rc::default());
     }
 
+    /// Whether these nodes are a majority of each configuration of a key that may be active.
+    pub fn is_joint_majority(&self, key: KeyNumber, nodes: &BTreeSet<usize>) -> bool {
+        let ownership = &self.keys[key].ownership;
+        let mut active = ownership.configurations.iter().filter(|one| one.epoch >= ownership.retired);
+        active.all(|one| 2 * one.owners.iter().filter(|owner| nodes.contains(owner)).count() > one.owners.len())
+    }
+
     /// The owners of a key in every configuration that may be active.
     pub fn active_owners(&self, key: KeyNumber) -> BTreeSet<usize> {
         self.keys[key].ownership.active_owners()

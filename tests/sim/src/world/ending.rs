@@ -288,7 +288,7 @@ impl World {
     }
 
     /// The running owners of a key.
-    fn owners_left(&self, key: usize) -> Vec<usize> {
+    pub(super) fn owners_left(&self, key: usize) -> Vec<usize> {
         let owners = self.oracle.owners(key).iter().copied();
         owners.filter(|&owner| !self.nodes[owner].is_out && !self.oracle.is_force_removed(owner)).collect()
     }

@@ -287,6 +287,7 @@ impl World {
             // The commit was under way: it may have reached the disk before the process died.
             if self.random.chance(500) {
                 self.apply(node, &committing.changes);
+                self.log_for_feeds(node, committing.entries);
             } else {
                 self.figures.sometimes.lost_in_crash += 1;
             }

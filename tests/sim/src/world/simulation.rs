@@ -30,6 +30,9 @@ impl Simulation {
         if self.violation().is_none() {
             self.reap_at_last();
         }
+        while self.violation().is_none() && !self.judge_feeds() {
+            self.run_for(200);
+        }
         self.finish();
     }
 

@@ -4,9 +4,10 @@
 use bytes::Bytes;
 use dynamo::{
     coordinator::{CallId, Input, PeerCallResult},
+    feed::log::Entry,
     operation::{ErrorCode, Failure},
     record,
-    replica::{Minted, ReplicaReply, Rows, WriteOperation},
+    replica::{MergeReport, Minted, ReplicaReply, Rows, WriteOperation},
     watch::log::LoggedWrite,
 };
 
@@ -39,6 +40,7 @@ pub(super) enum Origin {
 #[derive(Debug)]
 pub(super) struct Committing {
     pub(super) changes: Changes,
+    pub(super) entries: Vec<Entry>,
     logged: Vec<LoggedWrite>,
     outcomes: Vec<(Origin, ReplicaReply)>,
 }
@@ -59,6 +61,7 @@ struct Note {
     outcome: ReplicaReply,
     before: Option<Bytes>,
     after: Option<Bytes>,
+    report: MergeReport,
 }
 
 impl Process {
@@ -112,9 +115,12 @@ impl World {
         let mints = group.iter().any(|(_, operation)| matches!(operation, WriteOperation::Mint { .. }));
         let crashes = mints && self.befalls(Fault::CrashAfterMint);
         let applied = self.apply_group(node, group, fails || is_full, shows && !crashes);
+        let (mut logged, mut entries) = (Vec::new(), Vec::new());
         for note in &applied.notes {
             self.judge(node, note);
-            self.watches.applied(note.operation.store_key(), &note.outcome);
+            LoggedWrite::of_record(&note.operation, &note.outcome, &note.report, &mut logged);
+            self.watches.applied(&note.operation, note.before.as_ref(), note.after.as_ref());
+            entries.extend(self.feed_entry(&note.operation, note.before.as_deref(), note.after.as_deref()));
         }
         let has_shown = !applied.shown.is_empty();
         for (call, minted) in applied.shown {
@@ -126,12 +132,10 @@ impl World {
             let failure = Failure { maybe_applied: has_shown, ..Failure::new(ErrorCode::StorageFull, "no space") };
             self.refuse_all(node, applied.outcomes.into_iter().map(|(origin, _)| origin), failure);
         } else if fails {
-            self.fail_commit(node, applied.changes, applied.outcomes);
+            self.fail_commit(node, applied.changes, entries, applied.outcomes);
         } else {
             let took_us = 300 + self.random.around(1_500) + 1_000 * self.nodes[node].slow_ms;
-            let logged = applied.notes.iter().filter_map(|note| LoggedWrite::of_record(&note.operation, &note.outcome));
-            let committing =
-                Committing { changes: applied.changes, logged: logged.collect(), outcomes: applied.outcomes };
+            let committing = Committing { changes: applied.changes, entries, logged, outcomes: applied.outcomes };
             if let Some(process) = self.nodes[node].process.as_mut() {
                 process.committing = Some(committing);
             }
@@ -160,7 +164,7 @@ impl World {
             }
             let Ok(after) = transaction.record(&key);
             let outcome = minted.map_or(ReplicaReply::Stored, ReplicaReply::Minted);
-            notes.push(Note { operation, outcome, before, after });
+            notes.push(Note { operation, outcome, before, after, report: MergeReport::default() });
             origins.push(origin);
         }
         if aborts {
@@ -171,14 +175,14 @@ impl World {
             return Applied { changes: transaction.finish(), outcomes, shown, notes };
         }
         let Ok(staged) = batch.stage(&mut transaction);
-        let outcomes: Vec<_> = origins.into_iter().zip(staged.committed()).collect();
-        notes.iter_mut().zip(&outcomes).for_each(|(note, (_, outcome))| note.outcome = outcome.clone());
+        notes.iter_mut().zip(staged.committed_with_reports()).for_each(|(note, it)| (note.outcome, note.report) = it);
+        let outcomes = origins.into_iter().zip(notes.iter().map(|note| note.outcome.clone())).collect();
         Applied { changes: transaction.finish(), outcomes, shown, notes }
     }
 
     /// Checks the changes of the replica.
     fn judge(&mut self, node: usize, note: &Note) {
-        let Note { operation, outcome, before, after } = note;
+        let Note { operation, outcome, before, after, .. } = note;
         if matches!(operation, WriteOperation::Move(_)) {
             // It concerns no single key; its changes to rows and records are checked when they are durable.
             return self.oracle.may_take_writer(node);
@@ -246,7 +250,7 @@ impl World {
         }
     }
 
-    fn report_to_regions(&mut self, node: usize, key: usize, Note { operation, outcome, before, after }: &Note) {
+    fn report_to_regions(&mut self, node: usize, key: usize, Note { operation, outcome, before, after, .. }: &Note) {
         match (operation, before.clone(), after.clone()) {
             _ if *outcome == ReplicaReply::Corrupt => self.found_corrupt(node, operation.store_key()),
             _ if before == after => {}
@@ -270,12 +274,19 @@ impl World {
     }
 
     /// The commit failed with an unknown result, and the node accepts no more writes until it is restarted.
-    fn fail_commit(&mut self, node: usize, changes: Changes, outcomes: Vec<(Origin, ReplicaReply)>) {
+    fn fail_commit(
+        &mut self,
+        node: usize,
+        changes: Changes,
+        entries: Vec<Entry>,
+        outcomes: Vec<(Origin, ReplicaReply)>,
+    ) {
         self.figures.faults += 1;
         self.figures.sometimes.failed_commits += 1;
         self.trace.line(self.now_us, || format!("n{node}'s commit fails"));
         if self.random.chance(500) {
             self.apply(node, &changes);
+            self.log_for_feeds(node, entries);
         }
         if let Some(process) = self.nodes[node].process.as_mut() {
             process.has_failed = true;
@@ -286,12 +297,13 @@ impl World {
     }
 
     pub(super) fn commit(&mut self, node: usize) {
-        let Some(Committing { changes, logged, outcomes }) =
+        let Some(Committing { changes, entries, logged, outcomes }) =
             self.nodes[node].process.as_mut().and_then(|process| process.committing.take())
         else {
             return;
         };
         self.apply(node, &changes);
+        self.log_for_feeds(node, entries);
         self.log_writes(node, logged);
         for (origin, outcome) in outcomes {
             self.ended(node, origin, outcome);

@@ -1,31 +1,39 @@
-//! Watchers: the real logs and the real merger, with a check that every write that a majority acknowledged is delivered
-//! in order, unless the watch reports a gap.
+//! Watchers: the real logs and the real merger. [`checks`] judges what they deliver.
 //!
 //! Watchers only observe. They send no messages and have random numbers of their own, so a seed is the same run with and
 //! without them. They lose links to single nodes, and go away and resume from their tokens.
 
+mod checks;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
+    ops::Range,
     sync::Arc,
 };
 
+use bytes::Bytes;
 use dynamo::{
     ident::StoreKey,
     layout::{Layout, MemberState, View},
     operation::{Outcome, Reply},
     record,
-    replica::ReplicaReply,
+    replica::{ReplicaReply, WriteOperation},
     segment::Segment,
-    version::{Content, Object},
+    version::{CausalContext, Dot, Object},
     watch::{
-        self, Merger, Page, Probe, StoredChange,
+        self, Merger, Page, Probe, ProbeResult, StoredChange,
         log::{LoggedWrite, ReadFrom, WriteLog},
     },
 };
 
-use super::{World, evicting::strips_at, ring::number};
-use crate::{exemption::Exemption, invariant::Invariant, oracle::Request, random::Random};
+use super::{World, evicting::strips_at, mirrors::EARLY, ring::number};
+use crate::{
+    exemption::Exemption,
+    oracle::{KeyNumber, Request},
+    random::Random,
+};
+use checks::Observed;
 
 /// Watchers of all keys. One more watches a segment.
 const WATCHERS: usize = 2;
@@ -54,14 +62,28 @@ pub(super) struct Watches {
     started: BTreeSet<usize>,
     watchers: Vec<Watcher>,
     due_us: u64,
-    first_logged_us: BTreeMap<Version, u64>,
-    /// The writes that a majority acknowledged, with the time at which they began.
-    acknowledged: BTreeMap<Version, u64>,
-    /// Versions that replicas did not log: a retry found them beside a later one, or their clock was a minute behind.
-    hidden: BTreeMap<Version, Exemption>,
+    /// Whether writes have stopped and the cluster has converged.
+    is_ending: bool,
+    pub(super) logged: BTreeMap<Version, Logged>,
+    /// The writes that a majority acknowledged, each from its beginning to its acknowledgement.
+    pub(super) acknowledged: BTreeMap<Version, Range<u64>>,
     /// The nodes that have imported a version from another region, by version and gateway.
     importers: BTreeMap<(Version, usize), BTreeSet<usize>>,
-    imported_deletes: BTreeSet<Version>,
+    reaped: BTreeMap<StoreKey, CausalContext>,
+    /// The latest time that any clock has shown.
+    pub(super) fastest_ms: u64,
+}
+
+/// A version that some node has stored.
+#[derive(Debug, Default)]
+pub(super) struct Logged {
+    first_us: u64,
+    /// Several if concurrent writes got the same clock.
+    pub(super) dots: BTreeSet<Dot>,
+    /// Whether it is a delete or expires.
+    pub(super) is_removal: bool,
+    /// Whether a replica took it for a repair before it was acknowledged.
+    is_late: bool,
 }
 
 #[derive(Debug)]
@@ -76,13 +98,8 @@ struct Watcher {
     cut_until_us: BTreeMap<usize, u64>,
     /// By node: when it was asked last.
     asked_us: BTreeMap<usize, u64>,
-    delivered: BTreeSet<Version>,
-    /// The highest clock of each key that was delivered since the watch was last resumed.
-    latest: BTreeMap<StoreKey, u64>,
-    /// Versions that a probe found to be live.
-    live: BTreeSet<Version>,
-    /// The deletes and expiring values that were delivered.
-    removals: BTreeSet<Version>,
+    name: String,
+    observed: Observed,
 }
 
 impl Watches {
@@ -98,13 +115,17 @@ impl Watches {
             segment_random,
             logs: BTreeMap::new(),
             started: BTreeSet::new(),
-            watchers: segments.map(|segment| Watcher::new(layout, segment)).collect(),
+            watchers: segments
+                .enumerate()
+                .map(|(at, segment)| Watcher::new(format!("watch {at}"), layout, segment))
+                .collect(),
             due_us: 0,
-            first_logged_us: BTreeMap::new(),
+            is_ending: false,
+            logged: BTreeMap::new(),
             acknowledged: BTreeMap::new(),
-            hidden: BTreeMap::new(),
             importers: BTreeMap::new(),
-            imported_deletes: BTreeSet::new(),
+            reaped: BTreeMap::new(),
+            fastest_ms: 0,
         }
     }
 
@@ -130,20 +151,18 @@ impl Watches {
         }
     }
 
-    /// Notes the outcome of a write at a replica.
-    pub(super) fn applied(&mut self, store_key: StoreKey, outcome: &ReplicaReply) {
-        if let ReplicaReply::Minted(minted) = outcome
-            && minted.retried
-            && let Ok(record) = record::decode(&store_key, &minted.record)
-            && record.object.versions.iter().max_by_key(|one| (one.clock, one.dot)).map(|one| one.dot) != minted.dot
+    /// Notes the records that are reaped.
+    pub(super) fn applied(&mut self, operation: &WriteOperation, before: Option<&Bytes>, after: Option<&Bytes>) {
+        if let (WriteOperation::Reap { store_key, .. }, Some(before), None) = (operation, before, after)
+            && let Ok(record) = record::decode(store_key, before)
         {
-            self.hidden.insert((store_key, minted.clock), Exemption::WatchRetry);
+            self.reaped.entry(*store_key).or_default().join(&record.object.context);
         }
     }
 }
 
 impl Watcher {
-    fn new(layout: &Arc<Layout>, segment: Segment) -> Self {
+    fn new(name: String, layout: &Arc<Layout>, segment: Segment) -> Self {
         Self {
             merger: Merger::of_segment(Arc::clone(layout), segment),
             segment,
@@ -152,15 +171,18 @@ impl Watcher {
             away_until_us: 0,
             cut_until_us: BTreeMap::new(),
             asked_us: BTreeMap::new(),
-            delivered: BTreeSet::new(),
-            latest: BTreeMap::new(),
-            live: BTreeSet::new(),
-            removals: BTreeSet::new(),
+            name,
+            observed: Observed::new(layout.epoch),
         }
     }
 }
 
 impl World {
+    /// The writes of a key that some owner has reaped.
+    pub(super) fn reaped(&self, key: KeyNumber) -> CausalContext {
+        self.watches.reaped.get(&self.oracle.address(key).store_key).cloned().unwrap_or_default()
+    }
+
     /// Adds durable writes to a node's log.
     pub(super) fn log_writes(&mut self, node: usize, writes: Vec<LoggedWrite>) {
         let (wall_ms, watches) = (self.nodes[node].wall_ms(self.now_us), &mut self.watches);
@@ -168,12 +190,15 @@ impl World {
         for write in writes {
             let Some(change) = write.change() else { continue };
             let version = (StoreKey::of(&change.bucket, &change.key), change.clock);
-            watches.first_logged_us.entry(version).or_insert(self.now_us);
+            let logged = watches.logged.entry(version).or_insert(Logged { first_us: self.now_us, ..Logged::default() });
+            logged.dots.extend(change.lineage.as_ref().map(|lineage| lineage.dot));
+            logged.is_removal |= change.value.is_none() || change.expires > 0;
             if write.is_news(wall_ms) {
+                self.trace
+                    .line(self.now_us, || format!("n{node} logs {}", outline(self.oracle.number(&version.0), &change)));
                 log.append(write, wall_ms);
             } else if !watches.acknowledged.contains_key(&version) {
-                // The guarantee needs clocks that differ by less than a minute.
-                watches.hidden.insert(version, Exemption::WatchClockSkew);
+                logged.is_late = true;
             }
         }
     }
@@ -192,8 +217,8 @@ impl World {
             reply.receipt.stand_ins == 0 && reply.receipt.answered.iter().filter(counts).count() > replicas / 2;
         let version = (request.operation.address.store_key, clock);
         // A reply without a version of its own, as that to a delete of nothing, has no clock that was logged.
-        if is_majority && let Some(logged_us) = self.watches.first_logged_us.get(&version) {
-            self.watches.acknowledged.entry(version).or_insert(request.arrived_us.min(*logged_us));
+        if is_majority && let Some(logged) = self.watches.logged.get(&version) {
+            self.watches.acknowledged.entry(version).or_insert(request.arrived_us.min(logged.first_us)..self.now_us);
         }
     }
 
@@ -206,34 +231,29 @@ impl World {
         guard
     }
 
-    /// Notes an owner's reply to an import: watches owe a version that has become the newest on a majority.
+    /// Notes an owner's reply to an import: watches owe each version that a quorum has stored.
     pub(super) fn note_import(&mut self, node: usize, gateway: usize, store_key: StoreKey, reply: &ReplicaReply) {
         let ReplicaReply::Record(merged) = reply else { return };
         let Ok(record) = record::decode(&store_key, merged) else { return };
-        let newest = record.object.versions.iter().max_by_key(|one| (one.clock, one.dot));
-        let Some(newest) = newest.filter(|one| !one.is_stripped()) else { return };
-        let (version, key) = ((store_key, newest.clock), self.oracle.number(&store_key));
-        let (owners, active) = (self.oracle.owners(key), self.oracle.active_owners(key));
-        let stored = |node: &usize| record::decode(&store_key, self.nodes[*node].disk.records.get(&store_key)?).ok();
-        let is_overwritten = active.iter().filter_map(stored).any(|it| {
-            it.object.context.covers(newest.dot) && it.object.versions.iter().all(|one| one.dot != newest.dot)
-        });
-        if Exemption::WatchOverwrittenImport.excuses(is_overwritten) {
-            return;
-        }
-        let mut later = self.watches.acknowledged.range((store_key, newest.clock + 1)..=(store_key, u64::MAX));
-        self.figures.sometimes.region_older_imports += u64::from(later.next().is_some());
-        if newest.content == Content::Tombstone {
-            self.watches.imported_deletes.insert(version);
-        }
-        let importers = self.watches.importers.entry((version, gateway)).or_default();
-        importers.insert(node);
-        // While the partition moves, a majority of the new owners is not a quorum.
-        if importers.intersection(&active).count() > owners.len() / 2
-            && !Exemption::WatchImportDuringMove.excuses(active.len() != owners.len())
-        {
-            let began_us = self.watches.first_logged_us.get(&version).copied().unwrap_or(self.now_us);
-            self.watches.acknowledged.entry(version).or_insert(began_us);
+        let key = self.oracle.number(&store_key);
+        let stored: Vec<Object> =
+            self.oracle.active_owners(key).iter().filter_map(|it| self.object_at(*it, key)).collect();
+        for imported in record.object.versions.iter().filter(|it| !it.is_stripped()) {
+            let (version, dot) = ((store_key, imported.clock), imported.dot);
+            let has_replaced = |it: &Object| it.context.covers(dot) && it.versions.iter().all(|one| one.dot != dot);
+            if Exemption::WatchOverwrittenImport.excuses(stored.iter().any(has_replaced)) {
+                continue;
+            }
+            let mut later = self.watches.acknowledged.range((store_key, imported.clock + 1)..=(store_key, u64::MAX));
+            self.figures.sometimes.region_older_imports += u64::from(later.next().is_some());
+            let logged =
+                self.watches.logged.entry(version).or_insert(Logged { first_us: self.now_us, ..Logged::default() });
+            logged.dots.insert(dot);
+            let importers = self.watches.importers.entry((version, gateway)).or_default();
+            importers.insert(node);
+            if self.oracle.is_joint_majority(key, importers) {
+                self.watches.acknowledged.entry(version).or_insert(logged.first_us..self.now_us);
+            }
         }
     }
 
@@ -241,6 +261,8 @@ impl World {
     pub(super) fn step_watchers(&mut self) {
         if self.now_us >= self.watches.due_us {
             self.watches.due_us = self.now_us + STEP_US;
+            self.watches.fastest_ms =
+                self.nodes.iter().map(|it| it.wall_ms(self.now_us)).fold(self.watches.fastest_ms, u64::max);
             self.step_watchers_at(self.now_us, self.is_stormy);
         }
     }
@@ -275,7 +297,8 @@ impl World {
             watcher.away_until_us = now_us + random.around(mean_us);
             watcher.merger = Merger::new(layout, Some(&watcher.merger.token()));
             watcher.has_begun = false;
-            watcher.latest.clear();
+            watcher.observed.resume();
+            self.trace.line(self.now_us, || format!("{} stops at {:?}", watcher.name, watcher.merger.token()));
         }
     }
 
@@ -295,7 +318,7 @@ impl World {
                 continue;
             }
             let (request, log) = (watcher.merger.ask(id), &self.watches.logs[&node]);
-            let is_held = (request.log, request.after) == (log.id(), log.last())
+            let is_held = (request.log, request.after) == (self.served_log(node), log.last())
                 && watcher.asked_us.get(&node).is_some_and(|asked_us| now_us < asked_us + HOLD_US);
             let is_leaving = self.newest().members.iter().any(|one| one.id == id && one.state == MemberState::Leaving);
             if is_leaving || !is_held || watcher.merger.needs(id) {
@@ -303,7 +326,9 @@ impl World {
                 if !watcher.segment.is_whole() && self.is_rebalanced_for_watch(node, watcher.segment) {
                     watcher.merger.rebalanced(id, self.nodes[node].ring.epoch());
                 }
-                watcher.merger.answered(id, request.turn, self.page(node, request));
+                let page = self.page(node, request, now_us);
+                watcher.observed.note_page(node, request, &page, now_us, watcher.began_us.is_some());
+                watcher.merger.answered(id, request.turn, page);
             }
         }
         watcher.has_begun = watcher.has_begun || watcher.merger.try_begin();
@@ -313,15 +338,23 @@ impl World {
                 self.judge_change(watcher, &change);
             }
             for probe in watcher.merger.take_probes() {
-                let (store_key, clocks) = (StoreKey::of(&probe.bucket, &probe.key), self.probe_owners(&probe));
-                watcher.live.extend(clocks.iter().flatten().map(|clock| (store_key, *clock)));
-                watcher.merger.probed(&probe, clocks);
+                let found = self.probe_owners(&probe);
+                watcher.merger.probed(&probe, found);
             }
         }
-        if Exemption::WatchGap.excuses(watcher.merger.is_incomplete()) {
-            self.trace.line(self.now_us, || "a watch reports a gap and begins again".to_owned());
-            *watcher = Watcher::new(self.newest(), watcher.segment);
+        if watcher.merger.is_incomplete() {
+            self.judge_gap(watcher, now_us);
+            *watcher = Watcher::new(mem::take(&mut watcher.name), self.newest(), watcher.segment);
         }
+    }
+
+    fn served_log(&self, node: usize) -> u64 {
+        watch::served_log(
+            self.watches.logs[&node].id(),
+            self.nodes[node].ring.newest(),
+            None,
+            self.role(node).ballot_base,
+        )
     }
 
     fn is_rebalanced_for_watch(&self, node: usize, segment: Segment) -> bool {
@@ -336,107 +369,57 @@ impl World {
     }
 
     /// The reply of a node that runs.
-    fn page(&self, node: usize, request: watch::Request) -> Page {
+    fn page(&self, node: usize, request: watch::Request, now_us: u64) -> Page {
         let (log, state) = (&self.watches.logs[&node], &self.nodes[node]);
         let process = state.process.as_ref().expect("only a running node replies");
         let mut requests = process.requests.iter();
         let oldest = requests.find(|(_, pending)| pending.request.operation.action.is_write());
         let imports = process.imports.iter().filter(|(_, guard)| guard.strong_count() > 0).map(|(number, _)| *number);
-        let excerpt = log.read(None, ReadFrom::of_request(log.id(), request.log, request.after, 0));
+        let excerpt = log.read(None, ReadFrom::of_request(self.served_log(node), request.log, request.after, 0));
         let change =
             |(position, write): &(u64, LoggedWrite)| Some(StoredChange { position: *position, ..write.change()? });
         let fence = |view: &View| state.disk.row_of(&view.first_key(), view.bits).map(|row| row.view);
         Page {
             epoch: state.ring.epoch(),
-            log: excerpt.log,
+            log: self.served_log(node),
             from: excerpt.from,
             next: excerpt.next,
             last: excerpt.last,
-            now_ms: state.wall_ms(self.now_us),
+            now_ms: state.wall_ms(now_us),
             writes_begun: process.next_request,
             writes_ended: imports.chain(oldest.map(|(request, _)| request.0)).min().unwrap_or(process.next_request),
             is_fenced: self.position(node, node).is_some_and(|me| watch::is_fenced(state.ring.newest(), me, fence)),
-            departed: Vec::new(),
+            departed: self.departed_at(node),
+            has_primary_moved: watch::has_primary_moved(request.log, self.served_log(node)),
+            replicated_since: watch::replicated_since(&state.ring),
             changes: excerpt.writes.iter().filter_map(change).collect(),
         }
     }
 
-    /// What a probe finds, by the disks of all owners. A real settling read would change the run, so it succeeds only when
+    /// What a probe finds, by the disks of a quorum. A real settling read would change the run, so it succeeds only when
     /// it would have nothing to settle.
-    fn probe_owners(&self, probe: &Probe) -> Option<Vec<u64>> {
-        let (store_key, layout) = (StoreKey::of(&probe.bucket, &probe.key), self.newest());
-        let partition = layout.partition(&store_key.id());
-        if !layout.spans.of(partition).is_stable() {
-            return None;
+    fn probe_owners(&mut self, probe: &Probe) -> Option<ProbeResult> {
+        let key = self.oracle.number(&StoreKey::of(&probe.bucket, &probe.key));
+        let mut owners = self.oracle.active_owners(key);
+        owners.retain(|owner| !self.nodes[*owner].is_out && !self.oracle.is_force_removed(*owner));
+        let fewer = &owners - &BTreeSet::from([self.watches.random.index(self.plan.nodes)]);
+        if !probe.is_settling && self.oracle.is_joint_majority(key, &fewer) {
+            owners = fewer;
         }
         let (mut merged, mut ballots) = (Object::new(), BTreeSet::new());
-        for owner in layout.owners(partition) {
-            let records = &self.nodes.get(number(layout.member(owner)?.id))?.disk.records;
-            let object = match records.get(&store_key) {
-                Some(bytes) => record::decode(&store_key, bytes).ok()?.object,
-                None => Object::new(),
-            };
+        for owner in &owners {
+            let object = self.object_at(*owner, key)?;
             let is_accepted = object.register.as_ref().is_some_and(|register| register.is_accepted);
             ballots.insert(is_accepted.then(|| object.ballot()));
             merged.merge(&object);
         }
-        let is_settled = ballots.len() == 1 && !ballots.contains(&None);
-        let live = merged.versions.iter().filter(|version| version.content != Content::Tombstone);
-        (is_settled || !probe.is_settling).then(|| live.map(|version| version.clock).collect())
+        let is_settled = ballots.len() == 1 && !ballots.contains(&None) || self.watches.is_ending;
+        let succeeds = self.oracle.is_joint_majority(key, &owners) && (is_settled || !probe.is_settling);
+        succeeds.then(|| ProbeResult { siblings: merged.siblings(self.rule_of(key), EARLY), context: merged.context })
     }
+}
 
-    /// A change may come after one with a higher clock only if it is a live sibling, or if the other never took effect.
-    fn judge_change(&mut self, watcher: &mut Watcher, change: &StoredChange) {
-        let store_key = StoreKey::of(&change.bucket, &change.key);
-        let version = (store_key, change.clock);
-        watcher.delivered.insert(version);
-        if change.value.is_none() || change.expires > 0 {
-            watcher.removals.insert(version);
-        }
-        let latest = watcher.latest.entry(store_key).or_default();
-        let is_excused = || match change.ballot {
-            0 => watcher.live.contains(&version),
-            _ => {
-                Exemption::WatchUnchosenVersion.excuses(!self.watches.acknowledged.contains_key(&(store_key, *latest)))
-            }
-        };
-        if change.clock < *latest && !is_excused() {
-            let key = self.oracle.number(&store_key);
-            self.oracle
-                .broken(Invariant::I14, || format!("a watch shows key {key} at clock {} after {latest}", change.clock));
-        }
-        *latest = change.clock.max(*latest);
-    }
-
-    /// At the end of a run, a watch that can read every node and holds nothing back has delivered all that it owes.
-    pub(super) fn judge_watches(&mut self) {
-        (1..=LAST_STEPS).for_each(|step| self.step_watchers_at(self.now_us + step * STEP_US, false));
-        let Watches { watchers, acknowledged, hidden, importers, imported_deletes, .. } = &self.watches;
-        for watcher in watchers {
-            let runs = |node: usize| self.nodes.get(node).is_some_and(|node| node.process.is_some());
-            let is_done = watcher.merger.is_idle() && watcher.merger.nodes().iter().all(|id| runs(number(*id)));
-            let Some(began_us) = watcher.began_us.filter(|_| is_done && watcher.has_begun) else {
-                Exemption::WatchStuck.fire();
-                continue;
-            };
-            let owed = acknowledged.iter().filter(|(_, at_us)| **at_us > began_us).map(|(version, _)| version);
-            let mut owed = owed.filter(|(store_key, _)| watcher.segment.contains(&store_key.id()));
-            let is_imported = |version: &&Version| importers.keys().any(|(imported, _)| imported == *version);
-            self.figures.sometimes.region_watched += owed.clone().filter(is_imported).count() as u64;
-            let is_redundant = |it: &Version| {
-                imported_deletes.contains(it) && watcher.removals.range(*it..=(it.0, u64::MAX)).next().is_some()
-            };
-            let is_excused = |it: &Version| match hidden.get(it) {
-                Some(exemption) => exemption.excuses(true),
-                None => Exemption::WatchLateDelete.excuses(is_redundant(it)),
-            };
-            let missed = owed.find(|it| !watcher.delivered.contains(*it) && !is_excused(it));
-            if let Some((store_key, clock)) = missed {
-                let key = self.oracle.number(store_key);
-                self.oracle.broken(Invariant::I14, || {
-                    format!("a watch misses key {key} at clock {clock}, and reports no gap")
-                });
-            }
-        }
-    }
+fn outline(key: KeyNumber, change: &StoredChange) -> String {
+    let StoredChange { clock, ballot, lineage, value, .. } = change;
+    format!("key {key} at {clock}: {:?} bytes, ballot {ballot:x}, {lineage:x?}", value.as_ref().map(Bytes::len))
 }

@@ -116,6 +116,13 @@ impl Globe {
             self.eventually(async || self.reap()).await;
             self.overlap_barriers().await;
         }
+        let listed = self.oracle().listed();
+        for ring in listed {
+            while !self.ring(ring).judge_feeds() {
+                self.sleep(200).await;
+            }
+            self.collect_violation(ring);
+        }
     }
 
     /// Changes that an operator has left staged would block those of buckets.

@@ -167,6 +167,7 @@ impl Globe {
     }
 
     pub(super) fn destroy(&self, ring: usize) {
+        (0..self.rings.len()).for_each(|other| self.ring(other).feeds.has_lost_region = true);
         let mut world = self.ring(ring);
         for node in 0..world.nodes.len() {
             world.stop(node);

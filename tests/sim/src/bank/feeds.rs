@@ -1,0 +1,42 @@
+//! Staged plans for the failpoints of the change feed.
+
+use dynamo::bug::Bug;
+
+use crate::plan::{Fault, Faults, FeedPlan, Levels, Limits, Plan, Reaping};
+
+/// `None` for the failpoints of other features.
+pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
+    let mut feed = FeedPlan { entries_max: usize::MAX, page_entries: 16, cache_keys: 1_024, away_ms: 500 };
+    let levels = Levels { one: 1, available: 0, quorum: 2, all: 0, explicit: 0 };
+    let (faults, reaping, limits) = (Faults::NONE, Reaping::OFF, Limits { hint_bytes_max: 0, ..Limits::WIDE });
+    let mut plan = Plan { nodes: 3, founders: 3, replicas: 3, levels, faults, reaping, limits, ..Plan::new(seed) };
+    (plan.keys, plan.clients, plan.think_ms, plan.operations, plan.partition_bits) = (40, 3, 200, 200, 1);
+    match bug {
+        Bug::FeedSkipsRepairs
+        | Bug::FeedCursorBeforeDelivery
+        | Bug::FeedPassReadsOneOwner
+        | Bug::FeedReadOmitsLogOwner => {
+            plan.faults.set(Fault::Cut, 500);
+        }
+        Bug::FeedDeliversLocalRecord | Bug::FeedReadNotAtomic | Bug::FeedReadsOverlap => {
+            (plan.keys, plan.nodes, plan.founders, plan.replicas) = (4, 5, 5, 5);
+            plan.faults.set(Fault::Cut, 300);
+            plan.faults.set(Fault::Delay, 500);
+        }
+        Bug::FeedTrimUnnoticed | Bug::FeedPositionsAfterScan | Bug::FeedScanOmitsLogOwner => {
+            (plan.replicas, feed.entries_max, feed.page_entries, feed.away_ms) = (1, 4, 2, 2_000);
+        }
+        Bug::FeedSkipsMovedRecords
+        | Bug::FeedNewLogStartsAtEnd
+        | Bug::FeedIgnoresEarlierOwners
+        | Bug::FeedEpochAtPassEnd => {
+            (plan.nodes, plan.founders, plan.partition_bits, plan.think_ms) = (6, 6, 3, 400);
+            (plan.replicas, feed.away_ms) = (if bug == Bug::FeedSkipsMovedRecords { 3 } else { 1 }, 5_000);
+            (plan.reaping.operator_every_ms, plan.mix.delete) = (Some(700), 60);
+            plan.faults.set(Fault::Reweight, 2_000);
+            plan.faults.set(Fault::Isolate, if plan.replicas > 1 { 2_000 } else { 0 });
+        }
+        _ => return None,
+    }
+    Some(Plan { feed: Some(feed), ..plan })
+}

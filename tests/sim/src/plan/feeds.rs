@@ -1,0 +1,28 @@
+//! The change feed of a run. Its reads repair keys and could hide other faults, so half of the runs have none.
+
+use super::Plan;
+use crate::random::Random;
+
+#[derive(Clone, Copy, Debug)]
+pub struct FeedPlan {
+    /// The entries that each shard retains.
+    pub entries_max: usize,
+    pub page_entries: usize,
+    pub cache_keys: usize,
+    /// The mean time for which a consumer stays away after a crash.
+    pub away_ms: u64,
+}
+
+impl Plan {
+    #[must_use]
+    pub fn with_feed(self) -> Self {
+        let random = &mut Random::new(self.seed ^ 0xfeed);
+        let feed = FeedPlan {
+            entries_max: *random.pick(&[4, 30, usize::MAX, usize::MAX]),
+            page_entries: *random.pick(&[3, 16, 1_024]),
+            cache_keys: *random.pick(&[2, 1_024]),
+            away_ms: *random.pick(&[100, 2_000, 15_000]),
+        };
+        Self { feed: Some(feed), ..self }
+    }
+}

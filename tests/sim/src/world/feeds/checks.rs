@@ -1,0 +1,188 @@
+//! What a feed promises: order for each key, completeness when it has caught up, and resets only for a cause.
+
+use std::{collections::BTreeMap, mem};
+
+use dynamo::{
+    feed::Event,
+    layout::{ConflictRule, Layout, MemberState},
+    operation::{Outcome, Reply, Sibling},
+    token,
+    version::CausalContext,
+};
+
+use super::Consumer;
+use crate::{
+    exemption::Exemption,
+    invariant::Invariant,
+    oracle::KeyNumber,
+    world::{World, ring::number},
+};
+
+/// How long a consumer may take to catch up in a healthy cluster, with the smallest pages.
+const CATCH_UP_US: u64 = 120_000_000;
+
+/// What a consumer saves with its token.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Mirror {
+    values: BTreeMap<KeyNumber, Vec<Sibling>>,
+    /// It needs the writes that began after this time; 0 once it has been reset.
+    pub(super) since_us: Option<u64>,
+    /// The beginning of the last pass that it has completed.
+    complete_us: u64,
+    /// By node: when it last reported trimmed entries.
+    pub(super) gaps: BTreeMap<usize, u64>,
+}
+
+/// What the oracle remembers of a consumer, across crashes and resets.
+#[derive(Debug, Default)]
+pub(super) struct Observed {
+    pub(super) pass_began_us: u64,
+    /// The context of each key's last event, and the highest clock of all.
+    events: BTreeMap<KeyNumber, (CausalContext, u64)>,
+    /// The writes that a key's values stand for. A read that finds the same values again produces no event.
+    reads: BTreeMap<(KeyNumber, Vec<u64>), CausalContext>,
+}
+
+impl Observed {
+    pub(super) fn note_read(&mut self, key: KeyNumber, reply: &Reply) {
+        let (siblings, context) = state_of(reply);
+        self.reads.entry((key, clocks(siblings))).or_default().join(&context);
+    }
+}
+
+impl World {
+    /// `epoch` is that of the token before the event.
+    pub(super) fn judge_event(&mut self, consumer: &mut Consumer, event: Event, epoch: Option<u64>) {
+        match event {
+            Event::Change(address, reply) => {
+                return self.judge_order(consumer, self.oracle.number(&address.store_key), &reply);
+            }
+            Event::Reset => {
+                self.figures.sometimes.feed_resets += u64::from(epoch.is_some());
+                if let Some(epoch) = epoch.filter(|epoch| !self.justifies_reset(consumer, *epoch)) {
+                    self.oracle.broken(Invariant::I34, || {
+                        format!("{} resets its token of epoch {epoch} without a cause", consumer.name)
+                    });
+                }
+                consumer.mirror = Mirror { since_us: Some(0), ..Mirror::default() };
+            }
+            Event::Synced => {}
+            Event::CaughtUp => self.judge_pass(consumer),
+        }
+        self.trace.line(self.now_us, || format!("{} emits {event:?}", consumer.name));
+    }
+
+    fn judge_order(&mut self, consumer: &mut Consumer, key: KeyNumber, reply: &Reply) {
+        let (siblings, mut context) = state_of(reply);
+        self.trace.line(self.now_us, || format!("{} shows key {key} at {:?}", consumer.name, clocks(siblings)));
+        let (earlier, highest) = consumer.observed.events.entry(key).or_default();
+        let earlier = mem::replace(earlier, context.clone());
+        context.join(&self.reaped(key));
+        let is_in_order = match self.rule_of(key) {
+            ConflictRule::Strong => siblings.iter().all(|sibling| sibling.clock >= *highest),
+            _ => context.includes(&earlier),
+        };
+        *highest = clocks(siblings).into_iter().fold(*highest, u64::max);
+        if !is_in_order && !self.may_roll_back(key) {
+            self.oracle
+                .broken(Invariant::I33, || format!("{} takes key {key} back to an earlier state", consumer.name));
+        }
+        consumer.mirror.values.insert(key, siblings.to_vec());
+    }
+
+    fn judge_pass(&mut self, consumer: &mut Consumer) {
+        let Consumer { name, mirror, observed, options, .. } = consumer;
+        self.figures.sometimes.feed_passes += 1;
+        let during = mem::replace(&mut mirror.complete_us, observed.pass_began_us)..observed.pass_began_us;
+        mirror.gaps.retain(|_, at_us| *at_us >= during.end);
+        for (&(store_key, clock), times) in &self.watches.acknowledged {
+            if !during.contains(&times.end)
+                || Some(times.start) <= mirror.since_us
+                || !options.segment.contains(&store_key.id())
+            {
+                continue;
+            }
+            let key = self.oracle.number(&store_key);
+            let shown = mirror.values.get(&key).map(|siblings| clocks(siblings)).unwrap_or_default();
+            let mut seen = observed.reads.get(&(key, shown.clone())).cloned().unwrap_or_default();
+            if shown.is_empty() || !self.reaped(key).includes(&seen) {
+                seen.join(&self.reaped(key));
+            }
+            let mut later = self.watches.logged.range((store_key, clock)..=(store_key, u64::MAX));
+            let is_included = match (self.rule_of(key), shown.first()) {
+                (ConflictRule::Strong, Some(shown)) => *shown >= clock,
+                (ConflictRule::Strong, None) => later.any(|(_, logged)| logged.is_removal),
+                _ => self.watches.logged[&(store_key, clock)].dots.iter().any(|dot| seen.covers(*dot)),
+            };
+            if !is_included && !self.may_roll_back(key) {
+                self.oracle
+                    .broken(Invariant::I33, || format!("{name} has caught up without key {key} at clock {clock}"));
+            }
+        }
+    }
+
+    fn may_roll_back(&self, key: KeyNumber) -> bool {
+        self.has_lost_data()
+            || Exemption::LostPrimary.excuses(self.feeds.has_lost_region && self.rule_of(key) == ConflictRule::Strong)
+    }
+
+    /// Whether a node was force-removed since an epoch, or some partition's owners can no longer tell what has changed.
+    fn justifies_reset(&self, consumer: &Consumer, epoch: u64) -> bool {
+        let in_state = |layout: &Layout, state| -> Vec<usize> {
+            layout.members.iter().filter(|it| it.state == state).map(|it| number(it.id)).collect()
+        };
+        let (lost, active) =
+            (in_state(&self.decided[&epoch], MemberState::Lost), in_state(&consumer.layout, MemberState::Active));
+        let has_gap = |node: &usize| consumer.mirror.gaps.contains_key(node);
+        self.decided.range(epoch..).any(|(_, layout)| {
+            let is_unreadable = |partition| {
+                let owners: Vec<usize> =
+                    layout.owners(partition).filter_map(|it| Some(number(layout.member(it)?.id))).collect();
+                2 * owners.iter().copied().filter(has_gap).count() >= owners.len()
+                    || owners.iter().all(|node| has_gap(node) || !active.contains(node))
+            };
+            in_state(layout, MemberState::Lost).iter().any(|node| !lost.contains(node))
+                || consumer.options.segment.partitions(layout.partition_bits).any(is_unreadable)
+        })
+    }
+
+    /// Lets the consumers catch up at the end of a run, and compares their mirrors. Returns whether that is done.
+    pub(in crate::world) fn judge_feeds(&mut self) -> bool {
+        if self.feeds.consumers.is_empty() || self.feeds.ending_us.is_none() && !self.can_judge_mirrors() {
+            return true;
+        }
+        let ending_us = *self.feeds.ending_us.get_or_insert(self.now_us);
+        if let Some(Consumer { name, feed, .. }) =
+            self.feeds.consumers.iter().find(|it| it.mirror.complete_us < ending_us)
+        {
+            if self.now_us > ending_us + CATCH_UP_US {
+                self.trace.line(self.now_us, || format!("{feed:?}"));
+                self.oracle.broken(Invariant::I34, || format!("{name} is stuck"));
+            }
+            return self.violation().is_some();
+        }
+        for Consumer { name, mirror, options, .. } in mem::take(&mut self.feeds.consumers) {
+            self.figures.sometimes.mirrors += 1;
+            for key in 0..self.plan.keys {
+                let is_whole =
+                    mirror.since_us == Some(0) && options.segment.contains(&self.oracle.address(key).store_key.id());
+                if let Some(shown) = mirror.values.get(&key).map(Vec::as_slice).or(is_whole.then_some(&[])) {
+                    self.judge_mirror(&name, key, |stored| stored == shown, |_, _| false);
+                }
+            }
+        }
+        true
+    }
+}
+
+fn state_of(reply: &Reply) -> (&[Sibling], CausalContext) {
+    match &reply.outcome {
+        Outcome::Found { siblings, context } => (siblings, token::covered(context).unwrap_or_default()),
+        Outcome::NotFound { context } => (&[], token::covered(context).unwrap_or_default()),
+        Outcome::Stored { .. } | Outcome::Failed(_) => (&[], CausalContext::new()),
+    }
+}
+
+fn clocks(siblings: &[Sibling]) -> Vec<u64> {
+    siblings.iter().map(|sibling| sibling.clock).collect()
+}

@@ -1,0 +1,121 @@
+//! A node's side of the feed. The rules are those of [`dynamo::feed::log`]; only the storage is a model.
+
+use std::collections::VecDeque;
+
+use dynamo::{
+    feed::log::{self, Bounds, Entry, Page, Position, Request},
+    ident::StoreKey,
+    record,
+    replica::WriteOperation,
+};
+
+use crate::world::World;
+
+/// Enough for a cursor to have several positions.
+pub(super) const SHARDS: usize = 2;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Log {
+    bounds: Bounds,
+    /// Each with the node's epoch at the time.
+    entries: VecDeque<(Entry, u64)>,
+    lost_epoch: u64,
+}
+
+impl Log {
+    pub(super) fn end(&self) -> Position {
+        self.bounds.last
+    }
+
+    fn after(&self, index: u64) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().skip(index.saturating_sub(self.bounds.trimmed.index) as usize).map(|(entry, _)| entry)
+    }
+}
+
+impl World {
+    pub(in crate::world) fn feed_entry(
+        &self,
+        operation: &WriteOperation,
+        before: Option<&[u8]>,
+        after: Option<&[u8]>,
+    ) -> Option<Entry> {
+        self.plan.feed.filter(|_| log::is_logged(operation))?;
+        let store_key = operation.store_key();
+        let is_rebuilt = matches!(operation, WriteOperation::Rebuild { .. }) && before != after;
+        let digest = if is_rebuilt {
+            log::logged_digest(None, after).unwrap_or(self.now_us)
+        } else {
+            log::logged_digest(before, after)?
+        };
+        Some(self.entry_of(&store_key, digest))
+    }
+
+    fn entry_of(&self, store_key: &StoreKey, digest: u64) -> Entry {
+        let key = self.oracle.number(store_key);
+        let (address, shard) = (self.oracle.address(key).clone(), (key % SHARDS) as u8);
+        Entry { bucket: address.bucket, key: address.key, digest, shard, ..Entry::default() }
+    }
+
+    /// Adds the entries of a commit that has reached the disk.
+    pub(in crate::world) fn log_for_feeds(&mut self, node: usize, entries: Vec<Entry>) {
+        for entry in entries {
+            let log = &mut self.feeds.logs[node][usize::from(entry.shard)];
+            log.bounds.last = Position { index: log.bounds.last.index + 1, run: self.incarnations };
+            log.entries.push_back((Entry { position: log.bounds.last, ..entry }, self.nodes[node].ring.epoch()));
+            if self.plan.feed.is_some_and(|feed| log.entries.len() > feed.entries_max)
+                && let Some((trimmed, epoch)) = log.entries.pop_front()
+            {
+                (log.bounds.trimmed, log.lost_epoch) = (trimmed.position, epoch);
+            }
+        }
+    }
+
+    /// `None` if a scan meets a damaged record.
+    pub(super) fn feed_page(&self, node: usize, request: &Request) -> Option<Page> {
+        let (ring, logs, me) = (&self.nodes[node].ring, &self.feeds.logs[node], self.position(node, node));
+        let (layout, statuses, segment) = (ring.newest(), self.partition_statuses(node), request.segment);
+        let is_owned = |partition: &u32| layout.owners(*partition).any(|owner| Some(owner) == me);
+        let is_complete = |partition: &u32| {
+            let status =
+                statuses.iter().find(|it| (it.view.bits, it.view.prefix) == (layout.partition_bits, *partition));
+            layout.spans.of(*partition).is_stable() || status.zip(me).is_some_and(|(it, me)| it.is_complete(me, ring))
+        };
+        let mut page = Page {
+            epoch: layout.epoch,
+            incomplete: segment
+                .partitions(layout.partition_bits)
+                .filter(|it| is_owned(it) && !is_complete(it))
+                .collect(),
+            departed: self.departed_at(node),
+            history: log::history(ring, segment, request.since_epoch),
+            next: request.after.clone(),
+            end: logs.iter().map(Log::end).collect(),
+            ..Page::default()
+        };
+        page.next.resize(SHARDS, Position::default());
+        let limit = request.limit as usize;
+        if let Some(after) = request.scan {
+            let is_listed =
+                |key: &StoreKey| *key > after && segment.contains(&key.id()) && is_owned(&layout.partition(&key.id()));
+            for (store_key, bytes) in self.nodes[node].disk.records.iter().filter(|(key, _)| is_listed(key)).take(limit)
+            {
+                record::verify(store_key, bytes).ok()?;
+                page.entries.push(self.entry_of(store_key, log::logged_digest(None, Some(bytes))?));
+                page.scan = (page.entries.len() == limit).then_some(*store_key);
+            }
+            return Some(page);
+        }
+        for (log, next) in logs.iter().zip(&mut page.next).filter(|_| limit > 0) {
+            if !log.bounds.continues(*next, |index| Some(log.after(index - 1).next()?.position.run)) {
+                (page.gap, *next) = (page.gap.max(Some(log.lost_epoch)), log.bounds.trimmed);
+            }
+        }
+        for (log, next) in logs.iter().zip(&mut page.next).filter(|_| page.gap.is_none()) {
+            for entry in log.after(next.index).take(limit.div_ceil(SHARDS)) {
+                page.entries.extend(segment.contains_key(&entry.bucket, &entry.key).then(|| entry.clone()));
+                *next = entry.position;
+            }
+        }
+        Some(page)
+    }
+}

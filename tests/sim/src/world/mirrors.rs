@@ -1,0 +1,69 @@
+//! The check that watches and feeds share: when writes have stopped, what a consumer has built equals the store.
+
+use dynamo::{
+    hlc,
+    layout::{ConflictRule, MemberState, NodeIndex},
+    operation::Sibling,
+    record,
+    version::{EXPIRES_EMPTIED, Object},
+};
+
+use super::{World, ring::number};
+use crate::{exemption::Exemption, invariant::Invariant, oracle::KeyNumber};
+
+/// A clock at which no value has expired.
+pub(super) const EARLY: u64 = EXPIRES_EMPTIED + 1;
+
+impl World {
+    /// Whether the cluster has converged. Otherwise it needs an operator, and consumers may wait for that too.
+    pub(super) fn can_judge_mirrors(&self) -> bool {
+        let has_majority = |key: KeyNumber| 2 * self.owners_left(key).len() > self.oracle.owners(key).len();
+        let has_converged = (!self.plan.changes_ring() || self.is_stable())
+            && (0..self.plan.keys).all(|key| has_majority(key) && self.is_key_level(key));
+        !Exemption::LostMajority.excuses(!has_converged)
+    }
+
+    /// Requires that a mirror `shows` what a read of the key returns. Expiry alone produces no event, so any time that
+    /// a clock has reached will do for the read.
+    pub(super) fn judge_mirror(
+        &mut self,
+        consumer: &str,
+        key: KeyNumber,
+        shows: impl Fn(&[Sibling]) -> bool,
+        is_excused: impl FnOnce(&Self, &Object) -> bool,
+    ) {
+        let object = self.owners_left(key).first().and_then(|owner| self.object_at(*owner, key)).unwrap_or_default();
+        let reached = EARLY..=hlc::clock_of(self.watches.fastest_ms + 1_000);
+        let expiries = object.versions.iter().map(|version| version.expires).filter(|clock| reached.contains(clock));
+        let is_equal = expiries.chain([EARLY]).any(|now| shows(&object.siblings(self.rule_of(key), now)));
+        if !is_equal && !is_excused(self, &object) {
+            let stored: Vec<_> = object.versions.iter().map(|it| (it.clock, it.content.len(), it.expires)).collect();
+            let what = format!("{consumer} is wrong about key {key}, whose clocks, sizes and expiries are {stored:?}");
+            self.oracle.broken(Invariant::I34, || what);
+        }
+    }
+
+    /// `None` if the record is damaged.
+    pub(super) fn object_at(&self, node: usize, key: KeyNumber) -> Option<Object> {
+        let address = self.oracle.address(key);
+        let stored = self.nodes[node].disk.records.get(&address.store_key);
+        stored.map_or(Some(Object::new()), |bytes| record::decode_of(address, bytes).ok())
+    }
+
+    pub(super) fn rule_of(&self, key: KeyNumber) -> ConflictRule {
+        self.newest().bucket(&String::from_utf8_lossy(&self.oracle.address(key).bucket)).conflict_rule
+    }
+
+    /// Whether operators have given up data, so that acknowledged writes may be gone.
+    pub(super) fn has_lost_data(&self) -> bool {
+        Exemption::ForcedRemoval.excuses(self.oracle.has_losses())
+            || Exemption::LastCopyCorrupt.excuses(self.figures.sometimes.losses_accepted > 0)
+    }
+
+    /// The leaving members of a node's layout that will not run again.
+    pub(super) fn departed_at(&self, node: usize) -> Vec<NodeIndex> {
+        let members = (0..).map(NodeIndex).zip(&self.nodes[node].ring.newest().members);
+        let departed = members.filter(|(_, it)| it.state == MemberState::Leaving && self.nodes[number(it.id)].is_out);
+        departed.map(|(index, _)| index).collect()
+    }
+}

@@ -1,0 +1,186 @@
+//! What a watch promises: every write that a majority acknowledged, none after the one that overwrote it, the state of
+//! the store in the end, and gaps only for a cause.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+};
+
+use dynamo::{
+    ident::StoreKey,
+    layout::MemberState,
+    operation::Sibling,
+    version::{CausalContext, Object},
+    watch::{Page, Request, StoredChange, log::LATE_MS},
+};
+
+use super::{LAST_STEPS, STEP_US, Version, Watcher, outline};
+use crate::{
+    exemption::Exemption,
+    invariant::Invariant,
+    oracle::KeyNumber,
+    world::{
+        World,
+        ring::{identity, number},
+    },
+};
+
+/// What the oracle knows of a watch and of those that continue it.
+#[derive(Debug, Default)]
+pub(super) struct Observed {
+    first_epoch: u64,
+    delivered: BTreeSet<Version>,
+    mirror: BTreeMap<KeyNumber, StoredChange>,
+    /// Since the watch was last resumed: the highest clock of each key, and what its changes have overwritten.
+    latest: BTreeMap<KeyNumber, (u64, CausalContext)>,
+    /// Since then, by node: the changes that were read.
+    read: BTreeMap<usize, Vec<StoredChange>>,
+    /// The nodes that have lost a part of their log before it was read.
+    losses: BTreeSet<usize>,
+    /// How far the nodes' clocks were ahead, in seconds.
+    offsets: BTreeSet<u64>,
+    has_primary_moved: bool,
+}
+
+impl Observed {
+    pub(super) fn new(first_epoch: u64) -> Self {
+        Self { first_epoch, ..Self::default() }
+    }
+
+    pub(super) fn resume(&mut self) {
+        self.latest.clear();
+        self.read.clear();
+    }
+
+    pub(super) fn note_page(&mut self, node: usize, request: Request, page: &Page, now_us: u64, is_running: bool) {
+        if is_running && (page.from > request.after || ![page.log, u64::MAX].contains(&request.log)) {
+            self.losses.insert(node);
+        }
+        self.has_primary_moved |= page.has_primary_moved;
+        self.offsets.insert((page.now_ms - now_us / 1_000) / 1_000);
+        self.read.entry(node).or_default().extend(page.changes.iter().cloned());
+    }
+}
+
+impl World {
+    pub(super) fn judge_change(&mut self, watcher: &mut Watcher, change: &StoredChange) {
+        let (store_key, Watcher { name, observed, .. }) = (StoreKey::of(&change.bucket, &change.key), watcher);
+        let key = self.oracle.number(&store_key);
+        self.trace.line(self.now_us, || format!("{name} shows {}", outline(key, change)));
+        let (highest, replaced) = observed.latest.entry(key).or_default();
+        let is_unchosen = !self.watches.acknowledged.contains_key(&(store_key, *highest));
+        let goes_back = match &change.lineage {
+            Some(lineage) => replaced.covers(lineage.dot),
+            None => {
+                change.ballot != 0 && change.clock < *highest && !Exemption::WatchUnchosenVersion.excuses(is_unchosen)
+            }
+        };
+        if goes_back {
+            self.oracle
+                .broken(Invariant::I14, || format!("{name} shows key {key} at clock {} after {highest}", change.clock));
+        }
+        *highest = change.clock.max(*highest);
+        change.lineage.iter().for_each(|lineage| replaced.join(&lineage.replaced));
+        observed.delivered.insert((store_key, change.clock));
+        observed.mirror.insert(key, change.clone());
+    }
+
+    /// A gap needs one of the causes that the manual lists.
+    pub(super) fn judge_gap(&mut self, watcher: &Watcher, now_us: u64) {
+        let (Watcher { name, observed, .. }, token) = (watcher, watcher.merger.token());
+        self.trace.line(self.now_us, || format!("{name} reports a gap at {token:?}"));
+        self.figures.sometimes.watch_gaps += 1;
+        let layouts = || self.decided.range(observed.first_epoch..).map(|(_, layout)| layout);
+        let members = || layouts().flat_map(|layout| &layout.members);
+        let mut lost = observed.losses.clone();
+        lost.extend(members().filter(|it| it.state != MemberState::Active).map(|it| number(it.id)));
+        let changes = self.newest().epoch - observed.first_epoch;
+        if changes >= 4 {
+            lost.extend(members().map(|it| number(it.id)).filter(|node| *node >= self.plan.founders));
+        }
+        // A loss that the watch has since made up for is no cause.
+        lost.retain(|node| token.gaps.contains(&(identity(*node).0 as u64)));
+        let is_away = |node: &usize| {
+            self.nodes[*node].process.is_none()
+                || watcher.cut_until_us.get(node).is_some_and(|until| *until + 1_000_000 > now_us)
+        };
+        let away =
+            watcher.merger.nodes().into_iter().map(number).filter(is_away).filter(|it| !lost.contains(it)).count();
+        let majorities = layouts().map(|layout| layout.owners(0).count() / 2 + 1);
+        let majority = majorities.chain((changes > 1).then_some(2)).min().unwrap_or(1);
+        let skew_ms = observed.offsets.last().zip(observed.offsets.first()).map_or(0, |(a, b)| 1_000 * (a - b));
+        let is_lost = !lost.is_empty() && (lost.len() + away >= majority || skew_ms >= LATE_MS / 2);
+        let is_late = |change: &StoredChange| {
+            let latest = observed.latest.get(&self.oracle.number(&StoreKey::of(&change.bucket, &change.key)));
+            latest.map_or(change.clock <= token.horizon, |(highest, replaced)| {
+                change.clock < *highest || change.lineage.as_ref().is_some_and(|it| replaced.covers(it.dot))
+            })
+        };
+        let holds_late = observed.read.iter().any(|(node, changes)| {
+            let passed = token.nodes.iter().find(|it| it[0] == identity(*node).0 as u64).map_or(0, |it| it[2]);
+            changes.iter().any(|change| (change.position > passed || lost.contains(node)) && is_late(change))
+        });
+        if !(is_lost || holds_late || observed.has_primary_moved) {
+            self.oracle.broken(Invariant::I34, || format!("{name} reports a gap without a cause; lost logs: {lost:?}"));
+        }
+    }
+
+    /// At the end of a run, each watch has delivered all that it owes.
+    pub(in crate::world) fn judge_watches(&mut self) {
+        if !self.can_judge_mirrors() {
+            return;
+        }
+        self.watches.is_ending = true;
+        (1..=LAST_STEPS).for_each(|step| self.step_watchers_at(self.now_us + step * STEP_US, false));
+        for watcher in mem::take(&mut self.watches.watchers) {
+            let Watcher { name, merger, observed, segment, .. } = &watcher;
+            let token = merger.token();
+            let down = merger.nodes().into_iter().filter(|id| self.nodes[number(*id)].process.is_none()).count();
+            if Exemption::WatchAwaitsLogs.excuses(down > 0 && down + token.gaps.len() >= token.majority as usize) {
+                continue;
+            }
+            let Some(began_us) = watcher.began_us.filter(|_| merger.is_idle() && watcher.has_begun) else {
+                self.trace.line(self.now_us, || format!("{merger:?}"));
+                return self.oracle.broken(Invariant::I34, || format!("{name} is stuck"));
+            };
+            for (version @ (store_key, clock), times) in &self.watches.acknowledged {
+                if times.start <= began_us || !segment.contains(&store_key.id()) {
+                    continue;
+                }
+                let mut importers = self.watches.importers.range((*version, 0)..=(*version, usize::MAX));
+                self.figures.sometimes.region_watched += u64::from(importers.next().is_some());
+                if !observed.delivered.contains(version)
+                    && !Exemption::WatchLateCopy.excuses(self.watches.logged[version].is_late)
+                {
+                    let key = self.oracle.number(store_key);
+                    self.oracle.broken(Invariant::I14, || {
+                        format!("{name} misses key {key} at clock {clock}, and reports no gap")
+                    });
+                }
+            }
+            self.figures.sometimes.mirrors += 1;
+            for (key, last) in &observed.mirror {
+                let shows = |stored: &[Sibling]| {
+                    let newest = stored.iter().max_by_key(|sibling| sibling.clock);
+                    newest.map(|sibling| &sibling.value) == last.value.as_ref()
+                };
+                self.judge_mirror(name, *key, shows, |world, stored| world.excuses_watch(observed, *key, stored));
+            }
+        }
+    }
+
+    /// Whether a key's last event may differ from what is stored.
+    fn excuses_watch(&self, observed: &Observed, key: KeyNumber, stored: &Object) -> bool {
+        let (last, store_key) = (&observed.mirror[&key], self.oracle.address(key).store_key);
+        let is_acknowledged = |clock| self.watches.acknowledged.contains_key(&(store_key, clock));
+        let is_unseen = |clock| !is_acknowledged(clock) && !observed.delivered.contains(&(store_key, clock));
+        let has_expired =
+            last.expires > 0 && (stored.versions.is_empty() || stored.versions.iter().any(|it| it.is_stripped()));
+        let is_known = |dot| stored.context.covers(dot) || self.reaped(key).covers(dot);
+        let is_lost = last.lineage.as_ref().is_some_and(|lineage| !is_known(lineage.dot));
+        has_expired
+            || Exemption::WatchUnchosenVersion.excuses(last.ballot != 0 && !is_acknowledged(last.clock))
+            || Exemption::WatchMinorityWrite.excuses(is_lost || stored.versions.iter().any(|it| is_unseen(it.clock)))
+            || self.has_lost_data()
+    }
+}
