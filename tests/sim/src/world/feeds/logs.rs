@@ -86,7 +86,6 @@ impl World {
                 .partitions(layout.partition_bits)
                 .filter(|it| is_owned(it) && !is_complete(it))
                 .collect(),
-            departed: self.departed_at(node),
             history: log::history(ring, segment, request.since_epoch),
             next: request.after.clone(),
             end: logs.iter().map(Log::end).collect(),
