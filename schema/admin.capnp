@@ -666,6 +666,8 @@ struct ExportRequest @0xd41b7e92c6a3f058 {
   # Records whose bytes the caller does not need, ascending: the first 8 bytes of the store key, then `digest`, big-endian.
   withGuards @5 :Bool;
   # The caller can decode fences and pins, as releases from 0.3.0 on do.
+  keys @6 :Data;
+  # Ascending store keys. If there are any, only these are read, from the partition of the first. Needs cluster version 4.
 }
 
 struct ExportedRecord @0xb86c20f5d9e7143a {

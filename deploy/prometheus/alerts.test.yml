@@ -299,6 +299,18 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuorateBackupOld"}', value: 1 }
 
+  - name: a damaged backup
+    interval: 1m
+    input_series:
+      - { series: 'quorate_backup_damaged{job="quorate", instance="n1"}', values: '0x5 1x10' }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - { labels: '{alertname="QuorateBackupDamaged"}', value: 1 }
+
   - name: a blocked autopilot
     interval: 1m
     input_series:

@@ -206,6 +206,16 @@ groups:
           description: Writes since then would be lost with the cluster.
           action: Check the log of the backup timer or CronJob, then run `quorate backup create LOCATION`.
 
+      - alert: QuorateBackupDamaged
+        expr: max by (job) (quorate_backup_damaged) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A backup has found damaged files in its location
+          description: It has copied their keys again, but earlier backups restore only with `--skip-damaged`.
+          action: Check the storage and its lifecycle rules, then run `quorate backup verify LOCATION`.
+
       # Two hours leave time for maintenance on a node.
       - alert: QuorateAutopilotBlocked
         expr: max by (job) (quorate_autopilot_state{state="blocked"}) == 1

@@ -61,6 +61,11 @@ impl Settings {
         self.entries.get(name).map(|entry| &*entry.value)
     }
 
+    /// The entries whose names have a prefix, without it.
+    pub fn under(&self, prefix: &str) -> impl Iterator<Item = (&str, &[u8])> {
+        self.entries.iter().filter_map(move |(name, entry)| Some((name.strip_prefix(prefix)?, &*entry.value)))
+    }
+
     /// Writes an entry. It replaces the one that is here, even if the clock of that one's writer was ahead.
     pub fn set(&mut self, name: &str, value: &[u8], wall_ms: u64, node: NodeId) {
         let above = self.entries.get(name).map_or(0, |entry| entry.stamp.clock.saturating_add(1));

@@ -71,8 +71,8 @@ pub use peer::{
 };
 pub use reap::{decode_audit_reply, decode_audit_request, encode_audit_reply, encode_audit_request};
 pub use records::{
-    ExportPage, ExportRequest, ExportedRecord, RECORDS_MAX, RecordId, decode_import, decode_imported, encode_import,
-    encode_imported,
+    ExportPage, ExportRequest, ExportedRecord, RECORDS_MAX, RecordId, decode_import, decode_imported,
+    decode_store_keys, encode_import, encode_imported, encode_store_keys,
 };
 pub use reply::{decode_replies, decode_reply, encode_replies, encode_reply, found_bytes, refusal};
 pub use ring::{PartialLayout, decode_delta, encode_delta, encode_ring, read_delta, write_delta};

@@ -397,8 +397,12 @@ fn about_maintenance(node: &NodeParts, hints: &HintStatus) -> Vec<Metric> {
     ]
 }
 
-fn about_backups(node: &NodeParts) -> [Metric; 2] {
+fn about_backups(node: &NodeParts) -> [Metric; 3] {
+    /// Long enough to be noticed, although the backup that finds damage also replaces it.
+    const DAMAGE_SHOWN_MS: u64 = 86_400_000;
     let history = BackupHistory::of(&node.membership.settings());
+    let since_ms = server::process::clock::wall_ms().saturating_sub(DAMAGE_SHOWN_MS);
+    let is_damaged = history.backups.iter().any(|backup| backup.damage_found_ms > since_ms);
     let age_ms =
         history.backups.first().map(|backup| server::process::clock::wall_ms().saturating_sub(backup.started_ms));
     [
@@ -407,6 +411,11 @@ fn about_backups(node: &NodeParts) -> [Metric; 2] {
             help: "Time since the last successful backup began; absent before the first backup",
             values: Values::Gauge(age_ms.map(|ms| (Vec::new(), ms as f64 / 1e3)).into_iter().collect()),
         },
+        Metric::gauge(
+            "quorate_backup_damaged",
+            "Whether a backup found damaged files in the last day",
+            flag(is_damaged),
+        ),
         Metric::gauge("quorate_restoring", "Whether a backup is being restored", flag(history.restoring.is_some())),
     ]
 }

@@ -167,7 +167,7 @@ fn describe(restored: &Restored) -> String {
 }
 
 /// Asks a person at a terminal. Scripts are never asked.
-async fn is_confirmed() -> bool {
+pub(super) async fn is_confirmed() -> bool {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return true;
     }

@@ -23,6 +23,7 @@ use dynamo::{
     upgrade::NodeVersions,
 };
 use futures_util::{FutureExt, future::join_all};
+use reports::backup::shared_settings;
 use schema::convert::{SetBucket, SettingsRequest};
 use server::{
     maintenance::read_all,
@@ -234,7 +235,8 @@ impl Host for RegionHost {
     }
 
     fn tables(&self) -> Vec<Bytes> {
-        let (users, settings) = (self.node.access.snapshot().table.shared(), self.node.membership.settings().shared());
+        let (users, settings) =
+            (self.node.access.snapshot().table.shared(), shared_settings(&self.node.membership.settings()));
         vec![users.encode().into(), settings.encode().into()]
     }
 
@@ -242,7 +244,7 @@ impl Host for RegionHost {
         let (node, before) = (Arc::clone(&self.node), self.tables());
         let merge = move || {
             let [users, settings, ..] = &tables[..] else { return Err(internal("a shared table is missing")) };
-            let settings = Settings::decode(settings).map_err(internal)?.shared();
+            let settings = shared_settings(&Settings::decode(settings).map_err(internal)?);
             node.access.merge(users)?;
             node.membership.join_settings(&SettingsRequest { settings, prepare: None })
         };
