@@ -87,6 +87,8 @@ pub(crate) enum RequestKind {
     /// A watch, page by page.
     /// With whether it resyncs after a gap.
     Watch(WatchOptions, bool, Segment),
+    /// A change feed, page by page.
+    Feed { since: String, existing: bool, segment: Segment },
 }
 
 /// The bytes are not a valid request: the TypeScript package and the addon have different versions.

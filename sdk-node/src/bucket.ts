@@ -42,6 +42,8 @@ import type {
   WatchOptions,
   WriteOptions,
 } from './options.js';
+import { openPages } from './change-stream.js';
+import { Feed, FeedEvent, type FeedOptions } from './feed.js';
 import { readPage, withCursor } from './page.js';
 import type { Page, ScannedValue, ScanPosition } from './page.js';
 import { Ranking } from './ranking.js';
@@ -54,7 +56,7 @@ import * as names from './unknown-options.js';
 import { inTime } from './update.js';
 import { readExplanation } from './view.js';
 import type { Explanation } from './view.js';
-import { Watch } from './watch.js';
+import { changeOf, Watch } from './watch.js';
 
 /**
  * Computes the value to write from the values read. The array is empty if the key is absent, and has several values
@@ -369,23 +371,12 @@ export abstract class Keyspace<T = Buffer> {
   /** @internal */
   protected watchFor(options: WatchOptions | undefined, allBuckets: boolean): Watch<T> {
     const { bridge, format } = this;
-    const read = (reply: Reply): Scanned<T>[] => readPage(reply, bridge, format).items;
     const { prefix = '', since = '', resync = false, timeoutMs, signal } = options ?? {};
     const settings = settingsOf(this.defaults, { timeoutMs });
     const [keys, token] = [textOf('prefix', prefix), textOf('since', since)];
     const segment = segmentOf(options?.segment);
     bridge.request.begin(Opcode.Watch, settings, [keys, token, segment, resync, allBuckets]);
-    const watch = bridge.native.watch(bridge.request.single());
-    const pages = {
-      read: async () => {
-        const page = await bridge.call(read, signal, (...call) => bridge.native.scanPage(...call, watch));
-        watch.taken();
-        return page;
-      },
-      token: () => watch.token(),
-      end: () => watch.end(),
-    };
-    return new Watch(pages, format, since);
+    return new Watch(openPages(bridge, format, signal, changeOf<T>), since);
   }
 
   /** Returns a key's partition and owners, and the nodes that would currently coordinate its requests. */
@@ -427,6 +418,19 @@ export class Bucket<T = Buffer> extends Keyspace<T> {
     refuseField('group', arguments[1]);
     const group = Buffer.from(textOf('group', name));
     return new Group(this.bridge, { ...this.defaults, group }, this.format.in(this.name, group));
+  }
+
+  /** Reads this bucket's change feed, including the items of its groups. Enable the feed with `ensureBucket`. */
+  changes(options?: FeedOptions): Feed<T> {
+    if (typeof options === 'string') {
+      throw wrongType('options', 'an object such as { since: token }', options);
+    }
+    names.FEED_OPTIONS.check(options);
+    const { since = '', existing = true, segment, timeoutMs, signal } = options ?? {};
+    const settings = settingsOf(this.defaults, { timeoutMs });
+    this.bridge.request.begin(Opcode.Feed, settings, [textOf('since', since), existing, segmentOf(segment)]);
+    const pages = openPages(this.bridge, this.format, signal, (item) => new FeedEvent(item));
+    return new Feed(pages, since);
   }
 
   /** Returns a handle to a ranking. It does not have to be created, and needs a bucket with siblings. */

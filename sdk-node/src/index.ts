@@ -14,6 +14,7 @@
 
 export { Bucket, Group } from './bucket.js';
 export type { Keyspace, Merge } from './bucket.js';
+export type { ChangeStream } from './change-stream.js';
 export { Client } from './client.js';
 export type { BucketInfo, ClientEvents } from './client.js';
 export * as codecs from './codecs.js';
@@ -22,6 +23,8 @@ export { Context } from './context.js';
 export { Counter, ReplicatedMap, ReplicatedSet } from './data-types.js';
 export type { MapChanges, ViewOptions } from './data-types.js';
 export * from './errors.js';
+export { Feed } from './feed.js';
+export type { FeedEvent, FeedOptions } from './feed.js';
 export { Absent, Found, Sibling, Stored } from './found.js';
 export type { Receipt, Scanned } from './found.js';
 export type { Json, JsonOptions } from './json.js';

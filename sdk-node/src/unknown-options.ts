@@ -203,6 +203,7 @@ export const LIST_OPTIONS = new OptionNames(`${CALL} values prefix start end aft
 export const GROUP_OPTIONS: OptionNames = new ExactOptionNames(CALL);
 export const TRIM_OPTIONS: OptionNames = new ExactOptionNames(`${CALL} keepLast`);
 export const TOP_OPTIONS: OptionNames = new ExactOptionNames(`${CALL} after bigint`);
+export const FEED_OPTIONS: OptionNames = new ExactOptionNames('since existing segment timeoutMs signal');
 export const WATCH_OPTIONS = new OptionNames('prefix segment since resync timeoutMs signal', [
   PREFIX,
   feature('key', ['prefix']),

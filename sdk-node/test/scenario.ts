@@ -8,7 +8,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { Client, codecs, Context, Lock, QuorateError, Session } from 'quorate';
-import type { ClientOptions, Codec, ConflictRule, Group, Keyspace, ListOptions, LockOptions, Ranking, Scanned, ScanPosition, Watch } from 'quorate';
+import type { Bucket, ClientOptions, Codec, ConflictRule, Group, Keyspace, ListOptions, LockOptions, Ranking, Scanned, ScanPosition, Watch } from 'quorate';
 
 import * as pattern from './pattern.js';
 import type { Fields, Json } from './pattern.js';
@@ -51,7 +51,8 @@ const CALLS: Record<string, string[]> = {
   ranking: ['key', 'call', 'member', 'by', 'limit', 'after'],
   scan: ['values', 'prefix', 'segment', 'after', 'limit'],
   scan_all: ['values', 'prefix', 'segment', 'after', 'limit'],
-  ensure_bucket: ['conflict_rule', 'max_bytes', 'when_full', 'compression'],
+  ensure_bucket: ['conflict_rule', 'max_bytes', 'when_full', 'compression', 'feed'],
+  feed: ['since', 'existing', 'segment'],
   buckets: [],
   empty_bucket: [],
   drop_bucket: [],
@@ -261,7 +262,7 @@ export class Scenario {
       clear: () => whole.group(pattern.data(step.group)).clear(options),
       ranking: () => this.#ranking(whole.ranking(pattern.data(step.key)), step, options),
       ensure_bucket: () => {
-        const storage: object = { maxBytes: step.max_bytes, whenFull: step.when_full, compression: step.compression };
+        const storage: object = { maxBytes: step.max_bytes, whenFull: step.when_full, compression: step.compression, feed: step.feed };
         return client.ensureBucket(whole.name, { ...options, ...storage, conflictRule: step.conflict_rule as ConflictRule | undefined }).then(done);
       },
       buckets: async () => valued((await client.buckets(options)).find((info) => info.name === whole.name)?.conflictRule ?? null),
@@ -288,6 +289,7 @@ export class Scenario {
       scan_all: () => this.#scan(client.scanAll(options), step),
       watch: () => this.#watch(bucket.watch(this.#watchOptions(step)), step),
       watch_all: () => this.#watch(client.watchAll(this.#watchOptions(step)), step),
+      feed: () => this.#feed(whole, step),
       changes: () => this.#changes(step),
       connect: async () => ({ is: 'connected' }),
       ring: async () => pattern.ring(client.ring),
@@ -347,6 +349,20 @@ export class Scenario {
     await watch.start();
     if (step.close === true) watch.close();
     return { is: 'watching' };
+  }
+
+  async #feed(bucket: Bucket, step: Step): Promise<Fields> {
+    const since = this.#cursors.get(String(step.since)) ?? String(step.since ?? '');
+    const feed = bucket.changes({ since, existing: step.existing !== false, segment: step.segment as [number, number] | undefined });
+    const kinds: string[] = [];
+    const keys: Record<string, Json> = {};
+    for await (const { kind, group = '', key, content, value } of feed) {
+      kinds.push(kind);
+      if (kind === 'caught_up') break;
+      if (key.length > 0) keys[`${group}/${key}`] = typeof content === 'number' ? content : (value?.toString() ?? null);
+    }
+    this.#saveCursor(step, feed.token);
+    return valued({ kinds, keys });
   }
 
   /** The next changes that a saved watch shows, of one key if the step names it. */

@@ -41,7 +41,7 @@ CALLS: dict[str, tuple[set[str], tuple[str, ...]]] = {
     "trim": ({"keep_last"}, ("keep_last", "level", "timeout")),
     "clear": (set(), ("level", "timeout")),
     "ranking": ({"key", "call", "member", "by", "limit", "after"}, ("member", "by", "limit", "after", "level", "timeout")),
-    "ensure_bucket": ({"conflict_rule", "max_bytes", "when_full", "compression"}, ("conflict_rule", "level", "max_bytes", "when_full", "compression")),
+    "ensure_bucket": ({"conflict_rule", "max_bytes", "when_full", "compression", "feed"}, ("conflict_rule", "level", "max_bytes", "when_full", "compression", "feed")),
     "buckets": (set(), ()),
     "empty_bucket": (set(), ()),
     "drop_bucket": (set(), ()),
@@ -64,6 +64,7 @@ CALLS: dict[str, tuple[set[str], tuple[str, ...]]] = {
     "scan_all": ({*SCAN, "segment"}, (*READ, *SCAN, "segment")),
     "watch": ({"prefix", "segment", "since", "resync", "close"}, ()),
     "watch_all": ({"prefix", "segment", "since", "resync", "close"}, ()),
+    "feed": ({"since", "existing", "segment"}, ()),
     "changes": ({"watch", "key", "count"}, ()),
     "connect": ({"settings"}, ()),
     "ring": (set(), ()),
@@ -180,6 +181,8 @@ class Scenario:
         if name == "changes":
             return await self._changes(step)
         about = client if name in ("scan_all", "watch_all", "stats", "ping") else self._bucket_of(step, client)
+        if name == "feed":
+            return await self._feed(about, step)
         if name in ("watch", "watch_all"):
             prefix = pattern.data(step["prefix"]) if "prefix" in step else None
             since = self._watches[step["since"]].token if "since" in step else None
@@ -248,6 +251,20 @@ class Scenario:
         except quorate.QuorateError as error:
             return pattern.shown(error)
         return {"is": "session", "short": len(token) < 100}
+
+    async def _feed(self, bucket: Any, step: dict[str, Any]) -> pattern.Value:
+        since = step.get("since", "")
+        feed = bucket.changes(self._cursors.get(since, since), existing=step.get("existing", True), segment=step.get("segment"))
+        seen: dict[str, Any] = {"kinds": [], "keys": {}}
+        while "caught_up" not in seen["kinds"]:
+            event = await (asyncio.to_thread(next, feed) if self._blocking else anext(feed))
+            seen["kinds"].append(event.kind)
+            if event.key:
+                name = b"/".join([event.group or b"", event.key]).decode()
+                seen["keys"][name] = event.content or (event.value and event.value.decode())
+        await self._called(feed.close)
+        self._cursors[step.get("save", "unsaved")] = feed.token
+        return pattern.Value(seen)
 
     async def _changes(self, step: dict[str, Any]) -> pattern.Changes:
         """The next changes that a saved watch shows, of one key if the step names it."""
@@ -320,7 +337,7 @@ class Scenario:
         return self._contexts[name]
 
     def _save(self, step: dict[str, Any], context: object) -> None:
-        if isinstance(context, pattern.Done):
+        if isinstance(context, pattern.Done) or step["do"] == "feed":
             return
         if step["do"] in ("list", "scan", "scan_all") or isinstance(context, quorate.RankingPage):
             listed: Any = context

@@ -23,7 +23,7 @@ from quorate._native import Absent, Context, Found, Scanned, Session, Stored
 from quorate._types import AsyncMerge, BucketDefaults, Compression, ConflictRule, Data, Duration, Entries, EntriesOf, Level, Resolver, T, WhenFull
 from quorate.codecs import Codec
 from quorate.errors import ForkedClientError, InvalidRequestError, QuorateError
-from quorate.values import BucketInfo, Change, Explanation, Page, Ring, Stats
+from quorate.values import BucketInfo, Change, Explanation, FeedEvent, Page, Ring, Stats
 
 _V = TypeVar("_V")
 _R = TypeVar("_R")
@@ -578,6 +578,22 @@ class AsyncBucket(_AsyncKeyspace[T]):
         """
         return AsyncGroup(self._calls.group(name))
 
+    def changes(
+        self,
+        since: str | None = None,
+        *,
+        existing: bool = True,
+        segment: tuple[int, int] | None = None,
+        timeout: Duration | None = None,
+    ) -> AsyncFeed[T]:
+        """Reads this bucket's change feed, including the items of its groups. Enable the feed with `ensure_bucket`.
+
+        `since` is the `token` of an earlier feed. Without one, the feed begins with the existing values, or from now if
+        `existing` is false. `segment=(index, total)` reads one of `total` disjoint parts of the bucket. `timeout` applies
+        to starting the feed. A `with` block starts the feed and closes it.
+        """
+        return AsyncFeed(self, self._calls.feed_pages(since, existing, segment, timeout), since)
+
     def ranking(self, name: Data) -> AsyncRanking:
         """Returns a handle to a ranking. It does not have to be created, and needs a bucket with siblings.
 
@@ -747,16 +763,8 @@ class AsyncLock:
                 raise
 
 
-class AsyncWatch(Generic[T]):
-    """An endless iterator over changes, created by `AsyncBucket.watch`.
-
-    A watch delivers every write that a majority of the key's owners acknowledged after the watch started. Delivery is
-    at least once and ordered per key. The watch survives node failures and ring changes, and waits while too few owners
-    are reachable.
-
-    It never skips changes silently. After a gap it raises `UnavailableError` with the code `compacted`, unless `resync`
-    is enabled. A value that the bucket's codec rejects raises `DecodeError`; iterating again continues after it.
-    """
+class _AsyncChanges(Generic[T]):
+    """The methods that watches and feeds share."""
 
     __slots__ = ("__weakref__", "_bucket", "_changes", "_has_begun", "_is_closed", "_pages", "_token")
 
@@ -771,18 +779,18 @@ class AsyncWatch(Generic[T]):
         return self._token
 
     async def start(self) -> None:
-        """Starts the watch if it has not started yet. Writes that begin after this call completes are not missed."""
+        """Starts it if it has not started yet. Writes that begin after this call completes are not missed."""
         if not self._has_begun:
             await self._read()
             self._has_begun = True
 
     async def close(self) -> None:
-        """Ends the watch, including any loop that is waiting for a change. `token` remains valid for resuming."""
+        """Ends it, including any loop that is waiting for a change. `token` remains valid for resuming."""
         self._is_closed = True
         self._pages.end()
 
     async def _read(self) -> None:
-        page = await self._bucket._page(self._pages)  # pyright: ignore[reportPrivateUsage] (it is for watches alone)
+        page = await self._bucket._page(self._pages)  # pyright: ignore[reportPrivateUsage]
         self._pages.taken()
         self._changes.extend(page)
         if not page and not self._is_closed:
@@ -791,7 +799,7 @@ class AsyncWatch(Generic[T]):
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> Change[T]:
+    async def _next(self) -> Scanned[T]:
         await self.start()
         while not self._changes and not self._is_closed:
             await self._read()
@@ -800,7 +808,7 @@ class AsyncWatch(Generic[T]):
         change = self._changes.popleft()
         if not self._changes:
             self._token = self._pages.token()
-        return _contents.change(change, self._bucket._calls.has_codec)  # pyright: ignore[reportPrivateUsage]
+        return change
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -810,6 +818,37 @@ class AsyncWatch(Generic[T]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self.close()
+
+
+class AsyncWatch(_AsyncChanges[T]):
+    """An endless iterator over changes, created by `AsyncBucket.watch`.
+
+    A watch delivers every write that a majority of the key's owners acknowledged after the watch started. Delivery is
+    at least once and ordered per key. The watch survives node failures and ring changes, and waits while too few owners
+    are reachable.
+
+    It never skips changes silently. After a gap it raises `UnavailableError` with the code `compacted`, unless `resync`
+    is enabled. A value that the bucket's codec rejects raises `DecodeError`; iterating again continues after it.
+    """
+
+    __slots__ = ()
+
+    async def __anext__(self) -> Change[T]:
+        change = await self._next()
+        return _contents.change(change, self._bucket._calls.has_codec)  # pyright: ignore[reportPrivateUsage]
+
+
+class AsyncFeed(_AsyncChanges[T]):
+    """An endless iterator that keeps a copy of a bucket up to date, created by `AsyncBucket.changes`.
+
+    The events of a key never go back, but they can repeat, and can skip intermediate values. Save `token` after handling
+    an event. It stays valid for the bucket's retention time, through crashes and ring changes.
+    """
+
+    __slots__ = ()
+
+    async def __anext__(self) -> FeedEvent[T]:
+        return _contents.feed_event(await self._next())
 
 
 class AsyncClient(AsyncBucket[bytes]):

@@ -176,7 +176,7 @@ impl Driver {
     }
 
     /// Follows the layout and the region's state that a node's reply shows, and classifies its error.
-    fn page_of<T>(
+    pub(super) fn page_of<T>(
         self: &Rc<Self>,
         node: NodeId,
         reply: Result<(ReplyHeader, Result<T, Failure>), Error>,

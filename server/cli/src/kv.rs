@@ -1,6 +1,7 @@
 //! `quorate kv`: reads and writes single keys, and whole files of records; locks.
 
 mod bulk;
+mod changes;
 mod dump;
 mod get;
 mod groups;
@@ -46,6 +47,7 @@ pub enum Kv {
     Scan(get::Scan),
     List(list::List),
     Watch(watch::Watch),
+    Changes(changes::Changes),
     Inspect(inspect::Inspect),
     Lock(lock::Lock),
     #[command(hide = true)]
@@ -72,6 +74,7 @@ impl Kv {
             Self::Scan(command) => command.run(),
             Self::List(command) => command.run(),
             Self::Watch(command) => command.run(),
+            Self::Changes(command) => command.run(),
             Self::Inspect(command) => command.run(),
             Self::Lock(command) => command.run(),
             Self::Guard(command) => command.run(),

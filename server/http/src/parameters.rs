@@ -61,6 +61,8 @@ pub(super) struct Parameters {
     pub(super) after: Option<String>,
     pub(super) since: Option<String>,
     pub(super) resync: bool,
+    pub(super) existing: Option<bool>,
+    pub(super) follow: bool,
     pub(super) segment: Segment,
     pub(super) traceparent: Option<String>,
     /// The session of the user for whom it is made.
@@ -152,6 +154,8 @@ impl Parameters {
             }
             "after" => self.after = Some(text.to_owned()),
             "resync" => self.resync = truth(text)?,
+            "existing" => self.existing = Some(truth(text)?),
+            "follow" => self.follow = truth(text)?,
             "segment" => self.segment = text.parse::<Segment>().map_err(|error| error.to_string())?,
             "since" => self.since = Some(text.to_owned()),
             _ => return Err("not supported by this node".to_owned()),

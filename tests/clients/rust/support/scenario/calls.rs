@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::StreamExt;
-use quorate::{Bucket, Client, Context, Error, Level, Scan, Segment, Session};
+use quorate::{Bucket, Client, Context, Error, FeedEvent, Level, Scan, Segment, Session};
 use serde_json::{Value, json};
 
 use super::{Scenario, pattern::bytes, results};
@@ -119,6 +119,7 @@ impl Scenario<'_> {
             "renew" | "release" | "wait_lost" => self.change_lock(name, step).await,
             "get_many" | "put_many" | "delete_many" => self.many(name, step, &client, &bucket).await,
             "watch" | "watch_all" => self.watch(name, step, &client, &bucket).await,
+            "feed" => self.feed(step, &bucket).await,
             "changes" => self.changes(step).await,
             "scan" | "scan_all" => self.scan(name, step, &client, &bucket).await,
             "connect" | "ring" | "stats" | "ping" | "close" => self.about(name, step, &client).await,
@@ -333,6 +334,28 @@ impl Scenario<'_> {
         }
         self.watches.lock().unwrap().insert(step["save"].as_str().ok_or("a watch is saved")?.to_owned(), watch);
         Ok(started.map(|()| json!({ "is": "watching" })))
+    }
+
+    async fn feed(&self, step: &Value, bucket: &Bucket) -> Called {
+        self.check_call(step, &["since", "existing", "segment"])?;
+        let since = self.cursor(&step["since"]).unwrap_or_else(|_| step["since"].as_str().unwrap_or_default().into());
+        let segment = step.get("segment").map(segment).transpose()?.unwrap_or_default();
+        let mut feed = bucket.changes().since(&since).existing(step["existing"] != false).segment(segment);
+        let (mut kinds, mut keys, text) = (Vec::new(), json!({}), |it: &[u8]| String::from_utf8_lossy(it).into_owned());
+        while kinds.last() != Some(&"caught_up") {
+            let event = match feed.next().await.ok_or("the feed has ended")? {
+                Ok(event) => event,
+                Err(error) => return Ok(Err(error)),
+            };
+            kinds.push(event.kind());
+            if let FeedEvent::Change(change) = event {
+                let name = format!("{}/{}", text(change.group.as_deref().unwrap_or_default()), text(&change.key));
+                let value = change.found.as_ref().map(|found| text(&found.siblings()[0].value));
+                keys[name] = change.content().map_or(json!(value), |content| content.to_json());
+            }
+        }
+        self.save_cursor(step, Some(feed.token()));
+        Ok(Ok(json!({ "is": "value", "value": { "kinds": kinds, "keys": keys } })))
     }
 
     /// The next changes that a saved watch shows, of one key if the step names it.

@@ -141,7 +141,7 @@ impl Scenario<'_> {
     }
 
     pub(super) async fn manage(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
-        self.check_call(step, &["conflict_rule", "max_bytes", "when_full", "compression"])?;
+        self.check_call(step, &["conflict_rule", "max_bytes", "when_full", "compression", "feed"])?;
         let done = |_| json!({ "is": "done" });
         Ok(match name {
             "ensure_bucket" => {
@@ -154,6 +154,9 @@ impl Scenario<'_> {
                 }
                 if let Some(policy) = step["when_full"].as_str() {
                     ensure = ensure.when_full(policy.parse()?);
+                }
+                if let Some(seconds) = step["feed"].as_str().and_then(|text| text.strip_suffix('s')?.parse().ok()) {
+                    ensure = ensure.feed(std::time::Duration::from_secs(seconds));
                 }
                 if let Some(method) = step["compression"].as_str() {
                     ensure = ensure.compression(method.parse()?);
