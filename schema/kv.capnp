@@ -33,6 +33,8 @@ interface Kv @0xd0a5736ef8b1942c {
   list @8 (request :ListRequest) -> (reply :ListReply);
   # The sort keys that one owner stores of a group, in order. docs/concepts/protocol.md says how a client merges the
   # replies of several owners ("Listing a group"). Since cluster version 3.
+  feed @9 (request :FeedRequest) -> (reply :FeedReply);
+  # The keys that have changed on this node, from its durable log. Since cluster version 4.
 }
 
 struct Get @0xb8e2f90d6a13c574 {
@@ -563,6 +565,70 @@ struct ChangesReply @0xaebd137467ff1661 {
   # layout lists them as leaving until its next change, although they may be switched off.
   rebalancedEpoch @13 :UInt64;
   # An epoch in which all partitions of the requested segment that this node owns have finished moving; otherwise 0.
+}
+
+# ---- the change feed
+
+struct FeedPosition @0xc41f7be2a90d6351 {
+  # A place in the log of one shard, just after an entry. Zeros are the start.
+  index @0 :UInt64;
+  run @1 :UInt64;
+  # Identifies the process that wrote the entry.
+}
+
+struct FeedRequest @0xe7a3519c04bd82f6 {
+  header @0 :Common.RequestHeader;
+  bucket @1 :Text;
+  # A bucket, which includes its groups, or `*` for all.
+  segmentIndex @2 :UInt32;
+  segmentTotal @3 :UInt32;
+  # As in `ChangesRequest`.
+  after @4 :List(FeedPosition);
+  # By shard; empty to read from the start.
+  limit @5 :UInt32;
+  # At most 4,096. With 0, the node reads no entries and reports no gap.
+  waitMs @6 :UInt32;
+  sinceEpoch @7 :UInt64;
+  # The epoch at which the reply's history begins; 0 for none.
+  scan @8 :Data;
+  # If set, lists the records after this store key instead of the log. Begin with 32 zeros.
+}
+
+struct FeedEntry @0x9b62d8f0371ec4a5 {
+  bucket @0 :Text;
+  key @1 :Data;
+  digest @2 :UInt64;
+  # The same on all owners that reach the same record.
+  shard @3 :UInt8;
+  index @4 :UInt64;
+  run @5 :UInt64;
+}
+
+struct FeedConfiguration @0xd5098ea6b7c3f214 {
+  epoch @0 :UInt64;
+  owners @1 :Data;
+  # Node ids, 16 bytes each.
+}
+
+struct FeedReply @0xa2c6f3458e1b79d0 {
+  header @0 :Common.ReplyHeader;
+  error @1 :Common.Error;
+  epoch @2 :UInt64;
+  # The node's layout before it read the log. Partition numbers refer to it.
+  entries @3 :List(FeedEntry);
+  next @4 :List(FeedPosition);
+  end @5 :List(FeedPosition);
+  hasGap @6 :Bool;
+  gapEpoch @7 :UInt64;
+  # Unread entries are lost, which were stored under configurations up to this epoch. `next` skips them.
+  scan @8 :Data;
+  # Where a scan continues; unset at its end.
+  incomplete @9 :List(UInt32);
+  # The partitions of the segment that the node is still receiving.
+  earlier @10 :List(FeedConfiguration);
+  # The configurations that were replaced after `sinceEpoch`; unset if the node lacks the layouts.
+  hasDataLoss @11 :Bool;
+  # A node was force-removed after `sinceEpoch`.
 }
 
 # ---- status

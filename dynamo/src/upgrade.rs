@@ -191,7 +191,7 @@ impl fmt::Display for Feature {
             Self::Autopilot => "automatic ring changes",
             Self::Regions => "regions",
             Self::Bounds => "bounded increments",
-            Self::StorageOptions => "the bucket options max_bytes, when_full and compression",
+            Self::StorageOptions => "change feeds and the other storage options of buckets",
             Self::Fences => "write fences",
         })
     }

@@ -246,6 +246,8 @@ export interface EnsureBucketOptions<T = Buffer> extends BucketOptions<T> {
   readonly whenFull?: 'reject' | 'evict' | undefined;
   /** How nodes compress the bucket's records on disk. */
   readonly compression?: 'none' | 'zstd' | undefined;
+  /** Enables the change feed and keeps changes for this long, such as `'1d'`. `'off'` disables it. */
+  readonly feed?: string | undefined;
   /** Cancels the call. The bucket may still be created. */
   readonly signal?: AbortSignal | undefined;
 }

@@ -210,7 +210,7 @@ export const WATCH_OPTIONS = new OptionNames('prefix segment since resync timeou
   feature('(resume)?token from after (start)?revision', ['since']),
 ]);
 export const BUCKET_OPTIONS = new OptionNames(BUCKET, [LEVELS, ...EXPIRING]);
-export const ENSURE_BUCKET_OPTIONS = new OptionNames(`${BUCKET} conflictRule maxBytes whenFull compression signal`, [
+export const ENSURE_BUCKET_OPTIONS = new OptionNames(`${BUCKET} conflictRule maxBytes whenFull compression feed signal`, [
   LEVELS,
   ...EXPIRING,
   feature('(conflict)?rule strong', ['conflictRule']),

@@ -166,6 +166,7 @@ const STORE_RANKS: &[(&str, u8)] = &[
     ("lmdb", 3),
     ("wal", 4),
     ("directory", 5),
+    ("feed", 5),
     ("index", 5),
     ("merkle", 5),
     ("shard", 6),
@@ -191,13 +192,13 @@ const STORE_MODULES: &[(&str, &str)] = &[
     (
         "shard",
         "view_feed dead_index state bucket_sizes index_jobs index_updates rows writer adoption bucket_count indexing \
-         idle_work writer_loop compaction",
+         feed_upkeep idle_work writer_loop compaction",
     ),
     ("hints", "environment shared rows writer handle reading noting scrub compaction"),
     ("scrub", "full incremental salvage"),
     (
         "api",
-        "open_snapshots compaction_schedule compactor store compression cluster_state disk_usage partitions sampling status tree_queries snapshot scan listing rankings sweep scrub",
+        "open_snapshots compaction_schedule compactor store compression feed cluster_state disk_usage partitions sampling status tree_queries snapshot scan listing rankings sweep scrub",
     ),
 ];
 
