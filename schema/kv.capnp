@@ -535,6 +535,13 @@ struct Change @0x95a8fc05897df534 {
   # ballot.
   position @8 :UInt64;
   # Its place in the node's log.
+  lineage @9 :List(UInt64);
+  # Pairs of an actor and a counter: the write's dot, then the version vector of the writes that it or its siblings have
+  # overwritten. Empty in a strong bucket, and before release 0.3.0.
+  isConflict @10 :Bool;
+  # It has siblings, or has replaced a version with a higher clock.
+  isOverwritten @11 :Bool;
+  # The node already had a write that replaces it.
 }
 
 struct ChangesReply @0xaebd137467ff1661 {
@@ -565,6 +572,10 @@ struct ChangesReply @0xaebd137467ff1661 {
   # layout lists them as leaving until its next change, although they may be switched off.
   rebalancedEpoch @13 :UInt64;
   # An epoch in which all partitions of the requested segment that this node owns have finished moving; otherwise 0.
+  hasPrimaryMoved @14 :Bool;
+  # The request covers strong keys, and `log` has changed because a region was promoted. No node can fill this gap.
+  replicatedSince @15 :UInt64;
+  # The epoch from which the node knows that all layouts give a key several owners; 0 before release 0.3.0.
 }
 
 # ---- the change feed

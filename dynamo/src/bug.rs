@@ -266,8 +266,12 @@ bugs! {
     GapClosedWhileWriting,
     /// A watch delivers a change after the one that has overwritten it.
     OverwrittenChangeDelivered,
-    /// A watch drops a delete that has a lower clock than the value it removed.
-    SkewedDeleteDropped,
+    /// A watch does not read a key after changes that conflict or arrive out of order.
+    WatchSkipsVerification,
+    /// A replica logs only the version with the highest clock for watches.
+    OlderSiblingNotLogged,
+    /// A watch of strong keys continues although another region has decided them meanwhile.
+    WatchIgnoresPromotion,
     /// The cluster version rises although a member was not heard from.
     FinalizeSkipsAbsentNode,
     /// A node uses a cluster version before its data directory refuses older programs.

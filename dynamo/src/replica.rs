@@ -36,6 +36,7 @@ mod vote;
 pub use actors::Nonce;
 pub use adoption::Adoption;
 pub use batch::{StagedBatch, WriteBatch};
+pub use merge::MergeReport;
 pub use partition::{PartitionRow, RowError};
 pub use read::{answer_read, check_read, find_row};
 pub use steps::DELETIONS_MAX;
@@ -334,13 +335,15 @@ pub struct Replica {
     /// be read again for every batch.
     partitions: BTreeMap<PartitionId, PartitionRow>,
     limits: Limits,
+    /// Of the operation that is being applied.
+    report: MergeReport,
 }
 
 impl Replica {
     /// A replica for one shard. `nonce` is randomness drawn for this process start and this shard alone; new actors are
     /// derived from it.
     pub fn new(nonce: Nonce, limits: Limits) -> Self {
-        Self { actors: Actors::new(nonce), partitions: BTreeMap::new(), limits }
+        Self { actors: Actors::new(nonce), partitions: BTreeMap::new(), limits, report: MergeReport::default() }
     }
 
     /// Starts a batch in a new write transaction.

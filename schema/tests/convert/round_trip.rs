@@ -426,7 +426,14 @@ fn pages_of_another_layout_are_refused() {
 fn stored_change() -> impl Strategy<Value = convert::StoredChange> {
     let names = ("[A-Za-z0-9._-]{1,64}", bytes(1..100), option::of(bytes(0..100)));
     (names, any::<[u64; 5]>()).prop_map(|((bucket, key, value), [clock, expires, id, ballot, position])| {
-        convert::StoredChange { bucket: Bytes::from(bucket), key, value, clock, expires, id, ballot, position }
+        let dot = |actor, seq: u64| dynamo::version::Dot { actor: dynamo::version::Actor(actor), seq: seq | 1 };
+        let lineage = (id & 1 == 0).then(|| dynamo::watch::Lineage {
+            dot: dot(id, clock),
+            replaced: [dot(id, expires), dot(ballot, position)].into_iter().collect(),
+            is_conflict: id & 2 == 0,
+            is_overwritten: id & 4 == 0,
+        });
+        convert::StoredChange { bucket: Bytes::from(bucket), key, value, clock, expires, id, ballot, position, lineage }
     })
 }
 
@@ -453,7 +460,7 @@ proptest! {
         let [log, from, next, last, since_ms, now_ms, writes_begun, writes_ended, rebalanced_epoch] = numbers;
         // The header is written separately; an absent one says this.
         let header = ReplyHeader { coordinator: Some(NodeIndex(0)), ..ReplyHeader::default() };
-        let page = convert::ChangesPage { header, log, from, next, last, since_ms, now_ms, writes_begun, writes_ended, is_fenced, rebalanced_epoch, departed: vec![NodeIndex(7); usize::from(is_fenced)], changes };
+        let page = convert::ChangesPage { header, log, from, next, last, since_ms, now_ms, writes_begun, writes_ended, is_fenced, rebalanced_epoch, departed: vec![NodeIndex(7); usize::from(is_fenced)], has_primary_moved: !is_fenced, replicated_since: !log, changes };
         let mut message = Builder::new_default();
         convert::encode_changes_page(message.init_root(), &Ok(page.clone()));
         let wire = message.get_root_as_reader::<kv_capnp::changes_reply::Reader<'_>>().unwrap();

@@ -208,8 +208,8 @@ impl Writer {
         }
         shard.gauges.writes.fetch_add(admitted.len() as u64, Ordering::Relaxed);
         let mut written = Vec::with_capacity(admitted.len());
-        for ((number, operation), outcome) in admitted.into_iter().zip(staged.committed()) {
-            written.extend(shard.recent.written(operation, &outcome));
+        for ((number, operation), (outcome, report)) in admitted.into_iter().zip(staged.committed_with_reports()) {
+            shard.recent.written(operation, &outcome, &report, &mut written);
             replies.end(*number, outcome);
         }
         shard.recent.append(written);
