@@ -64,7 +64,10 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
         ],
     ),
     // Files as applications have them, without clusters: it compiles in seconds.
-    ("server/import", &["base64", "bytes", "encoding_rs", "flate2", "quorate-dynamo", "ruzstd", "serde", "serde_json"]),
+    (
+        "server/import",
+        &["base64", "bytes", "encoding_rs", "flate2", "quorate-dynamo", "redis", "ruzstd", "serde", "serde_json"],
+    ),
     (
         "server/store",
         &[

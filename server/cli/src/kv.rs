@@ -2,12 +2,14 @@
 
 mod bulk;
 mod changes;
+mod collisions;
 mod dump;
 mod get;
 mod groups;
 mod inspect;
 mod key;
 mod list;
+mod live;
 mod load;
 mod lock;
 mod pipeline;
