@@ -44,8 +44,7 @@ interface Admin @0xb94f1c8e60d7a253 {
   # The keys and buckets with most operations of clients through this node. It counts for a minute after each of these
   # requests, and not at all otherwise.
   setBucket @18 (request :SetBucketRequest) -> (reply :CommitReply);
-  # Has the properties of one bucket decided at once, unless other changes are staged; a bucket's first properties
-  # wait only for changes of that bucket. For its owners, too.
+  # Has the properties of one bucket decided at once, unless others are staged for it. For its owners, too.
   finalizeUpgrade @19 (request :FinalizeRequest) -> (reply :FinalizeReply);
   # Raises the cluster version to the newest one that the members support, after which no node can go back to an older
   # release. Every member must reply and support it. Any node of release 0.2.0 or later will do; it may be repeated.
@@ -231,6 +230,8 @@ struct CommitRequest @0x9f5b60d3e82ca714 {
   acceptLoss @3 :Bool;
   # Commit even if partitions lose the majority of their replicas: writes that only the removed replicas had are lost.
   # Without it, such a plan is refused.
+  withoutAcceptors @4 :Bool;
+  # If the plan force-removes a majority of the acceptors and they do not respond, commit it without their votes.
 }
 
 struct SetBucketRequest @0xd83f5a1c7e26b940 {

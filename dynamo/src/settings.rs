@@ -81,10 +81,10 @@ impl Settings {
         }
     }
 
-    /// The entries that apply in all regions: those of reaping.
+    /// The entries that apply in all regions: those of reaping and locks.
     #[must_use]
     pub fn shared(&self) -> Self {
-        let entries = self.entries.iter().filter(|(name, _)| name.starts_with("reap."));
+        let entries = self.entries.iter().filter(|(name, _)| name.starts_with("reap.") || name.starts_with("lock."));
         Self { entries: entries.map(|(name, entry)| (name.clone(), entry.clone())).collect(), ..Self::default() }
     }
 

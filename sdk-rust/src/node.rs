@@ -219,8 +219,17 @@ impl Node {
         admin_call!(self, commit_request => CommitResult::decode, |wire| commit.encode(wire))
     }
 
-    /// Commits new properties for one bucket. While ring changes are staged, it only creates buckets that they do not
-    /// concern. Users who own the bucket may also call this.
+    /// Like [`Self::commit`], after a majority of the acceptors was destroyed. If they still run, this splits the ring.
+    #[doc(hidden)]
+    pub async fn commit_without_acceptors(&self, commit: CommitRequest) -> Result<CommitResult, Error> {
+        admin_call!(self, commit_request => CommitResult::decode, |wire| {
+            wire.set_without_acceptors(true);
+            commit.encode(wire)
+        })
+    }
+
+    /// Commits new properties for one bucket, unless others are staged for it.
+    /// Users who own the bucket may also call this.
     pub async fn set_bucket(&self, change: SetBucket) -> Result<CommitResult, Error> {
         admin_call!(self, set_bucket_request => CommitResult::decode, |wire| change.encode(wire))
     }

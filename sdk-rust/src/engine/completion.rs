@@ -255,7 +255,10 @@ impl Engine {
             _ if entry.has_superseded(ticket) => self.extend_timeout(now, sent_at, ticket),
             _ => {
                 self.budget.refund(entry.paid);
-                self.seen_clocks.observe(&entry.submission.operation.address, &reply.outcome, &self.layout);
+                // A lock's token may be far ahead of the time.
+                if !matches!(entry.submission.operation.action, Action::PutIfAbsent { waiter: Some(_), .. }) {
+                    self.seen_clocks.observe(&entry.submission.operation.address, &reply.outcome, &self.layout);
+                }
                 self.note_receipt(now, ticket, &reply.receipt);
                 self.complete(now, ticket, Ok(reply));
             }

@@ -76,12 +76,13 @@ pub async fn connect_for_http(
     endpoints: &[String],
     tls: &TlsOptions,
     token: String,
+    name_suffix: &str,
 ) -> Result<ClusterConnection, Error> {
     let token = Some(token).filter(|token| !token.is_empty());
     let builder = token.into_iter().fold(tls.builder(), Builder::token);
     let client = builder
         .endpoints(&endpoints.join(","))
-        .name(concat!("quorate-http/", env!("CARGO_PKG_VERSION")))
+        .name(format!("quorate-http/{}{name_suffix}", env!("CARGO_PKG_VERSION")))
         .in_flight(IN_FLIGHT_MAX)
         .refresh_interval(REFRESH_INTERVAL)
         .connect()

@@ -20,6 +20,7 @@ mod state;
 mod target;
 mod touch;
 mod types;
+mod unreplicated;
 mod verify;
 mod watch;
 

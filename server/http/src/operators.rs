@@ -65,7 +65,7 @@ async fn ask<F: Future<Output = Result<Value, AdminError>>>(
     work: impl FnOnce(Arc<ClusterConnection>) -> F + Send + 'static,
 ) -> Answer {
     Parameters::of(uri, &[])?;
-    let connection = gateway.session(origin, headers).await?;
+    let connection = gateway.audited_session(origin, headers).await?;
     // These requests can't change their thread, and are few.
     let runtime = Handle::current();
     let done = spawn_blocking(move || runtime.block_on(work(connection))).await;
@@ -116,7 +116,7 @@ async fn read<T: DeserializeOwned>(
     request: Request<Body>,
 ) -> Result<(Parts, T), Problem> {
     let (head, body) = request.into_parts();
-    gateway.session(origin, &head.headers).await?;
+    gateway.audited_session(origin, &head.headers).await?;
     let late = |_| Problem::new("request_timeout", "timed out reading the request; nothing was done");
     let body = timeout(BODY_TIMEOUT, to_bytes(body, BODY_BYTES)).await.map_err(late)?;
     let body =

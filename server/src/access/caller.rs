@@ -62,6 +62,10 @@ impl Caller {
         client: &str,
     ) -> Result<Rc<Self>, Failure> {
         access.check_not_pending()?;
+        // The connections of one HTTP caller share a client, so there is no port.
+        let forwarded = access.forwarded(client, credentials).map(|(name, ip)| (name, SocketAddr::new(ip, 0)));
+        let (client, address) = forwarded.unwrap_or((client, origin.address));
+        let origin = &Origin { address, ..origin.clone() };
         let (user, token) = match credentials {
             [] => {
                 let name = origin.certificate.as_ref().map(|certificate| certificate.name.clone());

@@ -138,7 +138,7 @@ struct State {
     /// The cluster version that the coordinator was last given.
     version: ClusterVersion,
     /// The term of the role that the coordinator was last given.
-    region_term: u64,
+    role_version: u64,
     region_work: Vec<RegionWork>,
     clients: PendingCalls<Reply, Client>,
     links: Links,
@@ -185,7 +185,7 @@ impl Driver {
         let state = State {
             coordinator: Coordinator::new(config),
             version: ClusterVersion::FIRST,
-            region_term: 0,
+            role_version: 0,
             region_work: Vec::new(),
             clients: PendingCalls::new(),
             links: Links::new(&node.connector, number, &known),

@@ -47,6 +47,9 @@ def test_the_audit_log_has_the_address_of_the_caller(node: Node, root: str) -> N
     assert ask(node, "PUT", KEY, b"v", guest, source="127.0.0.5").status == 403
     assert ask(node, "PUT", KEY, b"v", {**guest, "Quorate-Session": ""}, source="127.0.0.6").status == 403
     wait_until(lambda: all(audit_lines(node, f"127.0.0.{last}") for last in range(2, 7)))
+    assert ask(node, "POST", "/v1/repair", b"{}", bearer(root), source="127.0.0.7").status == 200
+    wait_until(lambda: all("repairRun" in str(audit_lines(node, f"127.0.0.{last}")) for last in (3, 7)))
+    assert not [line for line in audit_lines(node, "127.0.0.1") if "repairRun" in line or 'user="guest"' in line]
 
 
 def test_writes_and_batches_need_no_client(node: Node, root: str) -> None:

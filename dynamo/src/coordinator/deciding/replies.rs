@@ -39,6 +39,8 @@ pub(super) fn outcome(
             return show(value, ConflictRule::Strong, hlc::clock_of(wall_ms), without_values, context());
         }
         Decision::Applied { sum: None } => {
+            let is_grant = own.is_some() && change.and_then(Change::waiter).is_some();
+            let clock = if is_grant { shared.role.lock_token(clock) } else { clock };
             return Outcome::Stored { context: own.map(|_| context()), siblings: value.live().count() as u16, clock };
         }
         Decision::Applied { sum: Some(sum) } => {

@@ -90,13 +90,11 @@ pub struct Ensure {
 
 /// Change the consistency level, the conflict rule or the storage options of a bucket.
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Properties you omit are unchanged. While ring changes are staged, only a bucket with default properties can be changed.
+#[command(after_help = "Properties you omit are unchanged. Staged ring changes stay staged, and need a new plan.
 
 Examples:
   quorate bucket set carts --level all
-  quorate bucket set logs --level one --conflict-rule last-writer-wins"
-)]
+  quorate bucket set logs --level one --conflict-rule last-writer-wins")]
 pub struct Set {
     /// Bucket name. With only --feed, also `*` for all buckets.
     #[arg(value_parser = bucket_or_all)]

@@ -16,7 +16,7 @@ use dynamo::{
 };
 use schema::convert::TraceContext;
 use server::{
-    access::delegated_token,
+    access::{delegated_token, forwarded_for},
     config::Config,
     membership::{PeerGauge, PeerHealth, RingSnapshot},
     process::traces::TraceSpan,
@@ -189,6 +189,11 @@ impl NodeView {
     /// Rejects an unknown token.
     pub fn check_token(&self, token: &str) -> Result<(), Failure> {
         self.parts.access.check_token(token.as_bytes())
+    }
+
+    /// The suffix of a client's name by which this node vouches for the address of an HTTP caller.
+    pub fn forwarded_for(&self, token: &str, caller: IpAddr) -> String {
+        forwarded_for(&self.parts.membership.secrets.known().current, token, caller)
     }
 
     /// A delegation token for a user whose certificate this process has verified. `None` while the cluster secret is

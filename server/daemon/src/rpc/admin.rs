@@ -118,9 +118,10 @@ impl Admin {
         Ok(decided)
     }
 
-    async fn decide_plan(&self, commit: CommitRequest) -> Result<CommitResult, Failure> {
+    async fn decide_plan(&self, commit: CommitRequest, is_recovery: bool) -> Result<CommitResult, Failure> {
         let host = NodeHost::new(&self.driver.node);
-        let decision = commit::commit(&host, commit).await;
+        self.audit(is_recovery.then(|| "commit without acceptors".to_owned()));
+        let decision = commit::commit_or_recover(&host, commit, is_recovery).await;
         self.note_author(&decision).await;
         let decided = decision?;
         rollout::confirm_commit(&host, &decided).await?;
@@ -513,8 +514,9 @@ impl admin::Server for Admin {
     async fn commit(self: Rc<Self>, params: admin::CommitParams, mut wire: admin::CommitResults) -> Result<(), Error> {
         let arrival = Arrival::now(&self.driver);
         let commit = CommitRequest::decode(params.get()?.get_request()?);
+        let is_recovery = params.get()?.get_request()?.get_without_acceptors();
         drop(params);
-        let decision = async { self.decide_plan(commit?).await }.await;
+        let decision = async { self.decide_plan(commit?, is_recovery).await }.await;
         CommitResult::encode(&decision, &self.header(&arrival), wire.get().init_reply());
         Ok(())
     }

@@ -167,6 +167,12 @@ fn membership_warnings(node: &NodeParts, known: &RingSnapshot) -> Vec<String> {
             layout.replicas
         ));
     }
+    if let Some(left) = node.membership.regions.role().promotion_epochs_left(layout.epoch) {
+        warnings.push(format!(
+            "after {left} more ring or bucket changes, this region can't hand over the primary role; promote a newer \
+             region before then, or restore a backup into a new cluster"
+        ));
+    }
     let mine = layout.members.iter().find(|member| member.id == node.membership.id);
     match mine.map(|member| member.state) {
         Some(MemberState::Active) => {}
@@ -284,12 +290,13 @@ fn reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<Warning> {
         Some(ms) => format!("It will be locked out after {} without a response. Lock it out now", duration(ms)),
         None => "Lock it out".to_owned(),
     };
+    let option = if node.membership.regions.role().is_primary { "" } else { " --only-lock-out" };
     let is_replaced = |member: &Member| node.membership.departure_of(member.id) == Some(Departure::Replaced);
     let warning = |name: &String| {
         let why = match known.layout().members.iter().any(|member| member.name == *name && is_replaced(member)) {
             true => format!(
                 "it was replaced, but may still return with writes that no other node has. {advice} with \
-                 `quorate reap --yes`"
+                 `quorate reap --yes{option}`"
             ),
             false => "deleted and expired keys are kept until it is back, replaced or force-removed".to_owned(),
         };

@@ -96,8 +96,11 @@ impl World {
         let can_spare = |goes: &dyn Fn(NodeId) -> bool| {
             is_large_enough(layout, &active(layout).filter(|member| !goes(member.id)).collect::<Vec<_>>(), policy)
         };
-        let waiting =
-            || facts.newcomers.values().filter(|(new, _)| !is_out(new.id) && !self.was_member(number(new.id)));
+        let is_held = |new: &Member| {
+            active(layout).any(|old| old.addresses == new.addresses && orders.maintenance.contains(&old.id))
+        };
+        let is_waiting = |new: &Member| !is_out(new.id) && !self.was_member(number(new.id)) && !is_held(new);
+        let waiting = || facts.newcomers.values().filter(|(new, _)| is_waiting(new));
         let mut dead = active(layout).filter(|member| is_out(member.id));
         let is_alone = active(layout).filter(|member| is_out(member.id)).count() == 1;
         // A dead node without a replacement may hold up a rebalance, and with it every other change.
