@@ -55,6 +55,10 @@ const COMMITS_MAX: usize = 1_000;
 /// The user that stands for callers who show neither a token nor a certificate.
 pub const ANONYMOUS: &str = "anonymous";
 
+/// Stands in [`Right::buckets`] for the backup role, since [`Role`] can't gain variants. The right to read it includes
+/// reading all buckets. No pattern matches it, because backups also hold the users.
+pub const BACKUPS: &str = ":backups";
+
 /// The hash of the token that a caller presents; `None` for a certificate or an anonymous caller.
 pub type Credential = Option<[u8; 32]>;
 
@@ -185,15 +189,17 @@ impl Right {
             self.role == role || self.role == Role::Owner && role < Role::Owner || self.role == Role::Operator;
         is_enough
             && match self.buckets.strip_suffix('*') {
+                Some(_) if bucket == BACKUPS => self.role == Role::Operator,
                 Some(prefix) => bucket.starts_with(prefix),
-                None => self.buckets == bucket,
+                None => self.buckets == bucket || self.buckets == BACKUPS,
             }
     }
 
     fn check(&self) -> Result<(), AccessError> {
         let name = self.buckets.strip_suffix('*').unwrap_or(&self.buckets);
         let is_whole = self.role != Role::Operator || self.buckets == "*";
-        let is_valid = is_whole && (self.buckets == "*" || is_name(name));
+        let is_backup = self.role == Role::Read && self.buckets == BACKUPS;
+        let is_valid = is_backup || is_whole && (self.buckets == "*" || is_name(name));
         if is_valid { Ok(()) } else { Err(AccessError::Buckets(self.buckets.clone())) }
     }
 }

@@ -71,6 +71,9 @@ pub enum Mark {
 }
 
 impl Policy {
+    /// The names of its entries; the last one turns the autopilot on.
+    pub const SETTINGS: [&str; 4] = [PAUSED, JOIN_DELAY, REMOVE_DEAD_AFTER, MIN_NODES];
+
     /// The policy, paused or not; `None` if the autopilot is off or the cluster version does not have it.
     pub fn of(settings: &Settings) -> Option<Self> {
         let number = |name| read(settings, name).and_then(|[number]| u64::try_from(number).ok());

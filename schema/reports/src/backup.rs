@@ -25,6 +25,9 @@ pub const SETTING_RESTORED: &str = "backup.restored";
 /// The prefix of the settings that regions exchange: one for each lineage, with its [`SETTING_RESTORED`].
 const SHARED_LINEAGE: &str = "backup.lineages.";
 
+/// The cluster setting with a [`RestoreProgress`], as JSON.
+pub const SETTING_PROGRESS: &str = "backup.progress";
+
 /// The error of clients, and the warning in a node's status, during a restore.
 pub const RESTORING: &str = "a backup is being restored, and clients are refused until `quorate backup restore` \
                              completes; if it was interrupted, run it again";
@@ -45,9 +48,14 @@ pub enum BackupAction {
         lineage: String,
     },
     /// Log the changes of all buckets for at least this long. Only an explicit request overrides an operator's choice.
-    KeepLog { retention_ms: u64, is_explicit: bool },
+    KeepLog {
+        retention_ms: u64,
+        is_explicit: bool,
+    },
     /// Return only the next page of this node's log of all buckets. An empty cursor counts as a gap.
-    Changes { cursor: Vec<u64> },
+    Changes {
+        cursor: Vec<u64>,
+    },
     /// Add a completed backup to the history.
     Record(BackupSummary),
     /// Make all nodes refuse clients.
@@ -58,6 +66,8 @@ pub enum BackupAction {
     BeginImport {
         id: String,
     },
+    /// Remember where an interrupted import can resume.
+    NoteProgress(RestoreProgress),
     /// Undo `BeginRestore`, unless the import has begun.
     CancelRestore {
         id: String,
@@ -66,6 +76,8 @@ pub enum BackupAction {
     FinishRestore {
         backup: BackupSummary,
         users: String,
+        #[serde(default)]
+        settings: crate::settings::Saved,
     },
 }
 
@@ -75,6 +87,8 @@ pub struct BackupReport {
     pub history: BackupHistory,
     pub lineage: Option<String>,
     pub importing: Option<String>,
+    pub progress: Option<RestoreProgress>,
+    pub settings: crate::settings::Saved,
     /// The encoded [`dynamo::access::AccessTable`] in base64, if it was asked for.
     pub users: String,
     /// The records on this node, including tombstones and hints.
@@ -132,6 +146,19 @@ pub struct BackupSummary {
     pub from_log: bool,
     /// When it, or a backup that it builds on, last found damaged files; 0 if none has.
     pub damage_found_ms: u64,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct RestoreProgress {
+    pub id: String,
+    /// The first `ranges` of the backup are on all their owners in the layout of this epoch.
+    pub epoch: u64,
+    pub ranges: usize,
+    /// A hash of the damage that was skipped, if any.
+    pub damage: Option<u64>,
+    /// What the verification counted.
+    pub keys: u64,
+    pub buckets: usize,
 }
 
 impl BackupHistory {

@@ -84,6 +84,18 @@ struct Definition {
     safe_minimum: (u64, &'static str),
 }
 
+/// The stored values of the settings that a backup holds, by name.
+pub type Saved = std::collections::BTreeMap<String, String>;
+
+/// What operators have chosen, in the order in which a restore sets it. All other entries describe one particular ring.
+pub fn saved_names() -> impl Iterator<Item = &'static str> {
+    DEFINITIONS.iter().map(|definition| definition.name).chain(dynamo::autopilot::Policy::SETTINGS)
+}
+
+pub fn saved(settings: &Settings) -> Saved {
+    saved_names().filter_map(|name| Some((name.to_owned(), crate::backup::text_of(settings, name)?))).collect()
+}
+
 /// Formats a value for display.
 pub fn show(value_ms: Option<u64>) -> String {
     value_ms.map_or_else(|| "off".to_owned(), duration)

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use admin::{
     AdminError, ErrorKind,
     backup::{BackupAction, BackupReport, LogPage},
-    client::{JsonMethod, ClusterConnection, Context, Key, clock_now},
+    client::{ClusterConnection, Context, JsonMethod, Key, clock_now},
 };
 use bytes::Bytes;
 use dynamo::{
@@ -47,8 +47,13 @@ impl Cluster for ClusterConnection {
     fn placement(&self, key: &StoreKey) -> Placement {
         let layout = self.layout();
         let partition = layout.partition(&key.id());
-let (owners, since) = (layout.owners(partition).collect(), layout.settled_view(partition).lo);
-        Placement { epoch: layout.epoch, owners, since, last: StoreKey::last_with(key.first_bits(), layout.partition_bits) }
+        let (owners, since) = (layout.owners(partition).collect(), layout.settled_view(partition).lo);
+        Placement {
+            epoch: layout.epoch,
+            owners,
+            since,
+            last: StoreKey::last_with(key.first_bits(), layout.partition_bits),
+        }
     }
 
     fn is_strong(&self, bucket: &[u8]) -> bool {
@@ -93,7 +98,7 @@ let (owners, since) = (layout.owners(partition).collect(), layout.settled_view(p
     }
 }
 
-fn quorum(connection: &ClusterConnection, address: &Address) -> Consistency {
+pub(crate) fn quorum(connection: &ClusterConnection, address: &Address) -> Consistency {
     Consistency { level: Some(Level::Quorum), ..Consistency::default() }
         .in_bucket(&address.bucket, &connection.layout())
 }

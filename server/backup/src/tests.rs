@@ -69,10 +69,9 @@ async fn back_up_with(
 
 async fn restore(repository: &Repository, id: &str, selection: &Selection, cluster: &Model) -> Result<()> {
     let manifest = &Manifest::find(repository, Some(id)).await?;
-    let source =
-        Source::new(repository, manifest, selection, &Silent, dynamo::hlc::clock_of(cluster.tick()));
+    let source = Source::new(repository, manifest, selection, &Silent, dynamo::hlc::clock_of(cluster.tick()));
     match selection.is_everything() {
-        true => source.import(cluster, Duration::ZERO).await,
+        true => source.import(cluster, Duration::ZERO, 0, async |_| ()).await,
         false => source.overwrite(cluster, Duration::ZERO).await.map(drop),
     }
 }

@@ -62,7 +62,7 @@ impl Source<'_> {
                 let renamed = selection.renamed(&address).check();
                 renamed.map_err(|error| AdminError::invalid(format!("{error}; nothing was changed")))?;
                 verified.record_bytes_max = verified.record_bytes_max.max(bytes.len() as u64);
-                if let Some(longest) = self.values(&address, object).iter().map(|(value, _)| value.len() as u64).max() {
+                if let Some(longest) = self.siblings(&address, object).iter().map(|it| it.value.len() as u64).max() {
                     verified.value_bytes_max = verified.value_bytes_max.max(longest);
                     *verified.buckets.entry(address.name().bucket.to_owned()).or_default() += 1;
                     verified.absent.remove(address.name().key);

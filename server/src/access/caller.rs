@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use dynamo::{
-    access::{ANONYMOUS, OWNED_BUCKETS_MAX, Role, User},
+    access::{ANONYMOUS, BACKUPS, OWNED_BUCKETS_MAX, Role, User},
     command::Command,
     ident::is_bucket_name,
     layout::{Layout, bucket_of, bucket_of_str},
@@ -306,12 +306,14 @@ impl Caller {
     fn forbidden(&self, role: Role, bucket: &str) -> Failure {
         let snapshot = Arc::clone(&self.snapshot.borrow());
         let user = self.table_name(&snapshot);
+        let is_backup = bucket == BACKUPS;
         // Rights are checked before names, and arbitrary text could imitate the fields of an audit line.
         let is_valid = bucket == "*" || is_bucket_name(bucket.strip_suffix('*').unwrap_or(bucket).as_bytes());
         let bucket = if is_valid { bucket } else { "(invalid name)" };
         // As a shell needs it.
         let named = if bucket.ends_with('*') { format!("'{bucket}'") } else { bucket.to_owned() };
         let (what, option) = match role {
+            Role::Read if is_backup => ("operate the cluster or back it up".to_owned(), "--backup".to_owned()),
             Role::Read => (format!("read from bucket {bucket}"), format!("--read {named}")),
             Role::Write => (format!("write to bucket {bucket}"), format!("--write {named}")),
             Role::Owner => (format!("administer bucket {bucket}"), format!("--owner {named}")),

@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use dynamo::{
-    access::Role,
+    access::{BACKUPS, Role},
     operation::{ErrorCode, Failure},
 };
 use schema::{admin_capnp::refused_call, convert::encode_failure};
@@ -23,8 +23,12 @@ pub enum Rule {
     User,
     /// The handler checks each operation by its bucket.
     Buckets,
+    /// Like `Backup`, but a refusal asks for an operator, since most administrative commands begin with this call.
+    Overview,
     /// To own a bucket, or be an operator. The handler checks which buckets a request concerns.
     Owner,
+    /// To have the backup role, or be an operator.
+    Backup,
     /// To be an operator.
     Operator,
     /// The same, and the call is noted in the audit log, because it changes something.
@@ -60,7 +64,7 @@ pub const ADMIN: Rules = &[
     ("transfers", Rule::Operator),
     ("drain", Rule::Act),
     ("abort", Rule::Act),
-    ("overview", Rule::Operator),
+    ("overview", Rule::Overview),
     ("forget", Rule::Act),
     ("reapMany", Rule::Act),
     ("users", Rule::Owner),
@@ -73,8 +77,8 @@ pub const ADMIN: Rules = &[
     ("bucketUsage", Rule::User),
     ("dropBucket", Rule::User),
     ("compact", Rule::Operator),
-    ("backups", Rule::Operator),
-    ("exportRecords", Rule::Operator),
+    ("backups", Rule::Backup),
+    ("exportRecords", Rule::Backup),
     ("importRecords", Rule::Operator),
     ("autopilot", Rule::Operator),
     ("load", Rule::User),
@@ -105,7 +109,9 @@ fn check(caller: &Caller, method: &str, rule: Rule) -> Result<(), Failure> {
         Rule::Buckets => Ok(()),
         Rule::User => caller.check_known(),
         Rule::Owner => caller.check_owner(),
-        Rule::Operator => caller.check(Role::Operator, "*"),
+        Rule::Backup => caller.check(Role::Read, BACKUPS),
+        Rule::Overview if caller.may(Role::Read, BACKUPS) => Ok(()),
+        Rule::Overview | Rule::Operator => caller.check(Role::Operator, "*"),
         Rule::Act => caller.check(Role::Operator, "*").map(|()| audit(caller, method)),
     }
 }

@@ -4,6 +4,8 @@ import os
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from urllib.error import HTTPError
+from urllib.request import ProxyHandler, build_opener
 
 import pytest
 from backups import Command, lines, metric, wait_until
@@ -96,16 +98,20 @@ def test_a_killed_backup_resumes_and_a_killed_restore_keeps_clients_out(tmp_path
     with Cluster(2) as new:
         command = Command(new)
         with command.start("backup restore", tmp_path) as restore:
-            wait_until(lambda: all(metric(node, "quorate_store_records") for node in new.nodes))
+            wait_until(lambda: all(metric(node, "quorate_store_records") > 150 for node in new.nodes))
             restore.kill()
         for node in new.nodes:
             node.start()
-            node.wait()
+            node.wait_for_peers(1)
+            with pytest.raises(HTTPError, match="503") as refusal:
+                build_opener(ProxyHandler({})).open(f"{node.url}/health/ready")
+            with refusal.value as response:
+                assert b"being restored" in response.read()
         for line in ("kv get 0", "kv put key value", "kv scan"):
             assert "being restored" in command.run(f"{line} --timeout 2s", code=6)
         command.run("status --summary", code=12)
         assert "being restored" in command.run("backup create", tmp_path, code=8)
         assert "finish the interrupted" in command.run(f"backup restore --backup {earlier}", tmp_path, code=8)
         assert all(metric(node, "quorate_restoring") == 1 for node in new.nodes)
-        command("backup restore", tmp_path)
+        assert command("backup restore", tmp_path).items() >= {"resumed": True, "keys": 400}.items()
         command.run("kv verify - --level all", stdin=lines(400, 300_000))

@@ -115,6 +115,9 @@ impl NodeView {
         if self.parts.membership.regions.is_removed() {
             return Err("this node's region was removed");
         }
+        if self.parts.membership.is_restoring() {
+            return Err("a backup is being restored");
+        }
         if self.parts.membership.has_left() {
             return Err("this node has left the ring");
         }

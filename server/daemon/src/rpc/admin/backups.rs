@@ -9,7 +9,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use control::{ClusterState, upgrade};
 use dynamo::{
-    access::AccessTable,
+    access::{AccessTable, Role},
     ident::StoreKey,
     operation::{ErrorCode, Failure},
     record,
@@ -19,10 +19,11 @@ use dynamo::{
 use futures_util::{StreamExt, TryStreamExt, stream};
 use reports::{
     backup::{
-        SETTING_RESTORED, lineages, BackupAction, BackupHistory, BackupReport, BackupSummary, SETTING_HISTORY, SETTING_IMPORTING, SETTING_LINEAGE,
-        SETTING_RESTORING, text_of,
+        BackupAction, BackupHistory, BackupReport, BackupSummary, SETTING_HISTORY, SETTING_IMPORTING, SETTING_LINEAGE,
+        SETTING_PROGRESS, SETTING_RESTORED, SETTING_RESTORING, lineages, text_of,
     },
     names::list,
+    settings::{Saved, saved, saved_names},
 };
 use schema::convert::{ExportPage, ExportRequest};
 use server::{membership::unblocked, process::clock::wall_ms, rpc::listing::check_owner_of};
@@ -40,7 +41,8 @@ impl Admin {
         check_owner_of(&self.driver, request.epoch, &first)?;
         self.audit((!self.has_exported.replace(true)).then(|| "exportRecords".to_owned()));
         let bits = node.membership.layout().partition_bits;
-        let (partition, last) = (first.id().prefix(bits), StoreKey::last_with(first.first_bits(), bits).min(request.last));
+        let (partition, last) =
+            (first.id().prefix(bits), StoreKey::last_with(first.first_bits(), bits).min(request.last));
         let (records, last) = match request.keys.is_empty() {
             true => self.scan_records(partition, bits, request.after, last).await?,
             false => self.look_up(request.keys.clone(), last).await?,
@@ -57,7 +59,13 @@ impl Admin {
     }
 
     /// A page of a partition's records, and the key up to which they are complete.
-    async fn scan_records(&self, partition: u32, bits: u8, after: StoreKey, last: StoreKey) -> Result<(Vec<(StoreKey, Bytes)>, StoreKey), Failure> {
+    async fn scan_records(
+        &self,
+        partition: u32,
+        bits: u8,
+        after: StoreKey,
+        last: StoreKey,
+    ) -> Result<(Vec<(StoreKey, Bytes)>, StoreKey), Failure> {
         let store = Arc::clone(&self.driver.node.store);
         let corrupt = |message| Failure::with_message(ErrorCode::Corrupt, message);
         let scan = move || store.snapshot().scan(partition, bits, Some(after)).map_err(|why| corrupt(why.to_string()));
@@ -107,7 +115,18 @@ impl Admin {
 
     pub(super) async fn answer_backups(&self, action: BackupAction) -> Result<BackupReport, Failure> {
         let (node, mut users) = (&self.driver.node, String::new());
-        if !matches!(action, BackupAction::Status | BackupAction::Users | BackupAction::Changes { .. } | BackupAction::Identify { .. }) {
+        if let BackupAction::BeginRestore { .. }
+        | BackupAction::BeginImport { .. }
+        | BackupAction::NoteProgress(_)
+        | BackupAction::CancelRestore { .. }
+        | BackupAction::FinishRestore { .. } = action
+        {
+            self.caller.as_ref().map_or(Ok(()), |caller| caller.check(Role::Operator, "*"))?;
+        }
+        if !matches!(
+            action,
+            BackupAction::Status | BackupAction::Users | BackupAction::Changes { .. } | BackupAction::Identify { .. }
+        ) {
             upgrade::require(&NodeHost::new(node), Feature::Restores, false).await?;
         }
         match action {
@@ -162,13 +181,22 @@ impl Admin {
                     self.spread_settings().await;
                 }
             }
-            BackupAction::FinishRestore { backup, users } => self.finish_restore(backup, &users).await?,
+            BackupAction::NoteProgress(progress) => {
+                self.check_restoring(&progress.id).await?;
+                self.set(SETTING_PROGRESS, serde_json::json!(progress).to_string()).await?;
+            }
+            BackupAction::FinishRestore { backup, users, settings } => {
+                self.finish_restore(backup, &users, settings).await?;
+            }
         }
+        let membership = Arc::clone(&node.membership);
         let hints: u64 = node.store.hints().status().backlog.iter().map(|(_, usage)| usage.records).sum();
         Ok(BackupReport {
             history: self.backup_history().await?,
             lineage: self.setting(SETTING_LINEAGE).await?,
             importing: self.setting(SETTING_IMPORTING).await?,
+            progress: self.setting(SETTING_PROGRESS).await?.and_then(|json| serde_json::from_str(&json).ok()),
+            settings: unblocked(move || Ok(saved(&membership.settings()))).await?,
             users,
             records: node.store.status().records() + hints,
             wall_ms: wall_ms(),
@@ -180,7 +208,7 @@ impl Admin {
         })
     }
 
-    async fn finish_restore(&self, backup: BackupSummary, users: &str) -> Result<(), Failure> {
+    async fn finish_restore(&self, backup: BackupSummary, users: &str, mut settings: Saved) -> Result<(), Failure> {
         let (node, history) = (&self.driver.node, self.backup_history().await?);
         if history.restoring.is_none() && history.backups.iter().any(|known| known.id == backup.id) {
             return Ok(());
@@ -195,11 +223,17 @@ impl Admin {
         let others = node.membership.counted_members(&layout).into_iter().filter(|one| one.id != node.membership.id);
         let syncs = stream::iter(others).map(|member| compare_users(&peers, member));
         syncs.buffer_unordered(CALLS_MAX).try_collect::<Vec<_>>().await?;
+        for name in saved_names() {
+            if let (Some(value), None) = (settings.remove(name), self.setting(name).await?) {
+                self.set(name, value).await?;
+            }
+        }
         self.set(SETTING_RESTORED, wall_ms().max(backup.finished_ms).to_string()).await?;
         self.set(SETTING_LINEAGE, backup.cluster.clone()).await?;
         self.remember(backup).await?;
         self.set(SETTING_RESTORING, "").await?;
         self.set(SETTING_IMPORTING, "").await?;
+        self.set(SETTING_PROGRESS, "").await?;
         self.spread_settings().await;
         Ok(())
     }
