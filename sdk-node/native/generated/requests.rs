@@ -105,8 +105,8 @@ fn decode(opcode: Opcode, rest: &mut Bytes, options: &CallOptions, level: Option
             RequestKind::from(Request::Group(GroupCall::Top(limit, after)))
         }
         Opcode::EnsureBucket => {
-            let (conflict_rule, max_bytes, when_full, compression,) = (list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(),);
-            RequestKind::from(ensure_bucket(conflict_rule, level, [max_bytes, when_full, compression]))
+            let (conflict_rule, max_bytes, when_full, compression, feed,) = (list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(),);
+            RequestKind::from(ensure_bucket(conflict_rule, level, [max_bytes, when_full, compression, feed]))
         }
         Opcode::Scan => {
             let (range, segment, values, all_buckets,) = (range(rest)?, segment(rest)?, count(rest)? != 0, count(rest)? != 0,);
@@ -115,6 +115,10 @@ fn decode(opcode: Opcode, rest: &mut Bytes, options: &CallOptions, level: Option
         Opcode::Watch => {
             let (prefix, since, segment, resync, all_buckets,) = (text(rest)?, string(rest)?, segment(rest)?, count(rest)? != 0, count(rest)? != 0,);
             RequestKind::from(RequestKind::Watch(WatchOptions { prefix, since, all_buckets }, resync, segment))
+        }
+        Opcode::Feed => {
+            let (since, existing, segment,) = (string(rest)?, count(rest)? != 0, segment(rest)?,);
+            RequestKind::from(RequestKind::Feed { since, existing, segment })
         }
         Opcode::Lock => {
             let (entry, wait, auto_renew,) = (put(rest)?, time(rest)?, count(rest)? != 0,);

@@ -30,9 +30,10 @@ export interface Arguments {
     [Opcode.RankingRank]: [member: string];
     [Opcode.RankingCount]: [];
     [Opcode.RankingTop]: [limit: number, after: Key];
-    [Opcode.EnsureBucket]: [conflict_rule: string | undefined, max_bytes: string | undefined, when_full: string | undefined, compression: string | undefined];
+    [Opcode.EnsureBucket]: [conflict_rule: string | undefined, max_bytes: string | undefined, when_full: string | undefined, compression: string | undefined, feed: string | undefined];
     [Opcode.Scan]: [range: Range, segment: string, values: boolean, all_buckets: boolean];
     [Opcode.Watch]: [prefix: Key, since: Key, segment: string, resync: boolean, all_buckets: boolean];
+    [Opcode.Feed]: [since: Key, existing: boolean, segment: string];
     [Opcode.Lock]: [entry: Put, wait: number, auto_renew: boolean];
     [Opcode.Update]: [key: Key, ttl: number];
     [Opcode.Ready]: [];
@@ -140,11 +141,12 @@ export const ENCODERS: { readonly [O in Opcode]: (request: RequestWriter, args: 
         request.count(limit);
         request.text(after);
     },
-    [Opcode.EnsureBucket](request, [conflict_rule, max_bytes, when_full, compression]) {
+    [Opcode.EnsureBucket](request, [conflict_rule, max_bytes, when_full, compression, feed]) {
         request.optional(conflict_rule, (rule) => request.text(rule));
         request.optional(max_bytes, (word) => request.text(word));
         request.optional(when_full, (word) => request.text(word));
         request.optional(compression, (word) => request.text(word));
+        request.optional(feed, (word) => request.text(word));
     },
     [Opcode.Scan](request, [range, segment, values, all_buckets]) {
         request.range(range);
@@ -158,6 +160,11 @@ export const ENCODERS: { readonly [O in Opcode]: (request: RequestWriter, args: 
         request.text(segment);
         request.count(resync ? 1 : 0);
         request.count(all_buckets ? 1 : 0);
+    },
+    [Opcode.Feed](request, [since, existing, segment]) {
+        request.text(since);
+        request.count(existing ? 1 : 0);
+        request.text(segment);
     },
     [Opcode.Lock](request, [entry, wait, auto_renew]) {
         request.put(entry);

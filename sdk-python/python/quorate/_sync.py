@@ -6,7 +6,7 @@ import json
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from datetime import datetime
+from datetime import datetime, timedelta
 from types import TracebackType
 from typing import Any, Generic, Literal, Self, TypeVar, Unpack, overload
 
@@ -17,7 +17,7 @@ from quorate._native import Absent, Context, Found, Scanned, Session, Stored
 from quorate._types import BucketDefaults, Compression, ConflictRule, Data, Duration, Entries, EntriesOf, Level, Merge, Resolver, T, WhenFull
 from quorate.codecs import Codec
 from quorate.errors import ForkedClientError, InvalidRequestError, QuorateError
-from quorate.values import BucketInfo, Change, Explanation, Page, Ring, Stats
+from quorate.values import BucketInfo, Change, Explanation, FeedEvent, Page, Ring, Stats
 
 _V = TypeVar("_V")
 
@@ -538,6 +538,22 @@ class Bucket(_Keyspace[T]):
         """
         return Group(self._calls.group(name))
 
+    def changes(
+        self,
+        since: str | None = None,
+        *,
+        existing: bool = True,
+        segment: tuple[int, int] | None = None,
+        timeout: Duration | None = None,
+    ) -> Feed[T]:
+        """Reads this bucket's change feed, including the items of its groups. Enable the feed with `ensure_bucket`.
+
+        `since` is the `token` of an earlier feed. Without one, the feed begins with the existing values, or from now if
+        `existing` is false. `segment=(index, total)` reads one of `total` disjoint parts of the bucket. `timeout` applies
+        to starting the feed. A `with` block starts the feed and closes it.
+        """
+        return Feed(self, self._calls.feed_pages(since, existing, segment, timeout), since)
+
     def ranking(self, name: Data) -> Ranking:
         """Returns a handle to a ranking. It does not have to be created, and needs a bucket with siblings.
 
@@ -707,16 +723,8 @@ class Lock:
                 raise
 
 
-class Watch(Generic[T]):
-    """An endless iterator over changes, created by `Bucket.watch`.
-
-    A watch delivers every write that a majority of the key's owners acknowledged after the watch started. Delivery is
-    at least once and ordered per key. The watch survives node failures and ring changes, and waits while too few owners
-    are reachable.
-
-    It never skips changes silently. After a gap it raises `UnavailableError` with the code `compacted`, unless `resync`
-    is enabled. A value that the bucket's codec rejects raises `DecodeError`; iterating again continues after it.
-    """
+class _Changes(Generic[T]):
+    """The methods that watches and feeds share."""
 
     __slots__ = ("__weakref__", "_bucket", "_changes", "_has_begun", "_is_closed", "_pages", "_token")
 
@@ -731,18 +739,18 @@ class Watch(Generic[T]):
         return self._token
 
     def start(self) -> None:
-        """Starts the watch if it has not started yet. Writes that begin after this call completes are not missed."""
+        """Starts it if it has not started yet. Writes that begin after this call completes are not missed."""
         if not self._has_begun:
             self._read()
             self._has_begun = True
 
     def close(self) -> None:
-        """Ends the watch, including any loop that is waiting for a change. `token` remains valid for resuming."""
+        """Ends it, including any loop that is waiting for a change. `token` remains valid for resuming."""
         self._is_closed = True
         self._pages.end()
 
     def _read(self) -> None:
-        page = self._bucket._page(self._pages)  # pyright: ignore[reportPrivateUsage] (it is for watches alone)
+        page = self._bucket._page(self._pages)  # pyright: ignore[reportPrivateUsage]
         self._pages.taken()
         self._changes.extend(page)
         if not page and not self._is_closed:
@@ -751,7 +759,7 @@ class Watch(Generic[T]):
     def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> Change[T]:
+    def _next(self) -> Scanned[T]:
         self.start()
         while not self._changes and not self._is_closed:
             self._read()
@@ -760,7 +768,7 @@ class Watch(Generic[T]):
         change = self._changes.popleft()
         if not self._changes:
             self._token = self._pages.token()
-        return _contents.change(change, self._bucket._calls.has_codec)  # pyright: ignore[reportPrivateUsage]
+        return change
 
     def __enter__(self) -> Self:
         self.start()
@@ -770,6 +778,37 @@ class Watch(Generic[T]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+
+
+class Watch(_Changes[T]):
+    """An endless iterator over changes, created by `Bucket.watch`.
+
+    A watch delivers every write that a majority of the key's owners acknowledged after the watch started. Delivery is
+    at least once and ordered per key. The watch survives node failures and ring changes, and waits while too few owners
+    are reachable.
+
+    It never skips changes silently. After a gap it raises `UnavailableError` with the code `compacted`, unless `resync`
+    is enabled. A value that the bucket's codec rejects raises `DecodeError`; iterating again continues after it.
+    """
+
+    __slots__ = ()
+
+    def __next__(self) -> Change[T]:
+        change = self._next()
+        return _contents.change(change, self._bucket._calls.has_codec)  # pyright: ignore[reportPrivateUsage]
+
+
+class Feed(_Changes[T]):
+    """An endless iterator that keeps a copy of a bucket up to date, created by `Bucket.changes`.
+
+    The events of a key never go back, but they can repeat, and can skip intermediate values. Save `token` after handling
+    an event. It stays valid for the bucket's retention time, through crashes and ring changes.
+    """
+
+    __slots__ = ()
+
+    def __next__(self) -> FeedEvent[T]:
+        return _contents.feed_event(self._next())
 
 
 class Client(Bucket[bytes]):
@@ -835,13 +874,13 @@ class Client(Bucket[bytes]):
     def ensure_bucket(
         self, name: str, *, conflict_rule: ConflictRule | None = None, level: Level | None = None, codec: None = None,
         max_bytes: int | str | None = None, when_full: WhenFull | None = None, compression: Compression | None = None,
-        resolver: Resolver | None = None, **defaults: Unpack[BucketDefaults],
+        feed: Duration | str | None = None, resolver: Resolver | None = None, **defaults: Unpack[BucketDefaults],
     ) -> Bucket[bytes]: ...
     @overload
     def ensure_bucket(
         self, name: str, *, conflict_rule: ConflictRule | None = None, level: Level | None = None, codec: Codec[_V],
         max_bytes: int | str | None = None, when_full: WhenFull | None = None, compression: Compression | None = None,
-        resolver: Callable[[list[_V]], _V] | None = None, **defaults: Unpack[BucketDefaults],
+        feed: Duration | str | None = None, resolver: Callable[[list[_V]], _V] | None = None, **defaults: Unpack[BucketDefaults],
     ) -> Bucket[_V]: ...
     def ensure_bucket(
         self,
@@ -852,6 +891,7 @@ class Client(Bucket[bytes]):
         max_bytes: int | str | None = None,
         when_full: WhenFull | None = None,
         compression: Compression | None = None,
+        feed: Duration | str | None = None,
         codec: Codec[Any] | None = None,
         resolver: Callable[[list[Any]], Any] | None = None,
         **defaults: Unpack[BucketDefaults],
@@ -863,13 +903,15 @@ class Client(Bucket[bytes]):
 
         The storage options are applied to an existing bucket too. `max_bytes` is its quota on each node, as a number or a
         size such as `"2GiB"`; an operator's lower quota still applies. With `when_full="evict"`, nodes delete entries to
-        stay within the quota, and refuse locks. `compression="zstd"` compresses the records on disk.
+        stay within the quota, and refuse locks. `compression="zstd"` compresses the records on disk. `feed="1d"` enables
+        the change feed with that retention, and `"off"` disables it.
 
         >>> names = db.ensure_bucket("strong", conflict_rule="strong")
         """
         bucket: Bucket[Any] = self.bucket(name, level=level, codec=codec, resolver=resolver, **defaults)
         size = None if max_bytes is None else str(max_bytes)
-        bucket._calls.ensure_bucket(conflict_rule, level, size, when_full, compression)
+        retention = None if feed is None else str(feed.total_seconds() if isinstance(feed, timedelta) else feed)
+        bucket._calls.ensure_bucket(conflict_rule, level, size, when_full, compression, retention)
         return bucket
 
     def buckets(self, *, timeout: Duration | None = None) -> list[BucketInfo]:

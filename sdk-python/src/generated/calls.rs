@@ -427,7 +427,7 @@ macro_rules! with_calls {
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
-            #[pyo3(signature = (conflict_rule, level, max_bytes, when_full, compression, /))]
+            #[pyo3(signature = (conflict_rule, level, max_bytes, when_full, compression, feed, /))]
             #[allow(clippy::too_many_arguments)]
             fn ensure_bucket<'py>(
                 this: &Bound<'py, Self>,
@@ -436,6 +436,7 @@ macro_rules! with_calls {
                 max_bytes: Optional<'_, 'py>,
                 when_full: Optional<'_, 'py>,
                 compression: Optional<'_, 'py>,
+                feed: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
                 let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
@@ -444,7 +445,8 @@ macro_rules! with_calls {
                 let max_bytes = max_bytes.map(|word| argument::text(word, "max_bytes")).transpose()?;
                 let when_full = when_full.map(|word| argument::text(word, "when_full")).transpose()?;
                 let compression = compression.map(|word| argument::text(word, "compression")).transpose()?;
-                let request = Request::Bucket(BucketCall::ensure(conflict_rule, level, [max_bytes, when_full, compression]).map_err(|cause| error::raised(this.py(), &cause))?);
+                let feed = feed.map(|word| argument::text(word, "feed")).transpose()?;
+                let request = Request::Bucket(BucketCall::ensure(conflict_rule, level, [max_bytes, when_full, compression, feed]).map_err(|cause| error::raised(this.py(), &cause))?);
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
