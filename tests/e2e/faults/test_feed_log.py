@@ -57,7 +57,7 @@ class Mirror:
                 elif event.kind == "delete":
                     self.values.pop(event.key, None)
             self.token = feed.token
-        stored = {entry.key: entry.found.value for entry in self.bucket.scan(values=True)}
+        stored = {entry.key: entry.value for entry in self.bucket.scan(values=True)}
         assert not self.values.items() ^ stored.items()
         return resets
 
@@ -121,7 +121,7 @@ def test_a_consumer_resumes_after_many_writes_sigkill_a_join_and_a_promotion(wor
 
     begin_join(eu)
     mirror.write(quarters[2], WRITES // 2)
-    eu.run("ring transfers --wait")
+    eu.run("ring transfers --watch")
     wait_for_replication(eu)
 
     eu.run("region promote us")
@@ -142,7 +142,7 @@ def test_a_token_survives_compaction_and_more_layouts_than_a_node_usually_keeps(
     mirror.write(range(1_000), 1_000)
     ring.run("node compact n1")
     begin_join(ring)
-    ring.run("ring transfers --wait")
+    ring.run("ring transfers --watch")
     for number in range(40):
         ring.db.ensure_bucket(f"other{number}", conflict_rule="lww")
     restart(ring)
