@@ -5,7 +5,7 @@ import threading
 import time
 from contextlib import suppress
 
-from quorate import ConflictError, Context, Watch, codecs, connect
+from quorate import ConflictError, Context, Feed, codecs, connect
 
 SESSION = 1800
 HISTORY = 100
@@ -16,11 +16,12 @@ class Store:
         self.db = connect(url, level="quorum")
         self.sessions = self.db.bucket("sessions", codec=codecs.text)
         self.strong = self.db.ensure_bucket("strong", conflict_rule="strong", codec=codecs.json)
-        self.catalogue = self.db.ensure_bucket("skus", conflict_rule="strong", codec=codecs.json).group("all")
+        skus = self.db.ensure_bucket("skus", conflict_rule="strong", feed="1h", codec=codecs.json)
+        self.catalogue = skus.group("all")
         self.sales = self.db.bucket("sales").ranking("all")
         self.views = self.db.bucket("views", codec=codecs.text, ttl=30 * 24 * 3600)
         self.cache: dict[str, object] = {}
-        changes = self.catalogue.watch(resync=True)
+        changes = skus.changes(existing=False)
         changes.start()
         threading.Thread(target=self._follow, args=[changes], daemon=True).start()
 
@@ -77,11 +78,12 @@ class Store:
         return [item.found.value for item in page.items if item.found]
 
     def product(self, sku: str) -> object:
-        # `setdefault` keeps a newer value that the watch has stored during the read.
+        # `setdefault` keeps a newer value that the feed has stored during the read.
         return self.cache.get(sku) or ((read := self.catalogue.get_value(sku)) and self.cache.setdefault(sku, read))
 
-    def _follow(self, changes: Watch[object]) -> None:
+    def _follow(self, changes: Feed[object]) -> None:
         for change in changes:
-            if change.marker == "reset":
+            if change.kind == "reset":
                 self.cache.clear()
-            self.cache[change.key.decode()] = change.value
+            elif change.kind in ("put", "delete"):
+                self.cache[change.key.decode()] = change.value

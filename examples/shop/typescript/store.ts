@@ -1,5 +1,5 @@
 // The storage layer of a small shop, on Quorate.
-import { Client, ConflictError, Context, codecs } from 'quorate';
+import { Client, ConflictError, Context, type Feed, codecs } from 'quorate';
 
 const SESSIONS = { codec: codecs.text, ttlMs: 30 * 60_000 };
 const HISTORY = 100;
@@ -13,8 +13,9 @@ export class Store {
 
   static async open(url: string): Promise<Store> {
     const store = new Store(await Client.connect(url, { level: 'quorum' }));
-    for (const name of ['names', 'rates', 'skus']) await store.db.ensureBucket(name, { conflictRule: 'strong' });
-    void store.watchCatalogue();
+    for (const name of ['names', 'rates']) await store.db.ensureBucket(name, { conflictRule: 'strong' });
+    const skus = await store.db.ensureBucket('skus', { conflictRule: 'strong', feed: '1h', codec: codecs.json() });
+    void store.follow(skus.changes({ existing: false }));
     return store;
   }
 
@@ -84,13 +85,13 @@ export class Store {
     return items.map(({ found }) => found.text());
   }
 
-  // local cache: the watch has every product that changed, and the client caches the others
+  // local cache: the feed has every product that changed, and the client caches the others
   async product(sku: string): Promise<unknown> {
     return this.cache.get(sku) ?? this.catalogue().getValue(sku);
   }
-  private async watchCatalogue(): Promise<void> {
-    for await (const { key, value, marker } of this.catalogue().watch({ resync: true }))
-      if (marker === 'reset') this.cache.clear();
-      else if (!marker) this.cache.set(key.toString(), value);
+  private async follow(changes: Feed<unknown>): Promise<void> {
+    for await (const { key, value, kind } of changes)
+      if (kind === 'reset') this.cache.clear();
+      else if (kind === 'put' || kind === 'delete') this.cache.set(key.toString(), value);
   }
 }
