@@ -1,6 +1,6 @@
 //! What a cluster remembers of its backups. The crate `backup` creates and restores them.
 
-pub use reports::backup::{BackupAction, BackupHistory, BackupReport, BackupSummary, LogPage};
+pub use reports::backup::{BackupAction, BackupHistory, BackupReport, BackupSummary, LogPage, RestoreProgress};
 
 use crate::{
     AdminError,

@@ -76,8 +76,14 @@ impl Restore<'_> {
         for bucket in verified.buckets.keys() {
             recreations.extend(self.recreation(bucket, surviving.contains(bucket), &saved, &table).await?);
         }
-        let ours = [status.lineage, Some(format!("{:032x}", connection.layout().cluster))];
-        let is_foreign = !ours.iter().flatten().any(|id| *id == manifest.summary.cluster);
+        let cluster = &manifest.summary.cluster;
+        let is_foreign = match status.lineages.get(cluster) {
+            // A copy shares the original's history only up to its restore.
+            Some(&restored_ms) => restored_ms != manifest.restored_ms && restored_ms < manifest.summary.finished_ms,
+            None => {
+                status.lineage.as_ref() != Some(cluster) && *cluster != format!("{:032x}", connection.layout().cluster)
+            }
+        };
         if is_foreign {
             observer.note(&format!("warning: backup {} is of another cluster", manifest.summary.id));
         }
