@@ -13,6 +13,7 @@ use dynamo::{
     ident::StoreKey,
     operation::{ErrorCode, Failure},
     record,
+    region_role::SETTING_TAKEOVERS,
     replica::{ReplicaReply, WriteOperation},
     upgrade::Feature,
 };
@@ -190,13 +191,17 @@ impl Admin {
             }
         }
         let membership = Arc::clone(&node.membership);
+        let mut settings = unblocked(move || Ok(saved(&membership.settings()))).await?;
+        // Fencing tokens include this count, and would go back without it.
+        let takeovers = node.membership.regions.role().takeovers;
+        settings.extend((takeovers > 0).then(|| (SETTING_TAKEOVERS.to_owned(), takeovers.to_string())));
         let hints: u64 = node.store.hints().status().backlog.iter().map(|(_, usage)| usage.records).sum();
         Ok(BackupReport {
             history: self.backup_history().await?,
             lineage: self.setting(SETTING_LINEAGE).await?,
             importing: self.setting(SETTING_IMPORTING).await?,
             progress: self.setting(SETTING_PROGRESS).await?.and_then(|json| serde_json::from_str(&json).ok()),
-            settings: unblocked(move || Ok(saved(&membership.settings()))).await?,
+            settings,
             users,
             records: node.store.status().records() + hints,
             wall_ms: wall_ms(),
@@ -223,7 +228,7 @@ impl Admin {
         let others = node.membership.counted_members(&layout).into_iter().filter(|one| one.id != node.membership.id);
         let syncs = stream::iter(others).map(|member| compare_users(&peers, member));
         syncs.buffer_unordered(CALLS_MAX).try_collect::<Vec<_>>().await?;
-        for name in saved_names() {
+        for name in saved_names().chain([SETTING_TAKEOVERS]) {
             if let (Some(value), None) = (settings.remove(name), self.setting(name).await?) {
                 self.set(name, value).await?;
             }
