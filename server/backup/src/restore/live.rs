@@ -209,7 +209,7 @@ impl Restore<'_> {
         Ok(restored)
     }
 
-    async fn limit(&self, recreations: impl Iterator<Item = &Recreation<'_>>) -> Result<()> {
+    async fn limit<'r>(&self, recreations: impl Iterator<Item = &'r Recreation<'r>>) -> Result<()> {
         for &Recreation { bucket, limits, quota, .. } in recreations {
             if let Some(limits) = limits {
                 replace_limits(self.connection, bucket, limits).await?;
