@@ -110,12 +110,6 @@ pub struct Bounds {
 }
 
 impl Bounds {
-    /// A new log. If earlier changes were not logged, one trimmed entry stands for them.
-    pub fn new(run: u64, has_missed_changes: bool) -> Self {
-        let start = if has_missed_changes { Position { index: 1, run } } else { Position::default() };
-        Self { trimmed: start, last: start }
-    }
-
     /// Whether the log has all entries after a position. `run_at` returns the run of a stored entry.
     pub fn continues(&self, after: Position, run_at: impl FnOnce(u64) -> Option<u64>) -> bool {
         if after.index <= self.trimmed.index {

@@ -118,7 +118,7 @@ impl Writer {
         let need = SpaceNeeded { writes: changes.len() as u64, bytes: 0, is_delete: true, only_frees: true };
         self.log.prepare_at_least(&mut self.space, &usage, &need, 1)?;
         self.log.commit(changes).map_err(|error| self.log.aborted(error, &self.space))?;
-        self.publish_logs(heads);
+        self.feed.publish(&self.shard, heads);
         Ok(())
     }
 }

@@ -81,6 +81,15 @@ pub(super) struct FeedState {
 /// An operation with its number in the group.
 type NumberedOperation = (usize, WriteOperation);
 
+impl FeedState {
+    pub(super) fn publish(&self, shard: &Shard, heads: Heads) {
+        if !heads.is_empty() {
+            shard.feed_logs.publish(heads);
+            self.changed.send_replace(());
+        }
+    }
+}
+
 impl Writer {
     /// Handles a group that does not fit into the space that is left: operations that free space are committed, a few
     /// at a time and with the ballast released if necessary; the others are refused.
@@ -200,7 +209,7 @@ impl Writer {
         let committing = shard.committing();
         replies.show_minted();
         commit_changes(changes, &shard, &mut self.log, &self.space)?;
-        self.publish_logs(logged.heads);
+        self.feed.publish(&shard, logged.heads);
         shard.publish(&committed);
         drop(committing);
         if !is_delete {
@@ -216,13 +225,6 @@ impl Writer {
         self.bucket_sizes_changed(sizes);
         self.written(&committed);
         Ok(())
-    }
-
-    pub(super) fn publish_logs(&self, heads: Heads) {
-        if !heads.is_empty() {
-            self.shard.feed_logs.publish(heads);
-            self.feed.changed.send_replace(());
-        }
     }
 
     pub(super) fn gauge(&self, usage: &SpaceUsage) {
