@@ -201,7 +201,7 @@ impl Writer {
         let (mut changes, committed) = rows.finish();
         self.feed.appended_bytes += logged.changes.bytes() as u64;
         match bug::is_on(Bug::FeedEntryAfterCommit) {
-            true => _ = shard.tables.overlays.add(logged.changes),
+            true => shard.tables.overlays.add(logged.changes),
             false => changes.extend(logged.changes),
         }
         self.group_bytes = changes.bytes() as u64;
