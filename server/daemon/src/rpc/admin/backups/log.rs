@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use control::upgrade;
+use control::{ClusterState, upgrade};
 use dynamo::{
     access::StorageChange,
     feed::log::{ALL_BUCKETS, PAGE_ENTRIES_MAX, Page, Position, Request},
