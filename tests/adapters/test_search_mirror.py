@@ -6,7 +6,7 @@ import sys
 import time
 from contextlib import closing, contextmanager
 
-from cluster import ROOT, WAIT_SECONDS
+from cluster import ROOT, WAIT_SECONDS, Cluster
 
 import quorate
 
@@ -35,9 +35,9 @@ def expect(path, **wanted):
     assert found == wanted
 
 
-def test_the_index_follows_puts_and_deletes_made_while_it_was_down(cluster, tmp_path):
+def test_the_index_follows_puts_and_deletes_made_while_it_was_down(tmp_path):
     path = tmp_path / "search.db"
-    with quorate.connect(cluster.endpoints, level="quorum") as db:
+    with Cluster(1) as cluster, quorate.connect(cluster.endpoints, level="quorum") as db:
         articles = db.ensure_bucket("articles", feed="1h")
         articles.put("a", "green tea")
         articles.put("b", "black tea")
