@@ -239,11 +239,11 @@ def test_repeated_keys_are_reported_and_advice_keeps_groups(kv, tmp_path):
         assert "same key" in kv.said
 
 
-def test_a_closed_pipe_does_not_change_exit_codes(kv, tmp_path):
+def test_a_closed_pipe_causes_no_panic_and_hides_no_difference(kv, tmp_path):
     (tmp_path / "table").write_text("key,value\na,1\n")
-    commands = [kv.command("verify", "table"), kv.command("get", "a"), kv.command("load", "table")]
+    commands = [kv.command("verify", "table"), kv.command("load", "missing"), kv.command("load", "table")]
     commands += [[binary(), "config", "default"], [binary(), "config", "check", "table"]]
     reader, writer = os.pipe()
     os.close(reader)
     with open(writer, "wb") as pipe:
-        assert [subprocess.call(command, stdout=pipe, stderr=pipe) for command in commands] == [5, 3, 0, 0, 2]
+        assert [subprocess.call(command, stdout=pipe, stderr=pipe) for command in commands] == [5, 1, 0, 0, 2]
