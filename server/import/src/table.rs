@@ -285,6 +285,9 @@ impl Columns {
                 Role::Value => value = Some(Bytes::from(text()?.to_owned())),
                 Role::ValueBase64 => value = Some(record::decode_text("value_base64", text()?)?),
                 Role::Expires => expires = record::expiry(text()?)?,
+                Role::ExpiresInSeconds if text()?.contains("E+") => {
+                    return Err(format!("the expiry time {} was rounded by a spreadsheet", text()?));
+                }
                 Role::ExpiresInSeconds => expires = record::expiry_in_seconds(text()?)?,
                 Role::Ignored | Role::Part(..) => {}
                 Role::Empty | Role::RowNumber if field.is_empty() => {}

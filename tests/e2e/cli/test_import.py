@@ -77,6 +77,7 @@ def run(redis, commands):
 def test_types_and_expiry_times_are_kept(kv, redis):
     run(redis, f"SET s x; HSET h n 2 zip 007 id {2**53 + 1}; SADD t b a; RPUSH l x x; ZADD z -3 tea")
     redis.run([("SET", b"\xff\0", b"\xfe"), ("SET", "empty", ""), *(("EXPIREAT", key, LATER) for key in "shtlz")])
+    redis("PEXPIREAT", "empty", 2**62)
     assert len(kv("load", redis.url, "--dry-run").splitlines()) == 8
     assert kv.content() == {}
     assert kv.json("load", redis.url)["types"] == {"string": 3, "hash": 1, "set": 1, "list": 1, "zset": 1}

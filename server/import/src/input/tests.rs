@@ -228,6 +228,8 @@ fn keys_that_a_spreadsheet_has_rounded_do_not_become_one() {
     let refused = read.iter().filter(|(_, record)| record.as_ref().is_err_and(|reason| reason.contains("rounded")));
     assert_eq!(refused.map(|(place, _)| place.line).collect::<Vec<_>>(), [2, 3, 4]);
     assert_eq!(read.iter().filter(|(_, record)| record.is_ok()).count(), 3);
+    let options = Options { expires_field: Some("ttl".into()), ..field("id", None) };
+    assert!(read_with(b"id,ttl\na,1.9E+09\n", &options).unwrap()[0].1.as_ref().unwrap_err().contains("rounded"));
     // In JSON it is a text like any other.
     assert_eq!(read_as(br#"{"key":"1.23457E+11","value":"a"}"#, &Options::default()).len(), 1);
 }

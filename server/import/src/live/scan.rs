@@ -4,6 +4,7 @@
 use std::{io, mem};
 
 use bytes::Bytes;
+use dynamo::hlc;
 use redis::{Cmd, Value, cmd};
 
 use super::{
@@ -131,7 +132,11 @@ impl Reader {
             pages.push(match parse::<i64>(replies.next().unwrap_or_default())? {
                 // The key no longer exists. What was read of it must not become permanent.
                 -2 => Page::default(),
-                time => Page { expires_unix_ms: u64::try_from(time).ok().map(|time| base + time), ..page },
+                time => {
+                    // The nodes' clocks end after the year 10000, and treat any later time as never.
+                    let time = u64::try_from(time).ok().map(|time| base + time);
+                    Page { expires_unix_ms: time.filter(|time| *time < hlc::wall_ms_of(u64::MAX)), ..page }
+                }
             });
         }
         if self.has_field_ttls {
