@@ -32,7 +32,7 @@ def test_the_runbook_brings_back_deleted_keys_and_loses_no_newer_put(tmp_path, r
         command, names = Command(cluster), [str(number) for number in range(KEYS)]
         command(f"bucket create carts --conflict-rule {rule}")
         carts = db.bucket("carts", level="quorum")
-        spaces, counters = [carts, carts.group("ann")], [] if rule == "strong" else [f"n{it}" for it in names[:60]]
+        spaces, counters = [carts, carts.group("ann")], [] if rule != "siblings" else [f"n{it}" for it in names[:60]]
         for space in spaces:
             space.put_many(dict.fromkeys([*names, "changed", "long gone"], "old"))
             space.delete("long gone")
