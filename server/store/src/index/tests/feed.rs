@@ -75,7 +75,7 @@ fn the_log_has_items_deletes_and_expiries_but_not_the_reaping_of_tombstones() {
     let mut node = Fixture::new().logging(&["default"], DAY_MS);
     node.put([item(0)], 1_000);
     node.delete(keys("default", 1..2).chain(keys("other", 2..3)));
-    assert_eq!(node.logged_after(&[]), Some(vec![item(0).key, name(1)]));
+    assert_eq!(node.logged_after(&[]), Some(vec![name(1), item(0).key]));
     let written = node.end();
     node.now_ms += 10_000;
     node.write(node.scan(None, (0, 0)).iter().map(|record| {
