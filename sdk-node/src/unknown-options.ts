@@ -210,11 +210,10 @@ export const WATCH_OPTIONS = new OptionNames('prefix segment since resync timeou
   feature('(resume)?token from after (start)?revision', ['since']),
 ]);
 export const BUCKET_OPTIONS = new OptionNames(BUCKET, [LEVELS, ...EXPIRING]);
-export const ENSURE_BUCKET_OPTIONS = new OptionNames(`${BUCKET} conflictRule maxBytes whenFull compression feed signal`, [
-  LEVELS,
-  ...EXPIRING,
-  feature('(conflict)?rule strong', ['conflictRule']),
-]);
+export const ENSURE_BUCKET_OPTIONS = new OptionNames(
+  `${BUCKET} conflictRule maxBytes whenFull compression feed signal`,
+  [LEVELS, ...EXPIRING, feature('(conflict)?rule strong', ['conflictRule'])],
+);
 export const CLIENT_OPTIONS = new OptionNames(CLIENT_OPTION_NAMES, [
   LEVELS,
   feature('(use)?(tls|ssl) secure (tls|ssl)?ca(cert)?(file)?', ['tlsCa']),
