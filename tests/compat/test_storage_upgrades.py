@@ -13,7 +13,8 @@ pytestmark = pytest.mark.long
 
 
 def check_refused(db):
-    for options in ({"max_bytes": 1 << 20}, {"max_bytes": 1 << 20, "when_full": "evict"}, {"compression": "zstd"}):
+    quota = {"max_bytes": 1 << 20}
+    for options in (quota, {**quota, "when_full": "evict"}, {"compression": "zstd"}, {"feed": "1d"}):
         with pytest.raises(quorate.QuorateError) as raised:
             db.ensure_bucket("pages", conflict_rule="lww", **options)
         assert raised.value.code == "unsupported"
