@@ -30,7 +30,9 @@ pub(super) async fn next_page(node: &NodeParts, mut asked: Request) -> Result<Pa
     let page = loop {
         if let Some(after) = asked.scan {
             let first = layout.partition(&after.id());
-            break scan(node, &asked, owned().filter(|at| *at >= first), layout.partition_bits)?;
+            // Also those that it is handing over: if the move is reverted, it owns them again without logging them.
+            let partitions = segment.partitions(layout.partition_bits);
+            break scan(node, &asked, first.max(partitions.start)..partitions.end, layout.partition_bits)?;
         }
         let page = node.store.read_feed(&asked)?;
         if !page.entries.is_empty() || page.gap.is_some() || page.next != page.end || Instant::now() >= until {
