@@ -2,12 +2,21 @@
 
 import json
 import socket
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from cluster import WAIT_SECONDS, Node
-from region_clusters import EXIT_REFUSED, EXIT_UNAVAILABLE, Region, Regions, wait_for, wait_for_replication
+from cluster import WAIT_SECONDS, Node, binary
+from region_clusters import (
+    EXIT_INCOMPLETE,
+    EXIT_REFUSED,
+    EXIT_UNAVAILABLE,
+    Region,
+    Regions,
+    wait_for,
+    wait_for_replication,
+)
 from workloads import STRONG, fill, missing
 
 pytestmark = pytest.mark.long
@@ -154,11 +163,12 @@ def test_the_unreplicated_writes_of_a_removed_region_are_dumped(world: Regions, 
     eu, us = world.linked(STRONG, eu=1, us=1)
     fill(eu, 300)
     fill(eu, 3, bucket="strong")
-    eu.db.put_many(dict.fromkeys(["overwritten", "deleted", "both"], "old"))
+    eu.db.put_many(dict.fromkeys(["overwritten", "deleted", "both", "gone"], "old"))
     eu.db.counter("sold").add(1)
     wait_for_replication(eu)
     us.kill()
     eu.db.put("both", "eu")
+    eu.db.delete("gone")
     eu.db.bucket("strong").put("name", "eu")
     eu.db.group("cart").put("item", "eu")
     eu.db.counter("sold").add(10)
@@ -170,9 +180,10 @@ def test_the_unreplicated_writes_of_a_removed_region_are_dumped(world: Regions, 
     us.db.counter("sold").add(100)
 
     dump = tmp_path / "lost.jsonl"
-    dump.write_text(us.run("kv dump --unreplicated --data", eu.nodes[0].data))
+    options = ["--data", str(eu.nodes[0].data), "--to", str(dump), "--endpoints", us.cluster.endpoints]
+    listed = subprocess.check_output([binary(), "kv", "dump", "--unreplicated", *options], stderr=subprocess.STDOUT)
+    assert listed.splitlines()[:-1] == [b'deleted: {"bucket":"default","key":"gone"}']
     assert sorted(json.loads(line)["key"] for line in dump.read_text().splitlines()) == ["both", "item", "name", "sold"]
-    us.run("kv load --as-sibling", dump)
+    assert "strong bucket has no siblings" in us.run("kv load --as-sibling", dump, code=EXIT_INCOMPLETE)
     assert sorted(us.db.get("both").values) == [b"eu", b"us"]
-    assert us.db.bucket("strong").get_value("name") == b"eu"
     assert us.db.counter("sold").get() == 111
