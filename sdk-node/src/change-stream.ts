@@ -61,9 +61,10 @@ export class ChangeStream<Event> implements AsyncIterableIterator<Event, void, v
 
   /** Starts it if it has not started yet. Writes that begin after this call completes are not missed. */
   start(): Promise<void> {
-    return (this.#begun ??= this.#pages.read().then(() => {
+    this.#begun ??= this.#pages.read().then(() => {
       this.#token = this.#pages.token();
-    }));
+    });
+    return this.#begun;
   }
 
   next(): Promise<IteratorResult<Event, void>> {

@@ -25,7 +25,8 @@ def matches(path, word):
     with closing(sqlite3.connect(path)) as index:
         if not index.execute("SELECT 1 FROM sqlite_master WHERE name = 'search'").fetchone():
             return []
-        return sorted(key for (key,) in index.execute("SELECT key FROM search(?) JOIN keys ON id = search.rowid", [word]))
+        rows = index.execute("SELECT key FROM search(?) JOIN keys ON id = search.rowid", [word])
+        return sorted(key for (key,) in rows)
 
 
 def expect(path, **wanted):

@@ -89,7 +89,7 @@ export class Store {
   async product(sku: string): Promise<unknown> {
     return this.cache.get(sku) ?? this.catalogue().getValue(sku);
   }
-  private async follow(changes: Feed<unknown>): Promise<void> {
+  private async follow<T>(changes: Feed<T>): Promise<void> {
     for await (const { key, value, kind } of changes)
       if (kind === 'reset') this.cache.clear();
       else if (kind === 'put' || kind === 'delete') this.cache.set(key.toString(), value);

@@ -1,4 +1,4 @@
-"""Backups in a mock of S3 on loopback that has no bulk delete, and that throttles, stalls, fills up or retains files."""
+"""Backups in a mock of S3 on loopback that has no bulk delete, and throttles, stalls, fills up or retains files."""
 
 import re
 import threading
