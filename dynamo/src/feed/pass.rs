@@ -80,7 +80,11 @@ impl Feed {
             source.gap() > 0 && self.configurations().any(|set| set.epoch <= source.gap() && set.owners.contains(&node))
         });
         let intact = self.nodes(|node, _| !gaps.contains(&node));
-        if !gaps.is_empty() && !self.current.iter().all(|set| has_majority(set, &intact)) {
+        // An owner that is down could fill a gap, but it may never return.
+        let up = self.nodes(|_, source| !source.is_down());
+        let usable = &up & &intact;
+        let is_lost = |set| !has_majority(set, if has_majority(set, &up) { &usable } else { &intact });
+        if !gaps.is_empty() && self.current.iter().any(is_lost) {
             return self.reset();
         }
         let is_late =
