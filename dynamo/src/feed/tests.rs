@@ -30,6 +30,7 @@ struct Node {
     trimmed: usize,
     is_down: bool,
     is_receiving: bool,
+    takeovers: u64,
 }
 
 struct World {
@@ -138,6 +139,7 @@ impl World {
             history: log::history(&self.ring, asked.segment, asked.since_epoch),
             incomplete: if node.is_receiving { vec![0] } else { Vec::new() },
             end: vec![position(node.log.len())],
+            takeovers: node.takeovers,
             ..Page::default()
         };
         let from = asked.after.first().map_or(0, |after| after.index as usize);
@@ -247,7 +249,10 @@ fn a_pass_waits_for_a_majority_of_intact_logs_and_resets_only_if_there_is_none()
             world.write(&[trimmed, down], 0, version);
             world.trim(&[trimmed]);
             world.nodes[down].is_down = true;
-            assert!(!world.catches_up());
+            for _ in 0..80 {
+                world.step();
+                assert_eq!(world.feed.next_event(), None);
+            }
             world.resume();
             world.nodes[down].is_down = false;
             world.assert_mirror(&[(0, version)], 0);
@@ -255,6 +260,10 @@ fn a_pass_waits_for_a_majority_of_intact_logs_and_resets_only_if_there_is_none()
         world.write(ALL, 0, 4);
         world.trim(&[0, 1]);
         world.assert_mirror(&[(0, 4)], 1);
+        world.write(&[0, 1], 0, 5);
+        world.trim(&[0]);
+        world.nodes[1].is_down = true;
+        world.assert_mirror(&[(0, 5)], 2);
     });
 }
 
@@ -292,6 +301,17 @@ fn accepted_data_loss_resets_the_feed() {
     let mut world = World::new();
     world.move_to(&[3, 4], &[0, 1, 2]);
     world.assert_mirror(&[], 1);
+}
+
+#[test]
+fn a_takeover_resets_the_feed_once() {
+    let mut world = World::new();
+    world.nodes.iter_mut().for_each(|node| node.records.clear());
+    for &at in ALL {
+        world.nodes[at].takeovers = 1;
+        world.resume();
+        world.assert_mirror(&[], 1);
+    }
 }
 
 #[test]
