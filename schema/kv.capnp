@@ -640,6 +640,8 @@ struct FeedReply @0xa2c6f3458e1b79d0 {
   # The configurations that were replaced after `sinceEpoch`; unset if the node lacks the layouts.
   hasDataLoss @11 :Bool;
   # A node was force-removed after `sinceEpoch`.
+  takeovers @12 :UInt64;
+  # For a strong bucket, how often a primary region was removed by force.
 }
 
 # ---- status

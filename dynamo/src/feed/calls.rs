@@ -50,6 +50,10 @@ impl Feed {
         // Under another layout, neither its partitions nor its history would mean the same.
         let is_current = |page: &Page| page.epoch == self.layout.epoch || bug::is_on(Bug::FeedEpochAtPassEnd);
         let Some(page) = page.filter(is_current) else { return source.fail(now) };
+        if page.takeovers > self.head.takeovers && !self.is_anchoring {
+            return self.reset();
+        }
+        self.head.takeovers = self.head.takeovers.max(page.takeovers);
         let is_scanned = source.fetched.as_ref().is_some_and(|cursor| cursor.scan.is_some());
         let next = match source.fetched.clone() {
             None => {

@@ -71,6 +71,8 @@ pub struct Page {
     /// Where a scan continues; `None` at its end. Its entries have no positions, and `end` is taken before them.
     pub scan: Option<StoreKey>,
     pub history: History,
+    /// For a strong bucket, how often a primary region was removed by force. That can roll keys back without an entry.
+    pub takeovers: u64,
     /// Set if entries after the requested positions are lost. They were stored under configurations up to this epoch.
     /// The page has no entries then, and `next` skips the lost ones.
     pub gap: Option<u64>,

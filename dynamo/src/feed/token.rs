@@ -1,8 +1,8 @@
 //! The state from which another consumer can continue a feed.
 //!
 //! Format, integers big-endian: `"F1" | cluster u128 | generation u64 | bucket u64 | segment u32 u32 | epoch u64 |
-//! is_stable u8 | is_syncing u8 | cursors | xxh3-64 of all before it`. A cursor is `node u128 | gap u64 | shards u16 |
-//! (index u64, run u64)… | is_scanning u8 | store key if so`.
+//! takeovers u64 | is_stable u8 | is_syncing u8 | cursors | xxh3-64 of all before it`. A cursor is `node u128 |
+//! gap u64 | shards u16 | (index u64, run u64)… | is_scanning u8 | store key if so`.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 use core::fmt;
@@ -28,7 +28,9 @@ pub struct Token {
     segment: Segment,
     /// The configurations that were replaced up to this epoch have nothing more to tell.
     pub epoch: u64,
-    /// Whether all owners of that epoch had received their partitions.
+    /// See [`Page::takeovers`](super::log::Page::takeovers).
+    pub(super) takeovers: u64,
+    /// Whether all owners of `epoch` had received their partitions.
     pub(super) is_stable: bool,
     /// Between a reset and the end of its scan.
     pub is_syncing: bool,
@@ -59,7 +61,8 @@ impl Token {
     pub(super) fn new(options: &Options, layout: &Layout, is_syncing: bool) -> Self {
         let Layout { cluster, generation, epoch, .. } = *layout;
         let (bucket, segment) = (xxh3_64(options.bucket.as_bytes()), options.segment);
-        Self { cluster, generation, bucket, segment, epoch, is_stable: false, is_syncing, cursors: BTreeMap::new() }
+        let cursors = BTreeMap::new();
+        Self { cluster, generation, bucket, segment, epoch, takeovers: 0, is_stable: false, is_syncing, cursors }
     }
 
     pub(super) fn check_same_feed(&self, own: &Self) -> Result<(), TokenError> {
@@ -89,6 +92,7 @@ impl Token {
         bytes.put_u32(self.segment.index());
         bytes.put_u32(self.segment.total());
         bytes.put_u64(self.epoch);
+        bytes.put_u64(self.takeovers);
         bytes.extend([u8::from(self.is_stable), u8::from(self.is_syncing)]);
         for (node, cursor) in &self.cursors {
             bytes.put_u128(node.0);
@@ -114,6 +118,7 @@ impl Token {
             bucket: bytes.try_get_u64().ok()?,
             segment: Segment::new(bytes.try_get_u32().ok()?, bytes.try_get_u32().ok()?).ok()?,
             epoch: bytes.try_get_u64().ok()?,
+            takeovers: bytes.try_get_u64().ok()?,
             is_stable: bytes.try_get_u8().ok()? != 0,
             is_syncing: bytes.try_get_u8().ok()? != 0,
             cursors: BTreeMap::new(),

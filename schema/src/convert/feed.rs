@@ -55,6 +55,7 @@ pub fn encode_feed_page(mut wire: wire::feed_reply::Builder<'_>, page: &Result<P
         Err(failure) => return encode_failure(wire.init_error(), failure),
     };
     wire.set_epoch(page.epoch);
+    wire.set_takeovers(page.takeovers);
     wire.set_has_gap(page.gap.is_some());
     wire.set_gap_epoch(page.gap.unwrap_or(0));
     if let Some(next) = &page.scan {
@@ -103,6 +104,7 @@ pub fn decode_feed_page(wire: wire::feed_reply::Reader<'_>) -> Result<Page, Fail
     })?;
     Ok(Page {
         epoch: wire.get_epoch(),
+        takeovers: wire.get_takeovers(),
         incomplete: decode_list("incomplete", wire.get_incomplete(), PARTITIONS_MAX, Ok)?,
         scan: wire.has_scan().then(|| decode_fixed("scan", wire.get_scan()).map(StoreKey)).transpose()?,
         history: match (wire.get_has_data_loss(), wire.has_earlier()) {

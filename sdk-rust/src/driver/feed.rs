@@ -5,7 +5,7 @@ use std::{rc::Rc, time::Duration};
 use dynamo::{
     feed::log::{Page, Request},
     ident::NodeId,
-    operation::{Operation, Reply},
+    operation::{Failure, Operation, Reply},
 };
 use schema::convert::{self, ReplyHeader};
 
@@ -32,7 +32,11 @@ impl Driver {
                 _ => connection_lost(error),
             })?;
             let reply = response.get().and_then(|results| results.get_reply()).map_err(connection_lost)?;
-            Ok((ReplyHeader::decode(reply.get_header()), convert::decode_feed_page(reply)))
+            let header = ReplyHeader::decode(reply.get_header());
+            // Without a failover region, the feed would wait forever in one that was removed.
+            let can_retry = !header.is_region_closed || !self.shared.config.failover.regions.is_empty();
+            let refusal = |failure: Failure| Failure { retryable: failure.retryable && can_retry, ..failure };
+            Ok((header, convert::decode_feed_page(reply).map_err(refusal)))
         });
         self.page_of(node, page.await).map_err(|failure| failure.error)
     }

@@ -45,7 +45,8 @@ pub(super) async fn next_page(node: &NodeParts, mut asked: Request) -> Result<Pa
         }
     };
     let history = log::history(&known.ring, segment, asked.since_epoch);
-    Ok(Page { epoch: layout.epoch, incomplete, history, ..page })
+    let takeovers = if layout.is_strong(&asked.bucket) { node.membership.regions.role().takeovers } else { 0 };
+    Ok(Page { epoch: layout.epoch, incomplete, history, takeovers, ..page })
 }
 
 fn is_owner(known: &RingSnapshot, partition: u32) -> bool {
