@@ -4,6 +4,7 @@ mod live;
 
 use std::{
     cell::Cell,
+    collections::BTreeMap,
     time::{Duration, Instant},
 };
 
@@ -18,6 +19,7 @@ use dynamo::{
     hlc,
     layout::{BucketProperties, ConflictRule},
     operation::{Address, value_hash},
+    region_role::SETTING_TAKEOVERS,
     upgrade::{ClusterVersion, Feature},
 };
 use quorate::buckets::{Compression, OptionChange};
@@ -163,11 +165,25 @@ impl Restore<'_> {
         let next = "while `quorate status` shows the restore, clients are refused; run the command again";
         let imported = self.source.import(self.connection, self.options.wait, start.ranges, note).await;
         imported.map_err(|error| error.next(next))?;
-        let Manifest { summary, users, settings, .. } = self.source.manifest;
-        let finish =
-            BackupAction::FinishRestore { backup: summary.clone(), users: users.clone(), settings: settings.clone() };
+        let Manifest { summary, users, .. } = self.source.manifest;
+        let settings = self.settings().await.map_err(|error| error.next(next))?;
+        let finish = BackupAction::FinishRestore { backup: summary.clone(), users: users.clone(), settings };
         let next = "the users may be restored already: with an operator's token, check `quorate status` and run the command again";
         self.apply(finish).await.map(drop).map_err(|error| error.next(next))
+    }
+
+    /// The backup's cluster settings, with the takeovers of the latest readable backup, so that lock tokens do not go back.
+    async fn settings(&self) -> Result<BTreeMap<String, String>> {
+        let Source { repository, manifest, .. } = self.source;
+        let takeovers = |it: &Manifest| it.settings.get(SETTING_TAKEOVERS)?.parse::<u64>().ok();
+        let mut settings = manifest.settings.clone();
+        for id in ids(repository).await?.iter().rev().take_while(|id| **id > manifest.summary.id) {
+            let Ok(latest) = Manifest::read(repository, &name_of(id)).await else { continue };
+            let count = takeovers(&latest).max(takeovers(manifest));
+            settings.extend(count.map(|count| (SETTING_TAKEOVERS.to_owned(), count.to_string())));
+            break;
+        }
+        Ok(settings)
     }
 
     /// Does everything that precedes the import, and returns where that starts.
