@@ -220,8 +220,8 @@ pub struct Fencing {
     pub read: Option<Box<Object>>,
     /// Whether a replica that lacks the guard of the write's context replies [`ReplicaReply::Absent`] and mints nothing.
     pub may_catch_up: bool,
-    /// The clock of a [`crate::token::undelete`].
-    pub undeletes: Option<u64>,
+    /// The arguments of a [`crate::token::undelete`].
+    pub undeletes: Option<(crate::token::Undelete, u64)>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -31,7 +31,7 @@ pub const ABSENT: [u8; 1] = [0];
 /// Precedes the clock in [`expired_at`]. The lower kinds belong to [`crate::released`].
 const EXPIRED: [u8; 2] = [0, 6];
 
-/// Precedes the clock in [`undelete`].
+/// Precedes the arguments of [`undelete`].
 const UNDELETE: [u8; 2] = [0, 7];
 
 /// Precedes a [`GuardSummary`].
@@ -71,7 +71,7 @@ impl Action {
     pub fn expects_no_version(&self) -> bool {
         let (Self::Put { basis, .. } | Self::Delete { basis, .. }) = self else { return self.is_conditional() };
         of(basis) == ABSENT
-            || undeleted_clock(of(basis)).is_some()
+            || undelete_of(of(basis)).is_some()
             || covered(of(basis)).is_ok_and(|covered| covered.is_empty())
     }
 }
@@ -87,15 +87,26 @@ pub fn expiry_of(token: &[u8]) -> Option<u64> {
     token.strip_prefix(&EXPIRED)?.try_into().ok().map(u64::from_be_bytes)
 }
 
-/// The context of a put that brings back a value first written at `clock`, outside strong buckets. It conflicts if a read
-/// finds a value. Its version is dated just after the delete, so it loses to any later put that the read has missed.
-pub fn undelete(clock: u64) -> Bytes {
-    [&UNDELETE[..], &clock.to_be_bytes()].concat().into()
+/// Which of a key's values an [`undelete`] writes. Siblings return oldest first, and do not conflict with older ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Undelete {
+    Only,
+    /// It replaces nothing, and is dated one tick after its original. That is how a resumed restore recognizes it.
+    Earlier,
+    Last,
 }
 
-/// The clock of [`undelete`].
-pub(crate) fn undeleted_clock(token: &[u8]) -> Option<u64> {
-    token.strip_prefix(&UNDELETE)?.try_into().ok().map(u64::from_be_bytes)
+/// The context of a put that brings back a value first written at `clock`, outside strong buckets. It conflicts if a read
+/// finds a value. Its version is dated just after the delete, so it loses to any later put that the read has missed.
+pub fn undelete(step: Undelete, clock: u64) -> Bytes {
+    [&UNDELETE[..], &[step as u8], &clock.to_be_bytes()].concat().into()
+}
+
+/// The arguments of [`undelete`].
+pub(crate) fn undelete_of(token: &[u8]) -> Option<(Undelete, u64)> {
+    let (step, clock) = token.strip_prefix(&UNDELETE)?.split_first()?;
+    let step = [Undelete::Only, Undelete::Earlier, Undelete::Last].into_iter().find(|it| *it as u8 == *step)?;
+    Some((step, u64::from_be_bytes(clock.try_into().ok()?)))
 }
 
 /// The token of a basis; empty if it has none.

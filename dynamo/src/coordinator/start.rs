@@ -249,9 +249,9 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
             Reading::begin(purpose, state, shared).map(Stage::Reading)
         }
         Action::Put { ref value, hash, ref basis, op_id, seen_clock, ttl_ms } => {
-            if let Some(clock) = token::undeleted_clock(token::of(basis)).filter(|_| shared.config.has_fences) {
+            if let Some(undelete) = token::undelete_of(token::of(basis)).filter(|_| shared.config.has_fences) {
                 let mut write = state.write(content_of(value, hash, shared)?, MintBasis::Local, op_id, seen_clock);
-                (write.expires, write.fencing.undeletes) = (expiry(state.now_wall_ms, ttl_ms), Some(clock));
+                (write.expires, write.fencing.undeletes) = (expiry(state.now_wall_ms, ttl_ms), Some(undelete));
                 return Reading::begin(Purpose::Update(Box::new(write)), state, shared).map(Stage::Reading);
             }
             let basis = open_basis(basis, &address.store_key, shared)?;

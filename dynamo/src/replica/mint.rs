@@ -1,6 +1,6 @@
 //! Mints a new version with a new dot, at the coordinator's replica.
 
-use alloc::boxed::Box;
+use alloc::{boxed::Box, vec::Vec};
 
 use bytes::Bytes;
 
@@ -12,12 +12,14 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
+    crdt::State,
     hlc,
     layout::ConflictRule,
-    operation::{Address, ErrorCode, Failure, StaleStamp},
+    operation::{Address, ErrorCode, Failure, Sibling, StaleStamp},
     record::{self, RecordError},
+    token::Undelete,
     version::{
-        self, Dot, Object, Version,
+        self, Content, Dot, Object, Version,
         prune::NewVersion,
         put::{DuplicateCheck, ReadContext},
     },
@@ -116,15 +118,20 @@ fn mint_plain(
     };
     if !is_known {
         let mut clock = clock_within_limit(&object, floor, &write)?;
-        if let Some(written) = write.fencing.undeletes {
-            if !object.siblings(write.rule, now).is_empty() {
-                return Err(Failure::new(ErrorCode::Conflict, "the key has a value; nothing was written"));
-            }
+        let (mut basis, mut restored) = (write.basis, Vec::<Version>::new());
+        if let Some((step, written)) = write.fencing.undeletes {
             // This may be below the fence, but every twin that gave way to the replaced versions gives way to it, too.
-            let deleted = object.versions.iter().map(|version| version.clock).max().unwrap_or(written);
-            clock = clock.min(deleted.saturating_add(1));
+            clock =
+                clock.min(undelete_clock(&object, &object.siblings(write.rule, now), &write.content, step, written)?);
+            let is_plain = |it: &mut Version| it.content.bytes().is_some() && !it.is_state() && !it.is_expired(now);
+            match step {
+                Undelete::Only => {}
+                Undelete::Earlier => basis = MintBasis::Beside,
+                // No context covers the tombstones but not the earlier siblings, so those are set aside.
+                Undelete::Last => restored.extend(object.versions.extract_if(.., is_plain)),
+            }
         }
-        let seen = match write.basis {
+        let seen = match basis {
             MintBasis::Local => object.seen(),
             MintBasis::Beside => ReadContext::default(),
             MintBasis::Context(seen) => seen,
@@ -132,6 +139,10 @@ fn mint_plain(
         minter.actors.detect_lost_state(partition, &object.context, &seen.context);
         let (size, states) = (Size::of(&object), ReplacedStates::take(&mut object, &seen.context, &write.content));
         object.overwrite(&seen, clock, version::fingerprint(&write.op_id, &write.content));
+        if !restored.is_empty() {
+            object.versions.append(&mut restored);
+            object.versions.sort_by_key(|version| version.dot);
+        }
         let new = NewVersion { clock, expires: write.expires, content: &write.content };
         make_room(&mut object, size, limits, write.rule, now, new)?;
         if let Some(states) = states {
@@ -150,6 +161,30 @@ fn mint_plain(
     Ok(match is_known && minted.record == stored {
         true => Minting::Ended(ReplicaReply::Minted(minted)),
         false => Minting::New { object, minted },
+    })
+}
+
+/// The clock of a value that was first `written` then, unless it conflicts with one of the key's `values`.
+fn undelete_clock(
+    object: &Object,
+    values: &[Sibling],
+    content: &Content,
+    step: Undelete,
+    written: u64,
+) -> Result<u64, Failure> {
+    let own = written.saturating_add(1);
+    let is_earlier_sibling = |it: &Sibling| {
+        let is_repeated = it.clock == own && content.bytes() == Some(&it.value);
+        step != Undelete::Only && it.clock <= own && !is_repeated && State::decode(&it.value).is_none()
+    };
+    if !values.iter().all(is_earlier_sibling) {
+        return Err(Failure::new(ErrorCode::Conflict, "the key has a value; nothing was written"));
+    }
+    let next = object.versions.iter().map(|version| version.clock.saturating_add(1)).max().unwrap_or(own);
+    Ok(match step {
+        Undelete::Only => next,
+        Undelete::Earlier => own,
+        Undelete::Last => next.max(own),
     })
 }
 

@@ -10,6 +10,7 @@ use dynamo::{
     replica::{
         MintBasis, PartitionRow, ReplicaAction, ReplicaReply, ReplicaRequest, Write, WriteOperation, answer_read,
     },
+    token::Undelete,
     version::{
         Actor, CausalContext, Content, Dot, Object, SIBLINGS_MAX, Version,
         put::ReadContext,
@@ -60,7 +61,7 @@ fn an_undelete_conflicts_with_a_value_and_loses_to_a_put_that_it_missed() {
     for is_reaped in [false, true] {
         let (address, mut node, mut other) = key_and_two_nodes();
         let mut undelete = Write { wall_ms: 9_000, ..write(value("old"), MintBasis::Local) };
-        undelete.fencing.undeletes = Some(hlc::clock_of(500));
+        undelete.fencing.undeletes = Some((Undelete::Only, hlc::clock_of(500)));
         if !is_reaped {
             node.mint(delete(&address));
         }
@@ -73,6 +74,24 @@ fn an_undelete_conflicts_with_a_value_and_loses_to_a_put_that_it_missed() {
         assert_eq!(winner(&node), "new");
         assert_eq!(shown(&node.object(&address)), ["new", "old"]);
     }
+}
+
+#[test]
+fn undeleted_siblings_return_once_each_and_stay_older_than_a_later_put() {
+    let (address, mut node, mut other) = key_and_two_nodes();
+    let undelete = |text: &'static str, step, written| {
+        let mut undelete = Write { wall_ms: 9_000, ..write(value(text), MintBasis::Local) };
+        undelete.fencing.undeletes = Some((step, written));
+        mint(&address, undelete)
+    };
+    let deleted = node.mint(delete(&address)).clock;
+    for (text, step, written) in [("a", Undelete::Earlier, 5), ("b", Undelete::Earlier, 5), ("c", Undelete::Last, 8)] {
+        other.merge(&address, &node.mint(undelete(text, step, written)).record);
+        assert_eq!(refused(node.apply(undelete(text, step, written))), ErrorCode::Conflict);
+    }
+    let object = other.object(&address);
+    assert_eq!(shown(&object), ["a", "b", "c"]);
+    assert_eq!(object.versions.iter().map(|version| version.clock).collect::<Vec<_>>(), [6, 6, deleted + 1]);
 }
 
 // ---- views

@@ -121,6 +121,27 @@ def test_missing_keys_return_with_their_siblings_types_and_expiry_and_changed_se
 
 
 @pytest.mark.long
+def test_siblings_are_completed_after_an_interruption_but_not_after_a_merge(tmp_path):
+    with Cluster(1) as cluster, quorate.connect(cluster.endpoints, timeout=60) as db:
+        command, values = Command(cluster), [b"tea", b"rum", b"gin"]
+
+        def siblings(key):
+            return sorted(db.get(key).siblings, key=lambda sibling: sibling.clock)
+
+        for value in values:
+            for key in ("partial", "merged"):
+                db.put(key, value, context=quorate.Context.EMPTY)
+        command("backup create", tmp_path)
+        # The first put of a restore, as `token::undelete` encodes it.
+        first_step = quorate.Context.from_bytes(bytes([0, 7, 1]) + siblings("partial")[0].clock.to_bytes(8, "big"))
+        db.delete("partial")
+        db.put("partial", "tea", context=first_step)
+        db.put("merged", "tea")
+        assert [command("backup restore --only-missing", tmp_path)["keys"] for _ in range(2)] == [1, 0]
+        assert [[it.value for it in siblings(key)] for key in ("partial", "merged")] == [values, [b"tea"]]
+
+
+@pytest.mark.long
 def test_newer_values_and_a_foreign_backup_are_confirmed_in_a_terminal_and_warned_of_elsewhere(tmp_path):
     with Cluster(1) as first, Cluster(1) as second:
         Command(first).fill(2)

@@ -15,10 +15,11 @@ use admin::{
 };
 use dynamo::{
     access::AccessTable,
+    crdt::State,
     hlc,
     layout::{BucketProperties, ConflictRule},
     operation::{Address, Sibling},
-    token,
+    token::{self, Undelete},
     upgrade::Feature,
 };
 use quorate::buckets::{Compression, OptionChange, WhenFull, rule_name};
@@ -118,15 +119,16 @@ impl Restore<'_> {
             if current.iter().any(|current| saved.iter().any(|saved| saved.clock == current.clock)) {
                 surviving.insert(address.name().bucket.to_owned());
             }
-            if self.options.is_only_missing && !current.is_empty() {
+            if self.options.is_only_missing && !is_missing(&saved, &current) {
                 counts.kept += 1;
                 return Ok(());
             }
+            let overwrites = !self.options.is_only_missing && !current.is_empty();
             let differs = hashes(&current) != hashes(&saved);
             counts.keys += 1;
-            counts.overwritten += u64::from(differs && !current.is_empty());
+            counts.overwritten += u64::from(differs && overwrites);
             match differs && self.options.is_dry_run {
-                true => list(if current.is_empty() { "restore" } else { "overwrite" }, &address),
+                true => list(if overwrites { "overwrite" } else { "restore" }, &address),
                 false => Ok(()),
             }
         };
@@ -225,20 +227,31 @@ impl Restore<'_> {
     /// Writes a key unless it has a value, and returns whether it did.
     async fn undelete(&self, address: &Address, mut saved: Vec<Sibling>) -> Result<bool> {
         saved.retain(|sibling| sibling.expires == 0 || sibling.expires > clock_now());
-        let ([first, others @ ..], true) = (&saved[..], self.current(address).await?.is_empty()) else {
+        let current = self.current(address).await?;
+        if !is_missing(&saved, &current) {
             return Ok(false);
-        };
-        let condition = match self.connection.is_strong(&address.bucket) {
-            true => Context::ABSENT,
-            false => Context::from_bytes(token::undelete(first.clock))?,
-        };
-        // A retry may conflict with its own first attempt.
-        let is_written = self.put(address, first, condition).await?
-            || self.current(address).await?.iter().any(|sibling| sibling.hash == first.hash);
-        for sibling in others.iter().filter(|_| is_written) {
-            self.put(address, sibling, Context::EMPTY).await?;
         }
-        Ok(is_written)
+        // A counter, set or map comes last, because it must replace the record of its removal.
+        saved.sort_by_cached_key(|sibling| (State::decode(&sibling.value).is_some(), sibling.clock));
+        let newest = saved.iter().map(|sibling| sibling.clock).max().unwrap_or(0);
+        for (at, sibling) in saved.iter().enumerate() {
+            if current.iter().any(|current| is_copy(sibling, current)) {
+                continue;
+            }
+            let condition = match saved.len() {
+                _ if self.connection.is_strong(&address.bucket) => Context::ABSENT,
+                1 => Context::from_bytes(token::undelete(Undelete::Only, newest))?,
+                count if at + 1 == count => Context::from_bytes(token::undelete(Undelete::Last, newest))?,
+                _ => Context::from_bytes(token::undelete(Undelete::Earlier, sibling.clock))?,
+            };
+            // A retry may conflict with its own first attempt.
+            let is_written = self.put(address, sibling, condition).await?
+                || self.current(address).await?.iter().any(|current| current.hash == sibling.hash);
+            if !is_written {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Returns false after a conflict.
@@ -264,6 +277,17 @@ impl Restore<'_> {
         let read = async || Ok(bucket.get(address.key.clone()).without_values().lookup().await?.siblings().to_vec());
         retry(self.options.wait, read).await
     }
+}
+
+/// Whether a key has no value, or only the siblings that an interrupted restore has written.
+fn is_missing(saved: &[Sibling], current: &[Sibling]) -> bool {
+    current.iter().all(|current| saved.iter().any(|saved| is_copy(saved, current)))
+        && saved.iter().any(|saved| !current.iter().any(|current| is_copy(saved, current)))
+}
+
+/// See [`Undelete::Earlier`].
+fn is_copy(saved: &Sibling, current: &Sibling) -> bool {
+    (current.hash, current.clock) == (saved.hash, saved.clock.saturating_add(1))
 }
 
 /// A mistyped name must not look like a successful restore.
