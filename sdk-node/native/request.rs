@@ -178,7 +178,7 @@ fn edit(rest: &mut Bytes) -> Result<Edit, Malformed> {
     })
 }
 
-fn ensure_bucket(conflict_rule: Option<String>, level: Option<Level>, options: [Option<String>; 4]) -> RequestKind {
+fn ensure_bucket(conflict_rule: Option<String>, level: Option<Level>, options: [Option<String>; 5]) -> RequestKind {
     let rule = conflict_rule.as_deref().map(bridge::parse_conflict_rule).transpose();
     match rule.and_then(|rule| BucketCall::ensure(rule, level, options)) {
         Ok(call) => RequestKind::Call(Request::Bucket(call)),

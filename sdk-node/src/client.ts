@@ -8,7 +8,7 @@ import type { ConnectOptions } from '../native.js';
 
 import { Bridge } from './bridge.js';
 import { Bucket } from './bucket.js';
-import { text } from './client-options.js';
+import { flag, text } from './client-options.js';
 import type { Scanned } from './found.js';
 import { Kind, Opcode } from './generated/codes.js';
 import { nativeOptions } from './generated/options.js';
@@ -170,7 +170,7 @@ export class Client extends Bucket {
    *
    * Fails with `ConflictError` if the bucket has another `conflictRule` or `level`; only those that you set are compared.
    * A bucket that has keys but was never created has the default properties. Creating needs the `owner` permission.
-   * So does changing `maxBytes`, `whenFull`, `compression` or `feed`, which are applied to an existing bucket too.
+   * So does changing `maxBytes`, `whenFull`, `compression`, `feed` or `deletionProtection`, which are applied to an existing bucket too.
    */
   ensureBucket(name: string, options?: EnsureBucketOptions & NoCodec): Promise<Bucket>;
   /** Creates a bucket unless it exists, and returns a handle whose values pass through a codec. */
@@ -181,9 +181,11 @@ export class Client extends Bucket {
     const names = ['conflictRule', 'whenFull', 'compression', 'feed'] as const;
     const [rule, whenFull, compression, feed] = names.map((key) => (options[key] === undefined ? undefined : text(key, options[key])));
     const maxBytes = options.maxBytes === undefined ? undefined : String(options.maxBytes);
+    flag('deletionProtection', options.deletionProtection);
+    const protection = options.deletionProtection?.toString();
     // The handle's timeout is meant for single keys, and may be too short for a change of the ring.
     const settings = { ...settingsOf(bucket.defaults, undefined), timeoutMs: 0 };
-    await this.bridge.ask(Opcode.EnsureBucket, settings, [rule, maxBytes, whenFull, compression, feed], readValues, options.signal);
+    await this.bridge.ask(Opcode.EnsureBucket, settings, [rule, maxBytes, whenFull, compression, feed, protection], readValues, options.signal);
     return bucket;
   }
 

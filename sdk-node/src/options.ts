@@ -248,6 +248,8 @@ export interface EnsureBucketOptions<T = Buffer> extends BucketOptions<T> {
   readonly compression?: 'none' | 'zstd' | undefined;
   /** Enables the change feed and keeps changes for this long, such as `'1d'`. `'off'` disables it. */
   readonly feed?: string | undefined;
+  /** Whether the bucket refuses to be emptied or dropped. */
+  readonly deletionProtection?: boolean | undefined;
   /** Cancels the call. The bucket may still be created. */
   readonly signal?: AbortSignal | undefined;
 }

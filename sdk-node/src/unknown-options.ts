@@ -211,7 +211,7 @@ export const WATCH_OPTIONS = new OptionNames('prefix segment since resync timeou
 ]);
 export const BUCKET_OPTIONS = new OptionNames(BUCKET, [LEVELS, ...EXPIRING]);
 export const ENSURE_BUCKET_OPTIONS = new OptionNames(
-  `${BUCKET} conflictRule maxBytes whenFull compression feed signal`,
+  `${BUCKET} conflictRule maxBytes whenFull compression feed deletionProtection signal`,
   [LEVELS, ...EXPIRING, feature('(conflict)?rule strong', ['conflictRule'])],
 );
 export const CLIENT_OPTIONS = new OptionNames(CLIENT_OPTION_NAMES, [

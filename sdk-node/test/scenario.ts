@@ -51,7 +51,7 @@ const CALLS: Record<string, string[]> = {
   ranking: ['key', 'call', 'member', 'by', 'limit', 'after'],
   scan: ['values', 'prefix', 'segment', 'after', 'limit'],
   scan_all: ['values', 'prefix', 'segment', 'after', 'limit'],
-  ensure_bucket: ['conflict_rule', 'max_bytes', 'when_full', 'compression', 'feed'],
+  ensure_bucket: ['conflict_rule', 'max_bytes', 'when_full', 'compression', 'feed', 'deletion_protection'],
   feed: ['since', 'existing', 'segment'],
   buckets: [],
   empty_bucket: [],
@@ -262,7 +262,13 @@ export class Scenario {
       clear: () => whole.group(pattern.data(step.group)).clear(options),
       ranking: () => this.#ranking(whole.ranking(pattern.data(step.key)), step, options),
       ensure_bucket: () => {
-        const storage: object = { maxBytes: step.max_bytes, whenFull: step.when_full, compression: step.compression, feed: step.feed };
+        const storage: object = {
+          maxBytes: step.max_bytes,
+          whenFull: step.when_full,
+          compression: step.compression,
+          feed: step.feed,
+          deletionProtection: step.deletion_protection,
+        };
         return client.ensureBucket(whole.name, { ...options, ...storage, conflictRule: step.conflict_rule as ConflictRule | undefined }).then(done);
       },
       buckets: async () => valued((await client.buckets(options)).find((info) => info.name === whole.name)?.conflictRule ?? null),

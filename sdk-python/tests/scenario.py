@@ -41,7 +41,10 @@ CALLS: dict[str, tuple[set[str], tuple[str, ...]]] = {
     "trim": ({"keep_last"}, ("keep_last", "level", "timeout")),
     "clear": (set(), ("level", "timeout")),
     "ranking": ({"key", "call", "member", "by", "limit", "after"}, ("member", "by", "limit", "after", "level", "timeout")),
-    "ensure_bucket": ({"conflict_rule", "max_bytes", "when_full", "compression", "feed"}, ("conflict_rule", "level", "max_bytes", "when_full", "compression", "feed")),
+    "ensure_bucket": (
+        {"conflict_rule", "max_bytes", "when_full", "compression", "feed", "deletion_protection"},
+        ("conflict_rule", "level", "max_bytes", "when_full", "compression", "feed", "deletion_protection"),
+    ),
     "buckets": (set(), ()),
     "empty_bucket": (set(), ()),
     "drop_bucket": (set(), ()),

@@ -914,13 +914,15 @@ class AsyncClient(AsyncBucket[bytes]):
     async def ensure_bucket(
         self, name: str, *, conflict_rule: ConflictRule | None = None, level: Level | None = None, codec: None = None,
         max_bytes: int | str | None = None, when_full: WhenFull | None = None, compression: Compression | None = None,
-        feed: Duration | str | None = None, resolver: Resolver | None = None, **defaults: Unpack[BucketDefaults],
+        feed: Duration | str | None = None, deletion_protection: bool | None = None,
+        resolver: Resolver | None = None, **defaults: Unpack[BucketDefaults],
     ) -> AsyncBucket[bytes]: ...
     @overload
     async def ensure_bucket(
         self, name: str, *, conflict_rule: ConflictRule | None = None, level: Level | None = None, codec: Codec[_V],
         max_bytes: int | str | None = None, when_full: WhenFull | None = None, compression: Compression | None = None,
-        feed: Duration | str | None = None, resolver: Callable[[list[_V]], _V] | None = None, **defaults: Unpack[BucketDefaults],
+        feed: Duration | str | None = None, deletion_protection: bool | None = None,
+        resolver: Callable[[list[_V]], _V] | None = None, **defaults: Unpack[BucketDefaults],
     ) -> AsyncBucket[_V]: ...
     async def ensure_bucket(
         self,
@@ -932,6 +934,7 @@ class AsyncClient(AsyncBucket[bytes]):
         when_full: WhenFull | None = None,
         compression: Compression | None = None,
         feed: Duration | str | None = None,
+        deletion_protection: bool | None = None,
         codec: Codec[Any] | None = None,
         resolver: Callable[[list[Any]], Any] | None = None,
         **defaults: Unpack[BucketDefaults],
@@ -944,14 +947,16 @@ class AsyncClient(AsyncBucket[bytes]):
         The storage options are applied to an existing bucket too. `max_bytes` is its quota on each node, as a number or a
         size such as `"2GiB"`; an operator's lower quota still applies. With `when_full="evict"`, nodes delete entries to
         stay within the quota, and refuse locks. `compression="zstd"` compresses the records on disk. `feed="1d"` enables
-        the change feed with that retention, and `"off"` disables it.
+        the change feed with that retention, and `"off"` disables it. With `deletion_protection=True`, nodes refuse to empty
+        or drop the bucket.
 
         >>> names = await db.ensure_bucket("strong", conflict_rule="strong")
         """
         bucket: AsyncBucket[Any] = self.bucket(name, level=level, codec=codec, resolver=resolver, **defaults)
         size = None if max_bytes is None else str(max_bytes)
         retention = None if feed is None else str(feed.total_seconds() if isinstance(feed, timedelta) else feed)
-        await self._ended(bucket._calls.ensure_bucket(conflict_rule, level, size, when_full, compression, retention))
+        protection = None if deletion_protection is None else str(deletion_protection).lower()
+        await self._ended(bucket._calls.ensure_bucket(conflict_rule, level, size, when_full, compression, retention, protection))
         return bucket
 
     async def buckets(self, *, timeout: Duration | None = None) -> list[BucketInfo]:

@@ -39,17 +39,20 @@ pub enum BucketCall {
 }
 
 impl BucketCall {
-    /// [`Self::EnsureWith`], from the text of `max_bytes`, `when_full`, `compression` and `feed`.
+    /// [`Self::EnsureWith`], from the text of `max_bytes`, `when_full`, `compression`, `feed` and `deletion_protection`.
     pub fn ensure(
         rule: Option<ConflictRule>,
         level: Option<Level>,
-        options: [Option<String>; 4],
+        options: [Option<String>; 5],
     ) -> Result<Self, Error> {
-        let [max_bytes, when_full, compression, feed] = options;
+        let [max_bytes, when_full, compression, feed, protection] = options;
+        let protection = protection.as_deref().map(str::parse::<bool>).transpose();
+        let protection = protection.map_err(|_| Error::invalid("deletion_protection: expected true or false"))?;
         let feed_ms = feed.as_deref().map(buckets::parse_retention).transpose();
         let feed_ms = feed_ms.map_err(|why| Error::invalid(format!("feed: {why}")))?;
         let options = OptionChange::parse(max_bytes.as_deref(), when_full.as_deref(), compression.as_deref());
-        Ok(Self::EnsureWith(rule, level, options.map_err(Error::invalid)?.with_feed(feed_ms)))
+        let options = options.map_err(Error::invalid)?.with_feed(feed_ms).with_deletion_protection(protection);
+        Ok(Self::EnsureWith(rule, level, options))
     }
 
     pub(super) async fn run(self, bucket: Bucket, limit: Option<Duration>) -> Result<Answer, Error> {

@@ -147,6 +147,7 @@ def test_a_ring_cannot_be_added_while_it_adds_another(world: Regions) -> None:
 
 def test_a_new_primary_and_its_restored_copy_outrank_a_removed_one(world: Regions, tmp_path: Path) -> None:
     eu, us = world.linked(STRONG, eu=1, us=1)
+    us.run("backup create", tmp_path)
     eu.kill()
     us.run("region remove eu --allow-data-loss --yes")
     token = fencing_token(us)
@@ -154,9 +155,11 @@ def test_a_new_primary_and_its_restored_copy_outrank_a_removed_one(world: Region
     us.kill()
     eu.revive()
     assert fencing_token(eu) < token
-    restored = world.start("restored")
-    restored.run("backup restore", tmp_path)
-    assert fencing_token(restored) > token
+    before, after = sorted(tmp_path.glob("manifests/*Z"))
+    for name, manifest in (("before", before), ("after", after)):
+        restored = world.start(name)
+        restored.run(f"backup restore --backup {manifest.name}", tmp_path)
+        assert fencing_token(restored) > token
 
 
 def test_the_unreplicated_writes_of_a_removed_region_are_dumped(world: Regions, tmp_path: Path) -> None:

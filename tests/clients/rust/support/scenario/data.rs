@@ -141,7 +141,8 @@ impl Scenario<'_> {
     }
 
     pub(super) async fn manage(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
-        self.check_call(step, &["conflict_rule", "max_bytes", "when_full", "compression", "feed"])?;
+        let fields = ["conflict_rule", "max_bytes", "when_full", "compression", "feed", "deletion_protection"];
+        self.check_call(step, &fields)?;
         let done = |_| json!({ "is": "done" });
         Ok(match name {
             "ensure_bucket" => {
@@ -157,6 +158,9 @@ impl Scenario<'_> {
                 }
                 if let Some(seconds) = step["feed"].as_str().and_then(|text| text.strip_suffix('s')?.parse().ok()) {
                     ensure = ensure.feed(std::time::Duration::from_secs(seconds));
+                }
+                if let Some(is_protected) = step["deletion_protection"].as_bool() {
+                    ensure = ensure.deletion_protection(is_protected);
                 }
                 if let Some(method) = step["compression"].as_str() {
                     ensure = ensure.compression(method.parse()?);
