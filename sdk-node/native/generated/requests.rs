@@ -105,8 +105,8 @@ fn decode(opcode: Opcode, rest: &mut Bytes, options: &CallOptions, level: Option
             RequestKind::from(Request::Group(GroupCall::Top(limit, after)))
         }
         Opcode::EnsureBucket => {
-            let (conflict_rule, max_bytes, when_full, compression, feed,) = (list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(),);
-            RequestKind::from(ensure_bucket(conflict_rule, level, [max_bytes, when_full, compression, feed]))
+            let (conflict_rule, max_bytes, when_full, compression, feed, protection,) = (list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(),);
+            RequestKind::from(ensure_bucket(conflict_rule, level, [max_bytes, when_full, compression, feed, protection]))
         }
         Opcode::Scan => {
             let (range, segment, values, all_buckets,) = (range(rest)?, segment(rest)?, count(rest)? != 0, count(rest)? != 0,);

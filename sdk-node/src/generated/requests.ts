@@ -30,7 +30,7 @@ export interface Arguments {
     [Opcode.RankingRank]: [member: string];
     [Opcode.RankingCount]: [];
     [Opcode.RankingTop]: [limit: number, after: Key];
-    [Opcode.EnsureBucket]: [conflict_rule: string | undefined, max_bytes: string | undefined, when_full: string | undefined, compression: string | undefined, feed: string | undefined];
+    [Opcode.EnsureBucket]: [conflict_rule: string | undefined, max_bytes: string | undefined, when_full: string | undefined, compression: string | undefined, feed: string | undefined, protection: string | undefined];
     [Opcode.Scan]: [range: Range, segment: string, values: boolean, all_buckets: boolean];
     [Opcode.Watch]: [prefix: Key, since: Key, segment: string, resync: boolean, all_buckets: boolean];
     [Opcode.Feed]: [since: Key, existing: boolean, segment: string];
@@ -141,12 +141,13 @@ export const ENCODERS: { readonly [O in Opcode]: (request: RequestWriter, args: 
         request.count(limit);
         request.text(after);
     },
-    [Opcode.EnsureBucket](request, [conflict_rule, max_bytes, when_full, compression, feed]) {
+    [Opcode.EnsureBucket](request, [conflict_rule, max_bytes, when_full, compression, feed, protection]) {
         request.optional(conflict_rule, (rule) => request.text(rule));
         request.optional(max_bytes, (word) => request.text(word));
         request.optional(when_full, (word) => request.text(word));
         request.optional(compression, (word) => request.text(word));
         request.optional(feed, (word) => request.text(word));
+        request.optional(protection, (word) => request.text(word));
     },
     [Opcode.Scan](request, [range, segment, values, all_buckets]) {
         request.range(range);

@@ -874,13 +874,15 @@ class Client(Bucket[bytes]):
     def ensure_bucket(
         self, name: str, *, conflict_rule: ConflictRule | None = None, level: Level | None = None, codec: None = None,
         max_bytes: int | str | None = None, when_full: WhenFull | None = None, compression: Compression | None = None,
-        feed: Duration | str | None = None, resolver: Resolver | None = None, **defaults: Unpack[BucketDefaults],
+        feed: Duration | str | None = None, deletion_protection: bool | None = None,
+        resolver: Resolver | None = None, **defaults: Unpack[BucketDefaults],
     ) -> Bucket[bytes]: ...
     @overload
     def ensure_bucket(
         self, name: str, *, conflict_rule: ConflictRule | None = None, level: Level | None = None, codec: Codec[_V],
         max_bytes: int | str | None = None, when_full: WhenFull | None = None, compression: Compression | None = None,
-        feed: Duration | str | None = None, resolver: Callable[[list[_V]], _V] | None = None, **defaults: Unpack[BucketDefaults],
+        feed: Duration | str | None = None, deletion_protection: bool | None = None,
+        resolver: Callable[[list[_V]], _V] | None = None, **defaults: Unpack[BucketDefaults],
     ) -> Bucket[_V]: ...
     def ensure_bucket(
         self,
@@ -892,6 +894,7 @@ class Client(Bucket[bytes]):
         when_full: WhenFull | None = None,
         compression: Compression | None = None,
         feed: Duration | str | None = None,
+        deletion_protection: bool | None = None,
         codec: Codec[Any] | None = None,
         resolver: Callable[[list[Any]], Any] | None = None,
         **defaults: Unpack[BucketDefaults],
@@ -904,14 +907,16 @@ class Client(Bucket[bytes]):
         The storage options are applied to an existing bucket too. `max_bytes` is its quota on each node, as a number or a
         size such as `"2GiB"`; an operator's lower quota still applies. With `when_full="evict"`, nodes delete entries to
         stay within the quota, and refuse locks. `compression="zstd"` compresses the records on disk. `feed="1d"` enables
-        the change feed with that retention, and `"off"` disables it.
+        the change feed with that retention, and `"off"` disables it. With `deletion_protection=True`, nodes refuse to empty
+        or drop the bucket.
 
         >>> names = db.ensure_bucket("strong", conflict_rule="strong")
         """
         bucket: Bucket[Any] = self.bucket(name, level=level, codec=codec, resolver=resolver, **defaults)
         size = None if max_bytes is None else str(max_bytes)
         retention = None if feed is None else str(feed.total_seconds() if isinstance(feed, timedelta) else feed)
-        bucket._calls.ensure_bucket(conflict_rule, level, size, when_full, compression, retention)
+        protection = None if deletion_protection is None else str(deletion_protection).lower()
+        bucket._calls.ensure_bucket(conflict_rule, level, size, when_full, compression, retention, protection)
         return bucket
 
     def buckets(self, *, timeout: Duration | None = None) -> list[BucketInfo]:

@@ -427,7 +427,7 @@ macro_rules! with_calls {
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
-            #[pyo3(signature = (conflict_rule, level, max_bytes, when_full, compression, feed, /))]
+            #[pyo3(signature = (conflict_rule, level, max_bytes, when_full, compression, feed, protection, /))]
             #[allow(clippy::too_many_arguments)]
             fn ensure_bucket<'py>(
                 this: &Bound<'py, Self>,
@@ -437,6 +437,7 @@ macro_rules! with_calls {
                 when_full: Optional<'_, 'py>,
                 compression: Optional<'_, 'py>,
                 feed: Optional<'_, 'py>,
+                protection: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
                 let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
@@ -446,7 +447,8 @@ macro_rules! with_calls {
                 let when_full = when_full.map(|word| argument::text(word, "when_full")).transpose()?;
                 let compression = compression.map(|word| argument::text(word, "compression")).transpose()?;
                 let feed = feed.map(|word| argument::text(word, "feed")).transpose()?;
-                let request = Request::Bucket(BucketCall::ensure(conflict_rule, level, [max_bytes, when_full, compression, feed]).map_err(|cause| error::raised(this.py(), &cause))?);
+                let protection = protection.map(|word| argument::text(word, "protection")).transpose()?;
+                let request = Request::Bucket(BucketCall::ensure(conflict_rule, level, [max_bytes, when_full, compression, feed, protection]).map_err(|cause| error::raised(this.py(), &cause))?);
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
