@@ -335,9 +335,14 @@ impl Merger {
             let is_decided = self.delivered.contains(change.id);
             let (is_conflict, is_overwritten) =
                 change.lineage.as_ref().map_or((false, false), |it| (it.is_conflict, it.is_overwritten));
+            // A read that has corrected the key may have missed this write.
+            let is_corrected = || {
+                let latest = self.delivered.latest(xxh3_64(&StoreKey::of(&change.bucket, &change.key).0));
+                change.lineage.is_some() && latest.is_some_and(|it| it.dot.is_none() && !it.replaces(&change))
+            };
+            let is_known = is_decided && !is_conflict && !is_overwritten && !is_corrected();
             // Nodes before release 0.2.0 ignore the segment.
-            if is_decided && !is_conflict && !is_overwritten || !self.segment.contains_key(&change.bucket, &change.key)
-            {
+            if is_known || !self.segment.contains_key(&change.bucket, &change.key) {
                 continue;
             }
             let place = (change.clock, change.id);

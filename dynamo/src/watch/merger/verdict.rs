@@ -4,7 +4,10 @@
 use alloc::{collections::BTreeSet, vec::Vec};
 
 use super::{Contact, Held, Merger, Place, ProbeResult, ProbeState};
-use crate::bug::{self, Bug};
+use crate::{
+    bug::{self, Bug},
+    version::Dot,
+};
 
 /// How long a change waits for writes in flight, which may have lower clocks. Nearly all writes take less.
 pub(super) const CONCURRENT_WAIT_MS: u64 = 500;
@@ -145,7 +148,7 @@ impl Merger {
         let is_live = found.siblings.iter().any(|sibling| sibling.clock == clock);
         // A read does not show a concurrent delete, the loser in an `lww` bucket, or a write that its quorum has missed.
         let is_concurrent = held.change.lineage.as_ref().is_some_and(|lineage| {
-            !lineage.is_overwritten && (lineage.is_conflict || !found.context.covers(lineage.dot))
+            !lineage.is_overwritten && (lineage.is_conflict || self.has_missed(found, lineage.dot, clock))
         });
         if !is_replaced && (is_live || is_concurrent) || (latest.is_none() && leads_to_current()) {
             DELIVER
@@ -154,6 +157,11 @@ impl Merger {
         } else {
             Verdict::Drop
         }
+    }
+
+    /// Whether a probe's quorum has missed a write. An old one that it does not know was probably deleted and reaped.
+    pub(super) fn has_missed(&self, found: &ProbeResult, dot: Dot, clock: u64) -> bool {
+        !found.context.covers(dot) && clock > self.delivered.horizon()
     }
 
     /// What a probe found, once the logs were read after it; until then, what to do.

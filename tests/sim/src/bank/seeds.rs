@@ -193,6 +193,22 @@ const SEEDS: &[(Bug, u64)] = &[
     (Bug::EvictOtherBuckets, 0),
     (Bug::EvictReplacedEntry, 2),
     (Bug::ListTrustsOneOwner, 0),
+    (Bug::WatchSkipsVerification, 2),
+    (Bug::OlderSiblingNotLogged, 1),
+    (Bug::FeedSkipsRepairs, 0),
+    (Bug::FeedSkipsMovedRecords, 10),
+    (Bug::FeedTrimUnnoticed, 0),
+    (Bug::FeedDeliversLocalRecord, 0),
+    (Bug::FeedReadNotAtomic, 2),
+    (Bug::FeedReadOmitsLogOwner, 2),
+    (Bug::FeedReadsOverlap, 0),
+    (Bug::FeedCursorBeforeDelivery, 1),
+    (Bug::FeedNewLogStartsAtEnd, 0),
+    (Bug::FeedPassReadsOneOwner, 0),
+    (Bug::FeedIgnoresEarlierOwners, 2),
+    (Bug::FeedEpochAtPassEnd, 2),
+    (Bug::FeedPositionsAfterScan, 0),
+    (Bug::FeedScanOmitsLogOwner, 0),
 ];
 
 /// The seed that detected a failpoint last.

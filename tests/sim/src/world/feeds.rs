@@ -14,7 +14,7 @@ use dynamo::{
         log::{ALL_BUCKETS, Page},
     },
     layout::Layout,
-    operation::Reply,
+    operation::{Outcome, Reply},
     segment::Segment,
     tick::Tick,
 };
@@ -201,6 +201,11 @@ impl World {
         let is_cut = consumer.cut_until_us.get(&node).is_some_and(|until_us| *until_us > self.now_us);
         let fails =
             is_cut || self.nodes[node].process.is_none() || !self.role(node).is_open || waited_ms > hold_ms + CALL_MS;
+        if matches!(pending.stage, Stage::Page(None) | Stage::Replies(None))
+            || self.nodes[node].ring.epoch() < consumer.layout.epoch
+        {
+            consumer.observed.failed_us.insert(node, self.now_us);
+        }
         pending.stage = match (pending.stage, kind) {
             (Stage::Page(page), _) => {
                 self.trace.line(self.now_us, || format!("{} gets from n{node} {page:?}", consumer.name));
@@ -214,7 +219,11 @@ impl World {
             (Stage::Replies(replies), _) => {
                 if let CallKind::Read(operations) = kind {
                     for (operation, reply) in operations.iter().zip(replies.iter().flatten()) {
-                        consumer.observed.note_read(self.oracle.number(&operation.address.store_key), reply);
+                        let key = self.oracle.number(&operation.address.store_key);
+                        consumer.observed.note_read(key, reply, &self.reaped(key));
+                        if matches!(reply.outcome, Outcome::Failed(_)) {
+                            consumer.observed.failed_us.insert(node, self.now_us);
+                        }
                     }
                 }
                 consumer.feed.on_read(*name, *id, replies, now);

@@ -15,11 +15,22 @@ use crate::{exemption::Exemption, invariant::Invariant, oracle::KeyNumber};
 pub(super) const EARLY: u64 = EXPIRES_EMPTIED + 1;
 
 impl World {
+    /// Whether the owners of every key agree. Late messages can part them again for a moment.
+    pub(super) fn are_keys_level(&self) -> bool {
+        (0..self.plan.keys).all(|key| self.is_key_level(key))
+    }
+
     /// Whether the cluster has converged. Otherwise it needs an operator, and consumers may wait for that too.
     pub(super) fn can_judge_mirrors(&self) -> bool {
-        let has_majority = |key: KeyNumber| 2 * self.owners_left(key).len() > self.oracle.owners(key).len();
+        let layout = self.newest();
+        let is_left = |node: &usize| !self.nodes[*node].is_out && !self.oracle.is_force_removed(*node);
+        let has_majority = |partition| {
+            let owners = layout.owners(partition).filter_map(|owner| Some(number(layout.member(owner)?.id)));
+            2 * owners.clone().filter(is_left).count() > owners.count()
+        };
         let has_converged = (!self.plan.changes_ring() || self.is_stable())
-            && (0..self.plan.keys).all(|key| has_majority(key) && self.is_key_level(key));
+            && (0..layout.partitions()).all(has_majority)
+            && self.are_keys_level();
         !Exemption::LostMajority.excuses(!has_converged)
     }
 

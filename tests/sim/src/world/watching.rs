@@ -62,7 +62,7 @@ pub(super) struct Watches {
     started: BTreeSet<usize>,
     watchers: Vec<Watcher>,
     due_us: u64,
-    /// Whether writes have stopped and the cluster has converged.
+    /// Whether writes have stopped and the cluster has converged. Only watchers take steps then, so no call can end.
     is_ending: bool,
     pub(super) logged: BTreeMap<Version, Logged>,
     /// The writes that a majority acknowledged, each from its beginning to its acknowledgement.
@@ -151,12 +151,17 @@ impl Watches {
         }
     }
 
-    /// Notes the records that are reaped.
+    /// Notes the records that are reaped, and versions that a crash has kept out of the log: an import does not add those.
     pub(super) fn applied(&mut self, operation: &WriteOperation, before: Option<&Bytes>, after: Option<&Bytes>) {
         if let (WriteOperation::Reap { store_key, .. }, Some(before), None) = (operation, before, after)
             && let Ok(record) = record::decode(store_key, before)
         {
             self.reaped.entry(*store_key).or_default().join(&record.object.context);
+        }
+        if let (WriteOperation::Import { store_key, .. }, Some(before)) = (operation, before) {
+            for version in record::decode(store_key, before).iter().flat_map(|record| &record.object.versions) {
+                self.logged.entry((*store_key, version.clock)).or_default();
+            }
         }
     }
 }
@@ -387,7 +392,11 @@ impl World {
             last: excerpt.last,
             now_ms: state.wall_ms(now_us),
             writes_begun: process.next_request,
-            writes_ended: imports.chain(oldest.map(|(request, _)| request.0)).min().unwrap_or(process.next_request),
+            writes_ended: imports
+                .chain(oldest.map(|(request, _)| request.0))
+                .min()
+                .filter(|_| !self.watches.is_ending)
+                .unwrap_or(process.next_request),
             is_fenced: self.position(node, node).is_some_and(|me| watch::is_fenced(state.ring.newest(), me, fence)),
             departed: self.departed_at(node),
             has_primary_moved: watch::has_primary_moved(request.log, self.served_log(node)),

@@ -94,3 +94,13 @@ fn a_read_that_missed_the_last_change_does_not_undo_it() {
     world.answer(&[1]);
     assert!(world.shown == [1, 10] && world.merger.is_idle());
 }
+
+#[test]
+fn the_old_log_of_a_former_owner_does_not_revive_a_reaped_key() {
+    let mut world = after(&[delete(11, &[10])]);
+    world.resume();
+    world.log(&[2], &put(10, &[]));
+    world.poll();
+    world.answer(&[]);
+    assert_eq!(world.shown, [0, 0]);
+}

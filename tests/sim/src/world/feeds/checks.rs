@@ -37,6 +37,8 @@ pub(super) struct Mirror {
 #[derive(Debug, Default)]
 pub(super) struct Observed {
     pub(super) pass_began_us: u64,
+    /// By node: when a call to it last failed.
+    pub(super) failed_us: BTreeMap<usize, u64>,
     /// The context of each key's last event, and the highest clock of all.
     events: BTreeMap<KeyNumber, (CausalContext, u64)>,
     /// The writes that a key's values stand for. A read that finds the same values again produces no event.
@@ -44,8 +46,9 @@ pub(super) struct Observed {
 }
 
 impl Observed {
-    pub(super) fn note_read(&mut self, key: KeyNumber, reply: &Reply) {
-        let (siblings, context) = state_of(reply);
+    pub(super) fn note_read(&mut self, key: KeyNumber, reply: &Reply, reaped: &CausalContext) {
+        let (siblings, mut context) = state_of(reply);
+        context.join(reaped);
         self.reads.entry((key, clocks(siblings))).or_default().join(&context);
     }
 }
@@ -95,6 +98,8 @@ impl World {
         self.figures.sometimes.feed_passes += 1;
         let during = mem::replace(&mut mirror.complete_us, observed.pass_began_us)..observed.pass_began_us;
         mirror.gaps.retain(|_, at_us| *at_us >= during.end);
+        // Then another region may have deleted a strong key.
+        let has_promoted = (0..self.plan.nodes).any(|node| self.role(node).ballot_base > 0);
         for (&(store_key, clock), times) in &self.watches.acknowledged {
             if !during.contains(&times.end)
                 || Some(times.start) <= mirror.since_us
@@ -105,13 +110,13 @@ impl World {
             let key = self.oracle.number(&store_key);
             let shown = mirror.values.get(&key).map(|siblings| clocks(siblings)).unwrap_or_default();
             let mut seen = observed.reads.get(&(key, shown.clone())).cloned().unwrap_or_default();
-            if shown.is_empty() || !self.reaped(key).includes(&seen) {
+            if shown.is_empty() {
                 seen.join(&self.reaped(key));
             }
             let mut later = self.watches.logged.range((store_key, clock)..=(store_key, u64::MAX));
             let is_included = match (self.rule_of(key), shown.first()) {
                 (ConflictRule::Strong, Some(shown)) => *shown >= clock,
-                (ConflictRule::Strong, None) => later.any(|(_, logged)| logged.is_removal),
+                (ConflictRule::Strong, None) => has_promoted || later.any(|(_, logged)| logged.is_removal),
                 _ => self.watches.logged[&(store_key, clock)].dots.iter().any(|dot| seen.covers(*dot)),
             };
             if !is_included && !self.may_roll_back(key) {
@@ -122,8 +127,11 @@ impl World {
     }
 
     fn may_roll_back(&self, key: KeyNumber) -> bool {
-        self.has_lost_data()
-            || Exemption::LostPrimary.excuses(self.feeds.has_lost_region && self.rule_of(key) == ConflictRule::Strong)
+        self.has_lost_data() || self.has_lost_primary(key)
+    }
+
+    fn has_lost_primary(&self, key: KeyNumber) -> bool {
+        Exemption::LostPrimary.excuses(self.feeds.has_lost_region && self.rule_of(key) == ConflictRule::Strong)
     }
 
     /// Whether a node was force-removed since an epoch, or some partition's owners can no longer tell what has changed.
@@ -134,11 +142,13 @@ impl World {
         let (lost, active) =
             (in_state(&self.decided[&epoch], MemberState::Lost), in_state(&consumer.layout, MemberState::Active));
         let has_gap = |node: &usize| consumer.mirror.gaps.contains_key(node);
+        let has_failed = |node: &usize| consumer.observed.failed_us.get(node) >= Some(&consumer.mirror.complete_us);
         self.decided.range(epoch..).any(|(_, layout)| {
             let is_unreadable = |partition| {
                 let owners: Vec<usize> =
                     layout.owners(partition).filter_map(|it| Some(number(layout.member(it)?.id))).collect();
-                2 * owners.iter().copied().filter(has_gap).count() >= owners.len()
+                owners.iter().any(has_gap)
+                    && 2 * owners.iter().filter(|it| has_gap(it) || has_failed(it)).count() >= owners.len()
                     || owners.iter().all(|node| has_gap(node) || !active.contains(node))
             };
             in_state(layout, MemberState::Lost).iter().any(|node| !lost.contains(node))
@@ -167,7 +177,7 @@ impl World {
                 let is_whole =
                     mirror.since_us == Some(0) && options.segment.contains(&self.oracle.address(key).store_key.id());
                 if let Some(shown) = mirror.values.get(&key).map(Vec::as_slice).or(is_whole.then_some(&[])) {
-                    self.judge_mirror(&name, key, |stored| stored == shown, |_, _| false);
+                    self.judge_mirror(&name, key, |stored| stored == shown, |world, _| world.has_lost_primary(key));
                 }
             }
         }

@@ -40,14 +40,7 @@ impl World {
         after: Option<&[u8]>,
     ) -> Option<Entry> {
         self.plan.feed.filter(|_| log::is_logged(operation))?;
-        let store_key = operation.store_key();
-        let is_rebuilt = matches!(operation, WriteOperation::Rebuild { .. }) && before != after;
-        let digest = if is_rebuilt {
-            log::logged_digest(None, after).unwrap_or(self.now_us)
-        } else {
-            log::logged_digest(before, after)?
-        };
-        Some(self.entry_of(&store_key, digest))
+        Some(self.entry_of(&operation.store_key(), log::logged_digest(before, after)?))
     }
 
     fn entry_of(&self, store_key: &StoreKey, digest: u64) -> Entry {

@@ -107,6 +107,7 @@ impl Globe {
         }
         let listed = self.oracle().listed();
         for ring in listed {
+            self.await_level(ring).await;
             self.ring(ring).judge_watches();
             self.collect_violation(ring);
         }
@@ -118,11 +119,17 @@ impl Globe {
         }
         let listed = self.oracle().listed();
         for ring in listed {
+            self.await_level(ring).await;
             while !self.ring(ring).judge_feeds() {
                 self.sleep(200).await;
             }
             self.collect_violation(ring);
         }
+    }
+
+    async fn await_level(&self, ring: usize) {
+        let differs = || (Invariant::I9, format!("the owners in r{ring} differ"));
+        self.eventually(async || self.ring(ring).are_keys_level().then_some(()).ok_or_else(differs)).await;
     }
 
     /// Changes that an operator has left staged would block those of buckets.

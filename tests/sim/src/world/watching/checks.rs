@@ -96,7 +96,11 @@ impl World {
         lost.extend(members().filter(|it| it.state != MemberState::Active).map(|it| number(it.id)));
         let changes = self.newest().epoch - observed.first_epoch;
         if changes >= 4 {
-            lost.extend(members().map(|it| number(it.id)).filter(|node| *node >= self.plan.founders));
+            lost.extend(
+                members()
+                    .map(|it| number(it.id))
+                    .filter(|node| *node >= self.plan.founders || !watcher.segment.is_whole()),
+            );
         }
         // A loss that the watch has since made up for is no cause.
         lost.retain(|node| token.gaps.contains(&(identity(*node).0 as u64)));
@@ -173,7 +177,8 @@ impl World {
     fn excuses_watch(&self, observed: &Observed, key: KeyNumber, stored: &Object) -> bool {
         let (last, store_key) = (&observed.mirror[&key], self.oracle.address(key).store_key);
         let is_acknowledged = |clock| self.watches.acknowledged.contains_key(&(store_key, clock));
-        let is_unseen = |clock| !is_acknowledged(clock) && !observed.delivered.contains(&(store_key, clock));
+        let is_unseen =
+            |clock| last.ballot == 0 && !is_acknowledged(clock) && !observed.delivered.contains(&(store_key, clock));
         let has_expired =
             last.expires > 0 && (stored.versions.is_empty() || stored.versions.iter().any(|it| it.is_stripped()));
         let is_known = |dot| stored.context.covers(dot) || self.reaped(key).covers(dot);
