@@ -285,6 +285,8 @@ struct PeerOperation @0xd91e3f70b2a8c654 {
     # In a strong bucket: a proposal for the key's register, encoded as a record (dynamo/src/version/register.rs). Answered
     # by `stored` once the proposed value is accepted, else by `record`, which says what the replica has promised.
   }
+  isWrite @8 :Bool;
+  # With `merge`: it replicates a client's write and is no repair, so the replica logs it for watches at any age.
 }
 
 struct Hint @0xb7d0e93c52f8a416 {

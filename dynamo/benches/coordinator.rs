@@ -127,7 +127,7 @@ fn get(name: &str, nodes: u16, bytes: usize) {
             let result = match operation.action {
                 ReplicaAction::Read => ReplicaReply::Record(record.clone()),
                 ReplicaAction::Digest
-                | ReplicaAction::Merge(_)
+                | ReplicaAction::Merge { .. }
                 | ReplicaAction::Vote(_)
                 | ReplicaAction::ReadHint
                 | ReplicaAction::Hint { .. } => ReplicaReply::Digest(*digest),

@@ -165,5 +165,5 @@ fn put(address: &Address, sequence: u64) -> WriteOperation {
 }
 
 fn merge(address: &Address, record: &Bytes) -> WriteOperation {
-    WriteOperation::Merge { view: view(address), store_key: address.store_key, record: record.clone() }
+    WriteOperation::Merge { view: view(address), store_key: address.store_key, record: record.clone(), is_write: false }
 }

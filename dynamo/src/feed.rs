@@ -187,10 +187,10 @@ impl Feed {
     /// Returns the calls to make.
     pub fn poll(&mut self, now: Tick) -> Vec<Call> {
         let mut calls = Vec::new();
-        self.polled = now;
+        let elapsed_ms = now.since(mem::replace(&mut self.polled, now));
         self.begin_reads(now, &mut calls);
         if self.is_passing {
-            self.judge_pass(now);
+            self.judge_pass(now, elapsed_ms);
         }
         if self.pass_due().is_some_and(|due| due <= now) {
             self.begin_pass();

@@ -179,9 +179,14 @@ impl Handoff {
 
 fn merge(to: NodeIndex, is_here: bool, view: View, store_key: StoreKey, record: Bytes) -> RoundRequest {
     if is_here {
-        return RoundRequest::LocalWrite { operation: WriteOperation::Merge { view, store_key, record } };
+        return RoundRequest::LocalWrite {
+            operation: WriteOperation::Merge { view, store_key, record, is_write: false },
+        };
     }
-    RoundRequest::Peer { to, operation: ReplicaRequest { view, store_key, action: ReplicaAction::Merge(record) } }
+    RoundRequest::Peer {
+        to,
+        operation: ReplicaRequest { view, store_key, action: ReplicaAction::Merge { record, is_write: false } },
+    }
 }
 
 /// The view only names the partition under which the hint is stored: hints have no epochs.

@@ -75,8 +75,8 @@ pub trait Rows {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant, reason = "boxing a mint would cost each put an allocation")]
 pub enum WriteOperation {
-    /// Merge a whole object from another replica.
-    Merge { view: View, store_key: StoreKey, record: Bytes },
+    /// Merge a whole object from another replica. See [`ReplicaAction::Merge`].
+    Merge { view: View, store_key: StoreKey, record: Bytes, is_write: bool },
     /// Merge a whole object from another region. The reply is the merged record if it has a new version, else `Stored`.
     Import { view: View, store_key: StoreKey, record: Bytes },
     /// Vote on a proposal for the register of a strong bucket, given as a record ([`crate::version::register`]).
@@ -375,8 +375,8 @@ pub enum ReplicaAction {
     Read,
     /// Return only the record's digest.
     Digest,
-    /// Merge a whole object, given as a record, into the replica's.
-    Merge(Bytes),
+    /// Merge a whole object, given as a record, into the replica's. `is_write` tells a client's write from a repair.
+    Merge { record: Bytes, is_write: bool },
     /// Vote on a proposal for the register of a strong bucket. The reply is `Stored` if its value was accepted, else the
     /// replica's record with what it has promised.
     Vote(Bytes),

@@ -128,9 +128,9 @@ impl RoundRequest {
             | Self::FetchLayout { .. } => 0,
             Self::Peer { operation, .. } => match &operation.action {
                 ReplicaAction::Read | ReplicaAction::Digest | ReplicaAction::ReadHint => UNIT,
-                ReplicaAction::Merge(record) | ReplicaAction::Vote(record) | ReplicaAction::Hint { record, .. } => {
-                    weight(record.len())
-                }
+                ReplicaAction::Merge { record, .. }
+                | ReplicaAction::Vote(record)
+                | ReplicaAction::Hint { record, .. } => weight(record.len()),
             },
             Self::LocalWrite { operation } => match operation {
                 WriteOperation::Merge { record, .. }

@@ -9,7 +9,11 @@ use dynamo::{
     ident::StoreKey,
     layout::Level,
     operation::{self, Consistency, ErrorCode, Failure, Operation, Outcome, SUM_BYTES_MAX},
+    record,
+    replica::ReplicaReply,
     tick::Tick,
+    token,
+    version::Dot,
 };
 use futures_util::FutureExt;
 use schema::convert::refusal;
@@ -25,6 +29,30 @@ use super::{
 /// The pause before strong operations are forwarded again, or check again whether a handover has ended.
 const RETRY_MS: u64 = 20;
 
+/// The version of a strong key that this node has imported. The primary may not have decided it yet.
+pub(super) struct ImportedVersion {
+    pub(super) dot: Dot,
+    pub(super) clock: u64,
+    /// A touch changes only this.
+    pub(super) expires: u64,
+    pub(super) has_value: bool,
+}
+
+impl ImportedVersion {
+    /// Whether it could still take effect and change the result of this read.
+    pub(super) fn may_follow(&self, read: &Outcome) -> bool {
+        match read {
+            Outcome::Found { siblings, .. } => {
+                siblings.iter().all(|it| it.clock < self.clock || it.clock == self.clock && it.expires != self.expires)
+            }
+            Outcome::NotFound { context } => {
+                self.has_value && !token::covered(context).is_ok_and(|seen| seen.covers(self.dot))
+            }
+            Outcome::Stored { .. } | Outcome::Failed(_) => false,
+        }
+    }
+}
+
 impl<H: Host> Replicator<H> {
     /// Carries out [`dynamo::coordinator::RegionWork::Forward`].
     pub async fn forward(self: &Rc<Self>, operations: Vec<Operation>, deadline: Tick) -> Vec<operation::Reply> {
@@ -32,7 +60,7 @@ impl<H: Host> Replicator<H> {
         let runs = operations.chunk_by(|one, next| kind(one) == kind(next)).map(|run| async move {
             match kind(&run[0]) {
                 Some(asked) => self.read_all_regions(run, asked.level, deadline).await,
-                None => self.forward_strong(run, deadline).await,
+                None => self.forward_and_settle(run, deadline).await,
             }
         });
         join_all(runs).await.concat()
@@ -83,6 +111,42 @@ impl<H: Host> Replicator<H> {
             }
         }
         Ok(())
+    }
+
+    /// An atomic get settles a proposal that this node has imported. A feed relies on that: if the proposal took effect
+    /// later, the record here would not change again. Settling every read would loop, because it changes the ballot.
+    async fn forward_and_settle(self: &Rc<Self>, operations: &[Operation], deadline: Tick) -> Vec<operation::Reply> {
+        let is_atomic_get = |it: &Operation| it.consistency == Consistency::ATOMIC && !it.action.is_write();
+        let gets = operations.iter().enumerate().filter(|(_, operation)| is_atomic_get(operation));
+        let mut open: Vec<_> = gets.filter_map(|(at, get)| Some((at, self.imported(get.address.store_key)?))).collect();
+        let mut replies = self.forward_strong(operations, deadline).await;
+        open.retain(|(at, version)| version.may_follow(&replies[*at].outcome));
+        if !open.is_empty() {
+            let settling = |at: usize| Operation { consistency: Consistency::SETTLING, ..operations[at].clone() };
+            let gets: Vec<_> = open.iter().map(|(at, _)| settling(*at)).collect();
+            for ((at, _), reply) in open.into_iter().zip(self.forward_strong(&gets, deadline).await) {
+                replies[at] = reply;
+            }
+        }
+        replies
+    }
+
+    fn imported(&self, store_key: StoreKey) -> Option<ImportedVersion> {
+        let ring = self.host.ring();
+        let mut read = self.host.read(ring.newest().view(ring.newest().partition(&store_key.id())), store_key);
+        if let ReplicaReply::Stale(view) = read {
+            read = self.host.read(view, store_key);
+        }
+        let ReplicaReply::Record(bytes) = read else { return None };
+        let object = record::decode(&store_key, &bytes).ok()?.object;
+        // A value from before the bucket became strong is no proposal.
+        let version = object.versions.first().filter(|_| object.register.is_some())?;
+        Some(ImportedVersion {
+            dot: version.dot,
+            clock: version.clock,
+            expires: version.expires,
+            has_value: version.content.bytes().is_some(),
+        })
     }
 
     /// Has the primary region execute operations on strong keys. During a handover they wait.

@@ -3,16 +3,19 @@
 use bytes::Bytes;
 use dynamo::{
     ident::{NodeId, OpId, StoreKey},
-    operation::{Address, value_hash},
+    layout::ConflictRule,
+    operation::{Address, Outcome, value_hash},
     peer::TreePath,
     record,
     settings::Settings,
     tick::Tick,
+    token::{self, TokenKey},
     version::{Actor, Content, Dot, Object, Version},
 };
 
 use super::{
     Call, Change, Codec, Membership, Phase, Query, Region, RegionId, RegionList, Request, RingInfo,
+    forwarding::ImportedVersion,
     message::BATCH_BYTES_MAX,
     queue::{ENTRY_BYTES, Queue},
 };
@@ -154,4 +157,18 @@ fn damaged_calls_are_refused_or_decode_to_exactly_their_bytes() {
         damaged[at] ^= 0xff;
         assert!(Call::decode(&damaged.clone().into()).is_none_or(|call| call.encode() == damaged));
     }
+}
+
+#[test]
+fn a_forwarded_read_settles_only_a_version_that_could_change_its_result() {
+    let (key, bytes) = written(0, 1, 1);
+    let object = record::decode(&key, &bytes).unwrap().object;
+    let context = token::seal(&TokenKey([0; 32]), &key, &object.seen_value());
+    let found = Outcome::Found { siblings: object.siblings(ConflictRule::Strong, 0), context: context.clone() };
+    let expired = Outcome::NotFound { context };
+    let settles = |clock, has_value| {
+        let version = ImportedVersion { dot: Dot { actor: Actor(1), seq: clock }, clock, expires: 0, has_value };
+        (version.may_follow(&found), version.may_follow(&expired))
+    };
+    assert_eq!([settles(1, true), settles(2, true), settles(2, false)], [(false, false), (true, true), (true, false)]);
 }

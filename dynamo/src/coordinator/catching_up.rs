@@ -222,7 +222,7 @@ impl CatchingUp {
         self.merging = self.fetched.len();
         for (_, record) in self.fetched.drain(..) {
             let (view, store_key) = (state.route.view, state.operation.address.store_key);
-            let operation = WriteOperation::Merge { view, store_key, record };
+            let operation = WriteOperation::Merge { view, store_key, record, is_write: false };
             let call = Some(state.call(ReplicaIndex::FIRST, Ask::Whole));
             shared.effects.push(Effect::LocalWrite { call, operation });
         }

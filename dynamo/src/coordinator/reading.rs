@@ -397,9 +397,13 @@ impl Reading {
             shared.counters.repairs += 1;
             let (view, store_key, record) = (state.route.view, address.store_key, record.clone());
             shared.effects.push(if state.route.is_me(replica) {
-                Effect::LocalWrite { call: None, operation: WriteOperation::Merge { view, store_key, record } }
+                Effect::LocalWrite {
+                    call: None,
+                    operation: WriteOperation::Merge { view, store_key, record, is_write: false },
+                }
             } else {
-                let operation = ReplicaRequest { view, store_key, action: ReplicaAction::Merge(record) };
+                let operation =
+                    ReplicaRequest { view, store_key, action: ReplicaAction::Merge { record, is_write: false } };
                 Effect::Peer { to: state.route.node(replica), call: None, operation }
             });
         }

@@ -250,7 +250,7 @@ impl TestCoordinator {
 
     fn merge_at(&mut self, node: u16) -> (CallId, Bytes) {
         match self.peer(node) {
-            (call, ReplicaRequest { action: ReplicaAction::Merge(record), .. }) => (call, record),
+            (call, ReplicaRequest { action: ReplicaAction::Merge { record, .. }, .. }) => (call, record),
             other => panic!("{other:?}"),
         }
     }
@@ -266,7 +266,11 @@ impl TestCoordinator {
         let object = |record: &Bytes| record::decode_of(&address(), record).unwrap();
         let mut repairs = Vec::new();
         self.effects.retain(|effect| match effect {
-            Effect::Peer { to, call: None, operation: ReplicaRequest { action: ReplicaAction::Merge(record), .. } } => {
+            Effect::Peer {
+                to,
+                call: None,
+                operation: ReplicaRequest { action: ReplicaAction::Merge { record, .. }, .. },
+            } => {
                 repairs.push((to.0, object(record)));
                 false
             }

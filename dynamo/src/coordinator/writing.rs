@@ -336,7 +336,7 @@ impl Writing {
     fn send(&self, replica: ReplicaIndex, call: Option<CallId>, state: &OperationState, shared: &mut Shared) {
         let Some(record) = self.record.clone() else { return };
         let action = if state.route.owners().contains(replica) {
-            ReplicaAction::Merge(record)
+            ReplicaAction::Merge { record, is_write: true }
         } else {
             let owner = state.route.node(self.fallbacks.target(replica));
             let Some(target) = shared.id_of(owner, &state.route) else { return };
@@ -521,7 +521,10 @@ impl Writing {
             Some(target) => {
                 Effect::LocalHint { call, operation: HintOperation::Keep { view, target, store_key, record: kept } }
             }
-            None => Effect::LocalWrite { call, operation: WriteOperation::Merge { view, store_key, record: kept } },
+            None => Effect::LocalWrite {
+                call,
+                operation: WriteOperation::Merge { view, store_key, record: kept, is_write: true },
+            },
         };
         writing.start(local, state, shared)?;
         writing.send_out(record, state, shared);

@@ -67,9 +67,13 @@ impl WritingBack {
             shared.counters.repairs += 1;
             let (call, record) = (Some(state.call(replica, Ask::Whole)), record.clone());
             shared.effects.push(if state.route.is_me(replica) {
-                Effect::LocalWrite { call, operation: WriteOperation::Merge { view, store_key, record } }
+                Effect::LocalWrite {
+                    call,
+                    operation: WriteOperation::Merge { view, store_key, record, is_write: false },
+                }
             } else {
-                let operation = ReplicaRequest { view, store_key, action: ReplicaAction::Merge(record) };
+                let operation =
+                    ReplicaRequest { view, store_key, action: ReplicaAction::Merge { record, is_write: false } };
                 Effect::Peer { to: state.route.node(replica), call, operation }
             });
         }

@@ -122,7 +122,7 @@ impl Owners {
             }
             RoundRequest::Peer { operation, .. } => {
                 self.operations += 1;
-                let ReplicaAction::Merge(record) = &operation.action else {
+                let ReplicaAction::Merge { record, .. } = &operation.action else {
                     return RoundAnswer::Peer(read(&self.there, &operation));
                 };
                 merge(&mut self.there, operation.store_key, record);

@@ -128,11 +128,11 @@ impl Transfer {
                         let before = here.filter(|_| self.direction == Direction::Both);
                         let merge = before.map(|before| Merge { store_key, before, there: record.clone() });
                         moves.push(Move::Pull(merge));
-                        let operation = WriteOperation::Merge { view: self.view, store_key, record };
+                        let operation = WriteOperation::Merge { view: self.view, store_key, record, is_write: false };
                         asks.push(RoundRequest::LocalWrite { operation });
                     } else if !is_on(Bug::ExchangeOnlyPulls) {
                         moves.push(Move::Push);
-                        let operation = self.operation(store_key, ReplicaAction::Merge(record));
+                        let operation = self.operation(store_key, ReplicaAction::Merge { record, is_write: false });
                         asks.push(RoundRequest::Peer { to: self.peer, operation });
                     }
                 }
@@ -199,7 +199,7 @@ impl Transfer {
                     if record == merge.there || is_on(Bug::ExchangeOnlyPulls) {
                         continue;
                     }
-                    let operation = self.operation(merge.store_key, ReplicaAction::Merge(record));
+                    let operation = self.operation(merge.store_key, ReplicaAction::Merge { record, is_write: false });
                     asks.push(RoundRequest::Peer { to: self.peer, operation });
                 }
                 RoundAnswer::Peer(ReplicaReply::Corrupt) => report.corrupt.push(merge.store_key),

@@ -74,7 +74,7 @@ impl Feed {
                 }
             }
         };
-        let is_end = !is_scanned && next.positions.iter().zip(&page.end).all(|(at, end)| at.index >= end.index);
+        let is_end = !is_scanned && next.positions == page.end;
         if bug::is_on(Bug::FeedCursorBeforeDelivery) {
             self.output.push_back(Output::Cursor(node, next.clone()));
         }
@@ -172,7 +172,7 @@ impl Feed {
                 if !keys.is_empty() {
                     let get = |key: &Key| Operation {
                         address: key.address.clone(),
-                        consistency: consistency.in_bucket(&key.address.bucket, &self.layout),
+                        consistency,
                         action: Action::Get { without_values: false },
                     };
                     (self.calls, self.last_reader, room) = (self.calls + 1, Some(node), room - 1);
@@ -190,6 +190,7 @@ impl Feed {
     fn consistency(&self) -> Consistency {
         let mistakes = [(Bug::FeedDeliversLocalRecord, Level::One), (Bug::FeedReadNotAtomic, Level::Quorum)];
         let level = mistakes.into_iter().find(|(bug, _)| bug::is_on(*bug)).map(|(_, level)| level);
+        let level = level.filter(|_| !self.layout.is_strong(&self.options.bucket));
         if level.is_some() { Consistency { level, ..Consistency::default() } } else { Consistency::ATOMIC }
     }
 

@@ -21,14 +21,20 @@ const IDLE_MS: u64 = 10_000;
 /// How long a pass waits for a page that it does not need. Skipping a node repeats events after the next resume.
 pub(super) const PATIENCE_MS: u64 = 1_000;
 
+/// How long a pass waits for an owner that could fill a gap: longer than a restart takes.
+const GAP_WAIT_MS: u64 = 60_000;
+
 impl Feed {
     /// Takes the configurations of a new layout, and abandons the pass.
     pub(super) fn enter_layout(&mut self) {
         let partitions = self.options.segment.partitions(self.layout.partition_bits);
         self.current = partitions.map(|partition| configuration(&self.layout, partition)).collect();
+        let rule = self.layout.bucket(&self.options.bucket).conflict_rule as u8;
         if self.is_anchoring {
-            (self.head.epoch, self.pass_ended) = (self.layout.epoch, None);
+            (self.head.epoch, self.head.rule, self.pass_ended) = (self.layout.epoch, rule, None);
             self.sources.clear();
+        } else if rule != self.head.rule && self.layout.epoch >= self.head.epoch {
+            return self.reset();
         }
         if !(self.is_passing && bug::is_on(Bug::FeedEpochAtPassEnd)) {
             let has_none = self.head.epoch == self.layout.epoch || bug::is_on(Bug::FeedIgnoresEarlierOwners);
@@ -75,17 +81,21 @@ impl Feed {
     }
 
     /// Ends the pass if enough logs were read, or resets the feed if there will never be enough.
-    pub(super) fn judge_pass(&mut self, now: Tick) {
+    pub(super) fn judge_pass(&mut self, now: Tick, elapsed_ms: u64) {
         let gaps = self.nodes(|node, source| {
             source.gap() > 0 && self.configurations().any(|set| set.epoch <= source.gap() && set.owners.contains(&node))
         });
         let intact = self.nodes(|node, _| !gaps.contains(&node));
         // An owner that is down could fill a gap, but it may never return.
-        let up = self.nodes(|_, source| !source.is_down());
+        let up = self.nodes(|_, source| source.failures == 0);
         let usable = &up & &intact;
         let is_lost = |set| !has_majority(set, if has_majority(set, &up) { &usable } else { &intact });
         if !gaps.is_empty() && self.current.iter().any(is_lost) {
-            return self.reset();
+            let waited_ms = self.head.waited_ms.saturating_add(elapsed_ms);
+            if waited_ms >= GAP_WAIT_MS || !self.current.iter().all(|set| has_majority(set, &intact)) {
+                return self.reset();
+            }
+            self.token.iter_mut().chain([&mut self.head]).for_each(|token| token.waited_ms = waited_ms);
         }
         let is_late =
             |source: &Source| source.fetch.is_some_and(|fetch| !fetch.is_held && now.since(fetch.sent) >= PATIENCE_MS);
@@ -152,6 +162,7 @@ impl Feed {
         self.is_wanted &= self.is_anchoring;
         self.has_unread_pass = !self.is_anchoring;
         self.head.is_syncing &= self.is_anchoring;
+        self.head.waited_ms = 0;
         (self.is_anchoring, self.is_passing, self.pass_ended) = (false, false, Some(now));
         self.follow_owners();
         let mut token = self.head.clone();

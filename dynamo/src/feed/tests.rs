@@ -11,7 +11,7 @@ use super::{
 use crate::{
     bug::{Bug, assert_noticed},
     ident::StoreKey,
-    layout::{Layout, Level, NodeIndex, round_robin::one_partition, spans::Span},
+    layout::{BucketProperties, ConflictRule, Layout, Level, NodeIndex, round_robin::one_partition, spans::Span},
     operation::{Operation, Outcome, Receipt, Reply, Sibling},
     ring::Ring,
     segment::Segment,
@@ -249,10 +249,7 @@ fn a_pass_waits_for_a_majority_of_intact_logs_and_resets_only_if_there_is_none()
             world.write(&[trimmed, down], 0, version);
             world.trim(&[trimmed]);
             world.nodes[down].is_down = true;
-            for _ in 0..80 {
-                world.step();
-                assert_eq!(world.feed.next_event(), None);
-            }
+            assert_eq!([world.consume(), world.consume()], [None, None]);
             world.resume();
             world.nodes[down].is_down = false;
             world.assert_mirror(&[(0, version)], 0);
@@ -263,6 +260,10 @@ fn a_pass_waits_for_a_majority_of_intact_logs_and_resets_only_if_there_is_none()
         world.write(&[0, 1], 0, 5);
         world.trim(&[0]);
         world.nodes[1].is_down = true;
+        for _ in 0..3 {
+            assert_eq!(world.consume(), None);
+            world.resume();
+        }
         world.assert_mirror(&[(0, 5)], 2);
     });
 }
@@ -343,4 +344,23 @@ fn damaged_and_foreign_tokens_are_refused() {
     assert_eq!(refusal(Options { bucket: "c".into(), ..options() }, 1), TokenError::OtherBucket);
     let segment = Segment::new(0, 2).unwrap();
     assert_eq!(refusal(Options { segment, ..options() }, 1), TokenError::OtherSegment(Segment::WHOLE));
+}
+
+#[test]
+fn another_conflict_rule_resets_the_feed_once() {
+    let mut world = World::new();
+    let (before, stale) = (world.feed.token().unwrap().clone(), Arc::clone(world.ring.newest()));
+    let mut layout = one_partition(2, Some(world.ring.newest()), &[0, 1, 2], &[], Span::stable(1));
+    let lww = BucketProperties { conflict_rule: ConflictRule::LastWriterWins, ..BucketProperties::default() };
+    layout.buckets.insert("b".into(), lww);
+    world.ring.push(Arc::new(layout)).unwrap();
+    for _ in 0..2 {
+        world.feed.set_layout(Arc::clone(world.ring.newest()));
+        world.assert_mirror(&[(0, 1)], 1);
+        world.calls.clear();
+        world.feed =
+            Feed::new(options(), Start::Token(world.feed.token().unwrap().clone()), Arc::clone(&stale)).unwrap();
+    }
+    world.restart(Start::Token(before));
+    world.assert_mirror(&[(0, 1)], 2);
 }

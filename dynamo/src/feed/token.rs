@@ -1,8 +1,8 @@
 //! The state from which another consumer can continue a feed.
 //!
 //! Format, integers big-endian: `"F1" | cluster u128 | generation u64 | bucket u64 | segment u32 u32 | epoch u64 |
-//! takeovers u64 | is_stable u8 | is_syncing u8 | cursors | xxh3-64 of all before it`. A cursor is `node u128 |
-//! gap u64 | shards u16 | (index u64, run u64)… | is_scanning u8 | store key if so`.
+//! takeovers u64 | waited_ms u64 | rule u8 | is_stable u8 | is_syncing u8 | cursors | xxh3-64 of all before it`. A
+//! cursor is `node u128 | gap u64 | shards u16 | (index u64, run u64)… | is_scanning u8 | store key if so`.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 use core::fmt;
@@ -30,6 +30,10 @@ pub struct Token {
     pub epoch: u64,
     /// See [`Page::takeovers`](super::log::Page::takeovers).
     pub(super) takeovers: u64,
+    /// How long the feed has waited for an owner that could fill a gap. Brief visits, as over HTTP, add up.
+    pub waited_ms: u64,
+    /// The bucket's conflict rule. Another one changes what reads return, without any entry.
+    pub(super) rule: u8,
     /// Whether all owners of `epoch` had received their partitions.
     pub(super) is_stable: bool,
     /// Between a reset and the end of its scan.
@@ -62,7 +66,19 @@ impl Token {
         let Layout { cluster, generation, epoch, .. } = *layout;
         let (bucket, segment) = (xxh3_64(options.bucket.as_bytes()), options.segment);
         let cursors = BTreeMap::new();
-        Self { cluster, generation, bucket, segment, epoch, takeovers: 0, is_stable: false, is_syncing, cursors }
+        Self {
+            cluster,
+            generation,
+            bucket,
+            segment,
+            epoch,
+            takeovers: 0,
+            waited_ms: 0,
+            rule: 0,
+            is_stable: false,
+            is_syncing,
+            cursors,
+        }
     }
 
     pub(super) fn check_same_feed(&self, own: &Self) -> Result<(), TokenError> {
@@ -93,7 +109,8 @@ impl Token {
         bytes.put_u32(self.segment.total());
         bytes.put_u64(self.epoch);
         bytes.put_u64(self.takeovers);
-        bytes.extend([u8::from(self.is_stable), u8::from(self.is_syncing)]);
+        bytes.put_u64(self.waited_ms);
+        bytes.extend([self.rule, u8::from(self.is_stable), u8::from(self.is_syncing)]);
         for (node, cursor) in &self.cursors {
             bytes.put_u128(node.0);
             bytes.put_u64(cursor.gap);
@@ -119,6 +136,8 @@ impl Token {
             segment: Segment::new(bytes.try_get_u32().ok()?, bytes.try_get_u32().ok()?).ok()?,
             epoch: bytes.try_get_u64().ok()?,
             takeovers: bytes.try_get_u64().ok()?,
+            waited_ms: bytes.try_get_u64().ok()?,
+            rule: bytes.try_get_u8().ok()?,
             is_stable: bytes.try_get_u8().ok()? != 0,
             is_syncing: bytes.try_get_u8().ok()? != 0,
             cursors: BTreeMap::new(),

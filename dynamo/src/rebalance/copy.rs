@@ -151,7 +151,12 @@ impl CopyStep {
             return self.end(row.view);
         }
         let merge = |(store_key, record): &(StoreKey, Bytes)| {
-            let operation = WriteOperation::Merge { view: row.view, store_key: *store_key, record: record.clone() };
+            let operation = WriteOperation::Merge {
+                view: row.view,
+                store_key: *store_key,
+                record: record.clone(),
+                is_write: false,
+            };
             RoundRequest::LocalWrite { operation }
         };
         let mut asks: Vec<RoundRequest> = merging.iter().map(merge).collect();

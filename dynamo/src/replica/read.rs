@@ -28,7 +28,7 @@ pub fn answer_read(operation: &ReplicaRequest, record: Option<&Bytes>, row: Opti
     match operation.action {
         ReplicaAction::Read => ReplicaReply::Record(record.clone()),
         ReplicaAction::Digest => ReplicaReply::Digest(digest),
-        ReplicaAction::Merge(_) | ReplicaAction::Vote(_) | ReplicaAction::ReadHint | ReplicaAction::Hint { .. } => {
+        ReplicaAction::Merge { .. } | ReplicaAction::Vote(_) | ReplicaAction::ReadHint | ReplicaAction::Hint { .. } => {
             let message = "a write or hint was handled as a record read; nothing was done. Please report this bug";
             ReplicaReply::Failed(Failure::new(ErrorCode::Internal, message))
         }

@@ -22,8 +22,7 @@ use crate::{
     version::{CausalContext, Dot, Object},
 };
 
-/// A copy that is older when it arrives was stored by others in time: this node catches up. No client waits for a write
-/// as long as that.
+/// Older repairs are not logged, or they would flood the log. The owners that acknowledged the write have logged it.
 pub const LATE_MS: u64 = 60_000;
 
 /// What a write costs in the log besides its record.
@@ -123,8 +122,8 @@ impl LoggedWrite {
             (WriteOperation::Mint { address, .. }, ReplicaReply::Minted(minted)) => {
                 writes.push(Self::minted(address.store_key, minted));
             }
-            (WriteOperation::Merge { store_key, record, .. }, ReplicaReply::Stored) => {
-                Self::received(*store_key, record, true).split(report, writes);
+            (WriteOperation::Merge { store_key, record, is_write, .. }, ReplicaReply::Stored) => {
+                Self::received(*store_key, record, !is_write).split(report, writes);
             }
             // At any age, because regions can be apart for long.
             (WriteOperation::Import { store_key, .. }, ReplicaReply::Record(merged)) => {

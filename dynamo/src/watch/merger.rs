@@ -54,7 +54,7 @@ const EPOCHS_TO_VANISH: u64 = 4;
 /// The majority assumed for layouts that a watch has not seen, if a node knows that they had several replicas.
 const UNSEEN_MAJORITY: usize = 2;
 
-/// With clocks further apart, a replica may take a new write for a repair, so that only its coordinator logs it.
+/// With clocks further apart, nodes before release 0.3.0 may take a new write for a repair, and not log it.
 const SKEW_MS_MAX: i64 = LATE_MS as i64 / 2;
 
 #[derive(Debug)]

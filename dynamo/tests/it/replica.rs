@@ -41,7 +41,9 @@ fn stamped(address: &Address, clock: u64) -> Bytes {
 
 fn under(view: View, operation: WriteOperation) -> WriteOperation {
     match operation {
-        WriteOperation::Merge { store_key, record, .. } => WriteOperation::Merge { view, store_key, record },
+        WriteOperation::Merge { store_key, record, .. } => {
+            WriteOperation::Merge { view, store_key, record, is_write: false }
+        }
         WriteOperation::Import { store_key, record, .. } => WriteOperation::Import { view, store_key, record },
         WriteOperation::Vote { store_key, record, .. } => WriteOperation::Vote { view, store_key, record },
         WriteOperation::Mint { address, write, .. } => WriteOperation::Mint { view, address, write },

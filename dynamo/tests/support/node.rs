@@ -208,7 +208,7 @@ pub(crate) fn named(operation: WriteOperation, sequence: u64) -> WriteOperation 
 }
 
 pub(crate) fn merge(address: &Address, record: &Bytes) -> WriteOperation {
-    WriteOperation::Merge { view: view(address), store_key: address.store_key, record: record.clone() }
+    WriteOperation::Merge { view: view(address), store_key: address.store_key, record: record.clone(), is_write: false }
 }
 
 /// The values an object shows, in order.

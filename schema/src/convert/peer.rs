@@ -43,7 +43,7 @@ pub fn decode_peer_operations(
         action: match action {
             DraftAction::Read => ReplicaAction::Read,
             DraftAction::Digest => ReplicaAction::Digest,
-            DraftAction::Merge(record) => ReplicaAction::Merge(bytes.slice(record)),
+            DraftAction::Merge(record, is_write) => ReplicaAction::Merge { record: bytes.slice(record), is_write },
             DraftAction::Vote(record) => ReplicaAction::Vote(bytes.slice(record)),
             DraftAction::ReadHint => ReplicaAction::ReadHint,
             DraftAction::Hint(target, record) => ReplicaAction::Hint { target, record: bytes.slice(record) },
@@ -95,7 +95,10 @@ pub fn encode_peer_operations<'a>(
         match &operation.action {
             ReplicaAction::Read => wire.set_read(()),
             ReplicaAction::Digest => wire.set_digest(()),
-            ReplicaAction::Merge(record) => wire.set_merge(record),
+            ReplicaAction::Merge { record, is_write } => {
+                wire.set_is_write(*is_write);
+                wire.set_merge(record);
+            }
             ReplicaAction::Vote(record) => wire.set_vote(record),
             ReplicaAction::ReadHint => wire.set_read_hint(()),
             ReplicaAction::Hint { target, record } => {
@@ -159,7 +162,7 @@ pub fn peer_operation_bytes(operation: &ReplicaRequest) -> usize {
     OPERATION_BYTES
         + match &operation.action {
             ReplicaAction::Read | ReplicaAction::Digest | ReplicaAction::ReadHint => 0,
-            ReplicaAction::Merge(record) | ReplicaAction::Vote(record) | ReplicaAction::Hint { record, .. } => {
+            ReplicaAction::Merge { record, .. } | ReplicaAction::Vote(record) | ReplicaAction::Hint { record, .. } => {
                 record.len()
             }
         }
@@ -168,7 +171,7 @@ pub fn peer_operation_bytes(operation: &ReplicaRequest) -> usize {
 enum DraftAction {
     Read,
     Digest,
-    Merge(Span),
+    Merge(Span, bool),
     Vote(Span),
     ReadHint,
     Hint(NodeId, Span),
@@ -191,7 +194,7 @@ fn peer_operation(
         Ok(wire::peer_operation::Digest(())) => DraftAction::Digest,
         Ok(wire::peer_operation::Merge(record)) => {
             let record = record.map_err(|error| malformed("merge", error))?;
-            DraftAction::Merge(gather_record(gather, "merge", record, record_bytes_max)?)
+            DraftAction::Merge(gather_record(gather, "merge", record, record_bytes_max)?, operation.get_is_write())
         }
         Ok(wire::peer_operation::Vote(record)) => {
             let record = record.map_err(|error| malformed("vote", error))?;

@@ -199,7 +199,7 @@ fn peer_operation() -> impl Strategy<Value = ReplicaRequest> {
     let action = prop_oneof![
         Just(ReplicaAction::Read),
         Just(ReplicaAction::Digest),
-        bytes(1..300).prop_map(ReplicaAction::Merge),
+        (bytes(1..300), any::<bool>()).prop_map(|(record, is_write)| ReplicaAction::Merge { record, is_write }),
         bytes(1..300).prop_map(ReplicaAction::Vote),
         Just(ReplicaAction::ReadHint),
         hint.prop_map(|(target, record)| ReplicaAction::Hint { target: NodeId(target), record }),

@@ -38,6 +38,9 @@ const BATCH_BYTES: usize = 256 << 10;
 /// How long nodes must refuse a running feed before it fails. A node that has just started may have old settings.
 const REFUSED_MAX: Duration = Duration::from_secs(2);
 
+/// How often an empty batch renews the token while its [`Token::waited_ms`] grows.
+const WAIT_REPORT_MS: u64 = 100;
+
 /// How often an idle feed looks at the client's layout.
 const LAYOUT_POLL: Duration = Duration::from_secs(1);
 
@@ -112,6 +115,7 @@ impl Task {
     async fn run(mut self, sender: &Sender) -> Result<(), Error> {
         let timeout = self.plan.bucket.defaults().timeout;
         let (mut has_started, mut is_asked, mut problem, mut refused_since) = (false, false, None::<Error>, None);
+        let mut told_ms = 0;
         loop {
             let (layout, rules) = self.plan.bucket.handle().shared.layout_and_rules();
             if rules.refuses_quorum {
@@ -120,10 +124,14 @@ impl Task {
             self.feed.set_layout(Arc::clone(&layout));
             self.begin_calls();
             let events = if is_asked { self.take_events(&layout)? } else { Vec::new() };
-            if !events.is_empty() || !has_started && self.feed.has_started() {
+            let waited_ms = self.feed.token().map_or(0, |token| token.waited_ms);
+            if !events.is_empty()
+                || is_asked && waited_ms.abs_diff(told_ms) >= WAIT_REPORT_MS
+                || !has_started && self.feed.has_started()
+            {
                 let token = self.feed.token().map(|token| URL_SAFE_NO_PAD.encode(token.encode())).unwrap_or_default();
                 sender.send(Ok(Batch { events: events.into_iter(), token })).await.map_err(|_| Error::closed())?;
-                (has_started, is_asked) = (true, false);
+                (has_started, is_asked, told_ms) = (true, false, waited_ms);
             } else if is_asked && self.feed.has_event() {
                 continue;
             }

@@ -7,7 +7,7 @@ use axum::{
     Extension,
     body::Body,
     extract::State,
-    http::{HeaderMap, Response, StatusCode, Uri},
+    http::{HeaderMap, Response, StatusCode, Uri, Version},
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
@@ -32,6 +32,10 @@ use admin::{
 /// How long a request waits for changes, unless it says so. Proxies break connections that are silent for longer.
 const WAIT: Duration = Duration::from_secs(30);
 const WAIT_MAX: Duration = Duration::from_secs(3_600);
+
+/// The longest feed tokens that leave 4 KiB for the rest of a URL, or of the headers of HTTP/2.
+const TOKEN_BYTES_MAX: usize = 60 << 10;
+const HTTP2_TOKEN_BYTES_MAX: usize = 12 << 10;
 
 /// What is left to do for a request.
 struct Watching {
@@ -72,6 +76,7 @@ pub(super) async fn feed(
     State(gateway): State<Arc<Gateway>>,
     Extension(origin): Extension<Arc<Origin>>,
     uri: Uri,
+    version: Version,
     headers: HeaderMap,
 ) -> Result<Response<Body>, Problem> {
     let Parameters { since, existing, follow, timeout, segment, .. } =
@@ -93,6 +98,9 @@ pub(super) async fn feed(
             Ok(events) => events,
             Err(error) => return Some((error_line(&Problem::of(&error)), None)),
         };
+        if let Err(problem) = check_token_size(feed.token().len(), version) {
+            return Some((error_line(&problem), None));
+        }
         let lines = feed_lines(&events, &feed.token());
         Some(match events.last() {
             Some(last) if follow || *last != FeedEvent::CaughtUp => (lines, Some((feed, stopped, session))),
@@ -100,6 +108,18 @@ pub(super) async fn feed(
         })
     });
     Ok(lines_response(Body::from_stream(chunks.map(|lines| Ok::<_, Infallible>(Bytes::from(lines))))))
+}
+
+/// Refuses to hand out a token that the caller could not send back.
+fn check_token_size(bytes: usize, version: Version) -> Result<(), Problem> {
+    if bytes <= if version == Version::HTTP_2 { HTTP2_TOKEN_BYTES_MAX } else { TOKEN_BYTES_MAX } {
+        return Ok(());
+    }
+    Err(Problem::invalid(format!(
+        "the feed reads so many nodes that its token has {bytes} bytes, but a request can carry {TOKEN_BYTES_MAX} with \
+         HTTP/1.1 and {HTTP2_TOKEN_BYTES_MAX} with HTTP/2. Divide the bucket into more parts with `segment`, or continue \
+         from your last token with a client library"
+    )))
 }
 
 fn refusal(error: Error) -> Problem {
@@ -137,4 +157,18 @@ fn lines(watching: Watching) -> impl Stream<Item = String> + Send {
             None => Some((format!("{}\n", json!({"next": token})), None)),
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{TOKEN_BYTES_MAX, Uri, Version, check_token_size};
+
+    #[test]
+    fn a_feed_token_fits_in_a_request_or_is_refused_with_advice() {
+        let url = format!("/v1/buckets/{}/feed?since={}", "b".repeat(255), "t".repeat(TOKEN_BYTES_MAX));
+        assert!(url.parse::<Uri>().is_ok() && check_token_size(TOKEN_BYTES_MAX, Version::HTTP_11).is_ok());
+        for (bytes, version) in [(64 << 10, Version::HTTP_11), (16 << 10, Version::HTTP_2)] {
+            assert!(check_token_size(bytes, version).is_err_and(|problem| problem.message().contains("`segment`")));
+        }
+    }
 }

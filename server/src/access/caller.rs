@@ -203,16 +203,26 @@ impl Caller {
     /// Refuses a page of keys or changes of a bucket, or of all, if the caller may not read them. Limits do not refuse it: a scan
     /// would miss keys, and a watch changes.
     pub(crate) fn admit_page(&self, bucket: Option<&str>) -> Result<(), Failure> {
-        self.check_page(bucket)?;
+        self.admit_feed(bucket)?;
+        bucket.map_or(Ok(()), |bucket| self.access.membership.check_listable(bucket))
+    }
+
+    /// The same for a page of a feed. It has only keys, so a secondary region can serve it for a strong bucket too.
+    pub(crate) fn admit_feed(&self, bucket: Option<&str>) -> Result<(), Failure> {
+        self.check_feed(bucket)?;
         self.registration.client().count(1, 0);
         Ok(())
     }
 
     /// Whether the caller may read what is stored under a name, or under all.
     pub(crate) fn check_page(&self, bucket: Option<&str>) -> Result<(), Failure> {
-        self.access.membership.check_open()?;
-        self.check(Role::Read, bucket.map_or("*", bucket_of_str))?;
+        self.check_feed(bucket)?;
         bucket.map_or(Ok(()), |bucket| self.access.membership.check_listable(bucket))
+    }
+
+    pub(crate) fn check_feed(&self, bucket: Option<&str>) -> Result<(), Failure> {
+        self.access.membership.check_open()?;
+        self.check(Role::Read, bucket.map_or("*", bucket_of_str))
     }
 
     /// Counts the bytes of the values that the caller receives, with their stored bucket names if they count for limits.

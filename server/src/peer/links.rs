@@ -596,7 +596,7 @@ impl CallKind {
     fn of(action: &ReplicaAction, urgency: Urgency) -> Self {
         match action {
             ReplicaAction::Read | ReplicaAction::Digest | ReplicaAction::ReadHint => Self::Read,
-            ReplicaAction::Merge(_) | ReplicaAction::Vote(_) | ReplicaAction::Hint { .. } => match urgency {
+            ReplicaAction::Merge { .. } | ReplicaAction::Vote(_) | ReplicaAction::Hint { .. } => match urgency {
                 Urgency::Single => Self::SingleWrite,
                 Urgency::Awaited | Urgency::Repair => Self::Write,
             },
@@ -659,7 +659,7 @@ mod tests {
 
     #[test]
     fn single_writes_leave_in_calls_of_their_own() {
-        let write = ReplicaAction::Merge(Bytes::new());
+        let write = ReplicaAction::Merge { record: Bytes::new(), is_write: false };
         let kinds = [Urgency::Single, Urgency::Awaited, Urgency::Repair].map(|urgency| CallKind::of(&write, urgency));
         assert_eq!(kinds, [CallKind::SingleWrite, CallKind::Write, CallKind::Write]);
         assert_eq!(CallKind::of(&ReplicaAction::Read, Urgency::Single), CallKind::Read);

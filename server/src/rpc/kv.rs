@@ -135,10 +135,10 @@ impl Kv {
     async fn feed_page(&self, asked: Request) -> Result<Page, Failure> {
         let (driver, caller) = (&self.intake.driver, self.intake.caller.as_ref());
         let bucket = Some(asked.bucket.clone()).filter(|name| name != ALL_BUCKETS);
-        caller.map_or(Ok(()), |caller| caller.admit_page(bucket.as_deref()))?;
+        caller.map_or(Ok(()), |caller| caller.admit_feed(bucket.as_deref()))?;
         driver.node.membership.check_enabled(Feature::StorageOptions)?;
         let page = feed::next_page(&driver.node, asked).await?;
-        caller.map_or(Ok(()), |caller| caller.check_page(bucket.as_deref()))?;
+        caller.map_or(Ok(()), |caller| caller.check_feed(bucket.as_deref()))?;
         driver.counters.feed_entries.add(page.entries.len() as u64);
         driver.counters.feed_gaps.add(page.gap.is_some().into());
         Ok(page)

@@ -133,14 +133,14 @@ impl ReplicaRequests {
         for (ticket, operation) in operations {
             match operation {
                 ReplicaRequest {
-                    action: ReplicaAction::Merge(_) | ReplicaAction::Vote(_) | ReplicaAction::Hint { .. },
+                    action: ReplicaAction::Merge { .. } | ReplicaAction::Vote(_) | ReplicaAction::Hint { .. },
                     ..
                 } if !may_write => {
                     self.node.reaping.progress().totals.refused_writes += 1;
                     waiting.put(ticket, ReplicaReply::Failed(reap::refusal()));
                 }
-                ReplicaRequest { view, store_key, action: ReplicaAction::Merge(record) } => {
-                    submit(ticket, WriteOperation::Merge { view, store_key, record });
+                ReplicaRequest { view, store_key, action: ReplicaAction::Merge { record, is_write } } => {
+                    submit(ticket, WriteOperation::Merge { view, store_key, record, is_write });
                 }
                 ReplicaRequest { view, store_key, action: ReplicaAction::Vote(record) } => {
                     submit(ticket, WriteOperation::Vote { view, store_key, record });

@@ -171,7 +171,7 @@ impl<'s> Worker<'s> {
     fn merge(&self, keys: &[u64]) -> usize {
         self.write(keys.iter().map(|key| {
             let (address, record) = self.record(*key);
-            WriteOperation::Merge { view: view(&address), store_key: address.store_key, record }
+            WriteOperation::Merge { view: view(&address), store_key: address.store_key, record, is_write: false }
         }))
     }
 

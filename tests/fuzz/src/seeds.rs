@@ -167,7 +167,7 @@ pub fn structs() -> Seeds {
                 let operation = |action| ReplicaRequest { view, store_key, action };
                 let operations = [
                     operation(ReplicaAction::Read),
-                    operation(ReplicaAction::Merge(record.clone())),
+                    operation(ReplicaAction::Merge { record: record.clone(), is_write: false }),
                     operation(ReplicaAction::Hint { target: NodeId(7), record }),
                 ];
                 convert::encode_peer_operations(wire.init_operations(3), &operations);

@@ -121,9 +121,6 @@ exemptions! {
     WatchMinorityWrite: Choice,
         reason: "A watch would have to read every changed key atomically, as the feed does.",
         manual: "A watch can miss a write that no majority acknowledged, or deliver one that is lost later.";
-    WatchLateCopy: Gap,
-        reason: "Replicas tell new writes from repairs by their clocks, and a token does not record skew.",
-        manual: "A watch can miss a write that is a minute old by a replica's clock when it arrives there.";
     WatchOverwrittenImport: Choice,
         reason: "Regions exchange records, not logs.",
         manual: "A write from another region produces no event if it is overwritten on the way.";

@@ -70,7 +70,10 @@ impl Owners {
                     Input::LocalRead { call, result: self.serve(me, operation.action) }
                 }
                 Effect::LocalWrite { call: Some(call), operation: WriteOperation::Merge { record, .. } } => {
-                    Input::LocalWrite { call, outcome: self.serve(me, ReplicaAction::Merge(record)) }
+                    Input::LocalWrite {
+                        call,
+                        outcome: self.serve(me, ReplicaAction::Merge { record, is_write: false }),
+                    }
                 }
                 Effect::LocalWrite { call: Some(call), operation: WriteOperation::Mint { write, .. } } => {
                     Input::LocalWrite { call, outcome: self.mint(me, write) }
@@ -94,7 +97,7 @@ impl Owners {
     fn serve(&mut self, node: usize, action: ReplicaAction) -> ReplicaReply {
         let object = &mut self.nodes[node].2;
         match action {
-            ReplicaAction::Merge(record) => {
+            ReplicaAction::Merge { record, .. } => {
                 object.merge(&record::decode_of(&address(), &record).unwrap());
                 ReplicaReply::Stored
             }

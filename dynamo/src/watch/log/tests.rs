@@ -8,9 +8,10 @@ use super::{EMPTY_BUCKETS_MAX, LATE_MS, LoggedWrite, READ_MAX, ReadFrom, WriteLo
 use crate::{
     hlc,
     ident::OpId,
+    layout::View,
     operation::Address,
     record,
-    replica::{MergeReport, Minted},
+    replica::{MergeReport, Minted, ReplicaReply, WriteOperation},
     version::{Actor, Content, Dot, Object, Version},
 };
 
@@ -96,7 +97,17 @@ fn a_log_after_a_crash_begins_with_a_gap() {
 fn a_copy_with_which_a_node_catches_up_is_no_news() {
     let copy = write("b", "k");
     assert!(copy.is_news(NOW_MS + LATE_MS) && !copy.is_news(NOW_MS + LATE_MS + 1));
-    assert!(LoggedWrite { is_copy: false, ..copy }.is_news(NOW_MS + LATE_MS + 1));
+}
+
+#[test]
+fn a_write_that_reaches_a_replica_late_is_logged_and_a_repair_is_not() {
+    for is_write in [true, false] {
+        let (LoggedWrite { store_key, record, .. }, mut writes) = (write("b", "k"), Vec::new());
+        let view = View { bits: 0, prefix: 0, lo: 1, hi: 1 };
+        let merge = WriteOperation::Merge { view, store_key, record, is_write };
+        LoggedWrite::of_record(&merge, &ReplicaReply::Stored, &MergeReport::default(), &mut writes);
+        assert_eq!(writes[0].is_news(NOW_MS + LATE_MS + 1), is_write);
+    }
 }
 
 #[test]

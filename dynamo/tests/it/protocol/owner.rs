@@ -103,7 +103,7 @@ impl Owner {
     pub(crate) fn merge(&mut self, register: &Register, view: View, known: Known) -> Option<Result<(), View>> {
         for write in (0..WRITES_MAX).filter(|write| known & 1 << write != 0) {
             let record = register.records[write].clone();
-            match self.apply(WriteOperation::Merge { view, store_key: register.key(), record }) {
+            match self.apply(WriteOperation::Merge { view, store_key: register.key(), record, is_write: false }) {
                 ReplicaReply::Stored => {}
                 ReplicaReply::Stale(mine) => return Some(Err(mine)),
                 _ => return None,

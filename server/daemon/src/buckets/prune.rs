@@ -51,7 +51,7 @@ impl BucketPages {
                 // The replica's view is newer than the layout's once a move has finished.
                 let status = store.partition_status(layout.partition_bits, partition);
                 let view = status.map_or_else(|| layout.view(partition), |status| status.view);
-                page.merges.push(WriteOperation::Merge { view, store_key: address.store_key, record });
+                page.merges.push(WriteOperation::Merge { view, store_key: address.store_key, record, is_write: false });
             }
             // An earlier call may have pruned the record here, and failed before it reached another region.
             if has_losers || has_regions {

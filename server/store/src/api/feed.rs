@@ -25,6 +25,9 @@ use crate::{
 /// A page ends after this many entries, however few are selected: a few milliseconds.
 const EXAMINED_MAX: usize = 4 * PAGE_ENTRIES_MAX as usize;
 
+/// The head of a log, and that of [`ALL_BUCKETS`] after the same commit, if that is another log and is enabled.
+type ShardHeads = (Head, Option<Head>);
+
 impl Store {
     /// Selects the logs to keep, by bucket or [`ALL_BUCKETS`]. Until the first call, the stored ones continue. They
     /// stay off until the directory has format 7, because older releases write without logging. Does not block.
@@ -55,7 +58,7 @@ impl Store {
     /// The entries and positions of a page. It includes every change that was acknowledged before the call.
     pub fn read_feed(&self, request: &Request) -> Result<Page, Failure> {
         let (name, heads) = self.feed_heads(&request.bucket)?;
-        let end: Vec<_> = heads.iter().map(|head| head.bounds.last).collect();
+        let end: Vec<_> = heads.iter().map(|(head, _)| head.bounds.last).collect();
         let mut after = request.after.clone();
         after.resize(end.len(), Default::default());
         // The logs of the other shards have nothing for this segment.
@@ -68,25 +71,37 @@ impl Store {
         let unread: Vec<_> = (first..=last).filter(|at| after[*at] != end[*at]).take(request.limit as usize).collect();
         let mut page = Page { next: after.clone(), end, ..Page::default() };
         for &at in &unread {
-            let (shard, head) = (self.shard(at), &heads[at]);
+            let (shard, (head, shared)) = (self.shard(at), &heads[at]);
             let (mut wanted, mut budget) = (request.limit as usize / unread.len(), EXAMINED_MAX / unread.len());
             let is_intact = shard.tables.view().map_err(ReadError::from).and_then(|view| {
-                head.read(&view, name.as_bytes(), after[at], |raw| {
-                    let is_of_bucket = name == request.bucket || bucket_of(raw.bucket) == request.bucket.as_bytes();
-                    if is_of_bucket && request.segment.contains_key(raw.bucket, raw.key) {
-                        let [bucket, key] = [raw.bucket, raw.key].map(Bytes::copy_from_slice);
-                        page.entries.push(Entry {
-                            bucket,
-                            key,
-                            digest: raw.digest,
-                            shard: shard.number,
-                            position: raw.position,
-                        });
-                        wanted -= 1;
-                    }
-                    (page.next[at], budget) = (raw.position, budget - 1);
-                    if wanted == 0 || budget == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-                })
+                let mut read = |head: &Head, name: &str| {
+                    head.read(&view, name.as_bytes(), after[at], |raw| {
+                        let is_of_bucket = name == request.bucket || bucket_of(raw.bucket) == request.bucket.as_bytes();
+                        if is_of_bucket && request.segment.contains_key(raw.bucket, raw.key) {
+                            let [bucket, key] = [raw.bucket, raw.key].map(Bytes::copy_from_slice);
+                            page.entries.push(Entry {
+                                bucket,
+                                key,
+                                digest: raw.digest,
+                                shard: shard.number,
+                                position: raw.position,
+                            });
+                            wanted -= 1;
+                        }
+                        (page.next[at], budget) = (raw.position, budget - 1);
+                        if wanted == 0 || budget == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+                    })
+                };
+                if read(head, name)? {
+                    return Ok(true);
+                }
+                // A reader from before the bucket had its own log finishes the shared one, and then changes over.
+                let Some(shared) = shared else { return Ok(false) };
+                let is_intact = after[at] == shared.bounds.last || read(shared, ALL_BUCKETS)?;
+                if page.next[at] == shared.bounds.last {
+                    page.next[at] = head.bounds.last;
+                }
+                Ok(is_intact)
             });
             match is_intact {
                 Ok(true) => {}
@@ -110,7 +125,7 @@ impl Store {
     }
 
     /// The name of the log that has a bucket's changes, and its head in each shard.
-    fn feed_heads<'n>(&self, bucket: &'n str) -> Result<(&'n str, Vec<Head>), Failure> {
+    fn feed_heads<'n>(&self, bucket: &'n str) -> Result<(&'n str, Vec<ShardHeads>), Failure> {
         let is_wanted = |name: &&str| self.shard(0).feed_logs.retentions_ms().contains_key(*name);
         let Some(name) = [bucket, ALL_BUCKETS].into_iter().find(is_wanted) else {
             let message = format!(
@@ -119,8 +134,12 @@ impl Store {
             );
             return Err(Failure::with_message(ErrorCode::InvalidRequest, message));
         };
-        let heads = self.shards().map(|shard| shard.feed_logs.heads().get(name.as_bytes()).copied());
-        let heads: Option<Vec<Head>> = heads.map(|head| head.filter(|head| head.retention_ms > 0)).collect();
+        let heads = self.shards().map(|shard| {
+            let heads = shard.feed_logs.heads();
+            let enabled = |name: &str| heads.get(name.as_bytes()).copied().filter(|head| head.retention_ms > 0);
+            Some((enabled(name)?, enabled(ALL_BUCKETS).filter(|_| name != ALL_BUCKETS)))
+        });
+        let heads: Option<Vec<ShardHeads>> = heads.collect();
         let starting = Failure::new(ErrorCode::Unavailable, "this node has yet to start the change log; try again");
         Ok((name, heads.ok_or(Failure { retryable: true, ..starting })?))
     }

@@ -226,7 +226,7 @@ fn answer(operation: &ReplicaRequest, digest: u128, record: impl FnOnce() -> Loo
     match operation.action {
         ReplicaAction::Read => record(),
         ReplicaAction::Digest => Lookup::Digest(digest),
-        ReplicaAction::Merge(_) | ReplicaAction::Vote(_) | ReplicaAction::ReadHint | ReplicaAction::Hint { .. } => {
+        ReplicaAction::Merge { .. } | ReplicaAction::Vote(_) | ReplicaAction::ReadHint | ReplicaAction::Hint { .. } => {
             let message = "a write or hint was sent as a record read; nothing was done";
             Lookup::Failed(Failure::new(ErrorCode::Internal, message))
         }

@@ -415,7 +415,7 @@ mod tests {
             let version = Version { dot, op_id: OpId::NONE, clock: 0, expires: 0, content: content.clone() };
             object.put(&ReadContext::default(), version);
             let record = Bytes::from(record::encode(&address, &object));
-            WriteOperation::Merge { view, store_key: address.store_key, record }
+            WriteOperation::Merge { view, store_key: address.store_key, record, is_write: false }
         };
         let admitted = |operation: &WriteOperation| {
             [Pressure::Free, Pressure::Soft, Pressure::Hard].map(|pressure| is_admitted(pressure, operation))

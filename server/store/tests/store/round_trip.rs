@@ -57,7 +57,7 @@ fn foreign(key: &str, number: u64, content: Content) -> WriteOperation {
     let dot = Dot { actor: Actor(0xf000_0000_0000_0000 | number), seq: 1 };
     object.put(&ReadContext::default(), Version { dot, op_id: OpId::NONE, clock: 1, expires: 0, content });
     let record = Bytes::from(record::encode(&address, &object));
-    WriteOperation::Merge { view: view_of(&address.store_key), store_key: address.store_key, record }
+    WriteOperation::Merge { view: view_of(&address.store_key), store_key: address.store_key, record, is_write: false }
 }
 
 proptest! {
@@ -196,7 +196,7 @@ fn a_digest_is_the_records_checksum_and_a_merge_of_it_changes_nothing() {
     assert_eq!(store.snapshot().read(&digest), ReplicaReply::Digest(expected));
     assert_eq!(store.snapshot().read(&read_of("k")), ReplicaReply::Record(minted.record.clone()));
     let commits = store.status().shards[0].commits;
-    let merge = WriteOperation::Merge { view, store_key, record: minted.record };
+    let merge = WriteOperation::Merge { view, store_key, record: minted.record, is_write: false };
     assert_eq!(worker.one(merge), ReplicaReply::Stored);
     assert_eq!(store.status().shards[0].commits, commits, "what stands there already costs no flush");
 }

@@ -183,7 +183,7 @@ impl World {
 pub(super) fn is_read(action: &ReplicaAction) -> bool {
     match action {
         ReplicaAction::Read | ReplicaAction::Digest => true,
-        ReplicaAction::ReadHint | ReplicaAction::Merge(_) | ReplicaAction::Vote(_) | ReplicaAction::Hint { .. } => {
+        ReplicaAction::ReadHint | ReplicaAction::Merge { .. } | ReplicaAction::Vote(_) | ReplicaAction::Hint { .. } => {
             false
         }
     }

@@ -254,14 +254,16 @@ impl World {
 }
 
 pub(super) fn is_write(action: &ReplicaAction) -> bool {
-    matches!(action, ReplicaAction::Merge(_) | ReplicaAction::Vote(_) | ReplicaAction::Hint { .. })
+    matches!(action, ReplicaAction::Merge { .. } | ReplicaAction::Vote(_) | ReplicaAction::Hint { .. })
 }
 
 /// Flips a bit of the record in a message, if it carries one.
 fn damage(body: &mut Body, at: u64) -> bool {
     let record = match body {
         Body::Ask { operation, .. } => match &mut operation.action {
-            ReplicaAction::Merge(record) | ReplicaAction::Vote(record) | ReplicaAction::Hint { record, .. } => record,
+            ReplicaAction::Merge { record, .. } | ReplicaAction::Vote(record) | ReplicaAction::Hint { record, .. } => {
+                record
+            }
             ReplicaAction::Read | ReplicaAction::Digest | ReplicaAction::ReadHint => return false,
         },
         Body::Answer { result: PeerCallResult::Answered(ReplicaReply::Record(record)), .. } => record,

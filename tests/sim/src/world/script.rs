@@ -88,7 +88,11 @@ impl Simulation {
             for key in &keys {
                 let (address, view) = self.address_and_view(*node, *key);
                 let (store_key, record) = (address.store_key, self.record(*first, &address));
-                self.submit(*node, Origin::Here(None), WriteOperation::Merge { view, store_key, record });
+                self.submit(
+                    *node,
+                    Origin::Here(None),
+                    WriteOperation::Merge { view, store_key, record, is_write: false },
+                );
             }
         }
         self.pass(WRITE_MS);

@@ -82,8 +82,6 @@ pub(super) struct Logged {
     pub(super) dots: BTreeSet<Dot>,
     /// Whether it is a delete or expires.
     pub(super) is_removal: bool,
-    /// Whether a replica took it for a repair before it was acknowledged.
-    is_late: bool,
 }
 
 #[derive(Debug)]
@@ -202,8 +200,6 @@ impl World {
                 self.trace
                     .line(self.now_us, || format!("n{node} logs {}", outline(self.oracle.number(&version.0), &change)));
                 log.append(write, wall_ms);
-            } else if !watches.acknowledged.contains_key(&version) {
-                logged.is_late = true;
             }
         }
     }

@@ -132,9 +132,14 @@ fn draw(random: &mut Random, source: &mut [Simulated], disk: &Disk) -> WriteOper
             let mut damaged = record.to_vec();
             let at = random.index(damaged.len());
             damaged[at] ^= 1;
-            WriteOperation::Merge { view, store_key, record: Bytes::from(damaged) }
+            WriteOperation::Merge { view, store_key, record: Bytes::from(damaged), is_write: false }
         }
-        _ => WriteOperation::Merge { view, store_key, record: minted_elsewhere(random, source, &address, view) },
+        _ => WriteOperation::Merge {
+            view,
+            store_key,
+            record: minted_elsewhere(random, source, &address, view),
+            is_write: false,
+        },
     }
 }
 

@@ -94,7 +94,12 @@ impl Admin {
             if checked.replace(partition) != Some(partition) {
                 check_owner_of(&self.driver, epoch, &store_key)?;
             }
-            merges.push(WriteOperation::Merge { view: layout.settled_view(partition), store_key, record });
+            merges.push(WriteOperation::Merge {
+                view: layout.settled_view(partition),
+                store_key,
+                record,
+                is_write: false,
+            });
         }
         let moving =
             || Failure::new(ErrorCode::StaleView, "the partition is moving; wait for the ring change to finish");

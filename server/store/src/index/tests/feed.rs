@@ -106,6 +106,19 @@ fn the_log_of_all_buckets_serves_each_bucket_and_segment_across_shards() {
 }
 
 #[test]
+fn a_reader_changes_over_from_the_log_of_all_buckets_without_a_gap() {
+    let node = Fixture::new().logging(&[ALL_BUCKETS], DAY_MS);
+    node.put(keys("default", 0..1), 0);
+    let behind = node.end();
+    node.put(keys("default", 1..20).chain(keys("other", 100..120)), 0);
+    let (level, node) = (node.end(), node.logging(&[ALL_BUCKETS, "default"], DAY_MS));
+    assert_eq!(node.logged_after(&level), Some(Vec::new()));
+    node.put(keys("default", 20..30), 0);
+    assert_eq!(node.logged_after(&behind), Some((1..30).map(name).collect()));
+    assert_eq!(node.logging(&["default"], DAY_MS).logged_after(&behind), None);
+}
+
+#[test]
 fn a_log_that_was_off_for_a_write_has_a_gap() {
     let node = Fixture::new().logging(&["default"], DAY_MS);
     node.put(keys("default", 0..1), 0);

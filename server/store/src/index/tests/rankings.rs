@@ -39,7 +39,7 @@ impl Fixture {
         let (content, store_key) = (value(state.encode()), address.store_key);
         object.add(Version { dot, op_id: OpId::NONE, clock: self.now(), expires: self.expiry(ttl_ms), content });
         let record = record::encode(address, &object).into();
-        WriteOperation::Merge { view: view(store_key.id().prefix(BITS)), store_key, record }
+        WriteOperation::Merge { view: view(store_key.id().prefix(BITS)), store_key, record, is_write: false }
     }
 
     pub(super) fn is_pending(&self, query: &Query) -> bool {

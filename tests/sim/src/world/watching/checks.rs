@@ -153,9 +153,7 @@ impl World {
                 }
                 let mut importers = self.watches.importers.range((*version, 0)..=(*version, usize::MAX));
                 self.figures.sometimes.region_watched += u64::from(importers.next().is_some());
-                if !observed.delivered.contains(version)
-                    && !Exemption::WatchLateCopy.excuses(self.watches.logged[version].is_late)
-                {
+                if !observed.delivered.contains(version) {
                     let key = self.oracle.number(store_key);
                     self.oracle.broken(Invariant::I14, || {
                         format!("{name} misses key {key} at clock {clock}, and reports no gap")
