@@ -57,7 +57,7 @@ pub enum Presence {
     Present,
     /// The source has a key of this name, but of another type or without this element.
     Stale,
-    /// The source has no key of this name.
+    /// The source has no key of this name, or one that may not replace it.
     Absent,
 }
 
@@ -142,7 +142,10 @@ impl Lookups {
                         elements.push((at, None));
                         commands.push(command("ZSCORE", &[key, member]));
                     }
-                    _ => found[at] = Presence::Stale,
+                    // What a load refuses, such as a stream or an oversized hash, may have been converted by hand.
+                    ("hash" | "set", _, None) => found[at] = Presence::Absent,
+                    ("string" | "hash" | "set" | "list" | "zset", ..) => found[at] = Presence::Stale,
+                    _ => found[at] = Presence::Absent,
                 }
             }
             for ((at, index), reply) in elements.into_iter().zip(connection.pipeline(commands)?) {

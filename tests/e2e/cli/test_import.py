@@ -112,6 +112,9 @@ def test_repeated_loads_converge_on_the_source(kv, redis):
     expiring = {"t": (["b"], LATER * 1000), "z/b": (7, LATER * 1000)}
     assert content == {"h": {"n": 5}, f"l/{0:020}": "b", f"p/{0:020}": "x", "q": ["x"], "r/x": 1, "u": "x", **expiring}
     kv("load", f"{redis.url}/1", "--prune", code=2)
+    del kv.options[:2]
+    kv("load", redis.url, "--prune", code=2)
+    assert "--bucket" in kv.said
 
 
 def test_large_collections_are_read_in_pages(kv, redis):
@@ -131,6 +134,10 @@ def test_what_has_no_equivalent_is_named(kv, redis):
     assert all(name in kv.said for name in ("events:", "`half`", "`most`", "big:", "raw:", "huge:"))
     assert kv.content() == {"scores/whole": 2}
     kv("verify", redis.url, code=5)
+    for group in ("events", "big"):
+        kv("put", "by-hand", "1", "--group", group)
+    kv("load", redis.url, code=5)
+    assert kv.content() == {"scores/whole": 2, "events/by-hand": "1", "big/by-hand": "1"}
     redis("SAVE")
     kv("load", redis.folder / "dump.rdb", code=5)
     assert "--dbfilename" in kv.said

@@ -45,7 +45,7 @@ Records with the same key are written in file order, so the last one wins, with 
         and not just on one node, and loading a file twice changes nothing. --blind skips the read.
 
 From Redis or Valkey, strings, hashes, sets, lists and sorted sets become values, maps, sets, groups and rankings. \
-        Each replaces both the key and the group of its name. Run the command again to catch up. Keys that were \
+        Each can replace both the key and the group of its name. Run the command again to catch up. Keys that were \
         deleted in Redis remain, unless you add --prune. The password may be in REDISCLI_AUTH.
 
 --resume continues an interrupted load, repeating at most the last second of work.
@@ -87,7 +87,7 @@ pub struct Load {
     beside: bool,
 
     /// Also delete the bucket's keys and groups that Redis does not have, whoever wrote them. `kv verify` lists them.
-    #[arg(long, conflicts_with_all = ["blind", "dry_run"], help_heading = "Redis")]
+    #[arg(long, requires = "bucket", conflicts_with_all = ["blind", "dry_run"], help_heading = "Redis")]
     prune: bool,
 
     #[command(flatten)]
