@@ -67,16 +67,26 @@ def test_a_request_saves_only_its_own_changes_and_a_removal_wins(url, rule, load
 
     store, metadata = quorate.starlette.SessionStore(url(rule), conflict_rule=rule), {"__metadata__": {}}
 
-    def write(fields):
-        return store.write(key, json.dumps(fields | metadata).encode(), 600, 600)
+    def write(fields, session_id=key):
+        return store.write(session_id, json.dumps(fields | metadata).encode(), 600, 600)
 
     async def request():
         await write(loaded)
         await store.read(key, 600)
         await asyncio.create_task(write(meanwhile) if meanwhile else store.remove(key))
-        return json.loads(await store.read(await write(own), 600) or "null")
+        saved_twice = await write(own, await write(own))
+        return json.loads(await store.read(saved_twice, 600) or "null")
 
     assert asyncio.run(request()) == (expected and expected | metadata)
+
+
+def test_the_last_flash_of_a_permanent_flask_session_is_not_a_logout(url):
+    cache = quorate.cachelib.SessionCache(url("strong"))
+    cache.set("permanent", {"_permanent": True, "_flashes": 1})
+    loaded = cache.get("permanent")
+    cache.delete("permanent")
+    cache.set("permanent", loaded | {"user": 1})
+    assert cache.get("permanent") == {"_permanent": True, "user": 1}
 
 
 @pytest.mark.parametrize("rule", ["siblings", "last-writer-wins"])

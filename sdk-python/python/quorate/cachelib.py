@@ -186,9 +186,11 @@ class SessionCache(Cache):
         if stored in ([], [loaded]):
             return data
         before, own = self._fields(loaded), self._fields(data)
-        # Showing the last flashed message also deletes a session. That must not discard a login.
-        if LOGGED_OUT in stored and not (before.keys() == {"_flashes"} and own.keys() - before.keys()):
-            raise LoggedOut
+        if LOGGED_OUT in stored:
+            # Showing the last flashed message also deletes a session. That must not discard a login.
+            if before.keys() - {"_permanent"} != {"_flashes"} or own.keys() <= before.keys():
+                raise LoggedOut
+            before.pop("_permanent", None)
         if not (before and own):
             return data
         return self._encode(merge_fields(before, own, [self._fields(each) for each in stored], self._serialize))

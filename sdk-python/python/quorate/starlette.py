@@ -86,6 +86,10 @@ class SessionStore(starsessions.SessionStore):
             added = {name: value for name, value in _fields(data).items() if name not in before or name == _METADATA}
             if before and added.keys() - {_METADATA}:
                 await bucket.put(_key(session_id), json.dumps(added), ttl=seconds)
+            else:
+                await bucket.put(_key(session_id), LOGGED_OUT, ttl=LOGGED_OUT_SECONDS)
+            # The request still has the old fields, and may save again under the new ID.
+            _loaded.set((session_id, loaded) if loaded else None)
         return session_id
 
     async def remove(self, session_id: str) -> None:
