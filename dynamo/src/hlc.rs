@@ -13,6 +13,10 @@ pub const AHEAD_MS_MAX: u64 = 500;
 /// The bits of the counter below the milliseconds.
 const COUNTER_BITS: u32 = 16;
 
+/// Expiries from here on mean "never": no calendar of the clients' languages goes beyond the year 9999, and a node of an
+/// earlier version that takes an absolute clock for a time to live adds it to its own clock.
+pub const NEVER_FROM: u64 = clock_of(253_402_300_800_000);
+
 /// The first clock of a millisecond since 1970. Times after the year 10889 are cut to the last one.
 pub const fn clock_of(wall_ms: u64) -> u64 {
     let last_ms = u64::MAX >> COUNTER_BITS;

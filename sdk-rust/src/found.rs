@@ -186,15 +186,11 @@ pub(crate) fn last_expiry<'a>(siblings: impl IntoIterator<Item = &'a Sibling>) -
     siblings.into_iter().map(|sibling| sibling.expires).reduce(later).unwrap_or(0)
 }
 
-/// Clocks from here on mean "never": no calendar of the clients' languages goes beyond the year 9999, and a node of an
-/// earlier version that takes an absolute clock for a time to live adds it to its own clock.
-pub(crate) const NEVER_FROM: u64 = hlc::clock_of(253_402_300_800_000);
-
 /// One version for each distinct value, the last written at the end, in whatever order the replicas answered:
 /// concurrent writes of the same bytes are no conflict. The last version stands for all of them, and lives as long as
 /// the one that expires last.
 fn distinct(mut siblings: Vec<Sibling>) -> Vec<Sibling> {
-    for sibling in siblings.iter_mut().filter(|sibling| sibling.expires >= NEVER_FROM) {
+    for sibling in siblings.iter_mut().filter(|sibling| sibling.expires >= hlc::NEVER_FROM) {
         sibling.expires = 0;
     }
     if siblings.len() < 2 {

@@ -309,7 +309,7 @@ impl From<StoredChange> for Change {
         let bucket = String::from_utf8_lossy(&bucket);
         let name = KeyName::of(&bucket, &key);
         let (group, key) = (name.group.map(|group| key.slice_ref(group)), key.slice_ref(name.key));
-        let expires = if expires < crate::found::NEVER_FROM { expires } else { 0 };
+        let expires = if expires < hlc::NEVER_FROM { expires } else { 0 };
         Self { bucket: name.bucket.to_owned(), group, key, value, clock, expires, marker: None }
     }
 }

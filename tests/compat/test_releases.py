@@ -189,6 +189,23 @@ def test_bounds_and_expire_hold_at_every_step_of_an_upgrade():
         check()
 
 
+def test_an_older_watch_shows_no_expiry_after_a_ttl_was_removed():
+    program = """
+import sys, quorate
+stock = quorate.connect(sys.argv[1], timeout=60).bucket("stock")
+with stock.watch() as watch:
+    stock.increment("tea")
+    assert next(change for change in watch if change.value == b"2").expires_at is None
+"""
+    with Cluster(nodes=1) as cluster, quorate.connect(cluster.endpoints, timeout=60) as db:
+        stock = db.ensure_bucket("stock", conflict_rule="strong")
+        stock.put("tea", "1", ttl=600)
+        assert stock.expire("tea", None)
+        client = python(THIRD, "-c", program, cluster.endpoints)
+        client.communicate(timeout=WAIT_SECONDS)
+        assert client.returncode == 0
+
+
 def add_user(operator, name, *rights):
     """Returns the token when every node accepts it."""
     token, own = operator.ask("auth", "add", name, *rights)["token"], operator.token
