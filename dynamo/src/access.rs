@@ -20,7 +20,7 @@ use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
 use xxhash_rust::xxh3::xxh3_128;
 
-pub use self::storage::{Storage, StorageChange};
+pub use self::storage::{ALL_BUCKETS, Storage, StorageChange};
 use self::{
     account::{Account, Grant, GrantState},
     storage::Options,

@@ -9,7 +9,10 @@ use alloc::{
 };
 
 use super::{AccessError, AccessTable, ENTRIES_MAX, Entry, clear, copy, is_name, join, value_of};
-use crate::{feed::log::ALL_BUCKETS, ident::NodeId, staging::Stamp};
+use crate::{ident::NodeId, staging::Stamp};
+
+/// The name of the feed that covers every bucket.
+pub const ALL_BUCKETS: &str = "*";
 
 /// How a bucket is stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

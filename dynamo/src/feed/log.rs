@@ -17,8 +17,7 @@ use crate::{
     segment::Segment,
 };
 
-/// The name of the feed that covers every bucket.
-pub const ALL_BUCKETS: &str = "*";
+pub use crate::access::ALL_BUCKETS;
 
 /// The most entries of a page: about 4 MiB with the longest keys.
 pub const PAGE_ENTRIES_MAX: u32 = 4_096;
