@@ -149,7 +149,9 @@ fn fill(page: &mut ChangesPage, writes: &[(u64, RecentWrite)], asked: &ChangesRe
             page.next = position - 1;
             break;
         }
-        page.changes.push(StoredChange { position: *position, ..change.clone() });
+        // The watches of older clients would overflow their dates.
+        let expires = if change.expires < dynamo::hlc::NEVER_FROM { change.expires } else { 0 };
+        page.changes.push(StoredChange { position: *position, expires, ..change.clone() });
     }
     Ok(())
 }
