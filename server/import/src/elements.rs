@@ -27,6 +27,8 @@ pub(crate) struct Elements<R> {
     options: Options,
     buffer: Vec<u8>,
     is_over: bool,
+    /// Whether all records so far could be DynamoDB items, so that another page of a scan may follow.
+    is_scan: bool,
     pub(crate) origin: Origin,
 }
 
@@ -34,24 +36,35 @@ impl<R: BufRead> Elements<R> {
     /// Reads from `input`, whose next byte is the one after `place`.
     pub(crate) fn new(input: R, place: Position, container: Container, options: Options) -> Self {
         let place = Position { line: place.line.max(1), ..place };
-        Self { input, place, container, options, buffer: Vec::new(), is_over: false, origin: Origin::default() }
+        let is_scan = options.key_field.is_some();
+        Self {
+            input,
+            place,
+            container,
+            options,
+            buffer: Vec::new(),
+            is_over: false,
+            is_scan,
+            origin: Origin::default(),
+        }
     }
 
     pub(crate) fn advance(&mut self) -> Result<Option<(Position, Line)>, Refusal> {
-        if self.is_over {
-            return Ok(None);
-        }
-        let first = self.next_part()?;
-        match (first, self.container) {
-            (None, Container::Sequence) => return Ok(None),
-            (None, _) => return Err(self.wrong("the input is truncated: the closing bracket is missing")),
-            (Some(b']'), Container::Array | Container::Field) | (Some(b'}'), Container::Object) => {
-                return self.conclude();
+        while !self.is_over {
+            match (self.next_part()?, self.container) {
+                (None, Container::Sequence) => self.is_over = true,
+                (None, _) => return Err(self.wrong("the input is truncated: the closing bracket is missing")),
+                (Some(b']'), Container::Array | Container::Field) | (Some(b'}'), Container::Object) => {
+                    self.conclude()?;
+                }
+                _ => return self.element().map(Some),
             }
-            _ => {}
         }
+        Ok(None)
+    }
+
+    fn element(&mut self) -> Result<(Position, Line), Refusal> {
         let begun = self.place.line;
-        self.buffer.clear();
         let element = match self.container {
             Container::Object => self.member()?,
             Container::Sequence | Container::Array | Container::Field => {
@@ -59,6 +72,7 @@ impl<R: BufRead> Elements<R> {
                 Record::read_with_origin(&self.buffer, &self.options, &mut self.origin)
             }
         };
+        self.is_scan &= element.is_err() || self.origin.digest.is_some();
         let line = match element {
             Ok(record) => Line::Record(record),
             Err(reason) if begun < self.place.line => {
@@ -66,10 +80,11 @@ impl<R: BufRead> Elements<R> {
             }
             Err(reason) => Line::Bad(reason),
         };
-        Ok(Some((self.place, line)))
+        Ok((self.place, line))
     }
 
-    fn member(&mut self) -> Result<Result<Record, String>, Refusal> {
+    /// Reads the name of a field, up to the first byte of its value.
+    fn name(&mut self) -> Result<String, Refusal> {
         self.value()?;
         let name = serde_json::from_slice::<String>(&self.buffer);
         let name = name.map_err(|_| self.wrong("expected a quoted field name"))?;
@@ -78,7 +93,11 @@ impl<R: BufRead> Elements<R> {
         }
         self.take();
         self.next_part()?;
-        self.buffer.clear();
+        Ok(name)
+    }
+
+    fn member(&mut self) -> Result<Result<Record, String>, Refusal> {
+        let name = self.name()?;
         self.value()?;
         let value = serde_json::from_slice::<&RawValue>(&self.buffer).map_err(|error| format!("not JSON: {error}"));
         let value = value.and_then(json::text);
@@ -100,6 +119,7 @@ impl<R: BufRead> Elements<R> {
 
     /// Reads a value into the buffer. This only finds its end; the parser checks later whether it is JSON.
     fn value(&mut self) -> Result<(), Refusal> {
+        self.buffer.clear();
         let (mut depth, mut is_text, mut is_escaped) = (0_usize, false, false);
         loop {
             let (mut used, mut lines, mut is_complete) = (0, 0, false);
@@ -152,23 +172,36 @@ impl<R: BufRead> Elements<R> {
         }
     }
 
-    /// After the last element, only another array may follow, or further fields of the object that contains the list.
-    fn conclude(&mut self) -> Result<Option<(Position, Line)>, Refusal> {
+    /// After the last element, and the rest of the object that contains it, only another array or page may follow.
+    fn conclude(&mut self) -> Result<(), Refusal> {
         self.take();
         if self.container == Container::Field {
             self.pass_rest()?;
         }
         match (self.next_part()?, self.container) {
-            (None, _) => {
-                self.is_over = true;
-                Ok(None)
-            }
-            (Some(b'['), Container::Array) => {
-                self.take();
-                self.advance()
-            }
-            _ => Err(self.wrong("unexpected data after the closing bracket")),
+            (None, _) => self.is_over = true,
+            (Some(b'['), Container::Array) => self.take(),
+            (Some(b'{'), Container::Field) if self.is_scan => self.enter_page()?,
+            _ => return Err(self.wrong("unexpected data after the closing bracket")),
         }
+        Ok(())
+    }
+
+    /// Skips to the first item of another page of a DynamoDB scan.
+    fn enter_page(&mut self) -> Result<(), Refusal> {
+        self.take();
+        while self.next_part()? == Some(b'"') {
+            match (self.name()?.as_str(), self.peek()?) {
+                ("Items", Some(b'[')) => {
+                    self.take();
+                    return Ok(());
+                }
+                (_, Some(b'[')) => break,
+                (name, _) if self.options.key_field.as_deref() == Some(name) => break,
+                _ => self.value()?,
+            }
+        }
+        Err(self.wrong("unexpected data after the closing bracket"))
     }
 
     /// Skips the rest of the object after the list that was read. Another list of records there is an error, or it
@@ -178,7 +211,6 @@ impl<R: BufRead> Elements<R> {
         while let Some(byte) = self.next_part()? {
             match byte {
                 b'{' if is_in_list => {
-                    self.buffer.clear();
                     self.value()?;
                     if !layout::is_listed(&self.buffer, &self.options) {
                         continue;
@@ -196,10 +228,7 @@ impl<R: BufRead> Elements<R> {
                     is_in_list = byte == b'[';
                     self.take();
                 }
-                _ => {
-                    self.buffer.clear();
-                    self.value()?;
-                }
+                _ => self.value()?,
             }
         }
         Err(self.wrong("the input is truncated: the closing bracket is missing"))

@@ -128,9 +128,12 @@ fn object(seen: &TextHead<'_>, at: usize, options: &Options) -> Recognised {
     let text = &seen.text[at..];
     let outline = Outline::of(text);
     let is_open = outline.end.is_none() && !seen.is_all && !seen.is_enough;
+    let is_alone = outline.end.is_none_or(|end| text[end..].trim_ascii().is_empty());
+    // A record, such as an order, can have `Items` of its own.
+    let is_first_record = !is_alone && is_own(&outline, options) && !outline.has("ScannedCount");
     // `etcdctl` and the AWS command line write the records into a field.
     let list = outline.fields.iter().find(|(name, _)| name == "kvs" && outline.has("header") || name == "Items");
-    if let Some((_, value)) = list.filter(|(_, value)| text[*value] == b'[') {
+    if let Some((_, value)) = list.filter(|(_, value)| text[*value] == b'[' && !is_first_record) {
         return match first_object(text, *value + 1) {
             First::Object(first) => {
                 check_item(&text[first..], options)?;
@@ -141,7 +144,6 @@ fn object(seen: &TextHead<'_>, at: usize, options: &Options) -> Recognised {
         };
     }
     let lists = if is_own(&outline, options) { Vec::new() } else { lists(text, &outline, options) };
-    let is_alone = outline.end.is_none_or(|end| text[end..].trim_ascii().is_empty());
     if let Some((_, value)) = lists.first().filter(|_| is_alone) {
         // Another list may follow, or another object.
         if !seen.is_all && !seen.is_enough {

@@ -306,6 +306,25 @@ fn a_list_of_records_may_stand_in_a_field() {
 }
 
 #[test]
+fn the_pages_of_a_scan_can_share_a_file() {
+    let first = r#"{"Items": [{"id": {"S": "a"}}], "Count": 1, "LastEvaluatedKey": {"id": {"S": "a"}}}"#;
+    let last = r#"{"ConsumedCapacity": null, "Count": 1, "Items": [{"id": {"S": "b"}}]}"#;
+    let (empty, options) = ("{\"Items\": []}\n".repeat(3), field("id", Some("id")));
+    let pages = format!("{empty}{first}\n{empty}{last}");
+    assert_eq!(read_as(pages.as_bytes(), &options), [("a".into(), "a".into()), ("b".into(), "b".into())]);
+    for other in [r#"{"id": {"S": "b"}}"#, r#"{"More": [{"id": {"S": "b"}}], "Items": []}"#, "{"] {
+        assert!(refused(format!("{first}{other}").as_bytes(), &options).contains("unexpected data"));
+    }
+}
+
+#[test]
+fn records_with_items_of_their_own_are_not_pages() {
+    let [one, two] = [r#"{"id":"1","Items":[{"id":"tea"}]}"#, r#"{"id":"2","Items":[]}"#];
+    let orders = read_as(format!("{one}\n{two}\n").as_bytes(), &field("id", None));
+    assert_eq!(orders, [("1".into(), one.into()), ("2".into(), two.into())]);
+}
+
+#[test]
 fn no_list_is_lost_behind_another() {
     let two = format!("{{\"a\":[{0}],\"b\":[{0}]}}", LINES.lines().next().unwrap());
     let said = refused(two.as_bytes(), &Options::default());
