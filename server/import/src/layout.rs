@@ -333,7 +333,13 @@ fn lines_like(first: &[u8], seen: &TextHead<'_>, text: &[u8], options: &Options)
     } else if options.key_field.is_some() {
         format!("--key-field, --group-field and --value-field must name existing fields: {}", outline.names())
     } else if outline.has("key") && outline.has("value") {
-        record::extra_field_advice(outline.has("bucket") || outline.has("group"))
+        if outline.has("group_base64") {
+            "remove the unknown field: jq -c 'del(.NAME)' FILE | quorate kv load -".into()
+        } else if outline.has("group") {
+            record::GROUPED_FIELD_ADVICE.into()
+        } else {
+            record::extra_field_advice(outline.has("bucket"))
+        }
     } else {
         format!(
             "use --key-field NAME and --value-field NAME to choose from these fields: {}. {GROUP_ADVICE}",
