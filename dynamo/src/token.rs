@@ -94,6 +94,8 @@ pub enum Undelete {
     /// It replaces nothing, and is dated one tick after its original. That is how a resumed restore recognizes it.
     Earlier,
     Last,
+    /// The value that the key still has, with another TTL. It conflicts unless that version is the key's only value.
+    Current,
 }
 
 /// The context of a put that brings back a value first written at `clock`, outside strong buckets. It conflicts if a read
@@ -105,7 +107,9 @@ pub fn undelete(step: Undelete, clock: u64) -> Bytes {
 /// The arguments of [`undelete`].
 pub(crate) fn undelete_of(token: &[u8]) -> Option<(Undelete, u64)> {
     let (step, clock) = token.strip_prefix(&UNDELETE)?.split_first()?;
-    let step = [Undelete::Only, Undelete::Earlier, Undelete::Last].into_iter().find(|it| *it as u8 == *step)?;
+    let step = [Undelete::Only, Undelete::Earlier, Undelete::Last, Undelete::Current]
+        .into_iter()
+        .find(|it| *it as u8 == *step)?;
     Some((step, u64::from_be_bytes(clock.try_into().ok()?)))
 }
 

@@ -1,15 +1,16 @@
 //! Sets, shortens or removes a TTL. Replicas keep the later of two expiries of a version, so only a later expiry can be
 //! a touch. An earlier one needs a new version.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use dynamo::{
     layout::{ConflictRule, Level},
     operation::{Action, Basis, Sibling},
+    token::{self, Undelete},
 };
 
-use crate::{Bucket, Error, Found, IntoBytes, Lookup, Stored, deadline, expiry, request, types};
+use crate::{Bucket, Error, Found, IntoBytes, Lookup, Stored, deadline, expiry, request, types, update::pause_after};
 
 impl Bucket {
     /// Makes a key expire `ttl` from now, or never for `None`, and returns whether the key has a value. It needs a
@@ -18,9 +19,9 @@ impl Bucket {
     /// Extending or removing a TTL is a [`touch`](Bucket::touch). Setting or shortening one writes a new version:
     ///
     /// * In a strong bucket, and for a counter, set or map, concurrent writes keep their effect.
-    /// * In a bucket with siblings, a plain value is put again with its context. Until it expires, it is a sibling of a
-    ///   concurrent put, and survives a concurrent delete. A key with siblings fails with [`Error::Siblings`].
-    /// * A last-writer-wins bucket refuses it, because the old value could replace a concurrent put.
+    /// * In a last-writer-wins bucket, it is dated just after the value, so a later put or delete wins.
+    /// * In a bucket with siblings, a plain value survives a put or delete that is still in flight, until it expires. A
+    ///   key with siblings fails with [`Error::Siblings`].
     pub async fn expire(&self, key: impl IntoBytes, ttl: Option<Duration>) -> Result<bool, Error> {
         let (own, client) = (self.defaults().consistency, self.handle().shared.config.level);
         let is_each_quorum = own.is_each_quorum() || own.level.is_none() && client.is_each_quorum();
@@ -48,16 +49,18 @@ impl Bucket {
                 return Ok(true);
             }
         }
-        let left = before.expires_at().map(|end| end.duration_since(SystemTime::now()).unwrap_or_default());
         let rule = self.handle().shared.layout().bucket(self.name()).conflict_rule;
-        match rule {
-            ConflictRule::Strong => self.rewrite_atomically(key, ttl, until).await,
-            ConflictRule::Siblings => self.rewrite(key, ttl, until).await,
-            ConflictRule::LastWriterWins if left.is_some_and(|left| left <= ttl) => Ok(true),
-            ConflictRule::LastWriterWins => Err(Error::invalid(
-                "in a last-writer-wins bucket, expire can only extend or remove a TTL, because rewriting the value \
-                 could replace a concurrent put; nothing was written. Put the value with a TTL",
-            )),
+        if rule == ConflictRule::Strong {
+            return self.rewrite_atomically(key, ttl, until).await;
+        }
+        let mut conflicts = 0;
+        loop {
+            match self.rewrite(&key, ttl, rule, until).await {
+                Err(Error::Conflict(_)) if Instant::now() < until => conflicts += 1,
+                outcome => return outcome,
+            }
+            let pause = pause_after(conflicts);
+            self.handle().shared.on_thread(0, move |_| tokio::time::sleep(pause)).await?;
         }
     }
 
@@ -72,16 +75,33 @@ impl Bucket {
         if is_found { written.map(|_| true) } else { Ok(false) }
     }
 
-    async fn rewrite(&self, key: Bytes, ttl: Duration, until: Instant) -> Result<bool, Error> {
-        let Some(found) = self.find(&key, Action::Get { without_values: false }, until).await? else {
+    /// Conflicts if a plain value has changed since it was read.
+    async fn rewrite(&self, key: &Bytes, ttl: Duration, rule: ConflictRule, until: Instant) -> Result<bool, Error> {
+        let Some(found) = self.find(key, Action::Get { without_values: false }, until).await? else {
             return Ok(false);
         };
-        let mut write = match found.content() {
-            Some(content) => types::action(content.kind(), [], Some(ttl))?,
-            None => Action::put(found.value()?.clone(), Basis::Local, request::ttl_ms(ttl)),
-        };
-        request::set_context(&mut write, found.context().clone())?;
-        self.carry_out(self.operation(key, write), until).await.and_then(Stored::from_reply).map(|_| true)
+        if let Some(content) = found.content() {
+            let update = types::action(content.kind(), [], Some(ttl))?;
+            return self.write_ttl(key, update, until).await;
+        }
+        let value = found.value()?;
+        let put = |context: Bytes| Action::put(value.clone(), Basis::Context(context), request::ttl_ms(ttl));
+        let condition = token::undelete(Undelete::Current, found.siblings()[0].clock);
+        match self.write_ttl(key, put(condition), until).await {
+            // Before cluster version 4, nodes take the condition for a foreign context.
+            Err(ref error @ Error::InvalidRequest(_)) if !error.maybe_applied() => {}
+            outcome => return outcome,
+        }
+        if rule == ConflictRule::LastWriterWins {
+            return Err(Error::invalid(
+                "setting or shortening a TTL in a last-writer-wins bucket needs cluster version 4; nothing was written",
+            ));
+        }
+        self.write_ttl(key, put(found.context().clone().into_bytes()), until).await
+    }
+
+    async fn write_ttl(&self, key: &Bytes, action: Action, until: Instant) -> Result<bool, Error> {
+        self.carry_out(self.operation(key.clone(), action), until).await.and_then(Stored::from_reply).map(|_| true)
     }
 
     async fn find(&self, key: &Bytes, action: Action, until: Instant) -> Result<Option<Found>, Error> {

@@ -125,7 +125,7 @@ fn mint_plain(
                 clock.min(undelete_clock(&object, &object.siblings(write.rule, now), &write.content, step, written)?);
             let is_plain = |it: &mut Version| it.content.bytes().is_some() && !it.is_state() && !it.is_expired(now);
             match step {
-                Undelete::Only => {}
+                Undelete::Only | Undelete::Current => {}
                 Undelete::Earlier => basis = MintBasis::Beside,
                 // No context covers the tombstones but not the earlier siblings, so those are set aside.
                 Undelete::Last => restored.extend(object.versions.extract_if(.., is_plain)),
@@ -177,12 +177,16 @@ fn undelete_clock(
         let is_repeated = it.clock == own && content.bytes() == Some(&it.value);
         step != Undelete::Only && it.clock <= own && !is_repeated && State::decode(&it.value).is_none()
     };
-    if !values.iter().all(is_earlier_sibling) {
+    if step == Undelete::Current {
+        if !matches!(values, [only] if only.clock == written && content.bytes() == Some(&only.value)) {
+            return Err(Failure::new(ErrorCode::Conflict, "the key has changed; nothing was written"));
+        }
+    } else if !values.iter().all(is_earlier_sibling) {
         return Err(Failure::new(ErrorCode::Conflict, "the key has a value; nothing was written"));
     }
     let next = object.versions.iter().map(|version| version.clock.saturating_add(1)).max().unwrap_or(own);
     Ok(match step {
-        Undelete::Only => next,
+        Undelete::Only | Undelete::Current => next,
         Undelete::Earlier => own,
         Undelete::Last => next.max(own),
     })

@@ -96,6 +96,24 @@ fn undeleted_siblings_return_once_each_and_stay_older_than_a_later_put() {
     assert_eq!(object.versions.iter().map(|version| version.clock).collect::<Vec<_>>(), [6, 6, deleted + 1]);
 }
 
+#[test]
+fn a_new_ttl_conflicts_with_a_later_write_and_loses_to_one_that_it_missed() {
+    for later in [value("new"), value("old"), Content::Tombstone] {
+        let (address, mut node, mut other) = key_and_two_nodes();
+        let read = node.mint(mint(&address, write(value("old"), MintBasis::Local)));
+        let mut expire =
+            Write { wall_ms: 9_000, expires: hlc::clock_of(20_000), ..write(value("old"), MintBasis::Local) };
+        expire.fencing.undeletes = Some((Undelete::Current, read.clock));
+        other.merge(&address, &read.record);
+        let newer = other.mint(mint(&address, Write { wall_ms: 2_000, ..write(later, MintBasis::Local) }));
+        assert_eq!(refused(other.apply(mint(&address, expire.clone()))), ErrorCode::Conflict);
+        assert_eq!(node.mint(mint(&address, expire)).clock, read.clock + 1);
+        node.merge(&address, &newer.record);
+        let winner = |node: &Node| node.object(&address).siblings(ConflictRule::LastWriterWins, 0);
+        assert_eq!(winner(&node), winner(&other));
+    }
+}
+
 // ---- views
 
 #[test]

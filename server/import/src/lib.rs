@@ -63,8 +63,8 @@ pub struct Origin {
 const GROUP_ADVICE: &str = "If it takes two fields to identify a record, name the first with --group-field";
 
 impl Options {
-    /// Whether the chosen fields are those of a record. Then only unknown fields are left out, and its bucket, group and
-    /// expiry are kept.
+    /// Whether the chosen fields are those of a record. Then its bucket and expiry are kept. Its group is not,
+    /// because released command lines must keep their results.
     fn are_of_records(&self) -> bool {
         let is = |chosen: &Option<String>, name: &str| {
             chosen.as_ref().is_some_and(|chosen| chosen.eq_ignore_ascii_case(name))

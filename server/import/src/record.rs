@@ -198,7 +198,7 @@ impl Record {
                 .or_else(|| whole_number(raw))
                 .ok_or_else(|| format!("`{wanted}` is neither a string nor an integer"))
         };
-        let mut group = options.group_field.as_deref().map(name_in).transpose()?.map(Bytes::from);
+        let group = options.group_field.as_deref().map(name_in).transpose()?.map(Bytes::from);
         let key = match field(key)?.get() {
             number if group.is_some() && !number.starts_with('"') => sort_key::of_number(number)?,
             _ => name_in(key)?,
@@ -218,8 +218,6 @@ impl Record {
             for (name, raw) in members.iter().filter(|(_, raw)| raw.get() != NULL) {
                 match name.to_ascii_lowercase().as_str() {
                     "bucket" => bucket = Some(json::string(raw).ok_or("the bucket name is not a string")?),
-                    "group" if group.is_none() => group = Some(name_in(name)?.into()),
-                    "group_base64" if group.is_none() => group = Some(decode(name, raw)?),
                     EXPIRES => expires_unix_ms = expiries(raw, 1)?[0],
                     _ => {}
                 }
@@ -333,10 +331,14 @@ pub(crate) fn expiry_in_seconds(text: &str) -> Result<Option<u64>, String> {
     }
 }
 
-/// What to do about a field besides `key` and `value`. Storing the whole record would ignore its bucket and its group.
-pub(crate) fn extra_field_advice(has_bucket_or_group: bool) -> String {
-    let whole = if has_bucket_or_group { "" } else { "; --key-field key alone stores the whole record as the value" };
-    format!("--key-field key --value-field value ignores unknown fields{whole}. {GROUP_ADVICE}")
+/// Replaces [`extra_field_advice`] for records with a group.
+pub(crate) const GROUPED_FIELD_ADVICE: &str =
+    "--key-field key --value-field value --group-field group ignores unknown fields";
+
+/// What to do about a field besides `key` and `value`. Storing the whole record would ignore its bucket.
+pub(crate) fn extra_field_advice(has_bucket: bool) -> String {
+    let whole = if has_bucket { "" } else { "; --key-field key alone stores the whole record as the value" };
+    format!("--key-field key --value-field value ignores unknown fields and groups{whole}. {GROUP_ADVICE}")
 }
 
 fn key_text(raw: &RawValue) -> Result<Bytes, String> {

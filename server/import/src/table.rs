@@ -146,9 +146,7 @@ fn roles(names: &[String], options: &Options) -> Result<Option<Vec<Role>>, Refus
                 "" => return Role::Empty,
                 _ if is_chosen(&options.value_field) => Role::Value,
                 _ if is(name, key) => Role::Key,
-                _ if is_chosen(&options.group_field) || is_kept("group") && options.group_field.is_none() => {
-                    Role::Group
-                }
+                _ if is_chosen(&options.group_field) => Role::Group,
                 _ if is_chosen(&options.expires_field) => Role::ExpiresInSeconds,
                 _ if is_kept("bucket") => Role::Bucket,
                 _ if is_kept("expires_unix_ms") => Role::Expires,
@@ -179,8 +177,10 @@ fn roles(names: &[String], options: &Options) -> Result<Option<Vec<Role>>, Refus
         let next = if record::is_time_to_live(unknown) {
             "rename it to expires_unix_ms and use milliseconds since 1970; otherwise the values would never expire"
                 .into()
+        } else if roles.contains(&Some(Role::Group)) {
+            record::GROUPED_FIELD_ADVICE.into()
         } else {
-            record::extra_field_advice(count([Role::Bucket, Role::Group]) > 0)
+            record::extra_field_advice(roles.contains(&Some(Role::Bucket)))
         };
         return Err(Refusal::with(
             format!("the table has an unknown column `{unknown}` in addition to key and value"),

@@ -121,6 +121,19 @@ def test_missing_keys_return_with_their_siblings_types_and_expiry_and_changed_se
 
 
 @pytest.mark.long
+def test_a_released_lock_does_not_return(tmp_path):
+    with Cluster(1) as cluster, quorate.connect(cluster.endpoints, timeout=60) as db:
+        command, jobs = Command(cluster), db.ensure_bucket("jobs", conflict_rule="strong")
+        jobs.put("next", "process orders", ttl=600)
+        with jobs.lock("lock", ttl=600):
+            command("backup create", tmp_path)
+        jobs.delete("next")
+        for option in ("--dry-run", ""):
+            assert command(f"backup restore --only-missing {option}", tmp_path)["keys"] == 1
+        assert (jobs.get("lock"), jobs.get("next").value) == (None, b"process orders")
+
+
+@pytest.mark.long
 def test_siblings_are_completed_after_an_interruption_but_not_after_a_merge(tmp_path):
     with Cluster(1) as cluster, quorate.connect(cluster.endpoints, timeout=60) as db:
         command, values = Command(cluster), [b"tea", b"rum", b"gin"]

@@ -235,7 +235,7 @@ def test_repeated_keys_are_reported_and_advice_keeps_groups(kv, tmp_path):
     rows = [{"group": group, "key": "k", "value": "v", "until": LATER} for group in "ab"]
     (tmp_path / "lines").write_text("\n".join(map(json.dumps, rows)))
     (tmp_path / "table").write_text(f"group,key,value,until\na,k,v,{LATER}\nb,k,v,{LATER}\n")
-    advice = "--key-field key --value-field value"
+    advice = "--key-field key --value-field value --group-field group"
     for name in ("lines", "table"):
         kv("load", name, code=5)
         assert advice in kv.said
@@ -243,8 +243,16 @@ def test_repeated_keys_are_reported_and_advice_keeps_groups(kv, tmp_path):
         assert kv.content() == dict.fromkeys(["a/k", "b/k"], ("v", LATER * 1000))
     for name in ("lines", "table"):
         assert kv.json("load", name, "--key-field", "key", "--group-field", "group")["repeated"] == 0
+        assert kv.json("load", name, "--key-field", "key", "--value-field", "value")["repeated"] == 1
         assert kv.json("load", name, "--key-field", "key")["repeated"] == 1
         assert "same key" in kv.said
+
+
+def test_the_password_in_an_unsupported_url_is_not_printed(kv):
+    for command in ("load", "verify"):
+        printed = kv(command, "reddis://ann:hunter2@127.0.0.1:1", code=1) + kv.said
+        assert "redis://" in printed
+        assert "hunter2" not in printed
 
 
 def test_a_closed_pipe_causes_no_panic_and_hides_no_difference(kv, tmp_path):

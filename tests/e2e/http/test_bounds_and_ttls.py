@@ -62,12 +62,12 @@ def test_ttls_above_a_year_are_set_shortened_and_removed(node, db):
     assert [post(node, f"default/expire/{query}") for query in queries] == [204, 404, 400, 400, 400]
 
 
-@pytest.mark.parametrize(("rule", "refusal"), [("siblings", 409), ("last-writer-wins", 400)])
-def test_expire_only_extends_where_a_rewrite_could_lose_a_value(node, db, rule, refusal):
+@pytest.mark.parametrize(("rule", "shortened"), [("siblings", (409, 2)), ("last-writer-wins", (204, 1))])
+def test_expire_shortens_a_ttl_unless_the_key_has_siblings(node, db, rule, shortened):
     group = db.ensure_bucket(rule, conflict_rule=rule).group("g")
     for value in "ab":
         group.put("k", value, ttl=2 * 86_400, context=quorate.Context.EMPTY)
-    for query, expected in (("ttl=1d", (refusal, 2)), ("ttl=3d", (204, 3)), ("never", (204, None))):
+    for query, expected in (("ttl=1d", shortened), ("ttl=3d", (204, 3)), ("never", (204, None))):
         assert (post(node, f"{rule}/groups/g/expire/k?{query}"), days_left(group.get("k"))) == expected
 
 

@@ -53,7 +53,7 @@ class Cache(BaseCache):
         self._storage.set(self._key(key, version), encode(value, pickle.dumps), self._ttl(timeout))
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        # `Bucket.expire` cannot shorten a TTL in a last-writer-wins bucket.
+        # Before cluster version 4, `Bucket.expire` cannot shorten a TTL in a last-writer-wins bucket.
         return self._storage.replace(self._key(key, version), None, self._ttl(timeout))
 
     def delete(self, key: Any, version: int | None = None) -> bool:

@@ -157,7 +157,12 @@ impl Files {
     /// closing one again would end the process that writes to it; they are checked when it is their turn.
     fn check(&self) -> Result<(), CommandError> {
         for path in self.files.iter().filter(|path| *path != Path::new("-")) {
-            let metadata = fs::metadata(path).map_err(|error| CommandError::file("read", path, &error))?;
+            let metadata = fs::metadata(path).map_err(|error| match path.to_string_lossy().split_once("://") {
+                // The rest may contain a password.
+                Some((scheme, _)) => CommandError::file("read", Path::new(&format!("{scheme}://...")), &error)
+                    .next("name a file, or a redis:// or rediss:// URL"),
+                None => CommandError::file("read", path, &error),
+            })?;
             if metadata.is_dir() {
                 return Err(CommandError::file("read", path, &io::ErrorKind::IsADirectory.into()));
             }

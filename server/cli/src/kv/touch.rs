@@ -36,7 +36,7 @@ pub struct Touch {
 
 /// Set, shorten or remove the TTL of a key.
 #[derive(Debug, Args)]
-#[command(after_help = "Setting or shortening a TTL writes the value again, which a last-writer-wins bucket refuses. \
+#[command(after_help = "Setting or shortening a TTL writes the value again. \
     It needs a majority of the key's owners. The exit code is 3 if the key has no value.
 
 Examples:

@@ -135,7 +135,7 @@ impl Admin {
         ) {
             upgrade::require(&NodeHost::new(node), Feature::Restores, false).await?;
         }
-        match action {
+        match bounded(action)? {
             BackupAction::Status => {}
             BackupAction::Changes { cursor } => {
                 return Ok(BackupReport { log: self.log_page(&cursor).await?, ..BackupReport::default() });
@@ -291,6 +291,36 @@ impl Admin {
     }
 }
 
+/// Limits what the backup role can make nodes store.
+fn bounded(action: BackupAction) -> Result<BackupAction, Failure> {
+    /// Enough for weekly backups. After a longer interval, an increment walks all keys.
+    const RETENTION_MS_MAX: u64 = 8 * 86_400_000;
+    /// Twice what `backup create` sends.
+    const LINEAGE_BYTES_MAX: usize = 64;
+    match action {
+        BackupAction::KeepLog { retention_ms, is_explicit } => {
+            Ok(BackupAction::KeepLog { retention_ms: retention_ms.min(RETENTION_MS_MAX), is_explicit })
+        }
+        BackupAction::Identify { lineage } if lineage.len() > LINEAGE_BYTES_MAX => {
+            Err(invalid("the lineage is too long"))
+        }
+        other => Ok(other),
+    }
+}
+
 fn invalid(what: &str) -> Failure {
     Failure::with_message(ErrorCode::InvalidRequest, format!("{what}; nothing was done"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{BackupAction, bounded};
+
+    #[test]
+    fn the_retention_and_the_lineage_are_bounded() {
+        let kept = bounded(BackupAction::KeepLog { retention_ms: u64::MAX, is_explicit: true });
+        assert!(matches!(kept, Ok(BackupAction::KeepLog { retention_ms: 691_200_000, .. })));
+        let is_accepted = |bytes: usize| bounded(BackupAction::Identify { lineage: "a".repeat(bytes) }).is_ok();
+        assert_eq!([32, 65].map(is_accepted), [true, false]);
+    }
 }
