@@ -187,12 +187,22 @@ fn parse_time(text: &str, now_ms: u64) -> Result<u64, String> {
     if let Some(at_ms) = parse(text) {
         return Ok(at_ms);
     }
-    let (now, text) = (format::clock(hlc::clock_of(now_ms)), text.trim().to_uppercase().replace("UTC", "Z"));
+    let clock = |wall_ms: u64| format::clock(hlc::clock_of(wall_ms));
+    let (now, text) = (clock(now_ms), text.trim().to_uppercase().replace("UTC", "Z").replace("GMT", "Z"));
     let dated = text.split_once(['T', ' ']).filter(|(date, _)| !date.contains(':'));
-    let (date, time) = dated.unwrap_or((&now[.."2030-01-31".len()], &text));
+    let time = dated.map_or(text.as_str(), |(_, time)| time);
     let (time, offset) = time.find(['Z', '+', '-']).map_or((time, "Z"), |at| time.split_at(at));
-    let seconds = if time.matches(':').count() == 1 { ":00" } else { "" };
-    match parse(&format!("{date}T{}{seconds}{offset}", time.trim())) {
+    let offset = match offset.split_at_checked("+01".len()) {
+        Some((hours, "")) => format!("{hours}:00"),
+        Some((hours, minutes)) if !minutes.starts_with(':') => format!("{hours}:{minutes}"),
+        Some(_) | None => offset.to_owned(),
+    };
+    // Today is the date at that offset, which may not be the date in UTC.
+    let shifted_ms = parse(&format!("{}{offset}", now.replace(' ', "T"))).unwrap_or(now_ms);
+    let today = clock((2 * now_ms).saturating_sub(shifted_ms));
+    let date = dated.map_or(&today[.."2030-01-31".len()], |(date, _)| date);
+    let time = [time.trim(), if time.matches(':').count() == 1 { ":00" } else { "" }].concat();
+    match parse(&format!("{date}T{time:0>8}{offset}")) {
         None => Err("expected a time such as 14:02, 2030-01-31T14:02:30+01:00 or \"10m ago\"".to_owned()),
         // Probably local time. It would select a backup that already has the mistake.
         Some(at_ms) if at_ms > now_ms => {
@@ -215,6 +225,10 @@ mod tests {
         {
             assert_eq!(parse(text), Some(at_ms), "{text}");
         }
+        for text in ["1:02+11:00", "01:02 +1100", "2030-01-31 15:02:00+01", "14:02 GMT"] {
+            assert_eq!(parse(text), Some(at_ms), "{text}");
+        }
+        assert_eq!(parse_time("06:02-08:00", at_ms + 12 * 3_600_000), Ok(at_ms));
         assert_eq!(["15:02", "2030-01-31", "1402", ""].map(parse), [None; 4]);
     }
 }
