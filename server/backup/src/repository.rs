@@ -74,6 +74,10 @@ impl Repository {
         });
         read.await.map_err(|error| match error {
             object_store::Error::NotFound { .. } => damaged(name, "is missing"),
+            // A bad sector shows as an I/O error. Manifests are excluded: pruning deletes a damaged one's segments.
+            error if self.location.folder.is_some() && name.starts_with(SEGMENTS) => {
+                damaged(name, &format!("can't be read: {}", explain(&error)))
+            }
             error => self.failed("read from", &error),
         })
     }

@@ -34,8 +34,7 @@ pub(crate) async fn scrub(repository: &Repository, base: &mut Manifest, elapsed_
 
 async fn find_damaged(repository: &Repository, segments: &[&Segment]) -> Result<BTreeSet<String>> {
     let checks = stream::iter(segments).map(async |segment| match segment.check(repository).await {
-        // In a folder, a bad sector shows as an I/O error.
-        Err(error) if error.code == DAMAGED || repository.location.folder.is_some() => Ok(Some(segment.name.clone())),
+        Err(error) if error.code == DAMAGED => Ok(Some(segment.name.clone())),
         checked => checked.map(|()| None),
     });
     Ok(checks.buffer_unordered(RANGES_IN_FLIGHT).try_collect::<Vec<_>>().await?.into_iter().flatten().collect())

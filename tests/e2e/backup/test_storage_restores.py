@@ -54,6 +54,31 @@ def test_the_quotas_of_an_owner_and_an_operator_are_restored_separately(tmp_path
         assert command("bucket describe copy")["limits"]["stored_bytes"] == quota
 
 
+def test_a_dropped_bucket_that_was_over_its_quota_returns_completely(tmp_path):
+    with Cluster(1) as cluster:
+        command = Command(cluster)
+        command.fill(3_000, 1_000)
+        command.run("bucket set default --max-bytes 1MB")
+        expected = options(command, "default")
+        command.run("backup create", tmp_path)
+        command.run("bucket drop default --yes")
+        assert command("backup restore --only-missing", tmp_path)["keys"] == 3_000
+        assert options(command, "default") == expected
+
+
+def test_an_unreadable_file_is_skipped_like_a_damaged_one(tmp_path):
+    with Cluster(1) as cluster:
+        command = Command(cluster)
+        command.fill(100)
+        command.run("backup create", tmp_path)
+        command.run("bucket empty default --yes")
+        file = max(tmp_path.glob("segments/*"))
+        file.unlink()
+        file.symlink_to(file.name)
+        command.run("backup restore --only-missing --skip-damaged", tmp_path, code=5)
+        assert 0 < len(command.dump()) < 100
+
+
 def test_a_compressed_bucket_is_restored_into_a_store_of_the_same_size(tmp_path):
     settings = {"max_bytes": 16 << 20}
     with Cluster(1, settings) as first, Cluster(1, settings) as second:
