@@ -37,6 +37,8 @@ use crate::{
 struct Recreation<'a> {
     bucket: &'a str,
     has_keys: bool,
+    /// Whether the limits are set after the keys are written, which may exceed the quota.
+    defers_limits: bool,
     properties: BucketProperties,
     options: OptionChange,
     /// An operator's limits, and the bucket's own quota with eviction.
@@ -177,7 +179,8 @@ impl Restore<'_> {
         if rule != current.conflict_rule && !(is_recreated && may_change_rule) {
             let [saved, current] = [rule, current.conflict_rule].map(rule_name);
             let message = format!("bucket {target} has the conflict rule {current}, but the backup has {saved}");
-            return Err(refused(format!("{message}; nothing was changed")).next("use --as-bucket with a new name"));
+            let next = "change the rule with `quorate bucket set`, or use --as-bucket with a new name";
+            return Err(refused(format!("{message}; nothing was changed")).next(next));
         }
         if !is_recreated {
             return Ok(None);
@@ -188,7 +191,9 @@ impl Restore<'_> {
                 "eviction could delete newer keys; to turn it on: quorate bucket set {target} --when-full evict"
             ));
         }
-        Ok(Some(Recreation { bucket: target, has_keys, properties, options, limits, quota }))
+        // After an interruption, only a whole bucket still counts as dropped, and so gets its limits.
+        let defers_limits = has_keys || is_whole_bucket && quota.when_full.is_none();
+        Ok(Some(Recreation { bucket: target, has_keys, defers_limits, properties, options, limits, quota }))
     }
 
     async fn write(&self, recreations: &[Recreation<'_>], mut restored: Restored) -> Result<Restored> {
@@ -196,7 +201,7 @@ impl Restore<'_> {
             self.configure(recreation.bucket, recreation.properties.clone()).await?;
             self.set_options(recreation.bucket, recreation.options).await?;
         }
-        self.limit(recreations.iter().filter(|it| !it.has_keys)).await?;
+        self.limit(recreations.iter().filter(|it| !it.defers_limits)).await?;
         if self.options.is_only_missing {
             let (keys, kept) = (Cell::new(0), Cell::new(0));
             let undelete = async |address: Address, saved: Vec<Sibling>| {
@@ -212,8 +217,7 @@ impl Restore<'_> {
         } else {
             self.source.overwrite(self.connection, self.options.wait).await?;
         }
-        // Last, because the old and the new keys together may exceed the quota.
-        self.limit(recreations.iter().filter(|it| it.has_keys)).await?;
+        self.limit(recreations.iter().filter(|it| it.defers_limits)).await?;
         Ok(restored)
     }
 
