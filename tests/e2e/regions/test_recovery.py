@@ -168,9 +168,11 @@ def test_the_unreplicated_writes_of_a_removed_region_are_dumped(world: Regions, 
     fill(eu, 3, bucket="strong")
     eu.db.put_many(dict.fromkeys(["overwritten", "deleted", "both", "gone"], "old"))
     eu.db.counter("sold").add(1)
+    eu.run("bucket create lww --conflict-rule lww")
     wait_for_replication(eu)
     us.kill()
     eu.db.put("both", "eu")
+    eu.db.bucket("lww").put_many({"late": "eu", "outdated": "eu"})
     eu.db.delete("gone")
     eu.db.bucket("strong").put("name", "eu")
     eu.db.group("cart").put("item", "eu")
@@ -181,12 +183,14 @@ def test_the_unreplicated_writes_of_a_removed_region_are_dumped(world: Regions, 
     us.db.put_many({"overwritten": "us", "both": "us"})
     us.db.delete("deleted")
     us.db.counter("sold").add(100)
+    us.db.bucket("lww").put("outdated", "us")
 
     dump = tmp_path / "lost.jsonl"
     options = ["--data", str(eu.nodes[0].data), "--to", str(dump), "--endpoints", us.cluster.endpoints]
     listed = subprocess.check_output([binary(), "kv", "dump", "--unreplicated", *options], stderr=subprocess.STDOUT)
     assert listed.splitlines()[:-1] == [b'deleted: {"bucket":"default","key":"gone"}']
-    assert sorted(json.loads(line)["key"] for line in dump.read_text().splitlines()) == ["both", "item", "name", "sold"]
+    keys = sorted(json.loads(line)["key"] for line in dump.read_text().splitlines())
+    assert keys == ["both", "item", "late", "name", "sold"]
     assert "strong bucket has no siblings" in us.run("kv load --as-sibling", dump, code=EXIT_INCOMPLETE)
     assert sorted(us.db.get("both").values) == [b"eu", b"us"]
     assert us.db.counter("sold").get() == 111

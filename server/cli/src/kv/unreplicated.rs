@@ -4,7 +4,7 @@
 use admin::{client::Key, encoding::insert_name};
 use dynamo::{
     ident::KeyName,
-    layout::Level,
+    layout::{ConflictRule, Level},
     operation::Consistency,
     record::Record,
     token,
@@ -31,6 +31,10 @@ async fn retain_versions(connection: &ClusterConnection, record: &mut Record) ->
             .map_err(|_| CommandError::failed("the cluster's contexts are unreadable; upgrade this command"))?,
     };
     let versions = &mut record.object.versions;
+    if connection.layout().bucket(bucket).conflict_rule == ConflictRule::LastWriterWins {
+        // A load would give these losers a new clock, and they would replace the later write.
+        versions.retain(|version| current.siblings().iter().all(|winner| winner.clock <= version.clock));
+    }
     // The states of a counter, set or map only have a meaning together.
     let has_updates = versions.iter().any(|version| version.is_state() && !seen.covers(version.dot));
     versions.retain(|version| !seen.covers(version.dot) || has_updates && version.is_state());
