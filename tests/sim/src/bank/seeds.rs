@@ -167,7 +167,7 @@ const SEEDS: &[(Bug, u64)] = &[
     (Bug::ResetsEvicted, 0),
     (Bug::TouchKeepsStateDot, 0),
     (Bug::RemovalMissesAttempts, 2),
-    (Bug::AddInDoubtReplaces, 17),
+    (Bug::AddInDoubtReplaces, 29),
     (Bug::CancelIgnoresReset, 0),
     (Bug::StandInTrustsItself, 1),
     (Bug::EarlierAttemptAcknowledged, 3),
@@ -196,7 +196,7 @@ const SEEDS: &[(Bug, u64)] = &[
     (Bug::WatchSkipsVerification, 2),
     (Bug::OlderSiblingNotLogged, 1),
     (Bug::FeedSkipsRepairs, 0),
-    (Bug::FeedSkipsMovedRecords, 10),
+    (Bug::FeedSkipsMovedRecords, 23),
     (Bug::FeedTrimUnnoticed, 0),
     (Bug::FeedDeliversLocalRecord, 0),
     (Bug::FeedReadNotAtomic, 2),
@@ -205,10 +205,11 @@ const SEEDS: &[(Bug, u64)] = &[
     (Bug::FeedCursorBeforeDelivery, 1),
     (Bug::FeedNewLogStartsAtEnd, 0),
     (Bug::FeedPassReadsOneOwner, 0),
-    (Bug::FeedIgnoresEarlierOwners, 2),
-    (Bug::FeedEpochAtPassEnd, 2),
+    (Bug::FeedIgnoresEarlierOwners, 8),
+    (Bug::FeedEpochAtPassEnd, 6),
     (Bug::FeedPositionsAfterScan, 0),
     (Bug::FeedScanOmitsLogOwner, 0),
+    (Bug::WatchIgnoresPromotion, 0),
 ];
 
 /// The seed that detected a failpoint last.
