@@ -25,7 +25,7 @@ pub struct MergeReport {
     pub arrived: Vec<Dot>,
     /// The incoming versions that the replica does not hold afterwards.
     pub overwritten: Vec<Dot>,
-    /// Whether the merge found concurrent writes, or took the key back to a lower clock.
+    /// Whether the merge found concurrent writes, took the key back to a lower clock, or only removed siblings.
     pub is_conflict: bool,
 }
 
@@ -59,12 +59,13 @@ impl<R: Rows> Work<'_, R> {
             |version: &&Version| is_import && incoming.register.is_none() && !object.context.covers(version.dot);
         let new = incoming.versions.iter().find(is_new);
         let newest = |object: &Object| object.versions.iter().map(|version| version.clock).max();
-        let (clock, has_news) = (newest(&object), !object.context.includes(&incoming.context));
+        let (clock, held) = (newest(&object), object.versions.len());
+        let has_news = incoming.versions.iter().any(|version| !object.context.covers(version.dot));
         let arrived = missing_from(&object, &incoming).filter(|_| is_import || incoming.versions.len() > 1).collect();
         object.merge(&incoming);
         let overwritten: Vec<Dot> = missing_from(&object, &incoming).collect();
         let is_replaced = overwritten.is_empty() && object.versions.len() == incoming.versions.len();
-        let is_conflict = has_news && !is_replaced || newest(&object) < clock;
+        let is_conflict = newest(&object) < clock || if has_news { !is_replaced } else { object.versions.len() < held };
         self.replica.report = MergeReport { arrived, overwritten, is_conflict };
         object.forget(self.replica.limits.memory);
         if let Some(version) = new.filter(|_| bug::is_on(Bug::ImportMints)) {

@@ -129,6 +129,9 @@ impl LoggedWrite {
             (WriteOperation::Import { store_key, .. }, ReplicaReply::Record(merged)) => {
                 Self::new(*store_key, merged.clone()).split(report, writes);
             }
+            (WriteOperation::Import { store_key, record, .. }, ReplicaReply::Stored) if report.is_conflict => {
+                Self::received(*store_key, record, true).split(report, writes);
+            }
             (WriteOperation::Vote { store_key, record, .. }, ReplicaReply::Stored) => {
                 writes.push(Self::received(*store_key, record, false));
             }
