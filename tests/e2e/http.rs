@@ -360,7 +360,7 @@ fn nothing_is_served_to_a_user_without_the_right() {
             let method = method.to_uppercase();
             let url = if method == "DELETE" && path == "/v1/buckets/{bucket}" {
                 format!("{url}?confirm=b")
-            } else if path.contains("/touch/") {
+            } else if path.contains("/touch/") || path.contains("/expire/") {
                 format!("{url}?ttl=1m")
             } else {
                 url.clone()
@@ -375,7 +375,7 @@ fn nothing_is_served_to_a_user_without_the_right() {
                 // Any user may check for properties that a bucket already has.
                 "/v1/buckets/{bucket}" => r#"{"conflict_rule": "strong"}"#,
                 "/v1/batch" => r#"{"op": "get", "bucket": "b", "key": "k"}"#,
-                path if path.contains("/touch/") || path.contains("/increment/") => "",
+                path if path.contains("/touch/") || path.contains("/expire/") || path.contains("/increment/") => "",
                 _ => "{}",
             };
             let mut request = vec!["--request", &method];

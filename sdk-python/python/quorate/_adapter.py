@@ -11,12 +11,12 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple, TypeAlias
 
 from quorate import Bucket, Client, ConflictError, Context, Found, QuorateError, connect, from_env
 from quorate._types import ConflictRule, WhenFull
 
-SessionRule = Literal["strong", "siblings"]
+SessionRule: TypeAlias = Literal["strong"] | Literal["siblings"]
 Fields = dict[str, Any]
 
 KEY_BYTES_MAX = 1024

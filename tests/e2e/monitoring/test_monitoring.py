@@ -51,6 +51,8 @@ CONNECTIONS_MAX = 100
 # Alerts whose cause no test makes.
 WITHOUT_A_CAUSE = {
     "QuorateBackupOld": "it takes 36 hours; tests/e2e/backup checks its metric",
+    "QuorateBackupDamaged": "it needs backups; tests/e2e/backup checks its metric",
+    "QuorateNodeMissing": "it needs service discovery; QuorateNodesCutOff uses the same metrics",
     "QuorateUpgradeUnfinished": "it needs a ring of an older version; tests/compat checks its metric",
     "QuorateAutopilotBlocked": "the autopilot is off here; tests/e2e/ring/autopilot.rs checks its metric",
     "QuorateReapingWaiting": "several causes of other alerts make it fire; tests/e2e/cli/reaping.rs checks its metric",

@@ -125,7 +125,7 @@ fn every_method_refuses_who_may_not_call_it() {
             ErrorCode::Unsupported
         );
 
-        assert_eq!(methods(include_str!("../../../../schema/kv.capnp")), 9, "a new method needs a case here");
+        assert_eq!(methods(include_str!("../../../../schema/kv.capnp")), 10, "a new method needs a case here");
         for (client, expected) in [(&ann, ErrorCode::Forbidden), (&stranger, ErrorCode::Unauthenticated)] {
             for operation in [get("k"), put("k", b"v", Basis::Local), delete("k", Basis::Local)] {
                 assert_eq!(code(&client.alone(&operation).await), Some(expected));
@@ -137,6 +137,13 @@ fn every_method_refuses_who_may_not_call_it() {
             let kv = capnp::capability::Client::new(client.kv.clone().into_client_hook());
             let changes = call(&kv, kv::Client::TYPE_ID, 7).await;
             assert_eq!(changes.unwrap_err().code, expected, "the changes of all buckets");
+            for bucket in ["default", "*"] {
+                let mut feed = client.kv.feed_request();
+                feed.get().init_request().set_bucket(bucket);
+                let response = feed.send().promise.await.unwrap();
+                let reply = response.get().unwrap().get_reply().unwrap();
+                assert_eq!(decode_optional_failure(reply.has_error(), reply.get_error()).unwrap_err().code, expected);
+            }
             let mut list = client.kv.list_request();
             let mut request = list.get().init_request();
             request.set_bucket("default");
