@@ -27,6 +27,8 @@ pub struct MergeReport {
     pub overwritten: Vec<Dot>,
     /// Whether the merge found concurrent writes, took the key back to a lower clock, or only removed siblings.
     pub is_conflict: bool,
+    /// Whether the replica holds several versions afterwards. A late copy of one of them does not show the others.
+    pub has_siblings: bool,
 }
 
 /// The versions of `object` that `other` does not hold.
@@ -66,7 +68,8 @@ impl<R: Rows> Work<'_, R> {
         let overwritten: Vec<Dot> = missing_from(&object, &incoming).collect();
         let is_replaced = overwritten.is_empty() && object.versions.len() == incoming.versions.len();
         let is_conflict = newest(&object) < clock || if has_news { !is_replaced } else { object.versions.len() < held };
-        self.replica.report = MergeReport { arrived, overwritten, is_conflict };
+        self.replica.report =
+            MergeReport { arrived, overwritten, is_conflict, has_siblings: object.versions.len() > 1 };
         object.forget(self.replica.limits.memory);
         if let Some(version) = new.filter(|_| bug::is_on(Bug::ImportMints)) {
             let dot = Dot { actor: Actor(version.dot.actor.0.wrapping_add(1)), ..version.dot };

@@ -48,6 +48,8 @@ pub struct LoggedWrite {
     is_copy: bool,
     /// See [`MergeReport::is_conflict`].
     is_conflict: bool,
+    /// See [`MergeReport::has_siblings`]. Unlike a new conflict, it is no reason to log an old copy.
+    has_siblings: bool,
     /// Whether the replica already had a write that replaces it.
     is_overwritten: bool,
 }
@@ -153,7 +155,15 @@ impl LoggedWrite {
     }
 
     fn new(store_key: StoreKey, record: Bytes) -> Self {
-        Self { store_key, record, index: None, is_copy: false, is_conflict: false, is_overwritten: false }
+        Self {
+            store_key,
+            record,
+            index: None,
+            is_copy: false,
+            is_conflict: false,
+            has_siblings: false,
+            is_overwritten: false,
+        }
     }
 
     /// After a retry, or with clock skew, the minted version need not be the newest.
@@ -192,6 +202,7 @@ impl LoggedWrite {
                 writes.push(Self {
                     index: Some(index),
                     is_conflict: report.is_conflict,
+                    has_siblings: report.has_siblings,
                     is_overwritten,
                     ..self.clone()
                 });
@@ -241,7 +252,7 @@ impl LoggedWrite {
             lineage: (!is_register).then(|| Lineage {
                 dot: version.dot,
                 replaced: replaced(object),
-                is_conflict: self.is_conflict || versions.len() > 1,
+                is_conflict: self.is_conflict || self.has_siblings || versions.len() > 1,
                 is_overwritten: self.is_overwritten,
             }),
         })
@@ -250,12 +261,23 @@ impl LoggedWrite {
     /// The fields besides the record, as one number. Earlier releases read any but 0 as `is_copy`.
     fn flags(&self) -> u64 {
         let index = self.index.map_or(0, |index| u64::from(index) + 1);
-        u64::from(self.is_copy) | u64::from(self.is_conflict) << 1 | u64::from(self.is_overwritten) << 2 | index << 3
+        u64::from(self.is_copy)
+            | u64::from(self.is_conflict) << 1
+            | u64::from(self.is_overwritten) << 2
+            | u64::from(self.has_siblings) << 3
+            | index << 4
     }
 
     fn with_flags(self, flags: u64) -> Self {
-        let index = (flags >> 3).checked_sub(1).map(|index| index as u16);
-        Self { index, is_copy: flags & 1 != 0, is_conflict: flags & 2 != 0, is_overwritten: flags & 4 != 0, ..self }
+        let index = (flags >> 4).checked_sub(1).map(|index| index as u16);
+        Self {
+            index,
+            is_copy: flags & 1 != 0,
+            is_conflict: flags & 2 != 0,
+            is_overwritten: flags & 4 != 0,
+            has_siblings: flags & 8 != 0,
+            ..self
+        }
     }
 
     fn bytes(&self) -> usize {

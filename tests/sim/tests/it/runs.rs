@@ -425,6 +425,11 @@ fn an_evictor_pauses_while_its_strong_deletes_are_refused() {
     sound(Plan::strong(11_301_427, false).with_retries().with_caches());
 }
 
+#[test]
+fn a_new_watch_does_not_end_on_the_late_copy_of_an_older_sibling() {
+    sound(Plan::changing(14_000_299).with_retries().with_caches());
+}
+
 fn lagging(seed: u64) -> Plan {
     let mut plan = Plan { accepts_loss: true, faults: Faults::NONE, ..Plan::changing(seed) };
     plan.reaping = Reaping { hides_removals: true, lagging: Some(1), ..Reaping::OFF };
