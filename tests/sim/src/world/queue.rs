@@ -191,12 +191,28 @@ impl Queue {
         self.due.peek().map(|Reverse(due)| due.at_us)
     }
 
+    /// Merges consecutive copies of a wake-up. Timers are never cancelled and each one sets the next, so copies would
+    /// otherwise accumulate for the rest of the run.
     pub(super) fn pop(&mut self) -> Option<(u64, Event)> {
-        self.due.pop().map(|Reverse(due)| (due.at_us, *due.event))
+        let Reverse(Due { at_us, event, .. }) = self.due.pop()?;
+        while self.due.peek().is_some_and(|Reverse(next)| next.at_us == at_us && next.event.is_same_wake_up(&event)) {
+            self.due.pop();
+        }
+        Some((at_us, *event))
     }
 }
 
 impl Event {
+    fn is_same_wake_up(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::WakeClient(client), Self::WakeClient(other)) => client == other,
+            (Self::WakeNode { node, incarnation }, Self::WakeNode { node: other, incarnation: other_incarnation }) => {
+                (node, incarnation) == (other, other_incarnation)
+            }
+            _ => false,
+        }
+    }
+
     /// A number for the kind of event in the trace, and the party that it concerns.
     pub(super) fn code(&self) -> (u64, u64) {
         match self {
