@@ -112,14 +112,16 @@ exemptions! {
         reason: "Otherwise every strong write would wait for other regions. The oracle forgets all earlier results.",
         manual: "Losing the primary region can roll back strong keys.";
 
-    WatchAwaitsLogs: Inherent,
-        reason: "The missing writes may be in the log of a node that is down.",
+    WatchAwaitsLogs: Choice,
+        reason: "The missing writes may be in the log of a node that is down. Reporting a gap instead would force a \
+            resync that the node's return makes unnecessary.",
         manual: "A watch waits while the nodes that are down or have lost their logs may be a majority of a key's owners.";
     WatchUnchosenVersion: Choice,
         reason: "Otherwise a watch would stop while an owner is unreachable.",
         manual: "In a strong bucket, a watch may deliver a version that never took effect.";
     WatchMinorityWrite: Choice,
-        reason: "A watch would have to read every changed key atomically, as the feed does.",
+        reason: "Nodes would have to log durably, including old repairs, and a watch would have to read every changed \
+            key atomically, as the feed does.",
         manual: "A watch can miss a write that no majority acknowledged, or deliver one that is lost later.";
     WatchOverwrittenImport: Choice,
         reason: "Regions exchange records, not logs.",

@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
+    sync::Arc,
 };
 
 use dynamo::{
@@ -11,7 +12,7 @@ use dynamo::{
     layout::MemberState,
     operation::Sibling,
     version::{CausalContext, Object},
-    watch::{Page, Request, StoredChange, log::LATE_MS},
+    watch::{Merger, Page, Request, StoredChange, log::LATE_MS},
 };
 
 use super::{LAST_STEPS, STEP_US, Version, Watcher, outline};
@@ -138,22 +139,21 @@ impl World {
         (1..=LAST_STEPS).for_each(|step| self.step_watchers_at(self.now_us + step * STEP_US, false));
         for watcher in mem::take(&mut self.watches.watchers) {
             let Watcher { name, merger, observed, segment, .. } = &watcher;
-            let token = merger.token();
-            let down = merger.nodes().into_iter().filter(|id| self.nodes[number(*id)].process.is_none()).count();
-            if Exemption::WatchAwaitsLogs.excuses(down > 0 && down + token.gaps.len() >= token.majority as usize) {
-                continue;
-            }
-            let Some(began_us) = watcher.began_us.filter(|_| merger.is_idle() && watcher.has_begun) else {
+            let (blocked, layout) = (self.blocked_partitions(merger), Arc::clone(self.newest()));
+            let awaits =
+                |key: &StoreKey| Exemption::WatchAwaitsLogs.excuses(blocked.contains(&layout.partition(&key.id())));
+            if !(merger.is_idle() && watcher.has_begun || Exemption::WatchAwaitsLogs.excuses(!blocked.is_empty())) {
                 self.trace.line(self.now_us, || format!("{merger:?}"));
                 return self.oracle.broken(Invariant::I34, || format!("{name} is stuck"));
-            };
+            }
+            let Some(began_us) = watcher.began_us.filter(|_| watcher.has_begun) else { continue };
             for (version @ (store_key, clock), times) in &self.watches.acknowledged {
                 if times.start <= began_us || !segment.contains(&store_key.id()) {
                     continue;
                 }
                 let mut importers = self.watches.importers.range((*version, 0)..=(*version, usize::MAX));
                 self.figures.sometimes.region_watched += u64::from(importers.next().is_some());
-                if !observed.delivered.contains(version) {
+                if !observed.delivered.contains(version) && !awaits(store_key) {
                     let key = self.oracle.number(store_key);
                     self.oracle.broken(Invariant::I14, || {
                         format!("{name} misses key {key} at clock {clock}, and reports no gap")
@@ -166,9 +166,27 @@ impl World {
                     let newest = stored.iter().max_by_key(|sibling| sibling.clock);
                     newest.map(|sibling| &sibling.value) == last.value.as_ref()
                 };
-                self.judge_mirror(name, *key, shows, |world, stored| world.excuses_watch(observed, *key, stored));
+                self.judge_mirror(name, *key, shows, |world, stored| {
+                    awaits(&world.oracle.address(*key).store_key) || world.excuses_watch(observed, *key, stored)
+                });
             }
         }
+    }
+
+    /// The partitions in which a node that is down may have the only remaining log entry of an acknowledged write.
+    fn blocked_partitions(&self, merger: &Merger) -> BTreeSet<u32> {
+        let (token, layout) = (merger.token(), self.newest());
+        let down = merger.nodes().into_iter().filter(|id| self.nodes[number(*id)].process.is_none());
+        let down: Vec<u64> = down.map(|id| id.0 as u64).collect();
+        let unread: BTreeSet<u64> = down.iter().chain(&token.gaps).copied().collect();
+        let is_blocked = |partition: &u32| {
+            let may_own = |node: &u64| {
+                layout.spans.of(*partition).since > token.stable_epoch
+                    || layout.owners(*partition).filter_map(|it| layout.member(it)).any(|it| it.id.0 as u64 == *node)
+            };
+            down.iter().any(may_own) && unread.iter().copied().filter(may_own).count() >= token.majority as usize
+        };
+        token.segment.partitions(layout.partition_bits).filter(is_blocked).collect()
     }
 
     /// Whether a key's last event may differ from what is stored.
