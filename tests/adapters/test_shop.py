@@ -121,7 +121,7 @@ def test_without_a_url_the_shop_starts_a_cluster_and_refuses_bad_requests(start)
 def test_results_are_exact_while_nodes_are_killed(start):
     with Cluster(3) as cluster:
         url = f"quorate://{cluster.endpoints}?timeout=30s"
-        # The second shop only reads, so its cache learns of changes through its watch alone.
+        # The second shop only reads, so its cache learns of changes through its feed alone.
         with start(url) as shop, start(url) as other:
             for sku in SKUS:
                 shop.call("PUT", f"/products/{sku}", {"name": sku, "price": 0})

@@ -78,8 +78,9 @@ class Store:
         return [item.found.value for item in page.items if item.found]
 
     def product(self, sku: str) -> object:
-        # `setdefault` keeps a newer value that the feed has stored during the read.
-        return self.cache.get(sku) or ((read := self.catalogue.get_value(sku)) and self.cache.setdefault(sku, read))
+        if product := self.cache.get(sku) or self.catalogue.get_value(sku):
+            self.cache.setdefault(sku, product)  # keeps what the feed has stored during the read
+        return product
 
     def _follow(self, changes: Feed[object]) -> None:
         for change in changes:
