@@ -29,6 +29,11 @@ use tokio::sync::oneshot;
 /// Caches keep this share of a nearly full store. Emptying them would gain little.
 const CACHES_KEPT_PERCENT: u64 = 2;
 
+/// While reaping waits for a node, evicting short values can take more pages than it frees. So caches above the second
+/// share of a store stop growing when it is as full as the first.
+const UNREAPED_CROWDED_PERCENT: u64 = 60;
+const UNREAPED_KEPT_PERCENT: u64 = 20;
+
 pub(crate) struct NodeHost {
     pub(crate) node: Arc<NodeParts>,
     connections: RefCell<BTreeMap<NodeId, Rc<PeerConnection>>>,
@@ -159,9 +164,17 @@ impl Replica for NodeHost {
 
     fn is_store_crowded(&self) -> bool {
         let shards = self.node.store.status().shards;
-        let kept_bytes = shards.iter().map(|shard| shard.capacity_bytes).sum::<u64>() / 100 * CACHES_KEPT_PERCENT;
-        shards.iter().any(|shard| shard.space_level >= SpaceLevel::Low)
-            && self.caches().iter().map(|cache| cache.bytes).sum::<u64>() > kept_bytes
+        let kept_percent = if shards.iter().any(|shard| shard.space_level >= SpaceLevel::Low) {
+            CACHES_KEPT_PERCENT
+        } else if shards.iter().any(|shard| shard.used_percent >= UNREAPED_CROWDED_PERCENT)
+            && !self.node.reaping.status(self.uptime()).waiting_for.is_empty()
+        {
+            UNREAPED_KEPT_PERCENT
+        } else {
+            return false;
+        };
+        let kept_bytes = shards.iter().map(|shard| shard.capacity_bytes).sum::<u64>() / 100 * kept_percent;
+        self.caches().iter().map(|cache| cache.bytes).sum::<u64>() > kept_bytes
     }
 
     fn full_buckets(&self) -> Vec<String> {
