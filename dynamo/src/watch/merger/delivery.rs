@@ -114,7 +114,7 @@ impl Merger {
             held.probe = ProbeState::Idle { not_before_ms: 0 };
         }
         let held = &self.held[&place];
-        let found = match self.is_quiet(held).then(|| self.probe_result(held)).unwrap_or(Err(Verdict::AwaitWrites)) {
+        let found = match if self.is_quiet(held) { self.probe_result(held) } else { Err(Verdict::AwaitWrites) } {
             Ok(found) => found.clone(),
             Err(verdict) => {
                 self.wait(verdict, &[place]);

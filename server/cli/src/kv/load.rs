@@ -86,7 +86,7 @@ pub struct Load {
     #[arg(long = "as-sibling", alias = "beside", conflicts_with = "blind")]
     beside: bool,
 
-    /// Also delete the bucket's keys and groups that Redis does not have, whoever wrote them. `kv verify` lists them.
+    /// Also delete the bucket's keys and groups that Redis does not have, even your own. `kv verify` lists them.
     #[arg(long, requires = "bucket", conflicts_with_all = ["blind", "dry_run"], help_heading = "Redis")]
     prune: bool,
 
