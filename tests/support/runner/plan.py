@@ -70,7 +70,9 @@ KUBERNETES = "tests/kubernetes/test_lifecycle.py"
 ALONE_ROWS = ("tests/proof row hostile", "tests/proof row refresh-storm")
 # A restarted node has eight seconds to sync and take part in an audit before it is killed again.
 OUTAGES = "tests/e2e::cli::reaping::disk_use_levels_off_with_a_node_away_a_third_of_the_time"
-ALONE = (*ALONE_ROWS, OUTAGES, "bench/peers, every row once", KUBERNETES, PACKAGES, PARITY)
+# Each attempt has a second to move 36 MB between the nodes.
+LARGE_BATCHES = "tests/e2e::faults::latency::operations_on_large_values_succeed_in_batches"
+ALONE = (*ALONE_ROWS, OUTAGES, LARGE_BATCHES, "bench/peers, every row once", KUBERNETES, PACKAGES, PARITY)
 
 OWN_WRAPPER = str(ROOT / "tests/support/rustc")
 WRAPPER = {
