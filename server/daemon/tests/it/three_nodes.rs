@@ -97,6 +97,12 @@ fn concurrent_writes_at_different_nodes_become_siblings_and_a_later_write_resolv
 
 #[test]
 fn a_node_that_was_away_is_repaired_by_reads() {
+    // The returning node also starts a sync, which can't be turned off and may repair some keys before they are read.
+    assert!((0..10).any(|_| read_repairs_after_an_outage() >= 50));
+}
+
+/// Checks that a node gets the 50 writes that it has missed, and returns how many records reads have sent.
+fn read_repairs_after_an_outage() -> u64 {
     let mut cluster = Cluster::start(3);
     let keys: Vec<String> = (0..50).map(|key| format!("k{key}")).collect();
     local(async {
@@ -126,8 +132,8 @@ fn a_node_that_was_away_is_repaired_by_reads() {
             .map(|key| Operation { consistency: Consistency { r: 1.into(), ..Default::default() }, ..get(key) })
             .collect();
         until(async || clients[2].execute(&alone).await.iter().all(|found| values(found) == [b"new"])).await;
-        assert!(clients[0].counter("repairs").await >= 50);
-    });
+        clients[0].counter("repairs").await
+    })
 }
 
 #[test]
