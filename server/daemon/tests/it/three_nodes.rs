@@ -103,6 +103,7 @@ fn a_node_that_was_away_is_repaired_by_reads() {
 
 /// Checks that a node gets the 50 writes that it has missed, and returns how many records reads have sent.
 fn read_repairs_after_an_outage() -> u64 {
+    let mut repairs = 0;
     let mut cluster = Cluster::start(3);
     let keys: Vec<String> = (0..50).map(|key| format!("k{key}")).collect();
     local(async {
@@ -132,8 +133,9 @@ fn read_repairs_after_an_outage() -> u64 {
             .map(|key| Operation { consistency: Consistency { r: 1.into(), ..Default::default() }, ..get(key) })
             .collect();
         until(async || clients[2].execute(&alone).await.iter().all(|found| values(found) == [b"new"])).await;
-        clients[0].counter("repairs").await
-    })
+        repairs = clients[0].counter("repairs").await;
+    });
+    repairs
 }
 
 #[test]
