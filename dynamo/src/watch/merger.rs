@@ -84,6 +84,9 @@ pub struct Merger {
     /// Leaving members that may be switched off. Each is read until a request to it fails, and has departed then.
     dispensable: BTreeSet<u64>,
     gaps: BTreeSet<u64>,
+    /// Since when a node that does not respond may have the only log entry of a write in a gap.
+    behind_gap_ms: Option<u64>,
+    next_gap_check_ms: u64,
     sweep: Option<Sweep>,
     /// Counts requests and replies.
     turn: u64,
@@ -198,6 +201,8 @@ impl Merger {
             departed: BTreeSet::new(),
             dispensable: BTreeSet::new(),
             gaps: BTreeSet::new(),
+            behind_gap_ms: None,
+            next_gap_check_ms: 0,
             sweep: None,
             turn: 0,
             time_ms: 0,
@@ -472,6 +477,7 @@ impl Merger {
     pub fn take_ready(&mut self) -> Vec<StoredChange> {
         self.resolve_unseen_layouts();
         self.check_clocks();
+        self.check_gaps();
         if self.is_incomplete || !self.is_layout_current() {
             return Vec::new();
         }

@@ -360,6 +360,19 @@ fn a_change_behind_a_gap_waits_for_the_other_log_and_then_ends_the_watch() {
     assert!(world.merger.is_incomplete());
 }
 
+#[test]
+fn an_idle_watch_reports_a_gap_that_only_an_absent_owner_can_make_up_for() {
+    let mut world = World::new(3);
+    world.nodes[2].is_cut = true;
+    world.log(&[0, 2], &version(1, 0));
+    world.crash(0);
+    world.poll();
+    world.wait(GAP_WAIT_MS / 2);
+    assert!(world.merger.is_idle() && !world.merger.is_incomplete());
+    world.wait(GAP_WAIT_MS / 2);
+    assert!(world.merger.is_incomplete());
+}
+
 fn remove_two(world: &mut World) {
     world.change_layout(1, |layout| layout.members[3..].iter_mut().for_each(|gone| gone.state = MemberState::Gone));
 }

@@ -21,6 +21,9 @@ pub(super) const SETTLE_AFTER_MS: u64 = 2_000;
 /// How long a change waits for an owner whose log has to make up for the gap of another: the time of a restart.
 pub(super) const GAP_WAIT_MS: u64 = 30_000;
 
+/// How often an open gap is checked against all partitions.
+const GAP_CHECK_MS: u64 = 1_000;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Deliver {
@@ -58,10 +61,9 @@ impl Merger {
         if !self.is_confirmed(held) {
             return Verdict::Wait;
         }
-        let voters = self.voters(held);
+        let voters = self.voters(self.layout.partition(&held.store_key.id()));
         if voters.unknown.len() >= voters.majority {
-            let is_behind_gap = voters.failed < voters.majority;
-            return if is_behind_gap && self.has_waited(held, GAP_WAIT_MS) {
+            return if voters.are_behind_gap() && self.has_waited(held, GAP_WAIT_MS) {
                 Verdict::Incomplete
             } else {
                 Verdict::Stuck
@@ -187,8 +189,19 @@ impl Merger {
         self.time_ms >= held.received_ms + duration_ms
     }
 
-    fn voters(&self, held: &Held) -> Voters {
-        let partition = self.layout.partition(&held.store_key.id());
+    /// Ends a watch that has waited too long for the log that has to make up for a gap, even if it knows of no change.
+    pub(super) fn check_gaps(&mut self) {
+        if self.gaps.is_empty() || self.reachable().count() == self.cursors.len() {
+            self.behind_gap_ms = None;
+        } else if self.time_ms >= self.next_gap_check_ms {
+            self.next_gap_check_ms = self.time_ms + GAP_CHECK_MS;
+            let is_behind = self.partitions().any(|partition| self.voters(partition).are_behind_gap());
+            self.behind_gap_ms = is_behind.then(|| self.behind_gap_ms.unwrap_or(self.time_ms));
+            self.is_incomplete |= self.behind_gap_ms.is_some_and(|since_ms| self.time_ms >= since_ms + GAP_WAIT_MS);
+        }
+    }
+
+    fn voters(&self, partition: u32) -> Voters {
         // Of a partition that has moved, the client does not know the former owners.
         let are_owners = self.layout.spans.of(partition).since <= self.stable_epoch;
         let owners = self.owners(partition);
@@ -207,6 +220,11 @@ impl Merger {
 }
 
 impl Voters {
+    /// Whether a write may be unreadable although a majority responds.
+    fn are_behind_gap(&self) -> bool {
+        self.unknown.len() >= self.majority && self.failed < self.majority
+    }
+
     fn have_majority(&self, held: &Held) -> bool {
         self.is_majority_with(held, &[])
     }

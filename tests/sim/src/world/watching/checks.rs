@@ -26,6 +26,9 @@ use crate::{
     },
 };
 
+/// The time within which the manual promises that a watch reports a gap.
+const GAP_REPORTED_US: u64 = 30_000_000;
+
 /// What the oracle knows of a watch and of those that continue it.
 #[derive(Debug, Default)]
 pub(super) struct Observed {
@@ -137,6 +140,10 @@ impl World {
         }
         self.watches.is_ending = true;
         (1..=LAST_STEPS).for_each(|step| self.step_watchers_at(self.now_us + step * STEP_US, false));
+        if self.watches.watchers.iter().any(|watcher| !watcher.merger.token().gaps.is_empty()) {
+            let later_us = self.now_us + LAST_STEPS * STEP_US + GAP_REPORTED_US;
+            (1..=LAST_STEPS).for_each(|step| self.step_watchers_at(later_us + step * STEP_US, false));
+        }
         for watcher in mem::take(&mut self.watches.watchers) {
             let Watcher { name, merger, observed, segment, .. } = &watcher;
             let (blocked, layout) = (self.blocked_partitions(merger), Arc::clone(self.newest()));
@@ -173,18 +180,17 @@ impl World {
         }
     }
 
-    /// The partitions in which a node that is down may have the only remaining log entry of an acknowledged write.
+    /// The partitions in which the nodes that are down may be a majority.
     fn blocked_partitions(&self, merger: &Merger) -> BTreeSet<u32> {
         let (token, layout) = (merger.token(), self.newest());
         let down = merger.nodes().into_iter().filter(|id| self.nodes[number(*id)].process.is_none());
         let down: Vec<u64> = down.map(|id| id.0 as u64).collect();
-        let unread: BTreeSet<u64> = down.iter().chain(&token.gaps).copied().collect();
         let is_blocked = |partition: &u32| {
             let may_own = |node: &u64| {
                 layout.spans.of(*partition).since > token.stable_epoch
                     || layout.owners(*partition).filter_map(|it| layout.member(it)).any(|it| it.id.0 as u64 == *node)
             };
-            down.iter().any(may_own) && unread.iter().copied().filter(may_own).count() >= token.majority as usize
+            down.iter().copied().filter(may_own).count() >= token.majority as usize
         };
         token.segment.partitions(layout.partition_bits).filter(is_blocked).collect()
     }
