@@ -507,6 +507,30 @@ bugs! {
     FeedPositionsAfterScan,
     /// A feed skips the scan of an owner whose position it takes.
     FeedScanOmitsLogOwner,
+    /// An absent node blocks only the partitions that it owns.
+    AbsentFallbackIgnored,
+    /// An absent node blocks only the partitions of which it is a custodian now.
+    FormerCustodianIgnored,
+    /// A node that joins an audit and misses a later step blocks nothing.
+    DropoutCountsAsPresent,
+    /// A node that is not a key's custodian repairs it after a read.
+    OutsiderRepairs,
+    /// A node that is not a key's custodian accepts a hint for it.
+    OutsiderKeepsHint,
+    /// A node returns or accepts a record before it has its caller's layout.
+    ServesNewerEpoch,
+    /// A clearance omits the hints and partitions that the node has outside its custody.
+    ClearedWithStrays,
+    /// A fence admits the calls that an absent node sent before it was cleared.
+    ClearedWithoutNumber,
+    /// A leader relies on clearances from a later epoch than its own.
+    LeaderBehindClearance,
+    /// An audit passes over absent nodes although a newer layout may have been decided.
+    LeaderBehindAcceptors,
+    /// A node's mark starts again from zero after a restart.
+    MarkNotStored,
+    /// A fence admits calls of an absent node that the previous fence refused.
+    FenceLowered,
 }
 
 /// Whether this failpoint is switched on.
