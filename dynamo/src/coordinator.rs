@@ -21,6 +21,7 @@ use crate::{
     bug::{self, Bug},
     command::Command,
     crdt::update::Bounds,
+    custody::Custody,
     hint::HintOperation,
     ident::StoreKey,
     layout::{NodeIndex, View},
@@ -93,6 +94,7 @@ pub struct CoordinatorConfig {
     pub has_stamps: bool,
     /// Whether the cluster has [`Feature::Fences`].
     pub has_fences: bool,
+    pub custody: Custody,
     /// Lanes that a register remembers; at most [`LANES_MAX`].
     pub lanes_max: usize,
     /// What counters, sets and maps remember of retries and removals.
@@ -133,6 +135,7 @@ impl CoordinatorConfig {
             proposer: 0,
             has_stamps: false,
             has_fences: false,
+            custody: Custody::OFF,
             lanes_max: LANES_MAX,
             update_bounds: Bounds::DEFAULT,
             value_bytes_max: 1 << 20,
@@ -408,6 +411,13 @@ impl Coordinator {
     pub fn set_version(&mut self, version: ClusterVersion) {
         self.shared.config.has_stamps = version >= Feature::Stamps.since();
         self.shared.config.has_fences = version >= Feature::Fences.since();
+    }
+
+    /// Must be called before the first operation that follows a change of the setting.
+    pub fn set_custody(&mut self, custody: Custody) {
+        if mem::replace(&mut self.shared.config.custody, custody) != custody {
+            self.shared.fallbacks.clear();
+        }
     }
 
     /// Must be called before the first input that follows a change of the node's list of regions.

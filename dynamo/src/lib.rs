@@ -23,6 +23,7 @@ pub mod bug;
 pub mod command;
 pub mod coordinator;
 pub mod crdt;
+pub mod custody;
 pub mod departures;
 pub mod exchange;
 pub mod feed;

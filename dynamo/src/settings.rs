@@ -61,6 +61,17 @@ impl Settings {
         self.entries.get(name).map(|entry| &*entry.value)
     }
 
+    pub(crate) fn stamp(&self, name: &str) -> Option<Stamp> {
+        self.entries.get(name).map(|entry| entry.stamp)
+    }
+
+    /// Copies an entry with its stamp, so that copies merge in the same order as their originals.
+    pub(crate) fn copy(&mut self, from: &str, to: &str) {
+        if let Some(entry) = self.entries.get(from).max(self.entries.get(to)).cloned() {
+            self.entries.insert(to.into(), entry);
+        }
+    }
+
     /// The entries whose names have a prefix, without it.
     pub fn under(&self, prefix: &str) -> impl Iterator<Item = (&str, &[u8])> {
         self.entries.iter().filter_map(move |(name, entry)| Some((name.strip_prefix(prefix)?, &*entry.value)))

@@ -46,6 +46,8 @@ pub enum Feature {
     StorageOptions,
     /// A minimum and a maximum for increments: older nodes refuse the operation.
     Bounds,
+    /// Custodians: older nodes keep hints for any key.
+    Custodians,
 }
 
 /// What a node reports about itself: `cluster <= prepared <= supported`.
@@ -108,7 +110,7 @@ impl Feature {
     /// The version that brings it.
     pub fn since(self) -> ClusterVersion {
         match self {
-            Self::Bounds => ClusterVersion::FENCES,
+            Self::Bounds | Self::Custodians => ClusterVersion::FENCES,
             Self::StrongBuckets | Self::Users => ClusterVersion::USERS,
             Self::Stamps
             | Self::TokenOnlyUsers
@@ -192,6 +194,7 @@ impl fmt::Display for Feature {
             Self::Regions => "regions",
             Self::Bounds => "bounded increments",
             Self::StorageOptions => "change feeds and the other storage options of buckets",
+            Self::Custodians => "custodians",
             Self::Fences => "write fences",
         })
     }

@@ -11,6 +11,7 @@
 //! never.
 
 use dynamo::{
+    custody::Custody,
     ident::Id,
     layout::{Layout, MemberState, NodeIndex},
 };
@@ -71,7 +72,8 @@ pub(crate) fn coordinator(
         let fits = |node: NodeIndex| untried(&node) && usable(&node);
         // A search that finds nothing walks the whole ring.
         let exists = route.fallbacks && (0..health.len()).any(|node| fits(NodeIndex(node as u16)));
-        exists.then(|| layout.fallbacks(layout.partition(route.id), fits).next()).flatten()
+        // If the ring has fewer custodians, the node forwards. If it has more, any node is tried next.
+        exists.then(|| Custody::DEFAULT.live_fallbacks(layout, layout.partition(route.id), fits).next()).flatten()
     };
     choice
         .or_else(fallback)

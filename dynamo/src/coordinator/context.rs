@@ -55,7 +55,7 @@ pub(super) struct Shared {
     pub(super) repair_samples: RepairSamples,
     /// By partition: its fallbacks while the set of unreachable nodes stays the same. Without this cache, every write
     /// to a partition without a reachable fallback would search the whole layout.
-    fallbacks: BTreeMap<u32, Vec<NodeIndex>>,
+    pub(super) fallbacks: BTreeMap<u32, Vec<NodeIndex>>,
     /// Views that are newer than what the newest layout says.
     pub(super) newer_views: ViewCache,
     /// The epoch of the layout that was requested last, and when.
@@ -262,7 +262,8 @@ impl Shared {
             let is_unreachable = self.unreachable.get(usize::from(node.0)).copied().unwrap_or(true);
             !is_unreachable && (!ring.is_force_removed(node) || bug::is_on(Bug::CountForceRemovedOwner))
         };
-        self.fallbacks.entry(partition).or_insert_with(|| ring.newest().fallbacks(partition, may_be_one).collect())
+        let find = || self.config.custody.live_fallbacks(ring.newest(), partition, may_be_one).collect();
+        self.fallbacks.entry(partition).or_insert_with(find)
     }
 
     /// Whether one more operation may wait for late answers.

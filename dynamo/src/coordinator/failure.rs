@@ -170,7 +170,8 @@ pub(super) fn not_a_fallback(state: &OperationState) -> Failure {
     stale(
         state,
         format!(
-            "this node is not in the ring or was force-removed; {}. Fetch the ring and use another node",
+            "this node is not in the ring or was force-removed, or is not a custodian of the key; {}. Fetch the ring \
+             and use another node",
             done(state)
         ),
     )

@@ -216,7 +216,7 @@ fn first_stage(state: &mut OperationState, shared: &mut Shared) -> Result<Stage,
         }
         return coordinate(state, shared);
     }
-    if may_forward {
+    if may_forward && !repairs_anywhere(state) {
         return match Forwarding::begin(state, shared)? {
             Some(forwarding) => Ok(Stage::Forwarding(forwarding)),
             None => coordinate_as_fallback(state, shared),
@@ -232,10 +232,20 @@ fn first_stage(state: &mut OperationState, shared: &mut Shared) -> Result<Stage,
 
 /// Begins an operation that this node coordinates as a fallback.
 pub(super) fn coordinate_as_fallback(state: &mut OperationState, shared: &mut Shared) -> Result<Stage, Failure> {
-    let Some(me) = shared.as_fallback() else { return Err(failure::not_a_fallback(state)) };
+    let (layout, id) = (shared.layout(), state.operation.address.store_key.id());
+    let is_custodian =
+        |me| shared.config.custody.includes(layout, layout.partition(&id), me) || repairs_anywhere(state);
+    let Some(me) = shared.as_fallback().filter(|me| is_custodian(*me)) else {
+        return Err(failure::not_a_fallback(state));
+    };
     shared.counters.coordinated_as_fallback += 1;
     state.route = state.route.with_fallback_coordinator(me);
     coordinate(state, shared)
+}
+
+/// A failpoint: any node coordinates a get, and so repairs the owners.
+fn repairs_anywhere(state: &OperationState) -> bool {
+    bug::is_on(Bug::OutsiderRepairs) && state.consistency.is_sloppy && !state.writes()
 }
 
 pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Result<Stage, Failure> {

@@ -22,7 +22,6 @@ pub const FALLBACKS_MAX: usize = 2 * REPLICAS_MAX as usize;
 pub struct Fallbacks<'a, F> {
     layout: &'a Layout,
     partition: u32,
-    stride: u32,
     alive: F,
     /// Unreachable owners that have not been replaced from their own zone yet, the most preferred last.
     away: Vec<NodeIndex>,
@@ -40,17 +39,22 @@ impl Layout {
     pub fn fallbacks<F: Fn(NodeIndex) -> bool>(&self, partition: u32, alive: F) -> Fallbacks<'_, F> {
         let taken: Vec<NodeIndex> = self.owners(partition).collect();
         let away = taken.iter().rev().copied().filter(|&owner| !alive(owner)).collect();
-        Fallbacks { layout: self, partition, stride: stride(partition), alive, away, taken, left: FALLBACKS_MAX }
+        Fallbacks { layout: self, partition, alive, away, taken, left: FALLBACKS_MAX }
+    }
+
+    /// The owners of the partitions on the walk, with repeats. Nodes must agree on it, since it defines the custodians.
+    pub(crate) fn walk_from(&self, partition: u32) -> impl Iterator<Item = NodeIndex> {
+        let (partitions, stride) = (self.partitions(), stride(partition));
+        (1..partitions.min(FALLBACK_STEPS_MAX + 1))
+            .flat_map(move |step| self.owners(partition.wrapping_add(step.wrapping_mul(stride)) % partitions))
     }
 }
 
 impl<F: Fn(NodeIndex) -> bool> Fallbacks<'_, F> {
     /// The first node on the walk that is alive, not taken yet, and satisfies `fits`.
     fn walk(&self, fits: impl Fn(NodeIndex) -> bool) -> Option<NodeIndex> {
-        let partitions = self.layout.partitions();
-        (1..partitions.min(FALLBACK_STEPS_MAX + 1))
-            .map(|step| self.partition.wrapping_add(step.wrapping_mul(self.stride)) % partitions)
-            .flat_map(|partition| self.layout.owners(partition))
+        self.layout
+            .walk_from(self.partition)
             .find(|&node| fits(node) && !self.taken.contains(&node) && (self.alive)(node))
     }
 

@@ -1,6 +1,7 @@
 //! Routing: single rules, and a comparison with a simple model of all rules.
 
 use dynamo::{
+    custody::Custody,
     ident::Id,
     layout::{Layout, MemberState, NodeIndex},
 };
@@ -127,6 +128,17 @@ fn where_fallbacks_may_coordinate_all_clients_choose_the_same_one() {
     health[usize::from(owners[2])] = HEALTHY;
     let route = Route { tried: &[], ..route };
     assert_eq!(coordinator(&layout, &health, route, &mut Random::new(1)).unwrap().0, owners[2]);
+}
+
+#[test]
+fn a_custodian_is_preferred_to_another_node_of_the_owners_zone() {
+    let mut layout = Layout::round_robin(60, 8, 3);
+    let custodians = Custody::DEFAULT.custodians(&layout, layout.partition(&id())).unwrap();
+    let (last, tried) = custodians.split_last().unwrap();
+    layout.members.iter_mut().for_each(|member| member.zone = "a".into());
+    layout.members[usize::from(last.0)].zone = "b".into();
+    let route = Route { id: &id(), kind: Kind::Write, owners_used: 0, fallbacks: true, tried };
+    assert_eq!(coordinator(&layout, &[HEALTHY; 60], route, &mut Random::new(1)), Some(*last));
 }
 
 #[test]
