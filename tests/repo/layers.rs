@@ -35,6 +35,7 @@ const DYNAMO_RANKS: &[(&str, u8)] = &[
     ("token", 3),
     ("crdt", 3),
     ("released", 4),
+    ("custody", 4),
     ("command", 5),
     ("group", 4),
     ("local_partitions", 4),
