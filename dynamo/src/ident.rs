@@ -140,11 +140,25 @@ impl OpId {
         Self { client: lane | LANE_MARK, sequence: stamp.max(STAMP_MIN) }
     }
 
+    /// What a version stores in place of this id if its value is a lock. The format has no flag to spare.
+    #[must_use]
+    pub fn of_lock(self) -> Self {
+        let hash = xxh3_128([self.client, self.sequence].map(u64::to_le_bytes).as_flattened());
+        Self { client: LOCK_MARK, sequence: hash as u64 }
+    }
+
+    pub fn is_lock(&self) -> bool {
+        self.client == LOCK_MARK
+    }
+
     /// Whether the client is a lane and the sequence a stamp.
     pub fn is_stamped(&self) -> bool {
         self.client & LANE_MARK == LANE_MARK && self.sequence >= STAMP_MIN
     }
 }
+
+/// The client of [`OpId::of_lock`].
+const LOCK_MARK: u64 = u64::from_be_bytes(*b"the lock");
 
 /// The lowest stamp, a clock in 2004. No counter gets that far.
 pub const STAMP_MIN: u64 = 1 << 56;

@@ -69,6 +69,8 @@ pub(super) struct Rules {
     pub(super) wall_ms: u64,
     /// Whether all nodes can read a register with lanes.
     pub(super) may_open_lanes: bool,
+    /// Whether all nodes recognize a retry by [`OpId::of_lock`].
+    pub(super) may_mark_locks: bool,
     pub(super) lanes_max: usize,
     /// Whether a majority is known to have accepted the value. Only then may the round change it, so that every version that
     /// takes effect has a majority under one ballot, which watches look for.
@@ -216,11 +218,20 @@ impl Round {
     ) -> Decision {
         let stamp = stamp.filter(|_| !bug::is_on(Bug::ClockBelowStamp)).unwrap_or(0);
         let clock = hlc::next(self.rules.wall_ms, [change.seen_clock]).max(self.clock().max(stamp).saturating_add(1));
-        let version = Version { dot: self.ballot.dot(), op_id: change.op_id, clock, expires, content };
+        let op_id = if self.rules.may_mark_locks && self.locks(change) { change.op_id.of_lock() } else { change.op_id };
+        let version = Version { dot: self.ballot.dot(), op_id, clock, expires, content };
         self.value = Object::register_of(Some(version), Register::default());
         self.applied.remember(change.op_id, sum, self.rules.lanes_max);
         self.has_written = true;
         Decision::Applied { sum }
+    }
+
+    /// Whether a write takes a lock, or renews one by writing its holder again. An expired lock may have been stripped.
+    fn locks(&self, change: &Change) -> bool {
+        let Mutation::Set(content, Expected::Version(_)) = &change.mutation else { return change.waiter().is_some() };
+        change.expires != 0
+            && self.value.versions.first().is_some_and(|version| version.op_id.is_lock())
+            && self.live().is_none_or(|lock| lock.content == *content)
     }
 
     /// Whether a stamp would move the key's clock far ahead, and with it the stamps that other clients need.

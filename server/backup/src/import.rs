@@ -56,6 +56,8 @@ pub(crate) struct Source<'a> {
     /// The clock by which values have expired.
     pub(crate) now: u64,
     pub(crate) skips_damaged: bool,
+    /// Whether locks are left out, because nobody would release them.
+    pub(crate) skips_locks: bool,
     /// What was skipped so far.
     pub(crate) damage: RefCell<BTreeSet<Damage>>,
 }
@@ -106,7 +108,16 @@ impl<'a> Source<'a> {
         observer: &'a dyn Observer,
         now: u64,
     ) -> Self {
-        Self { repository, manifest, selection, observer, now, skips_damaged: false, damage: RefCell::default() }
+        Self {
+            repository,
+            manifest,
+            selection,
+            observer,
+            now,
+            skips_damaged: false,
+            skips_locks: false,
+            damage: RefCell::default(),
+        }
     }
 
     /// Reads and checks the ranges that may have selected keys.
@@ -158,6 +169,9 @@ impl<'a> Source<'a> {
         let skipped = Cell::new(0);
         let visit = async |(key, bytes): (StoreKey, Bytes)| {
             let Some((address, object)) = self.select(key, &bytes)? else { return Ok(()) };
+            if self.skips_locks && is_lock(&object) {
+                return Ok(());
+            }
             let values = self.siblings(&address, object);
             let total: u64 = values.iter().map(|sibling| sibling.value.len() as u64).sum();
             if values.len() > SIBLINGS_MAX || values.len() > 1 && total > OBJECT_BYTES_MAX {
@@ -243,13 +257,22 @@ impl<'a> Source<'a> {
         // The same for every attempt, and not the dot that old contexts name.
         let dot = Dot { actor: Actor(digest as u64 | 1), seq: 1 };
         *bytes = object.into_register().versions.pop().map_or_else(Bytes::new, |version| {
-            let versions = vec![Version { dot, op_id: OpId::NONE, ..version }];
+            let op_id = if version.op_id.is_lock() { OpId::NONE.of_lock() } else { OpId::NONE };
+            let versions = vec![Version { dot, op_id, ..version }];
             let initial = Object { versions, context: [dot].into_iter().collect(), ..Object::new() };
             let initial = if is_strong { initial.into_register() } else { initial };
             record::encode(&Address { store_key: *store_key, bucket, key }, &initial).into()
         });
         Ok(())
     }
+}
+
+/// Before cluster version 4, only the default holder, `process PID`, tells a lock from other values.
+fn is_lock(object: &Object) -> bool {
+    let (Some(_), [only]) = (&object.register, &object.versions[..]) else { return false };
+    let is_pid = |text: &[u8]| !text.is_empty() && text.iter().all(u8::is_ascii_digit);
+    let pid = only.content.bytes().and_then(|holder| holder.strip_prefix(b"process "));
+    only.expires != 0 && (only.op_id.is_lock() || pid.is_some_and(is_pid))
 }
 
 /// Imports the first records, as far as they share a partition and fit into a request. Returns how many they are.

@@ -121,11 +121,14 @@ def test_missing_keys_return_with_their_siblings_types_and_expiry_and_changed_se
 
 
 @pytest.mark.long
-def test_a_released_lock_does_not_return(tmp_path):
+@pytest.mark.parametrize("renewals", [0, 2])
+def test_a_released_lock_does_not_return(tmp_path, renewals):
     with Cluster(1) as cluster, quorate.connect(cluster.endpoints, timeout=60) as db:
         command, jobs = Command(cluster), db.ensure_bucket("jobs", conflict_rule="strong")
         jobs.put("next", "process orders", ttl=600)
-        with jobs.lock("lock", ttl=600):
+        with jobs.lock("lock", ttl=600, holder="ann") as lock:
+            for _ in range(renewals):
+                lock.renew()
             command("backup create", tmp_path)
         jobs.delete("next")
         for option in ("--dry-run", ""):

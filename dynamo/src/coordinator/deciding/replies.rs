@@ -31,7 +31,8 @@ pub(super) fn outcome(
     let context = || token::seal(key, &store_key, &value.seen_value());
     // After a retry, or in a round of increments, another write may have made the version. Its clock must not be taken for this
     // one's fencing token.
-    let own = value.versions.first().filter(|version| Some(version.op_id) == change.map(|change| change.op_id));
+    let is_own = |id| change.is_some_and(|change| change.op_id == id || change.op_id.of_lock() == id);
+    let own = value.versions.first().filter(|version| is_own(version.op_id));
     let clock = own.map_or(0, |version| version.clock);
     let failure = match decision {
         Decision::Read => {

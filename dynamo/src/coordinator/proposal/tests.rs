@@ -15,7 +15,8 @@ use crate::{
 
 const WALL_MS: u64 = 1_700_000_000_000;
 const NOW: u64 = clock_of(WALL_MS);
-const RULES: Rules = Rules { wall_ms: WALL_MS, may_open_lanes: true, lanes_max: LANES_MAX, is_chosen: true };
+const RULES: Rules =
+    Rules { wall_ms: WALL_MS, may_open_lanes: true, may_mark_locks: true, lanes_max: LANES_MAX, is_chosen: true };
 const STORED: Option<Decision> = Some(Decision::Applied { sum: None });
 
 fn set(lane: u64, stamp: u64, text: &'static str, expected: Expected) -> Change {

@@ -121,9 +121,6 @@ impl Restore<'_> {
             if current.iter().any(|current| saved.iter().any(|saved| saved.clock == current.clock)) {
                 surviving.insert(address.name().bucket.to_owned());
             }
-            if self.options.is_only_missing && self.is_lock(&address, &saved) {
-                return Ok(());
-            }
             if self.options.is_only_missing && !is_missing(&saved, &current) {
                 counts.kept += 1;
                 return Ok(());
@@ -205,9 +202,6 @@ impl Restore<'_> {
         if self.options.is_only_missing {
             let (keys, kept) = (Cell::new(0), Cell::new(0));
             let undelete = async |address: Address, saved: Vec<Sibling>| {
-                if self.is_lock(&address, &saved) {
-                    return Ok(());
-                }
                 let count = if self.undelete(&address, saved).await? { &keys } else { &kept };
                 count.update(|count| count + 1);
                 Ok(())
@@ -232,13 +226,6 @@ impl Restore<'_> {
             self.set_options(bucket, quota).await?;
         }
         Ok(())
-    }
-
-    /// Nobody would release a restored lock. Only the default holder, `process PID`, tells one from other values.
-    fn is_lock(&self, address: &Address, saved: &[Sibling]) -> bool {
-        let is_pid = |text: &[u8]| !text.is_empty() && text.iter().all(u8::is_ascii_digit);
-        matches!(saved, [only] if only.expires != 0 && only.value.strip_prefix(b"process ").is_some_and(is_pid))
-            && self.source.manifest.properties(&address.bucket).conflict_rule == ConflictRule::Strong
     }
 
     /// Writes a key unless it has a value, and returns whether it did.
