@@ -152,6 +152,11 @@ pub fn leader(layout: &Layout, is_up: impl Fn(NodeId) -> bool) -> Option<&Member
     acceptors(layout).find(|member| is_up(member.id))
 }
 
+/// How many of so many nodes may be down without it being worth waiting for all of them: in a large ring, some always are.
+pub fn routinely_down(nodes: usize) -> usize {
+    nodes * DEAD_PERCENT_MAX / 100
+}
+
 impl Autopilot {
     pub fn new(options: Options) -> Self {
         Self { options, ..Self::default() }
@@ -271,7 +276,7 @@ impl Autopilot {
             return Ok(None);
         }
         let down = names(seen.silent(MemberState::Active).filter(|member| !seen.has(Mark::Leave, member)));
-        if !down.is_empty() {
+        if down.len() > routinely_down(active(seen.layout()).count()) {
             return Err(Wait::NodesDown(down));
         }
         guards::check_stable(seen, &leaving().filter(|id| !seen.answers(*id)).collect::<Vec<_>>())?;
@@ -427,7 +432,7 @@ impl Timers {
 
 /// How many nodes may be down at once and still count as dead, and how many may be removed in a day.
 fn dead_max(layout: &Layout) -> usize {
-    (active(layout).count() * DEAD_PERCENT_MAX / 100).max(1)
+    routinely_down(active(layout).count()).max(1)
 }
 
 fn acceptors(layout: &Layout) -> impl Iterator<Item = &Member> {

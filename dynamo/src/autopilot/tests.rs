@@ -393,6 +393,16 @@ fn no_node_leaves_while_one_that_stays_is_down() {
 }
 
 #[test]
+fn a_node_leaves_while_one_in_twenty_is_down() {
+    for (nodes, outcome) in [(19, "nodes_down"), (20, "leave")] {
+        let mut cluster = Cluster::new(nodes);
+        cluster.mark(Mark::Leave, 4, true);
+        cluster.down(3);
+        cluster.expect(&[(0, outcome)]);
+    }
+}
+
+#[test]
 fn a_disk_may_fill_to_eighty_percent_and_a_full_one_may_be_relieved() {
     let filled = |capacity_bytes| {
         let mut cluster = Cluster::new(4);

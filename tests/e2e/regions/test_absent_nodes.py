@@ -1,0 +1,56 @@
+"""Administration while a minority of the nodes is down, and what those nodes serve when they return."""
+
+from pathlib import Path
+
+import pytest
+from region_clusters import Regions, wait_for
+
+pytestmark = pytest.mark.long
+
+EXIT_MAYBE_APPLIED = 7
+
+
+def test_buckets_backups_regions_and_users_are_managed_without_a_node(world: Regions, tmp_path: Path) -> None:
+    eu, us = world.start("eu", 3), world.start("us", 3)
+    keys = [str(number) for number in range(30)]
+    for name in ("dropped", "restored"):
+        eu.db.ensure_bucket(name, conflict_rule="lww").put_many(dict.fromkeys(keys, "old"), level="all")
+    eu.nodes[0].kill()
+    assert eu.db.ensure_bucket("strong", conflict_rule="strong").increment("tickets") == 1
+    eu.run("backup create", tmp_path)
+    eu.add(us)
+    us.nodes[0].kill()
+    for name in ("dropped", "restored"):
+        us.run(f"bucket drop {name} --yes")
+    us.run("backup restore --only-missing --bucket restored", tmp_path)
+    eu.run("bucket set restored --feed 1h")
+    eu.run("region promote us")
+    assert eu.db.bucket("strong").increment("tickets") == 2
+    token = eu.run("auth add root --operator").strip()
+
+    for tickets, region in enumerate((eu, us), 3):
+        region.credentials["token"] = token
+        region.revive()
+        region.nodes[0].wait_for_peers(2)
+        region.nodes[1].kill()
+        db = region.connect(level="each_quorum")
+        assert db.bucket("strong").increment("tickets") == tickets
+        assert not any(db.bucket("dropped").get_many(keys))
+        assert all(db.bucket("restored").get_many(keys))
+        assert "last-writer-wins" in region.run("bucket describe restored")
+
+
+def test_a_large_secondary_gets_a_strong_bucket_and_shrinks_while_a_node_is_down(world: Regions) -> None:
+    eu, us = world.linked(eu=1, us=20)
+    us.nodes[10].kill()
+    command = "bucket set names --conflict-rule strong --yes"
+    for tickets, region in enumerate((eu, us), 1):
+        assert region.db.ensure_bucket("names", conflict_rule="strong").increment("tickets") == tickets
+        assert "n11" in region.run(command, code=EXIT_MAYBE_APPLIED)
+    us.run("autopilot enable")
+    us.run("node leave n20")
+    wait_for(lambda: "autopilot" in us.run("ring history"))
+    us.revive()
+    us.run("node leave n20 --wait")
+    eu.run(command)
+    assert us.db.bucket("names").increment("tickets") == 3
