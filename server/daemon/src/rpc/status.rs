@@ -169,8 +169,8 @@ fn membership_warnings(node: &NodeParts, known: &RingSnapshot) -> Vec<String> {
     }
     if let Some(left) = node.membership.regions.role().promotion_epochs_left(layout.epoch) {
         warnings.push(format!(
-            "after {left} more ring or bucket changes, this region can't hand over the primary role; promote a newer \
-             region before then, or restore a backup into a new cluster"
+            "after {left} more ring or bucket changes, this region can't hand over the primary role; to reset the \
+             limit, restore a backup into a new cluster"
         ));
     }
     let mine = layout.members.iter().find(|member| member.id == node.membership.id);
