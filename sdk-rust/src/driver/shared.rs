@@ -25,6 +25,7 @@ use super::{
     lease::Leases,
     queue::Queue,
     regions::{Failover, Regions},
+    simulated::Simulated,
 };
 use crate::{
     Completer, Error,
@@ -38,7 +39,7 @@ use crate::{
     update_queue::UpdateQueues,
 };
 
-/// Most bytes of replies that a client reads at a time: two of the largest frames.
+/// Most bytes of replies that a client reads at a time. A larger frame is read alone.
 pub(crate) const REPLY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// How often the client tries whether an older cluster has been upgraded to apply increments.
@@ -79,6 +80,8 @@ pub(crate) struct Shared {
     /// For reads that may be old; made with the first bucket that allows them.
     recent_reads: OnceLock<RecentReads>,
     running: Mutex<Running>,
+    /// Replaces the clock and the I/O threads in a simulator.
+    pub(crate) simulated: Option<Mutex<Simulated>>,
 }
 
 /// The settings of a client, as [`crate::Builder`] collects them.
@@ -149,7 +152,6 @@ struct Running {
 
 impl Shared {
     /// A connected client without I/O threads.
-    #[cfg(test)]
     pub(crate) fn new(config: Config, first_sequence: u64, layout: Layout) -> Self {
         let shared = Self::unconnected(config);
         shared.sequence.store(first_sequence, Ordering::Relaxed);
@@ -184,6 +186,7 @@ impl Shared {
             subscribers: Subscribers::default(),
             update_queues: Arc::default(),
             recent_reads: OnceLock::new(),
+            simulated: None,
             running: Mutex::new(Running { threads, waiting: Vec::new() }),
         }
     }

@@ -90,7 +90,7 @@ impl World {
                 Some(RoundAnswer::NotSent)
             }
             RoundRequest::LocalWrite { operation } => {
-                self.submit(node, Origin::Maintenance(call), operation.with_ballot_base(self.role(node).ballot_base));
+                self.submit(node, Origin::Maintenance(call), operation.in_region(self.role(node)));
                 None
             }
             RoundRequest::LocalHint { operation } => {
