@@ -70,6 +70,8 @@ pub enum ChangeMode {
     Apply,
     /// Also records `reject` for a bucket that does not evict here, to override an `evict` that has yet to arrive.
     Override,
+    /// Changes no option, but records that the bucket is being dropped, for restores.
+    RecordDrop,
 }
 
 /// By bucket.

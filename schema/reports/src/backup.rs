@@ -1,9 +1,9 @@
 //! What a cluster remembers of backups and restores, and the JSON of `Admin.backups`. Nodes never touch the backups
 //! themselves: the command reads and writes them.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt::Display};
 
-use dynamo::{settings::Settings, upgrade::Feature};
+use dynamo::{operation::value_hash, settings::Settings, upgrade::Feature};
 use serde::{Deserialize, Serialize};
 
 /// The cluster setting with the latest backups, as JSON.
@@ -24,6 +24,9 @@ pub const SETTING_RESTORED: &str = "backup.restored";
 
 /// The prefix of the settings that regions exchange: one for each lineage, with its [`SETTING_RESTORED`].
 const SHARED_LINEAGE: &str = "backup.lineages.";
+
+/// The prefix of the settings with the times at which buckets were last dropped, by [`drop_slot`].
+const DROPS: &str = "backup.drops.";
 
 /// The cluster setting with a [`RestoreProgress`], as JSON.
 pub const SETTING_PROGRESS: &str = "backup.progress";
@@ -100,6 +103,8 @@ pub struct BackupReport {
     pub has_secret: bool,
     /// See [`lineages`].
     pub lineages: BTreeMap<String, u64>,
+    /// See [`drops`].
+    pub drops: Option<BTreeMap<u8, u64>>,
     pub has_enabled_log: bool,
     pub log: LogPage,
 }
@@ -186,10 +191,34 @@ pub fn lineages(settings: &Settings) -> BTreeMap<String, u64> {
     settings.under(SHARED_LINEAGE).map(|(name, text)| (name.to_owned(), time(text))).chain(own).collect()
 }
 
-/// [`Settings::shared`] with the [`lineages`]. Regions must agree on the result, and earlier releases would drop them,
-/// so a region announces its own only once it is upgraded.
+/// Settings are never removed, so buckets share 256 of them.
+pub fn drop_slot(bucket: &str) -> u8 {
+    value_hash(bucket.as_bytes()) as u8
+}
+
+/// The time of the last drop in each slot; `None` at cluster versions that do not record drops.
+pub fn drops(settings: &Settings) -> Option<BTreeMap<u8, u64>> {
+    let parse = |(slot, time): (&str, &[u8])| Some((slot.parse().ok()?, u64::from_be_bytes(time.try_into().ok()?)));
+    (settings.version() >= Feature::StorageOptions.since()).then(|| settings.under(DROPS).filter_map(parse).collect())
+}
+
+/// Records a drop after all known ones, so that a backup needs only the latest time to tell which drops followed it.
+pub fn record_drop(settings: &mut Settings, bucket: &str, wall_ms: u64) {
+    let Some(drops) = drops(settings) else { return };
+    set_drop(settings, drop_slot(bucket), drops.values().map(|time| time.saturating_add(1)).fold(wall_ms, u64::max));
+}
+
+fn set_drop(settings: &mut Settings, slot: impl Display, time: u64) {
+    settings.set_versioned(&format!("{DROPS}{slot}"), time.to_be_bytes().into(), time);
+}
+
+/// [`Settings::shared`] with the [`drops`] and [`lineages`]. Regions must agree on the result, and earlier releases
+/// would drop them, so a region announces its own only once it is upgraded.
 pub fn shared_settings(settings: &Settings) -> Settings {
     let (mut shared, is_upgraded) = (settings.shared(), settings.version() >= Feature::StorageOptions.since());
+    for (slot, time) in settings.under(DROPS) {
+        set_drop(&mut shared, slot, time.try_into().map_or(0, u64::from_be_bytes));
+    }
     for (lineage, restored_ms) in lineages(settings) {
         let name = format!("{SHARED_LINEAGE}{lineage}");
         if is_upgraded || settings.get(&name).is_some() {

@@ -54,7 +54,12 @@ pub fn parse_retention(text: &str) -> Result<u64, String> {
 /// Restores the default options. An operator's quota stays, and so does a feed, whose consumers need the deletes.
 pub(super) async fn reset(client: &Client, name: &str) -> Result<(), Error> {
     let defaults = OptionChange::new(Some(0), Some(WhenFull::Reject), Some(Compression::None));
-    match set_options(client, name, defaults).await {
+    let reset = async {
+        let survey = Survey::with_newest_layout(client).await?;
+        ask_in_turn(client, &survey, name, defaults, ChangeMode::RecordDrop).await?;
+        set_on(client, &survey, name, defaults).await
+    };
+    match reset.await {
         Err(error) if error.code() != "unsupported" => Err(error),
         Ok(_) | Err(_) => Ok(()),
     }

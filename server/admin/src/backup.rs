@@ -1,6 +1,8 @@
 //! What a cluster remembers of its backups. The crate `backup` creates and restores them.
 
-pub use reports::backup::{BackupAction, BackupHistory, BackupReport, BackupSummary, LogPage, RestoreProgress};
+pub use reports::backup::{
+    BackupAction, BackupHistory, BackupReport, BackupSummary, LogPage, RestoreProgress, drop_slot,
+};
 
 use crate::{
     AdminError,

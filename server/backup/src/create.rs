@@ -67,6 +67,7 @@ pub async fn create(
     let complete = async |manifest: &mut Manifest| -> Result<()> {
         manifest.users = encode_users(&retry(options.wait, async || users(connection).await).await?);
         manifest.settings.clone_from(&report.settings);
+        manifest.last_drop = report.drops.as_ref().map(|drops| drops.values().copied().max().unwrap_or(0));
         // A bucket that was dropped meanwhile may have records in the backup.
         let epoch = connection.overview(&[]).await.map_or(0, |overview| overview.epoch);
         let buckets = layout.buckets.clone().into_iter().chain(connection.layout_since(epoch).await.buckets.clone());

@@ -47,6 +47,8 @@ pub(crate) struct Manifest {
     pub(crate) scrubbed: String,
     /// When the cluster was restored; 0 for the original of its lineage.
     pub(crate) restored_ms: u64,
+    /// The time of the last drop of a bucket before the backup, or 0. `None` if the cluster did not record drops.
+    pub(crate) last_drop: Option<u64>,
     /// Whether the cluster has taken the location over with a full backup.
     pub(crate) is_exclusive: bool,
 }

@@ -9,6 +9,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
+from pathlib import Path
 
 import pytest
 from backups import Command, lines
@@ -98,6 +99,38 @@ def test_a_drop_is_refused_by_protection_and_undone_although_the_bucket_was_writ
         with pytest.raises(quorate.ForbiddenError, match="deletion protection"):
             db.empty_bucket("default")
         assert (settings(), db.get("0").value, len(command.dump())) == (expected, b"new", 3)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("change", ["kv put 0 new", "bucket empty default --yes"])
+def test_settings_that_were_removed_on_purpose_stay_removed_although_no_key_survives(tmp_path, change):
+    with Cluster(1) as cluster:
+        command = Command(cluster)
+        for line in ("bucket drop default --yes", "kv put 0 old"):
+            command("bucket set default --conflict-rule lww --max-bytes 9MB")
+            command(line)
+        command("backup create", tmp_path)
+        command("bucket set default --conflict-rule siblings --max-bytes 0 --yes")
+        command(change)
+        command("backup restore --bucket default", tmp_path)
+        described = command("bucket describe default")
+        assert (described["conflict_rule"], bool(described["limits"]["stored_bytes"])) == ("siblings", False)
+        assert "old" in command.dump("--readable")[0]
+
+
+@pytest.mark.long
+def test_a_drop_by_a_released_client_is_undone(tmp_path):
+    releases = Path(binary()).resolve().parents[1] / "releases"
+    subprocess.run([ROOT / "tests/compat/build-releases", releases], check=True)
+    with Cluster(3) as cluster:
+        command = Command(cluster)
+        command("bucket set default --conflict-rule lww")
+        command.fill(3)
+        command("backup create", tmp_path)
+        drop = [releases / "bab6b04b/quorate", "bucket", "drop", "default", "--yes"]
+        subprocess.run(drop, env=command.variables, check=True)
+        command("backup restore --only-missing", tmp_path)
+        assert command("bucket describe default")["conflict_rule"] == "last-writer-wins"
 
 
 @pytest.mark.long

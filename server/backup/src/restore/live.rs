@@ -8,7 +8,7 @@ use std::{
 
 use admin::{
     AdminError,
-    backup::{BackupAction, BackupReport},
+    backup::{BackupAction, BackupReport, drop_slot},
     bucket::create::{await_quota, is_empty, replace_limits},
     client::{Context, Error, Limits, clock_now},
     format, upgrade,
@@ -76,10 +76,15 @@ impl Restore<'_> {
         let (mut restored, surviving) = self.compare(list).await?;
         restored.buckets = verified.buckets.len();
         let (saved, mut recreations) = (decode_users(&manifest.users)?, Vec::new());
-        for bucket in verified.buckets.keys() {
-            recreations.extend(self.recreation(bucket, surviving.contains(bucket), &saved, &table).await?);
-        }
         let cluster = &manifest.summary.cluster;
+        // Only the cluster that made the backup knows which buckets were dropped since.
+        let last_drop = manifest.last_drop.filter(|_| status.lineages.get(cluster) == Some(&manifest.restored_ms));
+        for bucket in verified.buckets.keys() {
+            let mut drops = reports.iter().filter_map(|(_, it)| it.drops.as_ref()?.get(&drop_slot(bucket)));
+            let may_be_dropped = last_drop.is_none_or(|last| drops.any(|time| *time > last));
+            let has_survivors = surviving.contains(bucket);
+            recreations.extend(self.recreation(bucket, has_survivors, may_be_dropped, &saved, &table).await?);
+        }
         let is_foreign = match status.lineages.get(cluster) {
             // A copy shares the original's history only up to its restore.
             Some(&restored_ms) => restored_ms != manifest.restored_ms && restored_ms < manifest.summary.finished_ms,
@@ -139,12 +144,13 @@ impl Restore<'_> {
         Ok((Restored { skipped, ..counts }, surviving))
     }
 
-    /// What the target lacks of the settings of the backup's `bucket`, if it is empty or was dropped. Settings that it was
+    /// What the target lacks of the settings of the backup's `bucket`, if it is new or was dropped. Settings that it was
     /// given since stay. Fails if the conflict rules would still differ.
     async fn recreation<'b>(
         &'b self,
         bucket: &'b str,
         has_survivors: bool,
+        may_be_dropped: bool,
         saved: &AccessTable,
         table: &AccessTable,
     ) -> Result<Option<Recreation<'b>>> {
@@ -180,6 +186,10 @@ impl Restore<'_> {
             return Err(refused(format!("{message}; nothing was changed")).next(next));
         }
         if !is_recreated {
+            return Ok(None);
+        }
+        if target == bucket && !may_be_dropped {
+            observer.note(&format!("bucket {target} was not dropped, so it keeps the settings that it has now"));
             return Ok(None);
         }
         observer.note(&format!("bucket {target} gets back the rule, level, limits and options that it lacks"));

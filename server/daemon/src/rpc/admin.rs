@@ -61,6 +61,8 @@ pub(super) struct Admin {
     turn: Mutex<()>,
     /// Whether the audit log says that this connection exports records.
     has_exported: Cell<bool>,
+    /// See [`Self::infer_drop`].
+    checked_buckets: backups::CheckedBuckets,
     buckets: BucketPages,
 }
 
@@ -68,7 +70,8 @@ impl Admin {
     /// Makes the interface for a connection.
     pub(super) fn new(driver: Rc<Driver>, connection: ConnectionHandle, caller: Option<Rc<Caller>>) -> Self {
         let buckets = BucketPages::new(&driver, caller.clone());
-        Self { driver, connection, caller, buckets, turn: Mutex::new(()), has_exported: Cell::new(false) }
+        let (turn, has_exported, checked_buckets) = Default::default();
+        Self { driver, connection, caller, buckets, turn, has_exported, checked_buckets }
     }
 
     /// Writes an action to the audit log.
@@ -93,6 +96,7 @@ impl Admin {
         if let Some(caller) = &self.caller {
             caller.check_properties(&change.bucket, &node.membership.layout())?;
         }
+        self.infer_drop(&change).await?;
         let action = descriptions::bucket(&change.bucket, &change.properties);
         if node.membership.regions.role().is_linked {
             return self.set_bucket_in_regions(change, action).await;

@@ -3,7 +3,7 @@
 
 mod log;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{cell::RefCell, collections::BTreeSet, sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use control::{ClusterState, upgrade};
 use dynamo::{
     access::{AccessTable, Role},
     ident::StoreKey,
+    layout::BucketProperties,
     operation::{ErrorCode, Failure},
     record,
     region_role::SETTING_TAKEOVERS,
@@ -21,12 +22,12 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use reports::{
     backup::{
         BackupAction, BackupHistory, BackupReport, BackupSummary, SETTING_HISTORY, SETTING_IMPORTING, SETTING_LINEAGE,
-        SETTING_PROGRESS, SETTING_RESTORED, SETTING_RESTORING, lineages, text_of,
+        SETTING_PROGRESS, SETTING_RESTORED, SETTING_RESTORING, drops, lineages, record_drop, text_of,
     },
     names::list,
     settings::{Saved, saved, saved_names},
 };
-use schema::convert::{ExportPage, ExportRequest};
+use schema::convert::{ExportPage, ExportRequest, SetBucket};
 use server::{membership::unblocked, process::clock::wall_ms, rpc::listing::check_owner_of};
 
 use super::Admin;
@@ -35,7 +36,32 @@ use crate::{background::tables::compare_users, host::NodeHost};
 /// Most members that are sent the users at the same time.
 const CALLS_MAX: usize = 32;
 
+/// How long a drop waits for the other members to record it. Those that take longer learn of it in the background.
+const SPREAD_WAIT: Duration = Duration::from_millis(500);
+
+pub(super) type CheckedBuckets = RefCell<BTreeSet<String>>;
+
 impl Admin {
+    pub(super) async fn record_drop(&self, bucket: String) -> Result<(), Failure> {
+        let membership = Arc::clone(&self.driver.node.membership);
+        if membership.own_versions().cluster >= Feature::StorageOptions.since() {
+            unblocked(move || membership.edit_settings(None, |it| record_drop(it, &bucket, wall_ms()))).await?;
+            _ = tokio::time::timeout(SPREAD_WAIT, self.spread_settings()).await;
+        }
+        Ok(())
+    }
+
+    /// Clients of 0.2.0 do not announce a drop. They check their rights with a change that changes nothing, delete the
+    /// keys, and then reset the properties.
+    pub(super) async fn infer_drop(&self, SetBucket { bucket, properties, before }: &SetBucket) -> Result<(), Failure> {
+        if properties == before && self.driver.node.membership.layout().buckets.contains_key(bucket) {
+            self.checked_buckets.borrow_mut().insert(bucket.clone());
+            return Ok(());
+        }
+        let is_drop = self.checked_buckets.borrow_mut().remove(bucket) && *properties == BucketProperties::default();
+        if is_drop { self.record_drop(bucket.clone()).await } else { Ok(()) }
+    }
+
     pub(super) async fn export(&self, request: ExportRequest) -> Result<ExportPage, Failure> {
         let (node, first) = (&self.driver.node, request.keys.first().copied().unwrap_or(request.after.successor()));
         node.membership.check_open()?;
@@ -196,7 +222,8 @@ impl Admin {
             }
         }
         let membership = Arc::clone(&node.membership);
-        let mut settings = unblocked(move || Ok(saved(&membership.settings()))).await?;
+        let table = unblocked(move || Ok(membership.settings())).await?;
+        let mut settings = saved(&table);
         // Fencing tokens include this count, and would go back without it.
         let takeovers = node.membership.regions.role().takeovers;
         settings.extend((takeovers > 0).then(|| (SETTING_TAKEOVERS.to_owned(), takeovers.to_string())));
@@ -213,7 +240,8 @@ impl Admin {
             value_bytes_max: node.config.value_bytes_max.into(),
             record_bytes_max: node.membership.record_bytes_max() as u64,
             has_secret: !node.membership.secrets.known().current.is_default(),
-            lineages: self.lineages().await?,
+            lineages: lineages(&table),
+            drops: drops(&table),
             ..BackupReport::default()
         })
     }
@@ -269,11 +297,6 @@ impl Admin {
     async fn backup_history(&self) -> Result<BackupHistory, Failure> {
         let membership = Arc::clone(&self.driver.node.membership);
         unblocked(move || Ok(BackupHistory::of(&membership.settings()))).await
-    }
-
-    async fn lineages(&self) -> Result<BTreeMap<String, u64>, Failure> {
-        let membership = Arc::clone(&self.driver.node.membership);
-        unblocked(move || Ok(lineages(&membership.settings()))).await
     }
 
     async fn remember(&self, backup: BackupSummary) -> Result<(), Failure> {

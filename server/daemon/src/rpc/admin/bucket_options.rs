@@ -58,6 +58,12 @@ impl Admin {
         let table = Arc::clone(&node.access.snapshot().table);
         let known = table.buckets_with_options();
         let is_known = known.contains(bucket.as_str());
+        if mode == ChangeMode::RecordDrop {
+            self.caller.as_ref().map_or(Ok(()), |caller| caller.check(Role::Owner, &bucket))?;
+            self.checked_buckets.borrow_mut().remove(&bucket);
+            let has_settings = is_known || node.membership.layout().buckets.contains_key(&bucket);
+            return if has_settings { self.record_drop(bucket).await } else { Ok(()) };
+        }
         let overrides = mode == ChangeMode::Override
             && change.evicts == Some(false)
             && self.may(Role::Owner, &bucket)
