@@ -3,7 +3,7 @@
 mod discovery;
 mod layouts;
 mod own_changes;
-mod secrets;
+pub(crate) mod secrets;
 pub(crate) mod tables;
 
 use std::sync::Arc;

@@ -11,6 +11,7 @@
 //! data/shard-0/DAMAGED damage was found in this shard, so a start verifies or salvages it ([`crate::scrub::salvage`])
 //! data/hints/          LMDB: hints for other nodes ([`crate::hints`])
 //! data/recent-writes   the log for watches, between a graceful stop and the next start ([`crate::recent_writes`])
+//! data/secrets         the daemon's copy of the cluster secrets, for a restart during their rotation
 //! data/*/journal/      what a shard or the hints have not brought into LMDB yet ([`crate::wal::commit_log`])
 //! ```
 //!

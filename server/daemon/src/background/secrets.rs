@@ -1,11 +1,25 @@
 //! Reloads the cluster's secrets when their files change. The nodes' files change at different times, so a node without
 //! `accepted_secrets_file` takes the three steps of a rotation itself: accept the new secret, use it, drop the old one.
+//! Such a node keeps a copy of its secrets in its data directory, because a restarted pod finds only the new one.
 
-use std::{mem, path::Path, sync::Arc, time::Duration};
+use std::{
+    fs::{self, File},
+    io::{self, Write},
+    mem,
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use dynamo::operation::ErrorCode;
-use server::{config::Secret, membership::secrets::KnownSecrets, peer::Connector};
-use tokio::time::{Instant, sleep};
+use futures_util::future::join_all;
+use server::{
+    config::{Config, Secret},
+    membership::secrets::KnownSecrets,
+    peer::Connector,
+};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::discovery::probe;
 use crate::config::file::{read_secret, read_secrets};
@@ -21,16 +35,53 @@ const ADOPTION_TIME: Duration = Duration::from_secs(3);
 /// How long a replaced secret stays valid, for slower peers and for the contexts that clients hold.
 const OVERLAP: Duration = Duration::from_secs(600);
 
+/// How many addresses a restarted node asks whether an earlier secret is still valid, and for how long. It serves
+/// nothing meanwhile.
+const WITNESSES_MAX: usize = 16;
+const WITNESS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Before the node serves, takes back the secrets that it had when it stopped, except those that its peers have dropped.
+pub(crate) async fn resume(connector: &Connector) {
+    let (config, secrets) = (&*connector.config, &connector.membership.secrets);
+    let (wanted, mut earlier) = (&config.cluster.secret, load(config).unwrap_or_default());
+    if !rotates_itself(config) || earlier.first() == Some(wanted) && overlap_left(config).is_zero() {
+        earlier.clear();
+    }
+    let mut valid = Vec::new();
+    for secret in earlier {
+        if secret == *wanted || !secret.is_default() && !is_dropped(connector, &secret).await {
+            valid.push(secret);
+        }
+    }
+    if valid.iter().any(|secret| secret != wanted) {
+        tracing::info!(target: LOG, "continuing the rotation of the cluster secret");
+        valid.extend((!valid.contains(wanted)).then(|| wanted.clone()));
+        secrets.replace(KnownSecrets { current: valid.remove(0), others: valid });
+    }
+    save(config, &secrets.known());
+}
+
+/// Whether some member refuses a secret, and none accepts it.
+async fn is_dropped(connector: &Connector, secret: &Secret) -> bool {
+    let ask = async |address: String| timeout(WITNESS_TIMEOUT, probe(connector, &address, secret)).await.ok()?;
+    let replies = join_all(peer_addresses(connector).into_iter().take(WITNESSES_MAX).map(ask)).await;
+    let codes: Vec<_> = replies.into_iter().flatten().map(|reply| reply.err().map(|failure| failure.code)).collect();
+    codes.contains(&Some(ErrorCode::Unauthenticated)) && !codes.contains(&None)
+}
+
 /// Never returns.
 pub(crate) async fn follow(connector: Arc<Connector>) {
     let (mut rotation, mut last_error) = (Rotation::default(), String::new());
     let secrets = &connector.membership.secrets;
+    rotation.overlap_end =
+        (!secrets.known().others.is_empty()).then(|| Instant::now() + overlap_left(&connector.config));
     loop {
         sleep(POLL_INTERVAL).await;
         match reload(&connector, &mut rotation).await {
             Ok(known) if known == *secrets.known() => last_error.clear(),
             Ok(known) => {
                 let accepted = known.others.len();
+                save(&connector.config, &known);
                 secrets.replace(known);
                 tracing::info!(target: LOG, accepted, "the cluster's secrets have changed");
             }
@@ -46,7 +97,6 @@ pub(crate) async fn follow(connector: Arc<Connector>) {
 /// Reads the files, and returns the secrets to use from now on.
 async fn reload(connector: &Connector, rotation: &mut Rotation) -> Result<KnownSecrets, String> {
     let (mut known, cluster) = (KnownSecrets::clone(&connector.membership.secrets.known()), &connector.config.cluster);
-    let is_given = |path: &Path| !path.as_os_str().is_empty();
     let wanted =
         if is_given(&cluster.secret_file) { read_secret(&cluster.secret_file)? } else { known.current.clone() };
     if is_given(&cluster.accepted_secrets_file) {
@@ -76,9 +126,8 @@ impl Rotation {
                 tracing::info!(target: LOG, "the rotation of the cluster secret is complete");
             }
         } else if self.next.as_ref() != Some(&wanted) {
-            let ring = connector.membership.ring_snapshot();
-            self.unconfirmed =
-                ring.others().flat_map(|(_, member)| connector.membership.addresses_of(member)).collect();
+            self.unconfirmed = peer_addresses(connector);
+            known.others.retain(|other| *other != wanted);
             known.others.push(self.next.insert(wanted).clone());
             tracing::info!(target: LOG, "this node will use the new cluster secret once all reachable members accept it");
         } else {
@@ -93,5 +142,55 @@ impl Rotation {
             known.others.retain(|other| *other != wanted);
             known.others.push(mem::replace(&mut known.current, wanted));
         }
+    }
+}
+
+fn peer_addresses(connector: &Connector) -> Vec<String> {
+    let ring = connector.membership.ring_snapshot();
+    ring.others().flat_map(|(_, member)| connector.membership.addresses_of(member)).collect()
+}
+
+fn is_given(path: &Path) -> bool {
+    !path.as_os_str().is_empty()
+}
+
+fn rotates_itself(config: &Config) -> bool {
+    is_given(&config.cluster.secret_file) && !is_given(&config.cluster.accepted_secrets_file)
+}
+
+fn copy_path(config: &Config) -> PathBuf {
+    config.data.join("data/secrets")
+}
+
+/// The copy was last written when the secrets changed, so restarts do not prolong the overlap.
+fn overlap_left(config: &Config) -> Duration {
+    let written = fs::metadata(copy_path(config)).and_then(|file| file.modified());
+    written.map_or(Duration::ZERO, |time| OVERLAP.saturating_sub(time.elapsed().unwrap_or_default()))
+}
+
+/// The current secret comes first.
+fn load(config: &Config) -> Option<Vec<Secret>> {
+    let texts: Vec<String> = serde_json::from_slice(&fs::read(copy_path(config)).ok()?).ok()?;
+    Some(texts.into_iter().map(Secret::new).collect())
+}
+
+/// Updates the copy, or deletes it if the node needs none. A full disk must stop neither the node nor the rotation.
+fn save(config: &Config, known: &KnownSecrets) {
+    let path = copy_path(config);
+    let write = || -> io::Result<()> {
+        let texts: Vec<_> = known.all().map(|secret| String::from_utf8_lossy(secret.bytes())).collect();
+        let temporary = path.with_extension("new");
+        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+        file.write_all(&serde_json::to_vec(&texts)?)?;
+        file.sync_all()?;
+        fs::rename(temporary, &path)
+    };
+    let result = match rotates_itself(config) {
+        true if load(config).is_none_or(|saved| !saved.iter().eq(known.all())) => write(),
+        false if path.exists() => fs::remove_file(&path),
+        true | false => Ok(()),
+    };
+    if let Err(error) = result {
+        tracing::warn!(target: LOG, %error, "could not update {}; do not restart this node during a rotation", path.display());
     }
 }

@@ -123,7 +123,7 @@ pub(super) fn check_ring(config: &Config, tls: Option<&Tls>, layout: &Layout, me
     }
 }
 
-fn block_on<T>(future: impl Future<Output = T>) -> Result<T, ServeError> {
+pub(super) fn block_on<T>(future: impl Future<Output = T>) -> Result<T, ServeError> {
     let runtime = runtime::Builder::new_current_thread()
         .enable_all()
         .build_local(runtime::LocalOptions::default())

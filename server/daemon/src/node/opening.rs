@@ -22,7 +22,10 @@ use store::{CompactionScope, Store, StoreConfig};
 use wire::Tls;
 
 use super::{Node, ServeError, StartCancellation, joining, waiting::Reservation};
-use crate::identity::{address::choose_own_address, naming::resolve_name};
+use crate::{
+    background::secrets,
+    identity::{address::choose_own_address, naming::resolve_name},
+};
 
 const LOG: &str = "server::node::opening";
 
@@ -99,7 +102,9 @@ impl Node {
         membership.warn_if_not_active();
         let membership = Arc::new(membership);
         let access = Arc::new(Access::open(Arc::clone(&store), Arc::clone(&membership), &config)?);
-        Ok(Self::compose(config, tls, access, store, clock, membership))
+        let node = Self::compose(config, tls, access, store, clock, membership);
+        joining::block_on(secrets::resume(&node.maintenance.connector))?;
+        Ok(node)
     }
 
     fn compose(
