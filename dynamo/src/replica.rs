@@ -17,6 +17,7 @@ use crate::{
     operation::{Address, Basis, Failure},
     peer::PartitionStatus,
     record,
+    region_role::RegionRole,
     version::{Content, Dot, Object, SIBLINGS_MAX, guard::Memory, put::ReadContext},
 };
 
@@ -117,6 +118,10 @@ pub enum WriteOperation {
 }
 
 impl WriteOperation {
+    /// The ballot base of a rebuild in a secondary region. No proposer relies on its promises, and the primary could
+    /// not outbid one that is derived from its epochs, so the key could never be reaped.
+    const NO_PROPOSERS: u64 = u64::MAX;
+
     /// Gives a rebuild the region's ballot base, so that the promise which replaces a lost one is high enough.
     #[must_use]
     pub fn with_ballot_base(mut self, base: u64) -> Self {
@@ -124,6 +129,12 @@ impl WriteOperation {
             *ballot_base = base;
         }
         self
+    }
+
+    /// [`Self::with_ballot_base`] for a ring with this role.
+    #[must_use]
+    pub fn in_region(self, role: RegionRole) -> Self {
+        self.with_ballot_base(if role.is_primary { role.ballot_base } else { Self::NO_PROPOSERS })
     }
 
     /// The key that it writes; for a step of a whole partition, the partition's first key.
@@ -218,8 +229,11 @@ pub struct Fencing {
     pub pinning: Pinning,
     /// What the coordinator has read of the key, which the replica merges first.
     pub read: Option<Box<Object>>,
-    /// Whether a replica that lacks the guard of the write's context replies [`ReplicaReply::Absent`] and mints nothing.
+    /// Whether a replica replies [`ReplicaReply::Absent`] and mints nothing if it lacks the guard of the write's context,
+    /// or must catch up before it prunes.
     pub may_catch_up: bool,
+    /// Whether the replica has what a majority of the owners had, and so every acknowledged touch.
+    pub is_caught_up: bool,
     /// The arguments of a [`crate::token::undelete`].
     pub undeletes: Option<(crate::token::Undelete, u64)>,
 }

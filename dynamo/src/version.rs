@@ -20,6 +20,7 @@ use crate::{
 
 pub mod applied;
 pub mod context;
+pub(crate) mod expire;
 pub mod guard;
 pub mod merge;
 pub mod prune;

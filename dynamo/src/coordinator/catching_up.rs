@@ -215,6 +215,7 @@ impl CatchingUp {
     /// Merges the fetched records here. Without any, the put is written at once.
     fn merge_fetched(&mut self, state: &OperationState, shared: &mut Shared) -> Transition {
         self.read.ignore_pending();
+        self.write.fencing.is_caught_up = self.read.tally.verdict() == Verdict::Reached;
         if self.fetched.is_empty() {
             return self.write();
         }
@@ -246,6 +247,7 @@ impl CatchingUp {
             }
             refused => Some(reason(&refused)),
         };
+        self.write.fencing.is_caught_up &= code.is_none();
         let is_put = self.write.content.bytes().is_some();
         match code {
             // A full node would mint over a record that it knows to be stale. Another owner can take the put.

@@ -73,6 +73,11 @@ impl Writing {
             attempt if attempt.has_limit() => Pinning::Never,
             _ => Pinning::Unfenced { may_be_retry: shared.may_be_retry(state) },
         };
+        if !write.fencing.may_catch_up && !write.fencing.is_caught_up && !state.route.is_fallback() {
+            // A node that is a majority by itself skips catching up.
+            let is_sole = |owners: Quorums| owners.verdict(ReplicaSet::first(1), ReplicaSet::NONE) == Verdict::Reached;
+            write.fencing.is_caught_up = state.route.majorities().is_ok_and(is_sole);
+        }
         let quorums = state.route.write_quorums(&state.consistency)?;
         let mut writing = Self::new(quorums, shared.unreachable(&state.route));
         let call = Some(state.call(ReplicaIndex::FIRST, Ask::Whole));

@@ -168,7 +168,9 @@ impl<R: Rows> Work<'_, R> {
     fn apply_to_unreadable(self, operation: &WriteOperation) -> Result<ReplicaReply, R::Error> {
         match operation {
             WriteOperation::Rebuild { view, record, ballot_base, .. } => {
-                return self.rebuild(&View { hi: view.hi + ballot_base, ..*view }, record.as_ref());
+                let base = Some(*ballot_base).filter(|base| *base != WriteOperation::NO_PROPOSERS);
+                let view = View { hi: view.hi + base.unwrap_or(0), ..*view };
+                return self.rebuild(&view, record.as_ref(), base.is_some());
             }
             WriteOperation::Merge { record, .. } if bug::is_on(Bug::CorruptOverwrittenByMerge) => {
                 return self.merge(None, record, false);

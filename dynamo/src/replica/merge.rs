@@ -146,13 +146,20 @@ impl<R: Rows> Work<'_, R> {
     /// the next dot would then delete their versions at the peers. The number of records is exact at once, and the tree
     /// recomputes the range from its keys. Recomputing the row's sums needs every record of the partition, so the row marks
     /// them as unreliable until a scan has read all records.
-    pub(super) fn rebuild(self, view: &View, bytes: Option<&Bytes>) -> Result<ReplicaReply, R::Error> {
+    pub(super) fn rebuild(
+        self,
+        view: &View,
+        bytes: Option<&Bytes>,
+        is_acceptor: bool,
+    ) -> Result<ReplicaReply, R::Error> {
         let received = bytes.map(|bytes| receive(&self.store_key, None, bytes)).transpose();
         let mut safe = None;
         if let Ok(Some(Received { address, object })) = &received
             && object.register.is_some()
         {
-            safe = Some(Bytes::from(record::encode(address, &object.clone().with_lost_promise(view))));
+            let mut object = if is_acceptor { object.clone().with_lost_promise(view) } else { object.clone() };
+            object.register.iter_mut().for_each(|register| register.is_accepted &= is_acceptor);
+            safe = Some(Bytes::from(record::encode(address, &object)));
         }
         let bytes = safe.as_ref().or(bytes);
         let after = match received {

@@ -47,7 +47,7 @@ impl<R: Rows> Work<'_, R> {
         // Must come first: if anything fails from here on, this actor must not mint again.
         self.changed.insert(self.partition);
         if let Some(row) = self.replica.partitions.get_mut(&self.partition).filter(|_| !minted.retried) {
-            (row.last, row.writer) = (minted.dot, writer);
+            (row.last, row.writer) = (self.replica.actors.last(self.partition), writer);
         }
         self.store(before, &object, minted.record.clone())?;
         Ok(ReplicaReply::Minted(minted))
@@ -90,7 +90,7 @@ fn mint_plain(
     limits: &Limits,
     (stored, mut object): (Bytes, Object),
     address: &Address,
-    write: Write,
+    mut write: Write,
 ) -> Result<Minting, Failure> {
     let Minter { partition, floor, .. } = minter;
     let (now, pinning) = (hlc::clock_of(write.wall_ms), write.fencing.pinning);
@@ -104,6 +104,12 @@ fn mint_plain(
         }
         object.raise_fence(seen.fence);
     }
+    let revises = write.fencing.undeletes.filter(|(step, _)| {
+        *step == Undelete::Current && write.rule == ConflictRule::Siblings && !write.content.is_state()
+    });
+    if revises.is_some() {
+        write.op_id = version::expire::stored_id(&write.op_id, &write.content, write.expires);
+    }
     let (is_known, mut version) = match object.recognise(&write.op_id, &write.content) {
         DuplicateCheck::New => (false, None),
         DuplicateCheck::Present(version) => (true, Some(version.clone())),
@@ -116,7 +122,13 @@ fn mint_plain(
         Pinning::Fenced { after } => Some(fence(&mut object, after, &write)?),
         Pinning::Unfenced { may_be_retry } => (is_known || may_be_retry).then(|| object.next_pin_clock(now)),
     };
-    if !is_known {
+    if !is_known && let Some((step, written)) = revises {
+        clock_within_limit(&object, floor, &write)?;
+        let clock = undelete_clock(&object, &object.siblings(write.rule, now), &write.content, step, written)?;
+        version = object.set_expiry(now, write.op_id, clock, write.expires);
+        // Sessions compare contexts, so the change needs a dot even though no version has it.
+        object.context.add(minter.actors.mint(partition));
+    } else if !is_known {
         let mut clock = clock_within_limit(&object, floor, &write)?;
         let (mut basis, mut restored) = (write.basis, Vec::<Version>::new());
         if let Some((step, written)) = write.fencing.undeletes {
@@ -144,7 +156,16 @@ fn mint_plain(
             object.versions.sort_by_key(|version| version.dot);
         }
         let new = NewVersion { clock, expires: write.expires, content: &write.content };
+        let touchable = count_touchable(&object);
         make_room(&mut object, size, limits, write.rule, now, new)?;
+        // Pruning has judged those versions by their expiries here, which may lack a touch.
+        if write.rule == ConflictRule::Siblings && !write.fencing.is_caught_up && count_touchable(&object) < touchable {
+            return if write.fencing.may_catch_up {
+                Ok(Minting::Ended(ReplicaReply::Absent))
+            } else {
+                Err(cannot_prune())
+            };
+        }
         if let Some(states) = states {
             object.add(states.clear(&mut minter, new)?);
         }
@@ -264,6 +285,18 @@ fn check_record(stored: &StoredRecord, address: &Address) -> Result<(), Failure>
         return Err(Failure::new(ErrorCode::StaleView, message));
     }
     Ok(())
+}
+
+fn count_touchable(object: &Object) -> usize {
+    object.versions.iter().filter(|version| version.expires > version::EXPIRES_EMPTIED).count()
+}
+
+fn cannot_prune() -> Failure {
+    Failure::new(
+        ErrorCode::Unavailable,
+        "the key is at its sibling or size limit, and dropping values with a TTL needs a majority of its owners; \
+         nothing was written. Try again, or put with the context from a get",
+    )
 }
 
 fn id_reused() -> Failure {

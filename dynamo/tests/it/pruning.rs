@@ -4,7 +4,7 @@ use dynamo::{
     hlc,
     layout::ConflictRule::{self, LastWriterWins, Siblings},
     operation::ErrorCode,
-    replica::{MintBasis, ReplicaReply, Write},
+    replica::{Fencing, MintBasis, ReplicaReply, Write},
     version::{Content, Object, SIBLINGS_MAX, prune::HIDDEN_KEPT},
 };
 
@@ -15,7 +15,8 @@ const PAST_LIMIT: u64 = SIBLINGS_MAX as u64 + 1;
 
 /// A write that replaces nothing, as one with an old context does.
 fn beside(content: Content, rule: ConflictRule, wall_ms: u64) -> Write {
-    Write { rule, wall_ms, ..write(content, MintBasis::Beside) }
+    let fencing = Fencing { is_caught_up: true, ..Fencing::default() };
+    Write { rule, wall_ms, fencing, ..write(content, MintBasis::Beside) }
 }
 
 fn winner(object: &Object) -> Option<Content> {

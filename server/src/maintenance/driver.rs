@@ -318,7 +318,7 @@ impl Driver {
             RoundRequest::LocalRead { operation } => local.read(call, operation),
             RoundRequest::LocalWrite { operation } => {
                 let shard = node.store.shard_of(&operation.store_key());
-                let operation = operation.with_ballot_base(node.membership.regions.role().ballot_base);
+                let operation = operation.in_region(node.membership.regions.role());
                 local.write(shard, Submission { token: Some(call.0), operation });
             }
             RoundRequest::HintTargets => answers.push((call, local::targets(&node.store))),

@@ -229,6 +229,23 @@ fn a_touch_extends_a_state_that_expires_during_its_read() {
 }
 
 #[test]
+fn a_node_that_missed_a_touch_catches_up_before_it_prunes() {
+    let mut owners = Owners::new(Level::One);
+    for at in 0..crate::version::SIBLINGS_MAX {
+        let call = owners.call(if at == 0 { "touched" } else { "expired" }, Basis::Beside);
+        owners.finish(&[0], call);
+    }
+    owners.nodes[0].2.versions.iter_mut().for_each(|version| version.expires = hlc::clock_of(WALL_MS - 1));
+    owners.values();
+    owners.nodes[1..].iter_mut().for_each(|node| node.2.versions[0].expires = u64::MAX);
+    let put = owners.call("new", Basis::Beside).doubtful();
+    let refused = owners.run(&[0], put.clone());
+    assert!(matches!(refused, Outcome::Failed(it) if it.code == ErrorCode::Unavailable && !it.maybe_applied));
+    assert!(matches!(owners.run(&[0, 1], put), Outcome::Stored { siblings: 2, .. }));
+    assert_eq!(owners.values()[0], "touched");
+}
+
+#[test]
 fn a_pin_removes_a_twin_and_past_the_bound_the_twin_is_a_reported_sibling() {
     fn rule() {
         for (pins, siblings) in [(PINS_MAX - 1, 1), (PINS_MAX, 2)] {
