@@ -20,6 +20,9 @@ use crate::{Error, credentials::Credentials};
 /// announced its limit.
 pub(crate) const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
+/// A reply can hold the siblings from the owners in all regions, up to the 128 MiB that a node can store of one key.
+const FRAME_BYTES_MAX: usize = 129 << 20;
+
 /// The ordinal of `execute` in `kv.capnp`.
 const EXECUTE_ORDINAL: u16 = 3;
 
@@ -107,8 +110,12 @@ async fn open(caller: Caller<'_>, address: &str, budget: &Budget) -> Result<Open
     };
     let tls = caller.credentials.tls.get().map(|tls| &**tls);
     let stream = wire::open_within(address, tls, caller.connect_timeout).await.map_err(refused)?;
-    let (node, handle, calls, answers) =
-        wire::connect_direct::<node::Client, _>(stream, Limits::client(VALUE_BYTES_MAX), budget.clone());
+    let limits = Limits {
+        frame_bytes: FRAME_BYTES_MAX,
+        frame_bytes_before_hello: FRAME_BYTES_MAX,
+        ..Limits::client(VALUE_BYTES_MAX)
+    };
+    let (node, handle, calls, answers) = wire::connect_direct::<node::Client, _>(stream, limits, budget.clone());
     let handle = Closing(handle);
     let unusable = |error: capnp::Error| {
         let reason = handle.0.reason().map_or_else(|| error.to_string(), |reason| reason.to_string());

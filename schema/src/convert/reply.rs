@@ -14,9 +14,9 @@ use super::{
 };
 use crate::kv_capnp as wire;
 
-/// Most siblings that are accepted in one result: the limit of an object, for each of the replicas whose objects may be
-/// merged.
-const SIBLINGS_MAX: usize = 128 * 7;
+/// Most siblings that are accepted in one result. A merge can unite those of every owner and fallback in all regions,
+/// so this is far above the limit of a write.
+const SIBLINGS_MAX: usize = u16::MAX as usize;
 
 /// Most bytes of the values, keys and contexts of a reply: no frame is larger.
 const REPLY_BYTES_MAX: usize = 256 * 1024 * 1024;
