@@ -15,6 +15,7 @@ use crate::{
     ident::StoreKey,
     layout::{Layout, MemberState, NodeIndex, fallbacks::FALLBACKS_MAX},
     operation::{ErrorCode, Failure},
+    ring::Ring,
     settings::Settings,
     upgrade::Feature,
 };
@@ -54,7 +55,13 @@ impl Custody {
     pub fn term(settings: &Settings) -> Option<u64> {
         let fallbacks = Self::of(settings).fallbacks.filter(|_| Self::pending(settings).is_none())?;
         // Concurrent changes can have the same clock.
-        Some(settings.stamp(SETTING_ENFORCED)?.clock << 4 | u64::from(fallbacks))
+        Some((Self::changed_at(settings) << 4) | u64::from(fallbacks))
+    }
+
+    /// The clock of the last change that took effect; 0 for none. A node refuses hints that were sent before it, for the
+    /// same reason as in [`Self::check_hint`].
+    pub fn changed_at(settings: &Settings) -> u64 {
+        settings.stamp(SETTING_ENFORCED).map_or(0, |stamp| stamp.clock)
     }
 
     /// Sets the initial value of a new ring. Any change overrides it.
@@ -73,11 +80,16 @@ impl Custody {
         is_known
     }
 
+    /// Whether the ring has more active nodes than a partition has custodians.
+    pub fn limits(self, layout: &Layout) -> bool {
+        let mut active = layout.members.iter().filter(|member| member.state == MemberState::Active);
+        self.fallbacks.is_some_and(|count| active.nth(usize::from(layout.replicas) + usize::from(count)).is_some())
+    }
+
     /// The custodians of a partition, owners first; `None` if every node is one. The fallbacks are the owners of a few
     /// other partitions, so they span the zones, and change only when those partitions move.
     pub fn custodians(self, layout: &Layout, partition: u32) -> Option<Vec<NodeIndex>> {
-        let count = usize::from(layout.replicas) + usize::from(self.fallbacks?);
-        layout.members.iter().filter(|member| member.state == MemberState::Active).nth(count)?;
+        let count = usize::from(layout.replicas) + usize::from(self.fallbacks.filter(|_| self.limits(layout))?);
         let mut custodians = Vec::with_capacity(count);
         for node in layout.owners(partition).chain(layout.walk_from(partition)) {
             if !custodians.contains(&node) {
@@ -110,10 +122,20 @@ impl Custody {
         layout.fallbacks(partition, fits).take(count)
     }
 
-    /// Fails unless this node may keep a peer's hint. `layout` is its newest one.
-    pub fn check_hint(self, layout: &Layout, me: Option<NodeIndex>, store_key: &StoreKey) -> Result<(), Failure> {
-        let partition = layout.partition(&store_key.id());
-        if me.is_some_and(|me| self.includes(layout, partition, me)) || bug::is_on(Bug::OutsiderKeepsHint) {
+    /// Fails unless this node has been a custodian ever since a peer sent a hint. Otherwise an audit may have gone on
+    /// without this node, and so without a fence here, while the hint was in flight.
+    pub fn check_hint(
+        self,
+        ring: &Ring,
+        me: NodeIndex,
+        store_key: &StoreKey,
+        caller_epoch: u64,
+    ) -> Result<(), Failure> {
+        let is_custodian = |epoch| {
+            ring.layout(epoch).is_some_and(|layout| self.includes(layout, layout.partition(&store_key.id()), me))
+        };
+        let mut epochs = caller_epoch.min(ring.epoch())..=ring.epoch();
+        if self == Self::OFF || epochs.all(is_custodian) || bug::is_on(Bug::OutsiderKeepsHint) {
             return Ok(());
         }
         Err(Failure::new(
@@ -122,33 +144,40 @@ impl Custody {
         ))
     }
 
+    /// Whether a node must fetch its caller's layout before it serves a request. The caller may have become a custodian in
+    /// that layout, and an audit under an older one would not wait for it.
+    ///
+    /// An owner that is one epoch ahead is a custodian either way, so a ring change does not delay the usual requests.
+    pub fn needs_layout(
+        self,
+        layout: &Layout,
+        caller: Option<NodeIndex>,
+        caller_epoch: u64,
+        store_key: &StoreKey,
+    ) -> bool {
+        if caller_epoch <= layout.epoch || !self.limits(layout) || bug::is_on(Bug::ServesNewerEpoch) {
+            return false;
+        }
+        let is_owner = layout.owners(layout.partition(&store_key.id())).any(|owner| Some(owner) == caller);
+        !is_owner || caller_epoch > layout.epoch + 1
+    }
+
     fn parse(value: &[u8]) -> Self {
         let fallbacks = core::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
         Self { fallbacks: fallbacks.filter(|count| *count <= FALLBACKS_DEFAULT) }
     }
 }
 
-/// Whether a node must fetch its caller's layout before it serves a request. The caller may have become a custodian in
-/// that layout, and an audit under an older one would not wait for it.
-///
-/// An owner that is one epoch ahead is a custodian either way, so a ring change does not delay the usual requests.
-pub fn needs_layout(layout: &Layout, caller: Option<NodeIndex>, caller_epoch: u64, store_key: &StoreKey) -> bool {
-    if caller_epoch <= layout.epoch || bug::is_on(Bug::ServesNewerEpoch) {
-        return false;
-    }
-    let is_owner = layout.owners(layout.partition(&store_key.id())).any(|owner| Some(owner) == caller);
-    !is_owner || caller_epoch > layout.epoch + 1
-}
-
 #[cfg(test)]
 mod tests {
-    use alloc::vec::Vec;
+    use alloc::{sync::Arc, vec::Vec};
 
-    use super::{Custody, SETTING_FALLBACKS, needs_layout};
+    use super::{Custody, SETTING_FALLBACKS};
     use crate::{
         bug::{Bug, assert_noticed},
         ident::{NodeId, StoreKey},
         layout::{Layout, NodeIndex},
+        ring::Ring,
         settings::Settings,
         upgrade::ClusterVersion,
     };
@@ -162,18 +191,32 @@ mod tests {
             for (custody, nodes, expected) in
                 [(Custody::DEFAULT, 40, 17), (Custody::DEFAULT, 9, 9), (Custody::OFF, 40, 40)]
             {
-                let layout = Layout::round_robin(nodes, 8, 3);
-                let keeps = |node: &u16| custody.check_hint(&layout, Some(NodeIndex(*node)), &KEY).is_ok();
+                let ring = Ring::new(Arc::new(Layout::round_robin(nodes, 8, 3)));
+                let keeps = |node: &u16| custody.check_hint(&ring, NodeIndex(*node), &KEY, 1).is_ok();
                 assert_eq!((0..nodes).filter(keeps).count(), expected);
             }
         });
     }
 
     #[test]
+    fn a_hint_is_refused_if_custody_was_interrupted_while_it_was_in_flight() {
+        let (custody, first) = (Custody::DEFAULT, Layout::round_robin(40, 8, 3));
+        let me = custody.custodians(&first, 0).unwrap()[3];
+        let without_me = first.slots.iter().map(|slot| if *slot == me.0 { 0 } else { *slot }).collect();
+        let mut ring = Ring::new(Arc::new(first.clone()));
+        for (epoch, slots) in [(2, without_me), (3, first.slots.clone()), (4, first.slots.clone())] {
+            ring.push(Arc::new(Layout { epoch, slots, parent_hash: ring.newest().hash(), ..first.clone() })).unwrap();
+        }
+        assert_eq!([1, 3].map(|sent| custody.check_hint(&ring, me, &KEY, sent).is_ok()), [false, true]);
+    }
+
+    #[test]
     fn a_caller_that_may_be_a_new_custodian_waits_until_its_layout_is_here() {
         assert_noticed(Bug::ServesNewerEpoch, || {
             let layout = Layout::round_robin(40, 8, 3);
-            let waits = |caller| [0, 1, 2].map(|ahead| needs_layout(&layout, caller, layout.epoch + ahead, &KEY));
+            let waits = |caller| {
+                [0, 1, 2].map(|ahead| Custody::DEFAULT.needs_layout(&layout, caller, layout.epoch + ahead, &KEY))
+            };
             assert_eq!(waits(Some(NodeIndex(1))), [false, false, true]);
             assert_eq!([waits(Some(NodeIndex(9))), waits(None)], [[false, true, true]; 2]);
         });

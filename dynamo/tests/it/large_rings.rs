@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use dynamo::{
+    custody::Custody,
     layout::{BucketProperties, ConflictRule, Layout, Member, MemberState, NodeIndex, View},
     planner::{
         Desired, PlanError,
@@ -40,6 +41,21 @@ fn a_ring_is_large_from_seventeen_present_nodes() {
         [5_000, 5_100, 30_000, 30_000]
     );
     assert_eq!([3, 512, 513].map(topology::fan_out), [64, 64, 65]);
+}
+
+#[test]
+fn custodians_span_the_zones_and_few_change_when_a_node_joins() {
+    let before = layout(None, 60);
+    let after = layout(Some(&before), 61);
+    let (mut shares, mut changed) = ([0; 60], 0);
+    for partition in 0..before.partitions() {
+        let [old, new] = [&before, &after].map(|layout| Custody::DEFAULT.custodians(layout, partition).unwrap());
+        assert!((0..3).all(|zone| old.iter().filter(|node| node.0 % 3 == zone).count() >= 2), "{old:?}");
+        old.iter().for_each(|node| shares[usize::from(node.0)] += 1);
+        changed += new.iter().filter(|node| !old.contains(node)).count() as u32;
+    }
+    assert!(changed < before.partitions() / 2, "{changed} of 17 times {}", before.partitions());
+    assert!(shares.iter().all(|share| (13..=21).contains(&(share * 60 / before.partitions()))), "{shares:?}");
 }
 
 #[test]
