@@ -3,7 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use control::{ClusterState, state::reaping::ReapState};
-use dynamo::{ident::NodeId, layout::Layout, operation::Failure};
+use dynamo::{custody::Custody, ident::NodeId, layout::Layout, operation::Failure, upgrade::Feature};
 use server::{
     access::Access,
     config::{Config, MemoryLimit},
@@ -85,7 +85,9 @@ impl Node {
         membership.adopt(&membership.ring_snapshot()).map_err(ServeError::Adopt)?;
         // Founders never need to roll back. The ring reaches their version once they have all connected.
         if is_founder {
-            membership.prepare_directory(config.cluster.version).map_err(ServeError::Version)?;
+            let version = config.cluster.version;
+            let custody = if version >= Feature::Custodians.since() { Custody::DEFAULT } else { Custody::OFF };
+            membership.edit_settings(Some(version), |settings| custody.found(settings)).map_err(ServeError::Version)?;
             if config.founders_have_same_release {
                 membership.raise_version(config.cluster.version).map_err(ServeError::Version)?;
             }
