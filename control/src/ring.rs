@@ -2,6 +2,7 @@
 
 pub mod buckets;
 pub mod commit;
+pub mod custodians;
 pub mod decommission;
 pub mod descriptions;
 pub mod handover;

@@ -2,9 +2,11 @@
 //! [`dynamo::settings`] stores and merges them.
 
 use dynamo::{
+    custody::{Custody, FALLBACKS_DEFAULT, SETTING_FALLBACKS},
     operation::{ErrorCode, Failure},
     reap::{AFTER_MS_DEFAULT, LOCK_OUT_AFTER_MS_DEFAULT, Policy, SETTING_AFTER, SETTING_LOCK_OUT_AFTER},
     settings::Settings,
+    upgrade::Feature,
 };
 use serde::{Deserialize, Serialize};
 
@@ -44,6 +46,12 @@ pub enum SettingsAction {
         /// Accept a value below the safe minimum.
         force: bool,
     },
+    /// Sets `ring.fallbacks`, which is not a duration.
+    SetFallbacks {
+        /// `None` for `off`.
+        count: Option<u64>,
+        force: bool,
+    },
     Reset {
         name: String,
     },
@@ -53,6 +61,8 @@ pub enum SettingsAction {
 #[serde(default)]
 pub struct SettingsReport {
     pub settings: Vec<Setting>,
+    /// `None` if the cluster version does not have it.
+    pub fallbacks: Option<Fallbacks>,
     /// Whether the settings apply. They don't until the upgrade is finalized.
     pub in_effect: bool,
     /// The nodes that have not confirmed a change. They get it from their peers when they return.
@@ -69,11 +79,21 @@ pub struct Setting {
     pub description: String,
 }
 
+/// The setting `ring.fallbacks`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fallbacks {
+    /// `None` for `off`.
+    pub count: Option<u8>,
+    /// Whether the change to this value is still waiting for an owner of some partition.
+    pub is_pending: bool,
+}
+
 /// A validated change.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Change {
     pub name: &'static str,
-    pub value_ms: Option<u64>,
+    /// Milliseconds or a count; `None` for `off`.
+    pub value: Option<u64>,
 }
 
 struct Definition {
@@ -89,7 +109,11 @@ pub type Saved = std::collections::BTreeMap<String, String>;
 
 /// What operators have chosen, in the order in which a restore sets it. All other entries describe one particular ring.
 pub fn saved_names() -> impl Iterator<Item = &'static str> {
-    DEFINITIONS.iter().map(|definition| definition.name).chain(dynamo::autopilot::Policy::SETTINGS)
+    DEFINITIONS
+        .iter()
+        .map(|definition| definition.name)
+        .chain([SETTING_FALLBACKS])
+        .chain(dynamo::autopilot::Policy::SETTINGS)
 }
 
 pub fn saved(settings: &Settings) -> Saved {
@@ -111,20 +135,52 @@ pub fn list(settings: &Settings) -> Vec<Setting> {
     DEFINITIONS.iter().map(setting).collect()
 }
 
+pub fn fallbacks(settings: &Settings) -> Option<Fallbacks> {
+    let pending = Custody::pending(settings);
+    let count = pending.unwrap_or_else(|| Custody::of(settings)).fallbacks;
+    (settings.version() >= Feature::Custodians.since()).then_some(Fallbacks { count, is_pending: pending.is_some() })
+}
+
+fn change_fallbacks(count: Option<u64>, force: bool) -> Result<Change, Failure> {
+    let (name, most) = (SETTING_FALLBACKS, u64::from(FALLBACKS_DEFAULT));
+    match count {
+        Some(count) if !(1..=most).contains(&count) => {
+            Err(invalid(format!("{name} must be between 1 and {most}, or off")))
+        }
+        Some(count) if count < most && !force => Err(invalid(format!(
+            "{name} below {most} needs --force: fewer nodes can accept a write while its owners are down"
+        ))),
+        value => Ok(Change { name, value }),
+    }
+}
+
+fn invalid(why: String) -> Failure {
+    Failure::with_message(ErrorCode::InvalidRequest, why + "; nothing was changed")
+}
+
 impl SettingsAction {
     /// The change that this asks for, if any.
     pub fn change(&self) -> Result<Option<Change>, Failure> {
-        let (Self::Set { name, .. } | Self::Reset { name }) = self else { return Ok(None) };
-        let invalid =
-            |why: String| Failure::with_message(ErrorCode::InvalidRequest, format!("{why}; nothing was changed"));
+        let name = match self {
+            Self::List => return Ok(None),
+            Self::SetFallbacks { count, force } => return change_fallbacks(*count, *force).map(Some),
+            Self::Reset { name } if name == SETTING_FALLBACKS => {
+                return change_fallbacks(Some(FALLBACKS_DEFAULT.into()), false).map(Some);
+            }
+            Self::Set { name, .. } if name == SETTING_FALLBACKS => {
+                return Err(invalid(format!("{name} takes a number of nodes, not a duration")));
+            }
+            Self::Set { name, .. } | Self::Reset { name } => name,
+        };
         let Some(definition) = DEFINITIONS.iter().find(|definition| definition.name == name.as_str()) else {
-            let names: Vec<&str> = DEFINITIONS.iter().map(|definition| definition.name).collect();
+            let names: Vec<&str> =
+                DEFINITIONS.iter().map(|definition| definition.name).chain([SETTING_FALLBACKS]).collect();
             return Err(invalid(format!("there is no such setting (the settings are {})", names.join(", "))));
         };
         // The table has no way to remove an entry, so a reset stores the default.
         let (value_ms, force) = match self {
             Self::Set { value_ms, force, .. } => (*value_ms, *force),
-            Self::List | Self::Reset { .. } => (Some(definition.default_ms), false),
+            Self::List | Self::SetFallbacks { .. } | Self::Reset { .. } => (Some(definition.default_ms), false),
         };
         match (value_ms, definition.safe_minimum) {
             (Some(ms), _) if !(1..=DURATION_MS_MAX).contains(&ms) => {
@@ -133,7 +189,7 @@ impl SettingsAction {
             (Some(ms), (minimum_ms, why)) if ms < minimum_ms && !force => {
                 Err(invalid(format!("{name} below {} needs --force: {why}", duration(minimum_ms))))
             }
-            _ => Ok(Some(Change { name: definition.name, value_ms })),
+            _ => Ok(Some(Change { name: definition.name, value: value_ms })),
         }
     }
 }
@@ -141,7 +197,7 @@ impl SettingsAction {
 impl Change {
     /// The value as it is stored.
     pub fn encode(&self) -> String {
-        self.value_ms.map_or_else(|| "off".to_owned(), |ms| ms.to_string())
+        self.value.map_or_else(|| "off".to_owned(), |value| value.to_string())
     }
 }
 
@@ -158,6 +214,11 @@ mod tests {
         );
         assert!(!accepts(Some(AFTER_MS_DEFAULT - 1), false) && accepts(Some(1), true));
         assert!(!accepts(Some(0), true) && !accepts(Some(DURATION_MS_MAX + 1), true));
+        let accepts = |(count, force)| SettingsAction::SetFallbacks { count: Some(count), force }.change().is_ok();
+        assert_eq!(
+            [(14, false), (1, true), (13, false), (0, true), (15, true)].map(accepts),
+            [true, true, false, false, false]
+        );
         assert!(SettingsAction::Reset { name: "reap".to_owned() }.change().is_err());
     }
 }

@@ -2,6 +2,7 @@
 
 use admin::settings::{self, SettingsAction, show};
 use clap::{Args, Subcommand};
+use dynamo::custody::{FALLBACKS_DEFAULT, SETTING_FALLBACKS};
 use reports::names::list;
 
 use crate::{
@@ -40,11 +41,11 @@ enum Action {
     },
     /// Change a setting.
     Set {
-        /// The setting: reap.after or reap.lock_out_after.
+        /// The setting: reap.after, reap.lock_out_after or ring.fallbacks.
         #[arg(value_name = "NAME")]
         name: String,
 
-        /// A duration such as 90m or 7d, or `off`.
+        /// A duration such as 90m or 7d, a number for ring.fallbacks, or `off`.
         #[arg(value_name = "VALUE", value_parser = parse_value)]
         value: Value,
 
@@ -66,17 +67,25 @@ enum Action {
     },
 }
 
-/// Milliseconds, or `None` for `off`.
-#[derive(Clone, Copy, Debug)]
-struct Value(Option<u64>);
+/// Both are `None` for `off`. A plain number can be seconds or a count.
+#[derive(Clone, Copy, Debug, Default)]
+struct Value {
+    ms: Option<u64>,
+    count: Option<u64>,
+}
 
 impl Settings {
     pub fn run(self) -> Result<Exit, CommandError> {
         let (cluster, action) = match self.action {
             None => (self.cluster, SettingsAction::List),
             Some(Action::List { cluster }) => (cluster, SettingsAction::List),
+            Some(Action::Set { name, value: Value { ms, count }, force, cluster })
+                if name == SETTING_FALLBACKS && ms.is_some() == count.is_some() =>
+            {
+                (cluster, SettingsAction::SetFallbacks { count, force })
+            }
             Some(Action::Set { name, value, force, cluster }) => {
-                (cluster, SettingsAction::Set { name, value_ms: value.0, force })
+                (cluster, SettingsAction::Set { name, value_ms: value.ms, force })
             }
             Some(Action::Reset { name, cluster }) => (cluster, SettingsAction::Reset { name }),
         };
@@ -90,7 +99,15 @@ impl Settings {
         for setting in report.settings {
             rows.push([setting.name, show(setting.value_ms), show(Some(setting.default_ms)), setting.description]);
         }
+        if let Some(fallbacks) = &report.fallbacks {
+            let count = fallbacks.count.map_or_else(|| show(None), |count| count.to_string());
+            let description = "How many nodes besides its owners may hold a key; reaping ignores all others";
+            rows.push([SETTING_FALLBACKS.to_owned(), count, FALLBACKS_DEFAULT.to_string(), description.to_owned()]);
+        }
         rows.print()?;
+        if report.fallbacks.is_some_and(|fallbacks| fallbacks.is_pending) {
+            eprintln!("quorate: {SETTING_FALLBACKS} applies once an owner of every partition has confirmed it");
+        }
         if !report.in_effect {
             eprintln!("quorate: these settings apply once the upgrade is finalized\n  next: quorate upgrade status");
         }
@@ -103,8 +120,8 @@ impl Settings {
 
 fn parse_value(text: &str) -> Result<Value, String> {
     if text.eq_ignore_ascii_case("off") {
-        return Ok(Value(None));
+        return Ok(Value::default());
     }
     let duration = arguments::duration(text)?;
-    Ok(Value(Some((duration.as_secs_f64() * 1e3).round() as u64)))
+    Ok(Value { ms: Some((duration.as_secs_f64() * 1e3).round() as u64), count: text.parse().ok() })
 }

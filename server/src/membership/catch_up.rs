@@ -92,6 +92,11 @@ pub async fn adopt_view(node: &Arc<Membership>, view: View) -> Result<MoveAnswer
     }
 }
 
+/// Waits until this node has the layout of an epoch.
+pub(crate) async fn reach_epoch(node: &Arc<Membership>, epoch: u64) -> Result<(), Failure> {
+    catch_up(node, &View { prefix: 0, bits: 0, lo: epoch, hi: epoch }).await
+}
+
 /// Waits until this node has the layouts that a view names.
 pub async fn catch_up(node: &Arc<Membership>, view: &View) -> Result<(), Failure> {
     let mut changes = node.changes();

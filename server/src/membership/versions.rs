@@ -5,12 +5,13 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
     },
 };
 
 use control::ClusterState;
 use dynamo::{
+    custody::Custody,
     ident::NodeId,
     operation::{ErrorCode, Failure},
     settings::Settings,
@@ -31,6 +32,8 @@ pub(super) struct Versions {
     pub(super) own: watch::Sender<NodeVersions>,
     /// What the settings say, readable without their lock.
     pub(super) is_restoring: AtomicBool,
+    /// Likewise: the fallbacks of [`Custody::of`], with `u8::MAX` for off, and [`Custody::changed_at`].
+    custody: (AtomicU8, AtomicU64),
     /// The last report of each member since this process started.
     heard: Mutex<BTreeMap<NodeId, Report>>,
 }
@@ -47,7 +50,15 @@ impl Versions {
         let own =
             NodeVersions { supported: ClusterVersion::NEWEST, prepared, cluster: settings.version().min(prepared) };
         let is_restoring = AtomicBool::new(restoring(&settings).is_some());
-        Ok(Self { is_restoring, own: watch::Sender::new(own), heard: Mutex::default() })
+        let versions =
+            Self { is_restoring, own: watch::Sender::new(own), custody: Default::default(), heard: Mutex::default() };
+        versions.publish_custody(&settings);
+        Ok(versions)
+    }
+
+    pub(super) fn publish_custody(&self, settings: &Settings) {
+        self.custody.1.store(Custody::changed_at(settings), Ordering::Release);
+        self.custody.0.store(Custody::of(settings).fallbacks.unwrap_or(u8::MAX), Ordering::Release);
     }
 
     pub(super) fn heard(&self) -> MutexGuard<'_, BTreeMap<NodeId, Report>> {
@@ -143,6 +154,14 @@ impl Membership {
     fn is_counted(&self, node: NodeId) -> bool {
         let known = self.ring_snapshot();
         known.index_of(node).and_then(|index| known.layout().member(index)).is_some_and(|member| self.counts(member))
+    }
+
+    pub fn custody(&self) -> Custody {
+        Custody { fallbacks: Some(self.versions.custody.0.load(Ordering::Acquire)).filter(|count| *count != u8::MAX) }
+    }
+
+    pub fn custody_changed_at(&self) -> u64 {
+        self.versions.custody.1.load(Ordering::Acquire)
     }
 
     pub fn is_restoring(&self) -> bool {

@@ -55,6 +55,8 @@ struct Peer {
     audit: AnswerAudit,
 }
 
+type MoveQuestions = Vec<Result<MoveRequest, Failure>>;
+
 type AnswerAudit = fn(&Arc<NodeParts>, reap::Request) -> LocalBoxFuture<'_, Result<reap::Reply, Failure>>;
 
 pub fn capability(
@@ -132,21 +134,20 @@ impl Peer {
         Ok((decode_tree_questions(questions)?, admitted))
     }
 
-    fn moves(
-        &self,
-        request: move_request::Reader<'_>,
-    ) -> Result<(Vec<Result<MoveRequest, Failure>>, Admitted), Failure> {
+    fn moves(&self, request: move_request::Reader<'_>) -> Result<(MoveQuestions, u64, Admitted), Failure> {
         // Also while the node drains: nodes that move partitions need its answers.
-        self.note_header(&RequestHeader::decode(request.get_header())?);
+        let header = RequestHeader::decode(request.get_header())?;
+        self.note_header(&header);
         let questions = request.get_questions().map_err(|error| super::unreadable(&error))?;
         let admitted = self.share.admit(questions.len() as usize)?;
-        Ok((decode_move_questions(questions)?, admitted))
+        Ok((decode_move_questions(questions)?, header.epoch, admitted))
     }
 
     /// Answers questions about moving partitions one by one, with as many records as fit.
     async fn answer_moves(
         &self,
-        questions: Vec<Result<MoveRequest, Failure>>,
+        questions: MoveQuestions,
+        caller_epoch: u64,
         admitted: &mut Admitted,
     ) -> Vec<MoveAnswer> {
         let (mut answers, mut bytes) = (Vec::with_capacity(questions.len()), 0);
@@ -159,7 +160,14 @@ impl Peer {
                 Ok(MoveRequest { view, ask: MoveQuery::Range { after, bytes_max } }) => {
                     let left = MOVE_BYTES_MAX - u32::try_from(bytes).unwrap_or(MOVE_BYTES_MAX);
                     let ask = MoveQuery::Range { after, bytes_max: bytes_max.min(left) };
-                    catch_up::answer(&self.driver.node.membership, MoveRequest { view, ask }).await
+                    let node = &self.driver.node.membership;
+                    if node.custody().needs_layout(&node.layout(), None, caller_epoch, &view.first_key())
+                        && let Err(failure) = catch_up::reach_epoch(node, caller_epoch).await
+                    {
+                        MoveAnswer::Failed(failure)
+                    } else {
+                        catch_up::answer(node, MoveRequest { view, ask }).await
+                    }
                 }
                 Ok(question) => catch_up::answer(&self.driver.node.membership, question).await,
             };
@@ -269,7 +277,7 @@ impl peer::Server for Peer {
         let questions = self.moves(params.get()?.get_request()?);
         drop(params);
         let answers = match questions {
-            Ok((questions, mut admitted)) => Ok(self.answer_moves(questions, &mut admitted).await),
+            Ok((questions, epoch, mut admitted)) => Ok(self.answer_moves(questions, epoch, &mut admitted).await),
             Err(failure) => Err(failure),
         };
         let mut reply = wire.get().init_reply();

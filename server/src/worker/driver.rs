@@ -344,6 +344,7 @@ impl Driver {
                 state.version = self.node.membership.own_versions().cluster;
                 state.coordinator.set_version(state.version);
             }
+            state.coordinator.set_custody(self.node.membership.custody());
             self.look_at_disk(state);
             if state.clients.companion(call.ticket(first)).is_some_and(|client| client.write_call.is_some()) {
                 state.coordinator.note_short_stall(self.node.stalls.note_write(now));

@@ -73,22 +73,50 @@ impl ReplicaRequests {
         merges.counters.peer_operations_in.add(operations.len() as u64);
         let waiting = &mut *merges.waiting.borrow_mut();
         let call = waiting.begin(operations.len(), admitted);
-        let ring = Arc::clone(&driver.ring_snapshot().ring);
-        let (mut ready, mut ahead) = (Vec::with_capacity(operations.len()), Vec::new());
-        for (at, operation) in operations.into_iter().enumerate() {
-            let ticket = call.ticket(at);
+        let operations = operations.into_iter().enumerate().map(|(at, operation)| (call.ticket(at), operation));
+        Self::dispatch(driver, waiting, sender, operations);
+        waiting.results(call)
+    }
+
+    /// Starts the operations for which this node has the layouts, and defers the others.
+    fn dispatch(
+        driver: &Rc<Driver>,
+        waiting: &mut PendingCalls<ReplicaReply, Admitted>,
+        sender: Sender,
+        operations: impl ExactSizeIterator<Item = (Ticket, Result<ReplicaRequest, Failure>)>,
+    ) {
+        let (merges, ring) = (&driver.replica_requests, Arc::clone(&driver.ring_snapshot().ring));
+        let needs_layout = |operation: &ReplicaRequest| {
+            // Even an owner's hint waits, because this node may be a custodian only in the newer layout.
+            let caller = sender.index.filter(|_| !matches!(operation.action, ReplicaAction::Hint { .. }));
+            merges.node.membership.custody().needs_layout(ring.newest(), caller, sender.epoch, &operation.store_key)
+        };
+        let (mut ready, mut ahead, mut early) = (Vec::with_capacity(operations.len()), Vec::new(), Vec::new());
+        for (ticket, operation) in operations {
             match operation {
                 Err(failure) => waiting.put(ticket, ReplicaReply::Failed(failure)),
                 // The sender has a newer ring.
+                Ok(operation) if sender.epoch > ring.epoch() && needs_layout(&operation) => {
+                    early.push((ticket, operation))
+                }
                 Ok(operation) if catch_up::is_newer_view(&operation.view, &ring) => ahead.push((ticket, operation)),
                 Ok(operation) => ready.push((ticket, operation)),
             }
         }
-        ahead.extend(merges.begin(waiting, ready, sender.may_write(&merges.node, driver.ring_snapshot().layout())));
+        ahead.extend(merges.begin(waiting, ready, sender, ring.newest()));
         if !ahead.is_empty() {
             tokio::task::spawn_local(Self::begin_after_catch_up(Rc::clone(driver), sender, ahead));
         }
-        waiting.results(call)
+        if !early.is_empty() {
+            tokio::task::spawn_local(Self::dispatch_after_layout(Rc::clone(driver), sender, early));
+        }
+    }
+
+    async fn dispatch_after_layout(driver: Rc<Driver>, sender: Sender, early: Vec<(Ticket, ReplicaRequest)>) {
+        let reached = catch_up::reach_epoch(&driver.node.membership, sender.epoch).await;
+        driver.follow(&driver.node.membership.ring_snapshot());
+        let operations = early.into_iter().map(|(ticket, operation)| (ticket, reached.clone().map(|()| operation)));
+        Self::dispatch(&driver, &mut driver.replica_requests.waiting.borrow_mut(), sender, operations);
     }
 
     /// Starts operations whose views are newer than this node's, after catching up with them.
@@ -107,7 +135,7 @@ impl ReplicaRequests {
         // another reason is answered with this node's view.
         let (mut behind, level): (Vec<_>, Vec<_>) =
             ahead.into_iter().partition(|(_, operation)| catch_up::is_newer_view(&operation.view, &ring));
-        behind.extend(merges.begin(&mut waiting, level, sender.may_write(&merges.node, ring.newest())));
+        behind.extend(merges.begin(&mut waiting, level, sender, ring.newest()));
         for (ticket, operation) in behind {
             let message = "this node has an older ring than the request and could not catch up; nothing was done. Try again \
                  later";
@@ -121,8 +149,10 @@ impl ReplicaRequests {
         &self,
         waiting: &mut PendingCalls<ReplicaReply, Admitted>,
         operations: Vec<(Ticket, ReplicaRequest)>,
-        may_write: bool,
+        sender: Sender,
+        layout: &Layout,
     ) -> Vec<(Ticket, ReplicaRequest)> {
+        let may_write = sender.may_write(&self.node, layout);
         let (mut reads, mut hints, mut behind) = ((Vec::new(), Vec::new()), Vec::new(), Vec::new());
         let mut submissions: Vec<Vec<Submission>> =
             (0..self.node.store.identity().shards).map(|_| Vec::new()).collect();
@@ -146,7 +176,7 @@ impl ReplicaRequests {
                     submit(ticket, WriteOperation::Vote { view, store_key, record });
                 }
                 ReplicaRequest { view, store_key, action: ReplicaAction::Hint { target, record } } => {
-                    match self.check_hint(&view, &store_key, target) {
+                    match self.check_hint(&view, &store_key, target, sender.epoch) {
                         Ok(()) => {
                             let operation = HintOperation::Keep { view, target, store_key, record };
                             hints.push(HintSubmission { token: Some(ticket.0), operation });
@@ -190,7 +220,7 @@ impl ReplicaRequests {
     /// Checks whether this node may keep a hint for `target`. An owner of the key must not, because its own answer to the write counts
     /// already. And `target` must be an owner, because nothing would read a hint for another node. This node must be active: no
     /// node accepts its hints once it has left the ring.
-    fn check_hint(&self, view: &View, store_key: &StoreKey, target: NodeId) -> Result<(), Failure> {
+    fn check_hint(&self, view: &View, store_key: &StoreKey, target: NodeId, sender_epoch: u64) -> Result<(), Failure> {
         let known = self.node.membership.ring_snapshot();
         let (id, layout) = (store_key.id(), known.layout());
         // While a partition moves, every owner in an active configuration may be counted itself.
@@ -199,13 +229,13 @@ impl ReplicaRequests {
             None => layout.owners(layout.partition(&id)).collect(),
         };
         let is_owned = |node: Option<NodeIndex>| node.is_some_and(|node| owners.contains(&node));
-        let is_active = known.me.is_some_and(|me| layout.is_active(me));
-        if !is_active || is_owned(known.me) || !is_owned(known.index_of(target)) {
+        let is_fallback = !is_owned(known.me) && is_owned(known.index_of(target));
+        let Some(me) = known.me.filter(|me| is_fallback && layout.is_active(*me)) else {
             let message = "this node can't be a fallback for this key: it is not an active member, or it is an owner \
                  itself, or the target node is not; nothing was done. Fetch the ring";
             return Err(Failure::new(ErrorCode::StaleView, message));
-        }
-        Ok(())
+        };
+        self.node.membership.custody().check_hint(&known.ring, me, store_key, sender_epoch)
     }
 
     /// Queues a read repair of this node's own record.

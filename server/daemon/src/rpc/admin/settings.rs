@@ -1,14 +1,17 @@
 //! `Admin.settings`: lists the cluster settings, or changes one and passes it to all members.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use control::{ClusterState, upgrade};
-use dynamo::{operation::Failure, upgrade::Feature};
+use control::{ClusterState, Host, ring::custodians, upgrade};
+use dynamo::{custody::SETTING_FALLBACKS, operation::Failure, upgrade::Feature};
 use reports::settings::{self, SettingsAction, SettingsReport};
 use server::membership::unblocked;
 
 use super::Admin;
 use crate::host::NodeHost;
+
+/// Enough unless a node hangs, which must not make the command time out.
+const ENFORCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Admin {
     pub(super) async fn answer_settings(&self, action: SettingsAction) -> Result<SettingsReport, Failure> {
@@ -16,17 +19,29 @@ impl Admin {
         let mut unconfirmed = Vec::new();
         if let Some(change) = action.change()? {
             node.membership.regions.role().check_open()?;
-            upgrade::require(&NodeHost::new(node), Feature::Reaping, false).await?;
-            let act = format!("set {} to {}", change.name, settings::show(change.value_ms));
+            let (feature, value) = match change.name {
+                SETTING_FALLBACKS => (Feature::Custodians, change.encode()),
+                _ => (Feature::Reaping, settings::show(change.value)),
+            };
+            upgrade::require(&NodeHost::new(node), feature, false).await?;
+            let act = format!("set {} to {value}", change.name);
             let membership = Arc::clone(&node.membership);
             unblocked(move || membership.set_setting(change.name, change.encode().as_bytes())).await?;
             self.audit(Some(act));
             unconfirmed = self.spread_settings().await;
+            // If this fails, the acceptors complete the change. The report shows it as pending.
+            let host = NodeHost::new(node);
+            let _ = host.timeout(ENFORCE_TIMEOUT, custodians::enforce(&host)).await;
         }
         let membership = Arc::clone(&node.membership);
         let settings = unblocked(move || Ok(membership.settings())).await?;
         let in_effect = settings.version() >= Feature::Reaping.since();
-        Ok(SettingsReport { settings: settings::list(&settings), in_effect, unconfirmed })
+        Ok(SettingsReport {
+            settings: settings::list(&settings),
+            fallbacks: settings::fallbacks(&settings),
+            in_effect,
+            unconfirmed,
+        })
     }
 
     /// Returns the names of the members that did not confirm.
