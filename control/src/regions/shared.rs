@@ -16,7 +16,6 @@ use super::{
     tasks::{join, join_all},
     unavailable, unexpected,
 };
-use crate::ring::rollout::is_unconfirmed;
 
 /// Buckets that are changed concurrently, so that they can share an epoch.
 const BUCKETS_IN_FLIGHT: usize = 64;
@@ -208,4 +207,9 @@ impl<H: Host> Replicator<H> {
 
 fn buckets_of(layout: &Layout) -> Vec<(String, BucketProperties)> {
     layout.buckets.clone().into_iter().filter(|(_, properties)| *properties != BucketProperties::default()).collect()
+}
+
+/// Whether a change of a bucket failed in its rollout, and so is committed. Its other failures of this code are retryable.
+fn is_unconfirmed(failure: &Failure) -> bool {
+    failure.code == ErrorCode::Unavailable && failure.maybe_applied && !failure.retryable
 }

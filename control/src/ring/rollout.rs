@@ -92,8 +92,3 @@ pub async fn confirm(host: &impl Host, epoch: u64, strong: Option<&str>) -> Resu
     );
     Err(Failure { retryable: false, maybe_applied: true, ..Failure::with_message(ErrorCode::Unavailable, message) })
 }
-
-/// Whether a change of a bucket failed in [`confirm`], and so is committed. Its other failures of this code are retryable.
-pub(crate) fn is_unconfirmed(failure: &Failure) -> bool {
-    failure.code == ErrorCode::Unavailable && failure.maybe_applied && !failure.retryable
-}

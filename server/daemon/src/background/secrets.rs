@@ -44,7 +44,7 @@ const WITNESS_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) async fn resume(connector: &Connector) {
     let (config, secrets) = (&*connector.config, &connector.membership.secrets);
     let (wanted, mut earlier) = (&config.cluster.secret, load(config).unwrap_or_default());
-    if !rotates_itself(config) || earlier.first() == Some(wanted) && overlap_left(config).is_zero() {
+    if earlier.first() == Some(wanted) && overlap_left(config).is_zero() {
         earlier.clear();
     }
     let mut valid = Vec::new();
@@ -154,7 +154,7 @@ fn is_given(path: &Path) -> bool {
     !path.as_os_str().is_empty()
 }
 
-fn rotates_itself(config: &Config) -> bool {
+pub(crate) fn rotates_itself(config: &Config) -> bool {
     is_given(&config.cluster.secret_file) && !is_given(&config.cluster.accepted_secrets_file)
 }
 
@@ -175,7 +175,7 @@ fn load(config: &Config) -> Option<Vec<Secret>> {
 }
 
 /// Updates the copy, or deletes it if the node needs none. A full disk must stop neither the node nor the rotation.
-fn save(config: &Config, known: &KnownSecrets) {
+pub(crate) fn save(config: &Config, known: &KnownSecrets) {
     let path = copy_path(config);
     let write = || -> io::Result<()> {
         let texts: Vec<_> = known.all().map(|secret| String::from_utf8_lossy(secret.bytes())).collect();

@@ -105,7 +105,10 @@ impl Node {
         let membership = Arc::new(membership);
         let access = Arc::new(Access::open(Arc::clone(&store), Arc::clone(&membership), &config)?);
         let node = Self::compose(config, tls, access, store, clock, membership);
-        joining::block_on(secrets::resume(&node.maintenance.connector))?;
+        match secrets::rotates_itself(&node.maintenance.config) {
+            true => joining::block_on(secrets::resume(&node.maintenance.connector))?,
+            false => secrets::save(&node.maintenance.config, &node.maintenance.membership.secrets.known()),
+        }
         Ok(node)
     }
 
