@@ -12,6 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use dynamo::{custody::Custody, ident::Id, layout::NodeIndex};
 use quorate::Level;
 use quorate_tests::{
     cluster::{Cluster, Options},
@@ -142,6 +143,39 @@ fn deleted_and_expired_keys_are_reaped_automatically_or_on_request() {
     set(&cluster, "reap.after", "100ms");
     wait_for_records(&cluster, &[0, 1, 2], KEYS);
     cluster.run(&["kv", "get", "live 0", "--bucket", BUCKET]).expect(0);
+}
+
+#[test]
+fn an_absent_node_blocks_only_the_keys_that_it_may_hold() {
+    let mut cluster = Cluster::start_with(&Options { nodes: 4, replicas: 1, ..Options::default() });
+    let set_fallbacks = |cluster: &Cluster, value| {
+        set(cluster, "ring.fallbacks", value);
+        wait_until("the change is in effect", || cluster.ask(&["settings"])["fallbacks"]["is_pending"] == false);
+    };
+    set_fallbacks(&cluster, "1");
+    wait_until("an audit has cleared every node", || cluster.run(&["reap", "--yes"]).code == 0);
+    put(&cluster, "deleted", None, Level::All);
+    delete(&cluster, "deleted", Level::All);
+    let (layout, custody) = (run(async { cluster.client().await.ring() }), Custody { fallbacks: Some(1) });
+    let partition = |key: &String| layout.partition(&Id::of(BUCKET.as_bytes(), key.as_bytes()));
+    let free = keys("deleted").iter().filter(|key| !custody.includes(&layout, partition(key), NodeIndex(3))).count();
+    let records = |cluster: &Cluster| (0..3).map(|node| status(cluster, node)["keys"].as_u64().unwrap()).sum::<u64>();
+    let blocked = records(&cluster) - free as u64;
+    assert!(free > 0 && blocked > 0, "{free} and {blocked}");
+
+    cluster.kill(3);
+    set(&cluster, "reap.after", "100ms");
+    wait_until("the other keys are reaped", || records(&cluster) <= blocked);
+    let audits = counter(&cluster, 0, "reap_audits");
+    wait_until("more audits have run", || counter(&cluster, 0, "reap_audits") > audits + 1);
+    assert_eq!(records(&cluster), blocked);
+    let off = cluster.ask(&["settings", "set", "ring.fallbacks", "off"]);
+    assert_eq!(off["fallbacks"], json!({"count": null, "is_pending": true}), "n4 is the only owner of some keys");
+
+    cluster.restart(3);
+    cluster.wait_until_connected();
+    set_fallbacks(&cluster, "off");
+    wait_for_records(&cluster, &[0, 1, 2, 3], 0);
 }
 
 #[test]
