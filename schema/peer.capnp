@@ -304,6 +304,8 @@ struct PeerRequest @0xbf60a8d4e917c235 {
   # the receiver, it refuses writes with a lower mark, which could undo a delete whose tombstone is gone.
   wasBypassed @3 :Bool;
   # The sender has coordinated a write in this node's place, and could not deliver it.
+  custodyChangedAt @4 :UInt64;
+  # The clock of the last change of `ring.fallbacks` that the sender enforces. After a later one, its hints are refused.
 }
 
 struct PeerResult @0xc82b5d9f06e1a743 {

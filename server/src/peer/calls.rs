@@ -76,6 +76,7 @@ async fn ask(
     let mut wire = request.get().init_request();
     header(&*driver, deadline, 0, span.as_ref()).encode(wire.reborrow().init_header());
     wire.set_mark(mark);
+    wire.set_custody_changed_at(driver.connector().membership.custody_changed_at());
     encode_peer_operations(wire.init_operations(items.len() as u32), items.iter().map(|(_, operation)| operation));
     let calls: Vec<Option<Caller>> = items.into_iter().map(|(call, _)| call).collect();
     let (reply, count) = (request.send().promise, calls.len());

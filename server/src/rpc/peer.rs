@@ -96,7 +96,8 @@ impl Peer {
         let operations = request.get_operations().map_err(|error| super::unreadable(&error))?;
         let mut admitted = self.share.admit(operations.len() as usize)?;
         let mut operations = decode_peer_operations(operations, self.driver.node.membership.record_bytes_max())?;
-        if self.driver.node.membership.state.refuses_hints() {
+        let node = &self.driver.node.membership;
+        if node.state.refuses_hints() || request.get_custody_changed_at() < node.custody_changed_at() {
             operations.iter_mut().for_each(refuse_hint);
         }
         admitted.grow(operations.iter().flatten().map(peer_operation_bytes).sum());
@@ -229,7 +230,8 @@ impl Peer {
 /// A node that has reported its departure accepts no hints: they would be lost when it is switched off.
 fn refuse_hint(operation: &mut Result<ReplicaRequest, Failure>) {
     if matches!(operation, Ok(ReplicaRequest { action: ReplicaAction::Hint { .. }, .. })) {
-        let message = "this node has left the ring and no longer stores hints; nothing was stored. Use another node";
+        let message =
+            "this node has left the ring, or ring.fallbacks has changed; nothing was stored. Use another node";
         *operation = Err(Failure::new(ErrorCode::Unavailable, message));
     }
 }

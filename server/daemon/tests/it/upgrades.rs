@@ -1,20 +1,24 @@
 //! Cluster versions and settings between nodes. The test poses as the peers of other releases.
 
 use dynamo::{
+    custody::{Custody, SETTING_FALLBACKS},
     ident::NodeId,
-    layout::{BucketProperties, ConflictRule},
+    layout::{BucketProperties, ConflictRule, NodeIndex},
     operation::{ErrorCode, Failure},
+    record,
+    replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
     settings::Settings,
     upgrade::{ClusterVersion, NodeVersions},
+    version::Object,
 };
 use schema::convert::{
     CommitResult, HelloReply, HelloRequest, PeerIntroduction, RequestHeader, Role, SETTINGS_BYTES_MAX, SetBucket,
-    SettingsReply, SettingsRequest, decode_finalized,
+    SettingsReply, SettingsRequest, decode_finalized, decode_peer_results, encode_peer_operations,
 };
 use server::first_layout;
 use wire::ConnectionHandle;
 
-use crate::cluster::{Client, Cluster, Options, local, open, until, versions};
+use crate::cluster::{Client, Cluster, Options, address, local, open, until, versions};
 
 const STRANGER: NodeId = NodeId(77);
 const NEWEST: NodeVersions =
@@ -77,6 +81,18 @@ impl Peer {
         HelloReply::decode(reply).map(|_| Self { peer: reply.get_peer().unwrap(), connection })
     }
 
+    async fn execute(&self, operation: &ReplicaRequest, epoch: u64, custody_changed_at: u64) -> Option<ErrorCode> {
+        let mut request = self.peer.execute_request();
+        let mut wire = request.get().init_request();
+        RequestHeader { epoch, ..RequestHeader::default() }.encode(wire.reborrow().init_header());
+        wire.set_custody_changed_at(custody_changed_at);
+        encode_peer_operations(wire.init_operations(1), [operation]);
+        let response = request.send().promise.await.unwrap();
+        let results = response.get().unwrap().get_reply().unwrap().get_results().unwrap();
+        let reply = decode_peer_results(results, 1, 1 << 20).unwrap().remove(0);
+        if let ReplicaReply::Failed(failure) = reply { Some(failure.code) } else { None }
+    }
+
     async fn exchange(&self, settings: &Settings, prepare: Option<u16>) -> Result<Settings, Failure> {
         let mut request = self.peer.settings_request();
         let question = SettingsRequest { settings: settings.clone(), prepare: prepare.map(ClusterVersion) };
@@ -123,6 +139,39 @@ async fn without_last_founder(version: u16) -> (Cluster, NodeId) {
     until(async || client.status().await.peers[0].state == "up").await;
     let last = first_layout(&cluster.source(0).load().unwrap(), client.hello.node).unwrap().members[2].id;
     (cluster, last)
+}
+
+#[test]
+fn a_fallback_serves_only_under_its_callers_layout_and_custodians() {
+    local(async {
+        let mut cluster = Cluster::plan(Options { replicas: 1, ..options(3, 4) });
+        (0..2).for_each(|node| cluster.start_node(node));
+        let layout = first_layout(&cluster.source(0).load().unwrap(), cluster.client(0).await.hello.node).unwrap();
+        let release = Release::Reporting(NodeVersions { prepared: ClusterVersion::NEWEST, ..NEWEST });
+        let peer = Peer::connect(&cluster, 0, layout.members[2].id, release).await.unwrap();
+        let mut settings = Settings::default();
+        settings.raise(ClusterVersion::NEWEST);
+        assert_eq!(Custody::of(&peer.exchange(&settings, None).await.unwrap()), Custody::DEFAULT);
+        settings.set(SETTING_FALLBACKS, b"1", 1_000, STRANGER);
+        Custody::enforce(&mut settings, &layout, |_| true);
+        peer.exchange(&settings, None).await.unwrap();
+        let [mine, other] = [[1, 0], [1, 2]].map(|custodians| {
+            let mut hints = (0..1_000).map(|key| address(&key.to_string())).map(|address| {
+                let (store_key, record) = (address.store_key, record::encode(&address, &Object::new()).into());
+                let action = ReplicaAction::Hint { target: layout.members[1].id, record };
+                ReplicaRequest { view: layout.view(layout.partition(&store_key.id())), store_key, action }
+            });
+            let wanted = Some(custodians.map(NodeIndex).to_vec());
+            hints.find(|hint| Custody::of(&settings).custodians(&layout, hint.view.prefix) == wanted)
+        });
+        let (mine, changed_at) = (mine.unwrap(), Custody::changed_at(&settings));
+        assert_eq!(peer.execute(&mine, 1, changed_at).await, None);
+        assert_eq!(peer.execute(&mine, 1, 0).await, Some(ErrorCode::Unavailable));
+        assert_eq!(peer.execute(&other.unwrap(), 1, changed_at).await, Some(ErrorCode::StaleView));
+        let read = ReplicaRequest { action: ReplicaAction::ReadHint, ..mine };
+        assert_eq!(peer.execute(&read, 1, changed_at).await, None);
+        assert_eq!(peer.execute(&read, 2, changed_at).await, Some(ErrorCode::StaleView), "no node has that layout");
+    });
 }
 
 #[test]
