@@ -8,6 +8,7 @@
 
 pub mod autopilot;
 mod host;
+pub mod listing;
 pub mod members;
 pub mod reaper;
 pub mod regions;

@@ -26,6 +26,12 @@ impl Members {
         Self { me: indexes.get(&me).copied(), indexes, is_large: topology::is_large(ring.newest()), ring }
     }
 
+    /// Lowers the size from which a ring is large, so that small simulated rings take those paths too.
+    #[must_use]
+    pub fn large_from(self, nodes: usize) -> Self {
+        Self { is_large: self.is_large || self.nodes() >= nodes, ..self }
+    }
+
     /// The number of members that have not left.
     pub fn nodes(&self) -> usize {
         self.indexes.len()

@@ -10,6 +10,9 @@ pub const PARTITIONS_MAX: usize = 32;
 /// Where a page begins.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Cursor {
+    /// The epoch of the layout from which the caller chose the owners; 0 from clients before version 0.3.
+    #[serde(default)]
+    pub epoch: u64,
     /// The partition bits of the caller's layout. A node with another number refuses the request.
     pub bits: u8,
     /// The partitions that are left: at least one, and at most [`PARTITIONS_MAX`].

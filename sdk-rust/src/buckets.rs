@@ -8,7 +8,7 @@ mod ensure;
 mod options;
 mod properties;
 mod survey;
-mod tour;
+pub(crate) mod tour;
 mod usage;
 
 use std::{collections::BTreeSet, pin::Pin, time::Duration};

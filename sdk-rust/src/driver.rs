@@ -16,6 +16,7 @@ mod queue;
 mod refresh;
 pub(crate) mod regions;
 mod shared;
+pub(crate) mod simulated;
 
 use std::{
     cell::{Cell, RefCell},

@@ -65,6 +65,8 @@ mod expire;
 mod expiry;
 mod feed;
 mod found;
+#[doc(hidden)]
+pub mod frontend;
 mod group;
 mod handle;
 mod list;

@@ -16,7 +16,7 @@ use schema::convert::{NodeLimits, ReplyHeader};
 
 use crate::{
     Error,
-    engine::{Effect, Engine, Settings, link::LinkId},
+    engine::{Effect, Engine, Settings, link::LinkId, region::RegionRules},
     random::Random,
     submission::{Nobody, Submission},
 };
@@ -117,6 +117,11 @@ impl Machine {
             self.engine.set_layout(layout, self.start + now);
         }
         is_newer
+    }
+
+    /// Follows a layout of any linked region. With `refuses_quorum`, operations at `quorum` or above may not follow.
+    pub fn set_region(&mut self, now: Duration, layout: Arc<Layout>, refuses_quorum: bool) {
+        self.engine.set_region(layout, RegionRules { refuses_quorum, is_linked: true }, self.start + now);
     }
 
     /// The layout that is followed.

@@ -388,19 +388,19 @@ impl Plan {
         };
         let (budget, epoch) = (bucket.defaults().timeout, layout.epoch);
         let shared = Arc::clone(&bucket.handle().shared);
-        async move { shared.on_thread(0, move |driver| driver.scan(node, epoch, question, budget)).await? }.boxed()
+        async move { shared.scan(node, epoch, question, budget).await }.boxed()
     }
 
     /// Waits a moment and takes the newest layout, if that may help. Returns the error if it can't, or has not for too
     /// long.
     async fn wait_out(&mut self, interrupted: Interrupted) -> Result<(), Error> {
-        let now = Instant::now();
-        let until = *self.waits_until.get_or_insert_with(|| deadline::after(self.reading.bucket.defaults().timeout));
+        let shared = &self.reading.bucket.handle().shared;
+        let (now, timeout) = (shared.now(), self.reading.bucket.defaults().timeout);
+        let until = *self.waits_until.get_or_insert(now + timeout.min(deadline::TIMEOUT_MAX));
         if !interrupted.may_pass || now >= until {
             return Err(interrupted.error);
         }
-        let shared = &self.reading.bucket.handle().shared;
-        shared.on_thread(0, |_| tokio::time::sleep(RING_PAUSE)).await?;
+        shared.pause(RING_PAUSE).await?;
         self.reading.follow_layout()
     }
 }

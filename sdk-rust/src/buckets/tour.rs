@@ -17,7 +17,6 @@ use futures_util::{
     stream::{self, FuturesUnordered},
 };
 use schema::bucket_report::{Cursor, PARTITIONS_MAX};
-use tokio::time::sleep;
 
 use super::survey::fetch_layout;
 use crate::{Client, Error};
@@ -29,34 +28,34 @@ const RING_PAUSE: Duration = Duration::from_millis(100);
 
 /// How much of a tour is in flight at a time.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Concurrency {
+pub(crate) struct Concurrency {
     /// Groups of partitions.
-    pub(super) groups: usize,
+    pub(crate) groups: usize,
     /// Owners of each group.
-    pub(super) owners: usize,
+    pub(crate) owners: usize,
 }
 
-pub(super) struct Tour<'c> {
-    pub(super) client: &'c Client,
+pub(crate) struct Tour<'c> {
+    pub(crate) client: &'c Client,
     required: Required,
     /// Nodes that have failed. They are asked only where the others are too few, so that not every partition waits for them.
     failed: RefCell<BTreeSet<NodeIndex>>,
 }
 
 impl<'c> Tour<'c> {
-    pub(super) fn new(client: &'c Client, required: Required) -> Self {
+    pub(crate) fn new(client: &'c Client, required: Required) -> Self {
         Self { client, required, failed: RefCell::default() }
     }
 
     /// Treats these nodes as failed from the start.
-    pub(super) fn avoiding(self, nodes: &BTreeSet<NodeIndex>) -> Self {
+    pub(crate) fn avoiding(self, nodes: &BTreeSet<NodeIndex>) -> Self {
         Self { failed: RefCell::new(nodes.clone()), ..self }
     }
 
     /// Calls `visit` for the owners of each group of partitions, with the group's first cursor.
     /// `on_answers` gets their answers, once for each key range, and `on_done` the number of finished partitions
     /// of the layout at the start. After a failure, the groups in flight are still finished.
-    pub(super) async fn run<T>(
+    pub(crate) async fn run<T>(
         &self,
         concurrency: Concurrency,
         visit: impl AsyncFn(NodeIndex, Cursor) -> Result<T, Error>,
@@ -98,7 +97,9 @@ impl<'c> Tour<'c> {
                 pending.extend(split(&group, 1));
                 continue;
             }
-            match self.ask_owners(&layout, &group, concurrency, visit).await {
+            let answers = self.ask_owners(&layout, &group, concurrency, visit).await;
+            let now = self.client.shared().now();
+            match answers {
                 Ok(answers) => {
                     parts.push(answers);
                     waiting_since = None;
@@ -106,10 +107,8 @@ impl<'c> Tour<'c> {
                 Err(error) if is_of_one_partition(&error) && group.partitions.len() > 1 => {
                     pending.extend(split(&group, 0))
                 }
-                Err(error)
-                    if is_stale(&error) && waiting_since.get_or_insert_with(Instant::now).elapsed() < RING_TIMEOUT =>
-                {
-                    sleep(RING_PAUSE).await;
+                Err(error) if is_stale(&error) && now - *waiting_since.get_or_insert(now) < RING_TIMEOUT => {
+                    self.client.shared().pause(RING_PAUSE).await?;
                     let is_up = |owner: &NodeIndex| !self.failed.borrow().contains(owner);
                     let owners: Vec<NodeIndex> = layout.owners(group.partitions[0]).filter(is_up).collect();
                     // The next visit reports a node that fails.
@@ -136,7 +135,8 @@ impl<'c> Tour<'c> {
             while visits.len() < concurrency.owners
                 && let Some(owner) = read.next_needed().or_else(|| read.next_spare(|owner| !has_failed(owner)))
             {
-                visits.push(async move { (owner, visit(owner, group.clone()).await) });
+                visits
+                    .push(async move { (owner, visit(owner, Cursor { epoch: layout.epoch, ..group.clone() }).await) });
             }
             let Some((owner, answer)) = visits.next().await else { break };
             match answer {
@@ -179,8 +179,9 @@ fn groups(layout: &Layout) -> Vec<Cursor> {
         by_owners.entry(layout.owners(partition).collect()).or_default().push(partition);
     }
     let chunks = by_owners.values().flat_map(|partitions| partitions.chunks(PARTITIONS_MAX));
-    let mut groups: Vec<Cursor> =
-        chunks.map(|chunk| Cursor { bits: layout.partition_bits, partitions: chunk.to_vec(), after: None }).collect();
+    let mut groups: Vec<Cursor> = chunks
+        .map(|chunk| Cursor { epoch: 0, bits: layout.partition_bits, partitions: chunk.to_vec(), after: None })
+        .collect();
     // Groups that are visited at the same time should not all have the same owners.
     groups.sort_by_key(|group| group.partitions[0]);
     groups
@@ -189,7 +190,12 @@ fn groups(layout: &Layout) -> Vec<Cursor> {
 /// A group of its own for each partition, in a layout with `more_bits` more partition bits.
 fn split(group: &Cursor, more_bits: u8) -> impl Iterator<Item = Cursor> {
     let parts = group.partitions.iter().flat_map(move |partition| partition << more_bits..(partition + 1) << more_bits);
-    parts.map(move |partition| Cursor { bits: group.bits + more_bits, partitions: vec![partition], after: None })
+    parts.map(move |partition| Cursor {
+        epoch: 0,
+        bits: group.bits + more_bits,
+        partitions: vec![partition],
+        after: None,
+    })
 }
 
 /// Whether the node may be able to serve its other partitions.
@@ -210,7 +216,7 @@ mod tests {
 
     #[test]
     fn the_halves_of_split_partitions_cover_them() {
-        let group = Cursor { bits: 8, partitions: vec![3, 255], after: None };
+        let group = Cursor { epoch: 0, bits: 8, partitions: vec![3, 255], after: None };
         let halves: Vec<_> = split(&group, 1).map(|half| (half.bits, half.partitions)).collect();
         assert_eq!(halves, [6, 7, 510, 511].map(|partition| (9, vec![partition])));
     }

@@ -90,7 +90,7 @@ pub(crate) enum ScanPageErrorReason {
 }
 
 impl ScanPageErrorReason {
-    fn of(failure: &Failure) -> Self {
+    pub(super) fn of(failure: &Failure) -> Self {
         if failure.code == ErrorCode::StaleView {
             Self::StaleLayout
         } else if failure.code == ErrorCode::Unavailable && !failure.owners.is_empty() {

@@ -171,6 +171,15 @@ impl Shared {
         (self.layout(), RegionRules { refuses_quorum, is_linked: state.region.linked_rings.len() > 1 })
     }
 
+    /// Moves a simulated client to a ring, and stays linked to the one that it leaves.
+    pub(crate) fn move_to(&self, layout: Layout) {
+        let mut state = self.regions.lock();
+        if !state.region.linked_rings.contains(&layout.cluster) {
+            state.region.linked_rings.push(layout.cluster);
+        }
+        self.adopt(layout);
+    }
+
     /// Finds the region for the first connection. If the client's own can't be reached or is closed, others are tried.
     pub(super) async fn find_first_region(&self) -> Result<(usize, DiscoveredCluster), Error> {
         let own = find_cluster(&self.config, None).await;

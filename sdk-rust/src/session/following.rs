@@ -3,7 +3,7 @@
 
 use std::{
     sync::{Arc, MutexGuard},
-    time::{Instant, SystemTime},
+    time::Instant,
 };
 
 use dynamo::{
@@ -141,7 +141,7 @@ impl Following {
             Ok(context) => context,
             Err(error) => return Next::Answer(Err(error)),
         };
-        let now_s = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());
+        let now_s = self.outlet.shared.wall().as_secs();
         let receipt = &reply.receipt;
         let (mut seen, has_moved) = self.seen();
         let evidence = Evidence {

@@ -13,16 +13,17 @@ use std::{
 };
 
 use bytes::Bytes;
+use control::listing::{self, Deletion};
 use dynamo::{
     access::Role,
     command::Command,
     hlc,
-    ident::{OpId, StoreKey, is_bucket_name},
-    layout::{ConflictRule, Level, bucket_of},
-    operation::{Action, Address, Basis, Consistency, ErrorCode, Failure, Operation, Outcome, WriteQuorum},
+    ident::{StoreKey, is_bucket_name},
+    layout::bucket_of,
+    operation::{ErrorCode, Failure, Operation},
     record::{self, Record},
 };
-use schema::bucket_report::{Cursor, DropKeys, DropPage, DropRequest, PARTITIONS_MAX, Usage, UsagePage, UsageRequest};
+use schema::bucket_report::{Cursor, DropKeys, DropPage, DropRequest, Usage, UsagePage, UsageRequest};
 use server::{
     access::{Caller, audit},
     membership::unblocked,
@@ -40,9 +41,6 @@ const PAGE_BUCKETS_MAX: usize = 1_000;
 
 /// Most deletes in a page. They are in flight together and share commits.
 const PAGE_DELETES_MAX: usize = 256;
-
-/// Replaces whatever a read at the operation's level finds. The operation gets its id when it begins.
-const DELETE: Action = Action::Delete { basis: Basis::Local, op_id: OpId::NONE, seen_clock: 0 };
 
 /// Serves one connection.
 pub(crate) struct BucketPages {
@@ -132,20 +130,11 @@ impl BucketPages {
             audited.clone_from(&bucket);
         }
         let (layout, now) = (self.driver.node.membership.layout(), hlc::clock_of(wall_ms()));
-        let level = Some(if needs_all { Level::All } else { Level::Quorum });
         let is_each_quorum = is_each_quorum && self.driver.node.membership.regions.role().is_linked;
-        let w = if is_each_quorum { WriteQuorum::EachQuorum } else { WriteQuorum::OfLevel };
-        // A key that a read does not find may still have a value: behind a later write, or in another region.
-        let deletes_absent = is_each_quorum || layout.bucket(&bucket).conflict_rule == ConflictRule::LastWriterWins;
-        let consistency = Consistency { level, w, ..Consistency::default() }.in_bucket(bucket.as_bytes(), &layout);
-        let (scanned, bucket) = (Some(bucket.clone()), Bytes::from(bucket));
+        let deletion = Deletion::new(&layout, &bucket, needs_all, is_each_quorum);
+        let scanned = Some(bucket.clone());
         let list = move |deletes: &mut Vec<Result<Operation, Failure>>, _: u32, record: Record, _: &Bytes| {
-            let has_value = record.object.live().any(|version| !version.is_expired(now));
-            if bucket_of(&record.bucket) == bucket && (has_value || is_each_quorum) {
-                // Copies, so that the value is not kept in memory.
-                let address = Address::new(Bytes::copy_from_slice(&record.bucket), Bytes::copy_from_slice(&record.key));
-                deletes.push(Ok(Operation { address, consistency, action: DELETE }));
-            }
+            deletes.extend(deletion.select(&bucket, &record, now).map(Ok));
             continue_if(deletes.len() < PAGE_DELETES_MAX)
         };
         let (deletes, next) = self.read_page(scanned, &cursor, list).await?;
@@ -160,14 +149,7 @@ impl BucketPages {
             }
             admitted => admitted?,
         };
-        // This replica may lag behind another owner's deletes. Reading first counts every key once.
-        let reads =
-            deletes.into_iter().map(|delete| Operation { action: Action::Get { without_values: true }, ..delete });
-        let outcomes = self.operations.execute(reads.collect()).await?;
-        let is_found = |outcome: &Outcome| matches!(outcome, Outcome::Found { .. });
-        let deleted = outcomes.iter().filter(|(_, outcome)| is_found(outcome)).count() as u64;
-        let due = outcomes.into_iter().filter(|(_, outcome)| deletes_absent || is_found(outcome));
-        self.operations.execute(due.map(|(read, _)| Operation { action: DELETE, ..read }).collect()).await?;
+        let deleted = deletion.run(deletes, |operations| self.operations.execute(operations)).await?;
         Ok(DropPage { deleted, covers_losers: true, pause_ms: 0, next })
     }
 
@@ -208,29 +190,10 @@ impl BucketPages {
     }
 
     /// Fails unless this node owns the partitions and has received all of them.
-    fn check_complete(&self, Cursor { bits, partitions, after }: &Cursor) -> Result<(), Failure> {
-        let known = self.driver.ring_snapshot();
-        let (layout, name) = (known.layout(), &self.driver.node.config.name);
-        if *bits != layout.partition_bits {
-            let message = format!("node {name} has a layout with a different number of partitions");
-            return Err(Failure::with_message(ErrorCode::StaleView, message));
-        }
-        if !(1..=PARTITIONS_MAX).contains(&partitions.len())
-            || partitions.iter().any(|partition| *partition >= layout.partitions())
-            || after.is_some_and(|after| layout.partition(&StoreKey(after).id()) != partitions[0])
-        {
-            let message = format!("cursor: expected 1 to {PARTITIONS_MAX} partitions, and a key in the first of them");
-            return Err(Failure::with_message(ErrorCode::InvalidRequest, message));
-        }
-        partitions.iter().try_for_each(|&partition| {
-            let problem = if !layout.owners(partition).any(|owner| Some(owner) == known.me) {
-                "does not own the partition"
-            } else if !self.driver.node.membership.is_complete(&known, partition) {
-                "is still receiving the partition"
-            } else {
-                return Ok(());
-            };
-            Err(Failure::with_message(ErrorCode::StaleView, format!("partition {partition}: node {name} {problem}")))
+    fn check_complete(&self, cursor: &Cursor) -> Result<(), Failure> {
+        let (known, node) = (self.driver.ring_snapshot(), &self.driver.node);
+        listing::check_cursor(&known, &node.config.name, cursor, |partition| {
+            node.membership.is_complete(&known, partition)
         })
     }
 }
