@@ -621,7 +621,10 @@ impl Driver {
             if let Some((kind, ..)) = client.kinds.get(ticket.index()) {
                 self.count(*kind, &reply.outcome, took, client.is_forwarded);
             }
-            client.reserved.retain(|(at, _)| *at != ticket.index());
+            if let Some(reserved) = client.reserved.iter().position(|(at, _)| *at == ticket.index()) {
+                self.node.record_memory[usize::from(client.is_forwarded)].observe(&reply.outcome);
+                drop(client.reserved.swap_remove(reserved));
+            }
             if !client.is_forwarded {
                 self.note_slow(client, ticket.index(), &reply, took);
             }

@@ -42,15 +42,19 @@ PYTEST_FOLDERS = (
     "tests/e2e",
     "tests/kubernetes",
     "tests/models",
+    "tests/proof/soak",
     "tests/repo/lint",
     "tests/support/runner",
 )
+
+# Those that have only long tests.
+LONG_FOLDERS = ("tests/kubernetes/", "tests/models/", "tests/proof/soak/")
 
 # Pytest files that download a framework's test suite when they are imported, so a marker can't make them long.
 UPSTREAM_SUITES = "tests/adapters/test_*_suite.py"
 
 # The long tests in these pytest files run many nodes each. Six files at once would make nodes miss their deadlines.
-MANY_NODES = ("tests/e2e/regions/", "tests/e2e/ring/test_large.py")
+MANY_NODES = ("tests/e2e/regions/", "tests/e2e/ring/test_large.py", "tests/proof/soak/test_soak.py")
 
 # npm projects that test the Node package from outside, with dependencies of their own.
 NODE_PROJECTS = ("tests/adapters/node", "examples/shop/typescript")
@@ -70,9 +74,9 @@ KUBERNETES = "tests/kubernetes/test_lifecycle.py"
 ALONE_ROWS = ("tests/proof row hostile", "tests/proof row refresh-storm")
 # A restarted node has eight seconds to sync and take part in an audit before it is killed again.
 OUTAGES = "tests/e2e::cli::reaping::disk_use_levels_off_with_a_node_away_a_third_of_the_time"
-# Each attempt has a second to move 36 MB between the nodes.
-LARGE_BATCHES = "tests/e2e::faults::latency::operations_on_large_values_succeed_in_batches"
-ALONE = (*ALONE_ROWS, OUTAGES, LARGE_BATCHES, "bench/peers, every row once", KUBERNETES, PACKAGES, PARITY)
+# Sixty nodes have to keep up with reaping.
+FLEET = "tests/proof/soak/test_fleet.py"
+ALONE = (*ALONE_ROWS, FLEET, OUTAGES, "bench/peers, every row once", KUBERNETES, PACKAGES, PARITY)
 
 OWN_WRAPPER = str(ROOT / "tests/support/rustc")
 WRAPPER = {
@@ -183,7 +187,7 @@ class Plan:
                 command: list[str | Path] = [self._python, "-m", "pytest", *options, file]
                 folder = ROOT / name.split("/")[0]
                 form = Format.JUNIT if self._is_all else Format.JUNIT_DESELECTING
-                is_long = file.match(UPSTREAM_SUITES) or name.startswith(("tests/kubernetes/", "tests/models/"))
+                is_long = file.match(UPSTREAM_SUITES) or name.startswith(LONG_FOLDERS)
                 job = Job(name, command, format=form, folder=folder, is_long=is_long, missing=self._no_python)
                 yield replace(job, slots=2) if self._is_all and name.startswith(MANY_NODES) else job
 
