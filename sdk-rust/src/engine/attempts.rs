@@ -19,7 +19,7 @@ use super::{
     link::LinkId,
     table::{Entry, OperationTicket, Stage},
 };
-use crate::routing::Kind;
+use crate::{retry::ATTEMPTS_AT_ONCE, routing::Kind};
 
 /// How long a first owner that is back is told to catch up. By then its peers have reconnected and told it too.
 const CATCH_UP_FOR: Duration = Duration::from_secs(10);
@@ -129,9 +129,11 @@ impl Engine {
     }
 
     /// An attempt has timed out. A retry with a fence starts over and costs more, so with the same timeout on a slow disk,
-    /// none would ever finish.
+    /// none would ever finish. Other writes, such as strong ones, start over too, but first try to get past a frozen node.
     pub(super) fn allow_more_time(&mut self, ticket: OperationTicket, timeout: Duration) {
-        if let Some(entry) = self.table.get_mut(ticket).filter(|entry| entry.limits.has_limit()) {
+        let Some(entry) = self.table.get_mut(ticket) else { return };
+        let keeps_failing = entry.sent >= ATTEMPTS_AT_ONCE && entry.submission.operation.action.is_write();
+        if entry.limits.has_limit() || keeps_failing {
             entry.timeout_min = entry.timeout_min.max(timeout);
         }
     }

@@ -1,12 +1,18 @@
 //! Limits the memory of stored records that short requests read and replicate, such as an add to a large set. Admission
 //! counts only the requests. Operations beyond this limit wait for their turn instead of failing.
+//!
+//! The limit is also a congestion window. Nodes that are short of CPU would otherwise share it among so many large
+//! records that every operation timed out, and every retry too.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicU32, Ordering::Relaxed},
+};
 
 use dynamo::{
     command::Command,
     layout::Layout,
-    operation::{Action, Basis},
+    operation::{Action, Basis, ErrorCode, Failure, Outcome},
 };
 use store::Snapshot;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -17,10 +23,18 @@ const COUNTED_BYTES_MIN: usize = 4 << 10;
 /// A record is read, rewritten, journaled and sent to two peers, so the limit is this fraction of that for requests.
 const COPIES: usize = 4;
 
+/// One value of the default maximum size.
+const WINDOW_BYTES_MIN: u32 = 1 << 20;
+
+/// What a success adds to the window: a thousand of them restore the default.
+const WINDOW_STEP_BYTES: u32 = 16 << 10;
+
 #[derive(Debug)]
 pub(super) struct RecordMemory {
     free_bytes: Arc<Semaphore>,
     bytes_max: u32,
+    /// Records are weighted so that this many bytes of them fill the limit.
+    window_bytes: AtomicU32,
 }
 
 /// Counts a record until it is dropped.
@@ -29,13 +43,32 @@ pub(super) type Reservation = OwnedSemaphorePermit;
 impl RecordMemory {
     pub(super) fn new(request_bytes_max: usize) -> Self {
         let bytes_max = u32::try_from(request_bytes_max / COPIES).unwrap_or(u32::MAX);
-        Self { free_bytes: Arc::new(Semaphore::new(bytes_max as usize)), bytes_max }
+        Self { free_bytes: Arc::new(Semaphore::new(bytes_max as usize)), bytes_max, window_bytes: bytes_max.into() }
     }
 
     /// The bytes that an operation must reserve, if any. A record above the limit takes all of it.
     pub(super) fn needed(&self, operation: &Command, layout: &Layout, snapshot: &mut Snapshot<'_>) -> Option<u32> {
         let bytes = uses_record(operation, layout).then(|| snapshot.record_bytes(&operation.address.store_key))?;
-        (bytes >= COUNTED_BYTES_MIN).then(|| bytes.min(self.bytes_max as usize) as u32)
+        (bytes >= COUNTED_BYTES_MIN).then(|| self.weigh(bytes))
+    }
+
+    fn weigh(&self, bytes: usize) -> u32 {
+        let (limit, window) = (u64::from(self.bytes_max), u64::from(self.window_bytes.load(Relaxed).max(1)));
+        (window.min(bytes as u64) * limit / window) as u32
+    }
+
+    /// Adjusts the window to the outcome of an operation that had a reservation. A lost update does no harm.
+    pub(super) fn observe(&self, outcome: &Outcome) {
+        let window = self.window_bytes.load(Relaxed);
+        let next = match outcome {
+            Outcome::Failed(Failure {
+                code: ErrorCode::QuorumTimeout | ErrorCode::Unavailable,
+                stale_stamp: None,
+                ..
+            }) => window / 2,
+            _ => window.saturating_add(WINDOW_STEP_BYTES),
+        };
+        self.window_bytes.store(next.max(WINDOW_BYTES_MIN).min(self.bytes_max), Relaxed);
     }
 
     pub(super) fn try_reserve(&self, bytes: u32) -> Option<Reservation> {
@@ -62,5 +95,21 @@ fn uses_record(operation: &Command, layout: &Layout) -> bool {
         | Action::Increment { .. }
         | Action::Touch { .. }
         | Action::Update { .. } => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ErrorCode, Failure, Outcome, RecordMemory};
+
+    #[test]
+    fn fewer_large_records_are_admitted_after_timeouts_until_operations_succeed() {
+        let memory = RecordMemory::new(64 << 20);
+        let admitted = || std::iter::from_fn(|| memory.try_reserve(memory.weigh(600_000))).collect::<Vec<_>>();
+        assert_eq!(admitted().len(), 27);
+        (0..27).for_each(|_| memory.observe(&Outcome::Failed(Failure::new(ErrorCode::QuorumTimeout, ""))));
+        assert_eq!(admitted().len(), 1);
+        (0..1_000).for_each(|_| memory.observe(&Outcome::Stored { context: None, siblings: 1, clock: 1 }));
+        assert_eq!(admitted().len(), 27);
     }
 }

@@ -7,7 +7,7 @@ use dynamo::{
     operation::StaleStamp,
 };
 
-use super::{Action, Arc, Bench, ErrorCode, Failure, Outcome, Reply, failed, layout, stored};
+use super::{Action, Arc, Bench, Duration, ErrorCode, Failure, Outcome, Reply, failed, layout, stored};
 
 /// A year behind the client's own clock.
 const NODE_MS: u64 = 1_668_000_000_000;
@@ -178,4 +178,18 @@ fn a_write_that_times_out_gets_more_time() {
     assert_eq!(slow.budgets_ms, [500, 998]);
     silent.pass(3_000);
     assert_eq!(silent.budgets_ms, [500, 500, 500, 1_000, 1_500]);
+}
+
+#[test]
+fn a_write_without_a_limit_gets_more_time_after_three_timeouts() {
+    let mut bench = Bench::with(3, 8, Some(4), false);
+    bench.put("key", 60_000);
+    for _ in 0..3 {
+        bench.now += Duration::from_millis(450);
+        bench.answer(0, &failed(ErrorCode::QuorumTimeout));
+        while bench.calls.is_empty() {
+            bench.pass(1);
+        }
+    }
+    assert_eq!(bench.budgets_ms, [500, 500, 500, 900]);
 }
