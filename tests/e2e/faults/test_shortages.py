@@ -47,7 +47,7 @@ def test_a_start_with_too_few_descriptors_names_the_cause_and_keeps_the_data():
     with Cluster(1) as cluster:
         (node,) = cluster.nodes
         assert execute(node, [PUT]) == ["stored"]
-        for descriptors in range(8, 40):
+        for descriptors in range(6, 40):
             restart(node, descriptors)
             # The systemd unit restarts the node after these exit codes.
             assert node.process.wait(WAIT_SECONDS) in (1, 10), node.log()
