@@ -10,7 +10,7 @@ use dynamo::{
     reap::{Answer, Ask, Filter, Horizon, Next, Purpose, Scope, Task},
 };
 
-use super::{requests::with_state, tasks};
+use super::{registers, requests::with_state, tasks};
 use crate::{ClusterState, Host};
 
 /// A record counts as passed over when this many audits have completed since it was due.
@@ -28,13 +28,19 @@ struct Search {
 
 /// Searches after every few audits, forever.
 pub(super) async fn sync_leftovers(host: &impl Host) {
-    let mut searched_at = 0;
+    let (mut searched_at, mut settled_at) = (0, host.uptime());
     loop {
         host.sleep(POLL_INTERVAL).await;
         let (policy, audits) = {
             let progress = host.reaping().progress();
             (progress.policy.filter(|_| !progress.has_backlog), progress.totals.audits)
         };
+        if let Some(policy) = policy.filter(|_| !host.region_role().is_primary)
+            && host.elapsed(settled_at) >= Duration::from_millis(AUDITS * policy.interval_ms())
+        {
+            registers::settle_in_secondary(host, policy.after_ms).await;
+            settled_at = host.uptime();
+        }
         if policy.is_some() && audits < searched_at + AUDITS {
             continue;
         }

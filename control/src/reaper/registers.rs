@@ -30,6 +30,12 @@ pub(super) async fn settle_after_audits(host: &impl Host) {
     }
 }
 
+/// A rebuild leaves promises in a secondary region too, where no audit runs while they hold back the only dead keys.
+pub(super) async fn settle_in_secondary(host: &impl Host, grace_ms: u64) {
+    let horizon = Horizon::agreed(vec![host.wall_ms()], grace_ms);
+    free(host, Filter::new(Scope::All, horizon, Purpose::Settle), 0).await;
+}
+
 pub(super) async fn strip(host: &impl Host, horizon: Horizon) {
     free(host, Filter::new(Scope::All, horizon, Purpose::StripStrong), horizon.expired).await;
 }

@@ -30,6 +30,21 @@ def test_reaping_waits_for_every_node_of_every_region(world: Regions) -> None:
     assert "primary" in us.run("reap --yes", code=EXIT_REFUSED)
 
 
+def test_a_strong_key_is_reaped_after_a_rebuild_in_a_secondary(world: Regions) -> None:
+    eu, us = world.linked(STRONG, eu=1, us=2)
+    value, node = os.urandom(1_000), us.nodes[0]
+    eu.db.bucket("strong").put("key", value, ttl=1, level="each_quorum")
+    node.stop()
+    for path in node.data.rglob("data.mdb"):
+        path.write_bytes(path.read_bytes().replace(value, value[::-1]))
+    node.start()
+    node.wait_for_peers(1)
+    us.run("repair run --scrub --wait", code=None)
+    wait_for(lambda: 'quorate_repaired_records_total{task="rebuild"} 1' in node.fetch("/metrics"))
+    eu.run("settings set reap.after 2s --force")
+    wait_for(lambda: eu.metric("store_records") == us.metric("store_records") == 0)
+
+
 def test_reaping_follows_the_primary(world: Regions) -> None:
     regions = eu, us, ap = world.apart().linked(STRONG, eu=1, us=1, ap=1)
     eu.run("settings set reap.after 2s --force")
