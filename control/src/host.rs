@@ -106,6 +106,8 @@ pub struct Tuning {
 pub enum Event<'e> {
     AuditStarted(&'e AuditPlan),
     AuditRequest(&'e reap::Request),
+    /// The nodes that the audit which is about to end has continued without.
+    AuditMissed(&'e [dynamo::layout::NodeIndex]),
     AuditEnded(&'e Result<Tally, Blocked>),
     LockedOut(NodeId),
     AutopilotCommit(&'e Commit),

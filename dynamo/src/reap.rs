@@ -6,9 +6,15 @@
 //! [`Step`]s. Clocks only decide which values have expired, and no single clock does ([`Horizon`]). While audits can't
 //! complete, each node [`Strip`]s expired values of their bytes, which needs no proof because their dots remain.
 //!
-//! Nothing here is stored. A restart or a new layout ends an audit, and the next one starts over.
+//! A node that restarts, gets a new layout or misses a step is *absent* from the audit, which then keeps the partitions
+//! that the node may hold ([`Clearances`]). Without custodians, that is all of them.
 
-use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    string::String,
+    sync::Arc,
+    vec::Vec,
+};
 
 use crate::{
     bug::{self, Bug},
@@ -19,6 +25,7 @@ use crate::{
 };
 
 mod audit;
+mod clearances;
 mod codec;
 mod eviction;
 mod filter;
@@ -29,11 +36,12 @@ mod strip;
 mod sweep;
 
 pub use audit::{Audit, AuditPlan, Blocked};
+pub use clearances::{Clearances, Held, custody_term};
 pub use codec::MESSAGE_BYTES_MAX;
 pub use eviction::{Entry, Sample, needs_eviction, overflows};
 pub use filter::{Candidate, FENCE_AHEAD_MAX, Filter, Horizon, Purpose, Scope, confirms};
 pub use notes::Notes;
-pub use participant::{Job, JobResult, NodeState, Participant};
+pub use participant::{Job, JobResult, NodeState, Participant, reserve_mark};
 pub use policy::{AFTER_MS_DEFAULT, LOCK_OUT_AFTER_MS_DEFAULT, Policy, SETTING_AFTER, SETTING_LOCK_OUT_AFTER};
 pub use strip::Strip;
 pub use sweep::{PAGE_RECORDS_MAX, Release, Sweep, Swept};
@@ -43,7 +51,7 @@ pub use sweep::{PAGE_RECORDS_MAX, Release, Sweep, Swept};
 pub struct Mark {
     /// Higher for each start of the node.
     pub process: u64,
-    /// The drains of this process.
+    /// The drains of this process. From cluster version 4 on, an audit's number, which no restart lowers.
     pub count: u64,
 }
 
@@ -54,13 +62,22 @@ pub struct Ticket {
     pub number: u64,
 }
 
+/// The terms of a numbered audit, as all are from cluster version 4 on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rules {
+    /// The leader's [`custody_term`]. If it has one, a node takes part only while it has the same.
+    pub custody_term: Option<u64>,
+    /// Whether keys are noted in [`Notes::ordered`].
+    pub has_ordered_notes: bool,
+}
+
 /// What nodes ask of each other, and of themselves. Each variant names its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     /// [`Reply::Clock`].
     Clock,
     /// Join a new audit and abandon any other: [`Reply::Opened`]. The driver merges `departures` durably first.
-    Open { epoch: u64, region_term: u64, departures: Arc<Departures> },
+    Open { epoch: u64, region_term: u64, departures: Arc<Departures>, rules: Option<Rules> },
     /// Start the next step. Answered like [`Request::Poll`].
     Start { ticket: Ticket, step: Step },
     /// [`Reply::Working`] until the current step has ended, then its result.
@@ -78,14 +95,19 @@ pub enum Request {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// List dead records of which all owners have the same copy: [`Reply::Counted`]. From then on, an older copy can
-    /// only be in a hint, at a former owner, in running work or in a message.
-    Sweep { scope: Scope, horizon: Horizon, salt: u64 },
+    /// only be in a hint, at a former owner, in running work or in a message. Skips `blocked` partitions.
+    Sweep { scope: Scope, horizon: Horizon, salt: u64, blocked: BTreeSet<u32> },
     /// Note the hints and the partitions of former owners, now and until the fence: [`Reply::Begun`].
     Begin { salt: u64 },
     /// Wait for the work that is running, then raise the mark: [`Reply::Drained`].
     Drain,
+    /// The same in a numbered audit. The driver stores [`reserve_mark`] first.
+    DrainTo { number: u64 },
     /// Refuse calls below their sender's mark, and commit the others: [`Reply::Fenced`].
     Fence { marks: Arc<BTreeMap<NodeId, Mark>> },
+    /// The same in a numbered audit. The number is every node's mark, except for the absent ones: they have not
+    /// drained, so they are only held to their clearances, and can write as soon as they return.
+    FenceExcept { absent: Arc<BTreeMap<NodeIndex, u64>> },
     /// Have the owners remove the listed records that no node has noted: [`Reply::Counted`].
     Release { notes: Arc<Notes> },
 }
@@ -99,6 +121,8 @@ pub enum Reply {
         ticket: Ticket,
         wall_ms: u64,
         is_stable: bool,
+        /// The node's [`Mark::count`], in a numbered audit.
+        mark: Option<u64>,
     },
     Working,
     Counted(Tally),
@@ -157,6 +181,8 @@ pub enum Ask {
     Strip { view: View, clock: u64, store_keys: Vec<StoreKey> },
     /// To all other regions (`Replicator::answer_audit` in `control`): [`Answer::Reply`].
     Regions(RegionAsk),
+    /// Fails unless a majority of the acceptors has accepted no successor of the task's layout: [`Reply::Working`].
+    Acceptors,
 }
 
 /// Each variant names its reply, which holds for all other regions together.
@@ -186,7 +212,7 @@ pub enum Answer {
     Failed(Failure),
 }
 
-/// The node that leads audits. There is no election, because an audit needs every node anyway.
+/// The node that leads audits, unless it is down and they can do without it.
 pub fn leader(layout: &Layout) -> Option<NodeIndex> {
     let mut members = (0..).map(NodeIndex).zip(&layout.members);
     members.find(|(_, member)| member.state == MemberState::Active).map(|(index, _)| index)

@@ -107,6 +107,7 @@ impl Evictor {
             return false;
         }
         let can_reap = began - self.waiting.get_or_insert((began, mark)).0 < AUDIT_WAIT && host.reaping().can_audit();
+        let can_reap = can_reap && !host.reaping().progress().is_mostly_blocked;
         let rows = host.partition_statuses();
         let views = rows.iter().filter(|row| !row.is_moved).map(|row| (row.view.prefix, row.view)).collect();
         let (sample, took) = (self.sample(host, &cache.name, &views).await, host.elapsed(began));

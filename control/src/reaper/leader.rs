@@ -1,20 +1,27 @@
 //! Starts audits on the node that leads them: periodically, under space pressure, and when an operator asks. On every
 //! node, it also follows the reaping settings and which nodes audits have to wait for.
 
-use std::{cell::RefCell, collections::BTreeSet, time::Duration};
+use std::{cell::RefCell, collections::BTreeSet, sync::Arc, time::Duration};
 
 use dynamo::{
     bug::{self, Bug},
+    departures::Departure,
     ident::NodeId,
     layout::{Layout, NodeIndex},
-    reap::{self, Audit, AuditPlan, Blocked, Policy, RegionAsk, Request, Scope, Tally},
+    reap::{self, Audit, AuditPlan, Blocked, Clearances, Policy, RegionAsk, Request, Scope, Tally},
     ring::topology::LISTED_PEERS_MAX,
 };
-use futures_util::future::join3;
-use reports::{names::list, reap::ReapRun};
+use futures_util::future::{join_all, join3};
+use reports::{
+    names::list,
+    reap::{AbsentNode, ReapRun},
+};
 
-use super::tasks;
-use crate::{ClusterState, Event, Host, state::reaping::BarrierRequest};
+use super::{
+    requests::{self, candidates, custody_term},
+    tasks,
+};
+use crate::{ClusterState, Event, Host, state::reaping::BarrierRequest, upgrade::exchange_settings};
 
 const LOG: &str = "server::reaper::leading";
 
@@ -31,12 +38,17 @@ const FRUITLESS_PAUSE_FACTOR: u32 = 4;
 /// Most requests for an audit that reach the leader in one poll interval, however large the ring is.
 const REQUESTS_PER_POLL: usize = 16;
 
+/// The next leaders, with which the leader exchanges clearances. Other nodes get them with the settings' anti-entropy.
+const DEPUTIES: usize = 3;
+
 /// What the leader remembers between audits.
 struct Leader<'b> {
     /// The nodes that made the last audit fail.
     blocked_by: &'b RefCell<Vec<String>>,
     /// The replaced node that alone blocks audits, and since when.
     silent: Option<(NodeId, Duration)>,
+    /// The node that the last audit would allow to be locked out.
+    may_lock_out: Option<NodeId>,
     has_more: bool,
     /// When the next audit under pressure may start, and the pause before it.
     pressure_due: (Duration, Duration),
@@ -54,15 +66,17 @@ pub(super) async fn lead(host: &impl Host) {
 }
 
 async fn start_audits(host: &impl Host, blocked_by: &RefCell<Vec<String>>) {
-    let mut leader = Leader { blocked_by, silent: None, has_more: false, pressure_due: Default::default() };
+    let mut leader =
+        Leader { blocked_by, silent: None, may_lock_out: None, has_more: false, pressure_due: Default::default() };
     let mut last_audit = host.uptime();
     loop {
         let known = host.members();
-        let is_leader = known.me.is_some() && reap::leader(known.layout()) == known.me;
+        let is_leader = known.me.is_some() && requests::leader(host) == known.me;
         if !is_leader {
             (leader.silent, leader.has_more) = (None, false);
             blocked_by.take();
             host.reaping().progress().error = None;
+            host.reaping().progress().absent.clear();
         }
         let policy = host.reaping().progress().policy;
         let requested = host.reaping().progress().runs.iter().find(|(run, _)| !run.is_done).cloned();
@@ -99,7 +113,7 @@ async fn forward_pressure(host: &impl Host) {
         let polls = 2 + host.layout().members.len() / REQUESTS_PER_POLL;
         host.sleep(host.tuning().reaper_poll * polls as u32).await;
         let known = host.members();
-        let leader = reap::leader(known.layout()).filter(|leader| Some(*leader) != known.me);
+        let leader = requests::leader(host).filter(|leader| Some(*leader) != known.me);
         if (leader.is_some() || !host.region_role().is_primary)
             && let Some(full) = take_pressure(host).filter(|_| host.reaping().can_audit())
         {
@@ -112,12 +126,42 @@ async fn forward_pressure(host: &impl Host) {
 }
 
 async fn run_barrier(host: &impl Host, BarrierRequest { salt, bits, answer }: BarrierRequest) {
-    let layout = host.layout();
     let plan =
         AuditPlan { scope: Scope::All, grace_ms: 0, is_dry_run: false, salt, settle_ms: host.tuning().settle_ms };
-    let mut audit = Audit::new(&layout, host.departures(), plan).in_region(host.region_role()).barrier();
-    let result = tasks::run(host, &layout, &mut audit, || true).await;
-    answer(result.and_then(|ended| ended.map(|_| audit.notes(bits)).map_err(|blocked| *blocked.failure)));
+    let (audit, layout) = prepare(host, plan).await;
+    let mut audit = audit.barrier();
+    let result = run(host, &layout, &mut audit).await;
+    answer(result.map(|_| audit.notes(bits)).map_err(|blocked| *blocked.failure));
+}
+
+async fn prepare(host: &impl Host, plan: AuditPlan) -> (Audit, Arc<Layout>) {
+    // A node that has just joined or returned would otherwise replace the clearances with worse ones.
+    let cleared = Clearances::of(&host.state().settings.get());
+    if custody_term(host).is_some() && cleared.is_none_or(|cleared| cleared.epoch != host.ring().epoch()) {
+        exchange_clearances(host).await;
+    }
+    let (ring, settings) = (host.ring(), host.state().settings.get());
+    let layout = Arc::clone(ring.newest());
+    (Audit::new(ring, &settings, host.region_role(), host.departures(), plan), layout)
+}
+
+async fn run(host: &impl Host, layout: &Layout, audit: &mut Audit) -> Result<Tally, Blocked> {
+    let result = tasks::run(host, layout, audit, || true).await?;
+    if let Some(cleared) = audit.clearances() {
+        match host.blocking(move |host| host.edit_settings(None, |settings| cleared.store(settings))).await {
+            Ok(_) => exchange_clearances(host).await,
+            Err(failure) => {
+                tracing::warn!(target: LOG, why = %failure.message, "could not store the audit's clearances")
+            }
+        }
+    }
+    result
+}
+
+async fn exchange_clearances(host: &impl Host) {
+    let (peers, layout) = (host.fork(), host.layout());
+    let others = candidates(host, &layout).filter_map(|index| layout.member(index)).filter(|it| it.id != host.id());
+    join_all(others.take(DEPUTIES).map(|member| exchange_settings(&peers, member, None))).await;
 }
 
 /// Publishes the current policy and the nodes that reaping waits for.
@@ -125,9 +169,11 @@ fn follow(host: &impl Host, blocked_by: &[String]) {
     let (policy, known) = (Policy::of(&host.settings()), host.members());
     let departures = host.departures();
     // The leader names all of them. If every node did, their reports would grow with the square of the ring.
-    let named_max = if reap::leader(known.layout()) == known.me { usize::MAX } else { LISTED_PEERS_MAX };
+    let named_max = if requests::leader(host) == known.me { usize::MAX } else { LISTED_PEERS_MAX };
+    // With custodians, a node that is down rarely stops all reaping. The leader reports the share that it blocks.
+    let is_needed = custody_term(host).is_none() || host.reaping().status(host.uptime()).is_stalled;
     let down: Vec<NodeIndex> = reap::participants(known.layout(), &departures)
-        .filter(|(index, id)| Some(*index) != known.me && host.is_down(*id))
+        .filter(|(index, id)| is_needed && Some(*index) != known.me && host.is_down(*id))
         .map(|(index, _)| index)
         .take(named_max)
         .collect();
@@ -155,12 +201,11 @@ impl Leader<'_> {
     async fn run_scheduled(&mut self, host: &impl Host, policy: Policy) {
         let result = self.audit(host, Scope::All, policy.after_ms, false).await;
         self.has_more = result.as_ref().is_ok_and(|tally| tally.has_more && tally.removed > 0);
-        let candidate = result.err().and_then(|blocked| blocked.may_lock_out);
-        self.silent = self.silent.or(candidate.map(|id| (id, host.uptime())));
+        self.silent = self.silent.or(self.may_lock_out.map(|id| (id, host.uptime())));
         let (Some((id, since)), Some(after_ms)) = (self.silent, policy.lock_out_after_ms) else { return };
         if host.elapsed(since) >= Duration::from_millis(after_ms) || bug::is_on(Bug::EarlyLockOut) {
             // The next audit tells the other nodes, and proceeds only when all have stored it.
-            let name = self.blocked_by.borrow().concat();
+            let name = host.members().name_of(id).to_owned();
             match host.blocking(move |host| host.lock_out(id)).await {
                 Ok(()) => {
                     host.observe(Event::LockedOut(id));
@@ -196,6 +241,7 @@ impl Leader<'_> {
         match result {
             Ok(tally) => {
                 run.count(&tally);
+                run.absent.clone_from(&host.reaping().progress().absent);
                 run.is_done = !tally.has_more || tally.removed == 0;
             }
             Err(blocked) => {
@@ -215,15 +261,16 @@ impl Leader<'_> {
         grace_ms: u64,
         is_dry_run: bool,
     ) -> Result<Tally, Blocked> {
-        let layout = host.layout();
         let plan = AuditPlan { scope, grace_ms, is_dry_run, salt: host.random(), settle_ms: host.tuning().settle_ms };
+        let (mut audit, layout) = prepare(host, plan.clone()).await;
         host.observe(Event::AuditStarted(&plan));
-        let mut audit = Audit::new(&layout, host.departures(), plan).in_region(host.region_role());
-        let abandoned = |failure| Err(Blocked::from(failure));
-        let result = tasks::run(host, &layout, &mut audit, || true).await.unwrap_or_else(abandoned);
+        let result = run(host, &layout, &mut audit).await;
+        host.observe(Event::AuditMissed(&Vec::from_iter(audit.absent().keys().copied())));
         host.observe(Event::AuditEnded(&result));
-        let candidate = result.as_ref().err().and_then(|blocked| blocked.may_lock_out);
-        self.silent = self.silent.filter(|(id, _)| Some(*id) == candidate);
+        self.may_lock_out = audit.may_lock_out();
+        self.silent = self.silent.filter(|(id, _)| Some(*id) == self.may_lock_out);
+        let absent = if result.is_ok() { absent_nodes(host, &layout, &audit) } else { Vec::new() };
+        host.reaping().progress().absent = absent;
         let blocked_by = result.as_ref().err().map(|blocked| names(&layout, &blocked.nodes)).unwrap_or_default();
         match &result {
             Ok(tally) => tracing::debug!(target: LOG, ?tally, "a reaping audit has completed"),
@@ -236,6 +283,16 @@ impl Leader<'_> {
         host.reaping().progress().error = result.as_ref().err().map(|blocked| blocked.failure.message.to_string());
         result
     }
+}
+
+fn absent_nodes(host: &impl Host, layout: &Layout, audit: &Audit) -> Vec<AbsentNode> {
+    let members = audit.absent().iter().filter_map(|(index, held)| Some((layout.member(*index)?, held)));
+    Vec::from_iter(members.map(|(member, held)| AbsentNode {
+        name: member.name.clone(),
+        is_replaced: host.departure_of(member.id) == Some(Departure::Replaced),
+        blocked_partitions: held.as_ref().map_or(layout.partitions(), |held| held.len() as u32),
+        partitions: layout.partitions(),
+    }))
 }
 
 fn names(layout: &Layout, nodes: &[NodeIndex]) -> Vec<String> {

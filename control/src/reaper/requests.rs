@@ -6,9 +6,9 @@ use std::{sync::Arc, time::Duration};
 use dynamo::{
     bug::{self, Bug},
     ident::{StoreKey, is_bucket_name, is_stored_name},
-    layout::{Layout, View},
+    layout::{Layout, MemberState, NodeIndex, View},
     operation::{ErrorCode, Failure},
-    reap::{self, NodeState, Reply, Request, Scope, confirms},
+    reap::{self, NodeState, Reply, Request, Scope, Step, confirms},
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
     upgrade::Feature,
 };
@@ -21,8 +21,39 @@ const RECORDS_PER_TURN: usize = 32;
 
 /// Answers a node, which may be this one.
 pub async fn answer(host: &impl Host, request: Request) -> Result<Reply, Failure> {
+    let is_from_leader = matches!(request, Request::Open { .. } | Request::Start { .. } | Request::Poll { .. });
+    let received = is_from_leader.then(|| request.encode().len());
+    let reply = execute(host, request).await?;
+    let bytes = received.map_or(0, |received| received + reply.encode().len());
+    host.reaping().progress().totals.audit_bytes += bytes as u64;
+    Ok(reply)
+}
+
+/// The node that leads audits, as seen from here. Two leaders can only make each other's nodes absent.
+pub fn leader(host: &impl Host) -> Option<NodeIndex> {
+    let layout = host.layout();
+    if custody_term(host).is_some() { candidates(host, &layout).next() } else { reap::leader(&layout) }
+}
+
+/// The active members that are not known to be down.
+pub(super) fn candidates(host: &impl Host, layout: &Layout) -> impl Iterator<Item = NodeIndex> {
+    let members = (0..).map(NodeIndex).zip(&layout.members).filter(|(_, member)| member.state == MemberState::Active);
+    members.filter(|(_, member)| member.id == host.id() || !host.is_down(member.id)).map(|(index, _)| index)
+}
+
+/// `None` while audits need every node.
+pub(super) fn custody_term(host: &impl Host) -> Option<u64> {
+    reap::custody_term(&host.layout(), &host.state().settings.get(), host.region_role())
+}
+
+async fn execute(host: &impl Host, request: Request) -> Result<Reply, Failure> {
     host.check_serving()?;
-    let reaping = host.reaping();
+    if let Request::Start { step: Step::DrainTo { number }, .. } = request {
+        // This also waits until the workers follow the settings that the audit relies on.
+        host.blocking(move |host| host.edit_settings(None, |settings| reap::reserve_mark(settings, number))).await?;
+    }
+    let (reaping, term) = (host.reaping(), custody_term(host));
+    reaping.participant_mut().set_custody_term(term);
     reaping.participant_mut().set_region_role(host.region_role());
     match request {
         Request::Clock => Ok(Reply::Clock(host.wall_ms())),
@@ -30,13 +61,18 @@ pub async fn answer(host: &impl Host, request: Request) -> Result<Reply, Failure
             reaping.hurry(full);
             Ok(Reply::Working)
         }
-        Request::Open { epoch, region_term, departures } => {
+        Request::Open { epoch, region_term, departures, rules } => {
             if !bug::is_on(Bug::DepartureSkipped) {
+                let departures = Arc::clone(&departures);
                 host.blocking(move |host| host.join_departures(&departures)).await?;
             }
-            with_state(host, |state, _| reaping.participant_mut().open(epoch, region_term, state))
+            with_state(host, |state, _| reaping.participant_mut().open(epoch, region_term, departures, rules, state))
         }
         Request::Start { ticket, step } => with_state(host, |state, _| {
+            if let Step::Sweep { blocked, .. } = &step {
+                let owned = state.rows.iter().filter(|row| !row.is_moved).count();
+                reaping.progress().is_mostly_blocked = 2 * blocked.len() * usize::from(state.layout.replicas) > owned;
+            }
             let mut participant = reaping.participant_mut();
             reaping.give_job(ticket, participant.start(ticket, step, state)?);
             Ok(Reply::Working)
@@ -77,11 +113,11 @@ async fn confirm(host: &impl Host, view: View, records: &[(StoreKey, u128)]) -> 
     Reply::Records(verdicts)
 }
 
-/// Queues an operator's audit, if this node is the leader.
+/// Queues an operator's audit, if this node may lead. The operator may know before it does that the leader is down.
 pub async fn request_run(host: &impl Host, scope: Scope, dry_run: bool) -> Result<ReapRun, Failure> {
     upgrade::require(host, Feature::Reaping, false).await?;
     let known = host.members();
-    if known.me.is_none() || reap::leader(known.layout()) != known.me {
+    if known.me.is_none() || reap::leader(known.layout()) != known.me && custody_term(host).is_none() {
         let message = "another node leads reaping audits; nothing was done. Fetch the ring and try again";
         return Err(Failure::new(ErrorCode::StaleView, message));
     }

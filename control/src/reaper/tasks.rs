@@ -3,13 +3,18 @@
 use std::time::Duration;
 
 use dynamo::{
-    layout::{Layout, NodeIndex},
+    acceptor::{AcceptorReply, Ballot},
+    layout::{Layout, Member, NodeIndex},
     operation::{ErrorCode, Failure},
-    reap::{Answer, Ask, Next, Request, Task},
+    reap::{Answer, Ask, Next, Reply, Request, Task},
     replica::WriteOperation,
     upgrade::Feature,
 };
-use futures_util::{StreamExt, stream};
+use futures_util::{
+    FutureExt, StreamExt,
+    stream::{self, FuturesUnordered},
+};
+use schema::convert::BallotRequest;
 
 use super::requests::{answer, write_all};
 use crate::{ClusterState, Event, Host};
@@ -42,8 +47,12 @@ pub(super) async fn run<T: Task>(
                     host.uptime(),
                     asks.iter().any(is_heavy) && !asks.iter().any(|ask| matches!(ask, Ask::Regions(_))),
                 );
-                let calls = stream::iter(asks).map(|ask| execute(&peers, layout, ask));
-                answers = calls.buffered(CALLS_MAX).map(|answer| answer.unwrap_or_else(Answer::Failed)).collect().await;
+                // Unordered, so that the timeouts of silent nodes overlap.
+                let call = |(at, ask)| execute(&peers, layout, ask).map(move |answer| (at, answer));
+                let mut ended: Vec<(usize, _)> =
+                    stream::iter(asks).enumerate().map(call).buffer_unordered(CALLS_MAX).collect().await;
+                ended.sort_unstable_by_key(|(at, _)| *at);
+                answers = ended.into_iter().map(|(_, answer)| answer.unwrap_or_else(Answer::Failed)).collect();
                 if is_paced {
                     owed += host.elapsed(began);
                 }
@@ -87,14 +96,42 @@ async fn execute(host: &impl Host, layout: &Layout, ask: Ask) -> Result<Answer, 
             Ok(Answer::Reply(write_all(host, store_keys.into_iter().map(strip).collect()).await))
         }
         Ask::Regions(ask) => host.ask_regions(ask).await.map(Answer::Reply),
+        Ask::Acceptors => check_newest(host, layout).await.map(|()| Answer::Reply(Reply::Working)),
         Ask::Node { to, request } => {
             host.observe(Event::AuditRequest(&request));
             let reply = match layout.member(to) {
                 Some(member) if member.id == host.id() => answer(host, request).await,
+                Some(member) if host.is_skipped(member.id) => {
+                    let message = format!("node {} is down; the request was not sent", member.name);
+                    Err(Failure { retryable: true, ..Failure::with_message(ErrorCode::Unavailable, message) })
+                }
                 Some(member) => host.reap(member, &request).await,
                 None => Err(Failure::new(ErrorCode::StaleView, "the node is not in the ring")),
             };
             reply.map(Answer::Reply)
         }
     }
+}
+
+/// Succeeds only if no successor of the layout was decided before the call.
+async fn check_newest(host: &impl Host, layout: &Layout) -> Result<(), Failure> {
+    let acceptors = layout.electors.iter().filter_map(|index| layout.member(*index));
+    let mut votes: FuturesUnordered<_> = acceptors.map(|to| has_accepted_nothing(host, to, layout.epoch + 1)).collect();
+    let mut count = 0;
+    while let Some(vote) = votes.next().await {
+        count += usize::from(vote);
+        if count > layout.electors.len() / 2 {
+            return Ok(());
+        }
+    }
+    Err(Failure::new(ErrorCode::Unavailable, "a ring change is being decided, or most acceptors are not responding"))
+}
+
+/// Prepares with the ballot that the acceptor has already promised, which preempts no proposer.
+async fn has_accepted_nothing(host: &impl Host, to: &Member, epoch: u64) -> bool {
+    let mut reply = host.vote(to, &BallotRequest { epoch, ballot: Ballot::NONE, layout: None }).await;
+    if let Ok(AcceptorReply::Refused(ballot)) = reply {
+        reply = host.vote(to, &BallotRequest { epoch, ballot, layout: None }).await;
+    }
+    reply == Ok(AcceptorReply::Promised(None))
 }

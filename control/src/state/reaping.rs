@@ -10,10 +10,11 @@ use std::{
 use dynamo::{
     operation::{ErrorCode, Failure},
     reap::{Filter, Job, Notes, Participant, Policy, Scope, Ticket},
+    settings::Settings,
 };
 use reports::{
     names::list,
-    reap::{ReapRun, ReapStatus, ReapTotals},
+    reap::{AbsentNode, ReapRun, ReapStatus, ReapTotals},
     units::duration,
 };
 
@@ -44,6 +45,10 @@ pub struct Progress {
     pub(crate) audited_at: Duration,
     /// The names of the nodes that audits are waiting for.
     pub(crate) waiting_for: Vec<String>,
+    /// The nodes that the last audit that this node led has completed without.
+    pub(crate) absent: Vec<AbsentNode>,
+    /// The last sweep skipped most of this node's partitions because of absent nodes.
+    pub(crate) is_mostly_blocked: bool,
     /// Why the last audit that this node led has failed.
     pub(crate) error: Option<String>,
     /// The last sweep stopped at its limit.
@@ -87,9 +92,9 @@ pub(crate) struct BarrierRequest {
 
 impl ReapState {
     /// `process` is the number of this start of the data directory.
-    pub fn new(process: u64, uptime: Duration) -> Self {
+    pub fn new(process: u64, uptime: Duration, stored: &Settings) -> Self {
         Self {
-            participant: RwLock::new(Participant::new(process)),
+            participant: RwLock::new(Participant::new(process).resume(stored)),
             job: Mutex::default(),
             job_given: Notify::default(),
             progress: Mutex::new(Progress { audited_at: uptime, ..Progress::default() }),
@@ -184,6 +189,7 @@ impl ReapState {
             is_stalled: progress.policy.is_some_and(|policy| policy.is_stalled(since_audit_ms)),
             waiting_for: progress.waiting_for.clone(),
             error: progress.error.clone(),
+            absent: progress.absent.clone(),
             totals: progress.totals,
         }
     }
@@ -196,6 +202,7 @@ impl ReapState {
         };
         let values_ms = policy.strip_grace_ms(0, true).unwrap_or(0) + FULL_STRIP_INTERVAL_MS;
         let keys = match &progress.waiting_for[..] {
+            [] if progress.is_mostly_blocked => "once the nodes that `quorate status` names are back".to_owned(),
             [] => format!(
                 "within {} (or now, with `quorate reap --yes`)",
                 duration(policy.after_ms + policy.interval_ms())
@@ -217,7 +224,7 @@ mod tests {
     fn a_finished_run_makes_room_and_waiting_ones_do_not() {
         use super::{ErrorCode, RUNS_MAX, ReapRun, ReapState, Scope};
 
-        let state = ReapState::new(1, std::time::Duration::ZERO);
+        let state = ReapState::new(1, std::time::Duration::ZERO, &super::Settings::default());
         let request = |id| state.request_run(ReapRun { id, ..ReapRun::default() }, Scope::All);
         (0..RUNS_MAX as u64).for_each(|id| request(id).unwrap());
         assert_eq!(request(100).unwrap_err().code, ErrorCode::Overloaded);

@@ -1,24 +1,43 @@
-//! The leader's side of an audit: it takes all nodes through the same steps, and gives up when any of them fails.
+//! The leader's side of an audit: it takes all nodes through the same steps, and keeps what the absent ones may hold.
 
-use alloc::{boxed::Box, collections::BTreeMap, sync::Arc, vec, vec::Vec};
+use alloc::{
+    boxed::Box,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    vec::Vec,
+};
 use core::mem;
 
 use super::{
-    Answer, Ask, Horizon, Mark, Next, Notes, RegionAsk, Reply, Request, Scope, Step, Tally, Task, Ticket,
-    participant::Phase, participants, unavailable,
+    Answer, Ask, Clearances, Held, Horizon, Mark, Next, Notes, RegionAsk, Reply, Request, Rules, Scope, Step, Tally,
+    Task, Ticket,
+    clearances::Clearance,
+    custody_term,
+    participant::{NUMBER_MIN, Phase},
+    participants, unavailable,
 };
 use crate::{
     bug::{self, Bug},
+    custody::Custody,
     departures::{Departure, Departures},
     ident::NodeId,
-    layout::{Layout, NodeIndex, PARTITION_BITS_MAX},
+    layout::{NodeIndex, PARTITION_BITS_MAX},
     operation::Failure,
     region_role::RegionRole,
+    ring::Ring,
+    settings::Settings,
+    upgrade::Feature,
 };
 
-/// The first and the longest wait between two polls of a step.
+/// The first and the longest wait between two polls of a step. In a large ring, the longest is a millisecond per node.
 const POLL_MS_MIN: u64 = 5;
 const POLL_MS_MAX: u64 = 250;
+
+/// How long a node may take for a step that most have finished, before it counts as absent. Its disk may hang.
+const STRAGGLER_MS: u64 = 600_000;
+
+/// Every node is sent the list of absent ones. So many block three quarters of a ring of 3,000 anyway.
+const ABSENT_MAX: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditPlan {
@@ -49,56 +68,84 @@ pub struct Blocked {
 #[derive(Debug)]
 pub struct Audit {
     plan: AuditPlan,
-    epoch: u64,
-    partition_bits: u8,
+    ring: Arc<Ring>,
     role: RegionRole,
     is_barrier: bool,
-    /// Whether the other regions are running a barrier.
-    awaits_regions: bool,
     departures: Arc<Departures>,
-    nodes: Vec<(NodeIndex, NodeId)>,
-    /// In the order of `nodes`; empty until the audit is open.
-    tickets: Vec<Ticket>,
+    /// Above the marks of all nodes and clearances; `None` below cluster version 4.
+    number: Option<u64>,
+    custody: Custody,
+    custody_term: Option<u64>,
+    clearances: Clearances,
+    /// The nodes that have missed no step.
+    present: BTreeMap<NodeIndex, Seat>,
+    failures: BTreeMap<NodeIndex, Failure>,
+    absent: BTreeMap<NodeIndex, Held>,
+    /// The partitions that absent nodes may hold.
+    blocked: BTreeSet<u32>,
+    /// The nodes that have finished the fence.
+    cleared: BTreeMap<NodeIndex, Clearance>,
     phase: Phase,
     /// The step, until the nodes were told to start it.
     unsent: Option<Step>,
-    /// The positions in `nodes` of those that have not finished the phase.
-    pending: Vec<usize>,
+    /// The nodes that have not finished the phase.
+    pending: Vec<NodeIndex>,
     poll_ms: u64,
+    /// The time since most nodes have finished it.
+    straggled_ms: u64,
+    is_ring_stable: bool,
     clocks_ms: Vec<u64>,
     marks: BTreeMap<NodeId, Mark>,
     notes: Notes,
     tally: Tally,
 }
 
+#[derive(Debug)]
+struct Seat {
+    ticket: Ticket,
+    /// The partitions of which the node is the first owner.
+    partitions: Vec<u32>,
+}
+
+type Progress = Next<Result<Tally, Blocked>>;
+
 impl Audit {
-    pub fn new(layout: &Layout, departures: Departures, plan: AuditPlan) -> Self {
-        let nodes: Vec<_> = participants(layout, &departures).collect();
+    /// In the primary region, the audit covers all regions. Elsewhere it removes nothing.
+    pub fn new(
+        ring: Arc<Ring>,
+        settings: &Settings,
+        role: RegionRole,
+        departures: Departures,
+        plan: AuditPlan,
+    ) -> Self {
+        let clearances = Clearances::of(settings).unwrap_or_default();
+        let is_numbered = settings.version() >= Feature::Custodians.since();
         Self {
-            epoch: layout.epoch,
-            partition_bits: layout.partition_bits,
-            role: RegionRole::STANDALONE,
+            role,
             is_barrier: false,
-            awaits_regions: false,
+            pending: participants(ring.newest(), &departures).map(|(index, _)| index).collect(),
             departures: Arc::new(departures),
-            pending: (0..nodes.len()).collect(),
-            nodes,
-            tickets: Vec::new(),
+            number: is_numbered.then_some(clearances.number.saturating_add(1).max(NUMBER_MIN)),
+            custody: Custody::of(settings),
+            custody_term: custody_term(ring.newest(), settings, role),
+            clearances,
+            present: BTreeMap::new(),
+            failures: BTreeMap::new(),
+            absent: BTreeMap::new(),
+            blocked: BTreeSet::new(),
+            cleared: BTreeMap::new(),
             phase: Phase::Open,
             unsent: None,
             poll_ms: POLL_MS_MIN,
+            straggled_ms: 0,
+            is_ring_stable: true,
             clocks_ms: Vec::new(),
             marks: BTreeMap::new(),
             notes: Notes::new(plan.salt),
             tally: Tally::default(),
             plan,
+            ring,
         }
-    }
-
-    /// In the primary region, the audit covers all regions. Elsewhere it removes nothing.
-    #[must_use]
-    pub fn in_region(self, role: RegionRole) -> Self {
-        Self { role, ..self }
     }
 
     /// Makes it a secondary region's part in the primary's audit: it drains and fences although it removes nothing.
@@ -109,30 +156,54 @@ impl Audit {
 
     /// What a completed audit has noted, for a ring with this number of partition bits.
     pub fn notes(&self, bits: u8) -> Notes {
-        self.notes.rescaled(self.partition_bits, bits.min(PARTITION_BITS_MAX))
+        self.notes.rescaled(self.ring.newest().partition_bits, bits.min(PARTITION_BITS_MAX))
     }
 
-    fn has_nothing(&self) -> bool {
-        self.phase == Phase::Sweep && self.tally.due == self.tally.differing && !self.tally.has_pins && !self.is_barrier
+    /// The nodes that the audit has continued without, and the partitions that each blocks.
+    pub fn absent(&self) -> &BTreeMap<NodeIndex, Held> {
+        &self.absent
     }
 
-    /// Whether the other regions run a barrier after the current phase.
-    fn needs_regions(&self) -> bool {
-        let is_due = matches!(self.phase, Phase::Sweep | Phase::Fence) && !self.has_nothing() && !self.plan.is_dry_run;
-        is_due && self.role.is_linked && self.role.is_primary
+    /// As [`Blocked::may_lock_out`], also for an audit that has completed.
+    pub fn may_lock_out(&self) -> Option<NodeId> {
+        let id = self.id(*self.failures.keys().next()?);
+        let has_missed_open = self.clocks_ms.len() == self.present.len();
+        let is_alone = self.failures.len() == 1 && has_missed_open && self.is_ring_stable;
+        (is_alone && self.departures.of(id) == Some(Departure::Replaced)).then_some(id)
     }
 
-    fn start_following(&mut self) -> Next<Result<Tally, Blocked>> {
-        self.unsent = self.following();
-        (self.pending, self.poll_ms) = ((0..self.nodes.len()).collect(), POLL_MS_MIN);
-        match self.unsent {
-            None => Next::End(Ok(self.tally)),
-            Some(Step::Fence { .. }) => Next::Wait(self.plan.settle_ms),
-            Some(_) => self.ask(),
+    /// The table to store after the audit has ended, even early, unless the old one is as good.
+    pub fn clearances(&self) -> Option<Clearances> {
+        let is_fenced = !self.cleared.is_empty() && self.needs_clearing();
+        let (layout, stamp) = (self.ring.newest(), self.custody_term.zip(self.number).filter(|_| is_fenced)?);
+        let mut nodes = self.cleared.clone();
+        for (node, held) in &self.absent {
+            nodes.insert(*node, Clearance { strays: held.clone(), ..self.clearance(*node) });
         }
+        let is_complete = participants(layout, &self.departures).all(|(node, _)| nodes.contains_key(&node));
+        is_complete.then(|| Clearances::new(stamp, layout, self.custody, nodes))
     }
 
-    fn ask(&mut self) -> Next<Result<Tally, Blocked>> {
+    fn id(&self, node: NodeIndex) -> NodeId {
+        self.ring.newest().members[usize::from(node.0)].id
+    }
+
+    fn clearance(&self, node: NodeIndex) -> Clearance {
+        self.custody_term.and_then(|term| self.clearances.get(term, &self.ring, node)).unwrap_or_default()
+    }
+
+    /// Whether a fence would narrow what some node may hold.
+    fn needs_clearing(&self) -> bool {
+        let has_strays = |node: &NodeIndex| self.clearance(*node).strays.is_none_or(|strays| !strays.is_empty());
+        let is_outdated = || self.clearances.epoch < self.ring.epoch() || self.present.keys().any(has_strays);
+        self.custody_term.is_some() && !self.plan.is_dry_run && is_outdated()
+    }
+
+    fn has_listed(&self) -> bool {
+        self.tally.due != self.tally.differing || self.tally.has_pins || self.is_barrier
+    }
+
+    fn ask(&mut self) -> Progress {
         if self.is_barrier && self.role.is_primary {
             return Next::End(Err(unavailable("the regions are changing").into()));
         }
@@ -140,76 +211,151 @@ impl Audit {
             return Next::End(Err(unavailable("the ring has no node that can take part in an audit").into()));
         }
         let step = self.unsent.take();
-        let request = |at: usize| match (self.tickets.get(at), &step) {
+        // The primary, which gets a barrier's notes, may run an earlier release.
+        let has_ordered_notes = !self.is_barrier || self.custody_term.is_some();
+        let request = |node: NodeIndex| match (self.present.get(&node), &step) {
             (None, _) => Request::Open {
-                epoch: self.epoch,
+                epoch: self.ring.epoch(),
                 region_term: self.role.term,
                 departures: Arc::clone(&self.departures),
+                rules: self.number.map(|_| Rules { custody_term: self.custody_term, has_ordered_notes }),
             },
-            (Some(&ticket), Some(step)) => Request::Start { ticket, step: step.clone() },
-            (Some(&ticket), None) => Request::Poll { ticket },
+            (Some(seat), Some(step)) => Request::Start { ticket: seat.ticket, step: self.part(step.clone(), seat) },
+            (Some(seat), None) => Request::Poll { ticket: seat.ticket },
         };
-        Next::Ask(self.pending.iter().map(|&at| Ask::Node { to: self.nodes[at].0, request: request(at) }).collect())
+        Next::Ask(self.pending.iter().map(|&to| Ask::Node { to, request: request(to) }).collect())
     }
 
-    fn opened(&mut self, answers: Vec<Answer>) -> Result<(), Blocked> {
-        let (mut failed, mut is_ring_stable) = (Vec::new(), true);
-        for (node, answer) in mem::take(&mut self.nodes).into_iter().zip(answers) {
-            match answer {
-                Answer::Reply(Reply::Opened { ticket, wall_ms, is_stable }) => {
-                    self.nodes.push(node);
-                    self.tickets.push(ticket);
-                    self.clocks_ms.push(wall_ms);
-                    is_ring_stable &= is_stable;
+    /// Tells a first owner about its own partitions only.
+    fn part(&self, mut step: Step, seat: &Seat) -> Step {
+        if let Step::Sweep { blocked, .. } = &mut step {
+            blocked.extend(seat.partitions.iter().filter(|at| self.blocked.contains(at)));
+        } else if let (Step::Release { notes }, Some(_)) = (&mut step, self.number) {
+            *notes = Arc::new(notes.only(&seat.partitions, self.ring.newest().partition_bits));
+        }
+        step
+    }
+
+    fn take(&mut self, node: NodeIndex, answer: Answer) -> Result<(), Failure> {
+        let Answer::Reply(reply) = answer else { return Err(answer.into_failure()) };
+        match (self.phase, reply) {
+            (Phase::Open, Reply::Opened { ticket, wall_ms, is_stable, mark }) => {
+                self.present.insert(node, Seat { ticket, partitions: Vec::new() });
+                self.clocks_ms.push(wall_ms);
+                self.is_ring_stable &= is_stable;
+                self.number = self.number.max(mark.map(|mark| mark.saturating_add(1)));
+            }
+            (_, Reply::Working) if self.straggled_ms < STRAGGLER_MS => self.pending.push(node),
+            (_, Reply::Working) => return Err(unavailable("the node has not finished a step of the audit in time")),
+            (Phase::Sweep | Phase::Release, Reply::Counted(tally)) => self.tally.add(&tally),
+            (Phase::Begin, Reply::Begun) => {}
+            (Phase::Drain, Reply::Drained(mark)) => drop(self.marks.insert(self.id(node), mark)),
+            (Phase::Fence, Reply::Fenced(notes)) => {
+                self.notes.join(&notes);
+                if let Some((number, _)) = self.number.zip(self.custody_term) {
+                    let strays = notes.touched(self.ring.newest().partition_bits);
+                    self.cleared.insert(node, Clearance { number, strays });
                 }
-                other => failed.push((node, other.into_failure())),
             }
+            (_, other) => return Err(Answer::Reply(other).into_failure()),
         }
-        self.pending.clear();
-        let may_lock_out = match failed[..] {
-            [((_, id), _)] if is_ring_stable && self.departures.of(id) == Some(Departure::Replaced) => Some(id),
-            _ => None,
-        };
-        if bug::is_on(Bug::ReapWithOwnerAway) {
-            self.marks.extend(failed.drain(..).map(|((_, id), _)| (id, Mark::default())));
-        }
-        blocked(failed).map_err(|blocked| Blocked { may_lock_out, ..blocked })
+        Ok(())
     }
 
-    fn answered(&mut self, answers: Vec<Answer>) -> Result<(), Blocked> {
-        let mut failed = Vec::new();
-        for (at, answer) in mem::take(&mut self.pending).into_iter().zip(answers) {
-            match (self.phase, answer) {
-                (_, Answer::Reply(Reply::Working)) => self.pending.push(at),
-                (Phase::Sweep | Phase::Release, Answer::Reply(Reply::Counted(tally))) => self.tally.add(&tally),
-                (Phase::Begin, Answer::Reply(Reply::Begun)) => {}
-                (Phase::Drain, Answer::Reply(Reply::Drained(mark))) => drop(self.marks.insert(self.nodes[at].1, mark)),
-                (Phase::Fence, Answer::Reply(Reply::Fenced(notes))) => self.notes.join(&notes),
-                (_, other) => failed.push((self.nodes[at], other.into_failure())),
-            }
-        }
-        blocked(failed)
+    /// Whether the audit can go on without the nodes that have failed. The horizon needs most clocks, and most acceptors
+    /// must have stored the departures.
+    fn tolerates_failures(&self) -> bool {
+        let electors = &self.ring.newest().electors;
+        let has_acceptors = electors.iter().filter(|node| self.present.contains_key(node)).count() > electors.len() / 2;
+        let are_few = has_acceptors && self.failures.len() < self.present.len().min(ABSENT_MAX);
+        let are_known = self.phase != Phase::Release || self.failures.len() == self.absent.len();
+        self.failures.is_empty() || self.custody_term.is_some() && are_few && are_known
     }
 
-    /// The step after the current phase. An audit that has confirmed nothing goes straight to the release, which tells
-    /// the nodes that reaping is not stalled.
+    fn give_up(&self) -> Progress {
+        let (_, failure) = self.failures.first_key_value().expect("a node has failed");
+        let (nodes, failure) = (self.failures.keys().copied().collect(), failure.clone().into());
+        Next::End(Err(Blocked { nodes, failure, may_lock_out: self.may_lock_out() }))
+    }
+
+    /// Blocks the partitions of the nodes that have failed in this phase.
+    fn block(&mut self) {
+        let failed = self.failures.keys().filter(|node| !self.absent.contains_key(node));
+        let mut absent: BTreeMap<_, _> = failed.map(|node| (*node, self.clearance(*node).strays)).collect();
+        let is_ignored = self.phase != Phase::Open && bug::is_on(Bug::DropoutCountsAsPresent);
+        if absent.values().any(Option::is_some) && !is_ignored {
+            self.clearances.add_custody(&self.ring, self.custody, &mut absent);
+        }
+        match absent.values().all(Option::is_some) {
+            true => self.blocked.extend(absent.values().flatten().flatten()),
+            false => self.blocked = (0..self.ring.newest().partitions()).collect(),
+        }
+        self.notes.partitions.extend(&self.blocked);
+        self.absent.append(&mut absent);
+    }
+
+    fn end_phase(&mut self) -> Progress {
+        self.block();
+        let layout = self.ring.newest();
+        if self.blocked.len() == layout.partitions() as usize && (self.phase == Phase::Fence || !self.needs_clearing())
+        {
+            return self.give_up();
+        }
+        if self.phase == Phase::Open {
+            for partition in 0..layout.partitions() {
+                if let Some(seat) = layout.owners(partition).next().and_then(|first| self.present.get_mut(&first)) {
+                    seat.partitions.push(partition);
+                }
+            }
+        }
+        let mut asks = Vec::new();
+        if matches!(self.phase, Phase::Sweep | Phase::Fence) && self.has_listed() && !self.plan.is_dry_run {
+            if self.role.is_linked && self.role.is_primary {
+                asks.push(Ask::Regions(RegionAsk::Barrier { salt: self.plan.salt }));
+            }
+            // Under a layout that no present node knows, an absent one may have taken writes for any partition.
+            if self.phase == Phase::Fence && !self.absent.is_empty() && !bug::is_on(Bug::LeaderBehindAcceptors) {
+                asks.push(Ask::Acceptors);
+            }
+        }
+        if asks.is_empty() { self.start_following() } else { Next::Ask(asks) }
+    }
+
+    fn start_following(&mut self) -> Progress {
+        self.unsent = self.following();
+        (self.pending, self.poll_ms, self.straggled_ms) = (self.present.keys().copied().collect(), POLL_MS_MIN, 0);
+        match self.unsent {
+            None => Next::End(Ok(self.tally)),
+            Some(_) if self.phase == Phase::Fence => Next::Wait(self.plan.settle_ms),
+            Some(_) => self.ask(),
+        }
+    }
+
+    /// The step after the current phase. An audit that has nothing to remove or clear goes straight to the release,
+    /// which tells the nodes that reaping is not stalled.
     fn following(&mut self) -> Option<Step> {
-        let phase = match self.phase.following()? {
-            _ if self.phase == Phase::Sweep && self.plan.is_dry_run => return None,
-            _ if self.has_nothing() => Phase::Release,
-            phase => phase,
+        self.phase = match (self.phase, self.phase.following()?) {
+            (Phase::Sweep, _) if self.plan.is_dry_run => return None,
+            (Phase::Sweep, _) if !self.has_listed() && !self.needs_clearing() => Phase::Release,
+            (_, phase) => phase,
         };
         let salt = self.plan.salt;
-        self.phase = phase;
-        Some(match phase {
-            Phase::Open | Phase::Sweep => {
+        Some(match (self.phase, self.number) {
+            (Phase::Open | Phase::Sweep, _) => {
                 let horizon = Horizon::agreed(self.clocks_ms.clone(), self.plan.grace_ms);
-                Step::Sweep { scope: self.plan.scope.clone(), horizon, salt }
+                Step::Sweep { scope: self.plan.scope.clone(), horizon, salt, blocked: BTreeSet::new() }
             }
-            Phase::Begin => Step::Begin { salt },
-            Phase::Drain => Step::Drain,
-            Phase::Fence => Step::Fence { marks: Arc::new(self.marks.clone()) },
-            Phase::Release => Step::Release { notes: Arc::new(self.notes.clone()) },
+            (Phase::Begin, _) => Step::Begin { salt },
+            (Phase::Drain, None) => Step::Drain,
+            (Phase::Drain, Some(number)) => Step::DrainTo { number },
+            (Phase::Fence, None) => Step::Fence { marks: Arc::new(self.marks.clone()) },
+            (Phase::Fence, Some(_)) => {
+                let number = |node| if bug::is_on(Bug::ClearedWithoutNumber) { 0 } else { self.clearance(node).number };
+                let nodes = participants(self.ring.newest(), &self.departures).map(|(node, _)| node);
+                let absent = nodes.filter(|node| !self.present.contains_key(node));
+                Step::FenceExcept { absent: Arc::new(absent.map(|node| (node, number(node))).collect()) }
+            }
+            (Phase::Release, _) => Step::Release { notes: Arc::new(self.notes.clone()) },
         })
     }
 }
@@ -217,31 +363,41 @@ impl Audit {
 impl Task for Audit {
     type Output = Result<Tally, Blocked>;
 
-    fn next(&mut self, mut answers: Vec<Answer>) -> Next<Self::Output> {
+    fn next(&mut self, answers: Vec<Answer>) -> Progress {
         if answers.is_empty() {
             return self.ask();
         }
-        if mem::take(&mut self.awaits_regions) {
-            match answers.remove(0) {
-                Answer::Reply(Reply::Fenced(notes)) => self.notes.join(&notes),
-                other => return Next::End(Err(other.into_failure().into())),
+        // Between two phases, the answers are those of the other regions and of the acceptors.
+        if self.pending.is_empty() {
+            for answer in answers {
+                match answer {
+                    Answer::Reply(Reply::Fenced(notes)) => self.notes.join(&notes),
+                    Answer::Reply(Reply::Working) => {}
+                    other => return Next::End(Err(other.into_failure().into())),
+                }
             }
             return self.start_following();
         }
-        let taken = if self.phase == Phase::Open { self.opened(answers) } else { self.answered(answers) };
-        if let Err(blocked) = taken {
-            return Next::End(Err(blocked));
+        for (node, answer) in mem::take(&mut self.pending).into_iter().zip(answers) {
+            let Err(failure) = self.take(node, answer) else { continue };
+            self.present.remove(&node);
+            match self.phase == Phase::Open && bug::is_on(Bug::ReapWithOwnerAway) {
+                true => drop(self.marks.insert(self.id(node), Mark::default())),
+                false => drop(self.failures.insert(node, failure)),
+            }
         }
-        if !self.pending.is_empty() {
-            let wait_ms = self.poll_ms;
-            self.poll_ms = (wait_ms + wait_ms / 2).min(POLL_MS_MAX);
-            return Next::Wait(wait_ms);
+        if !self.tolerates_failures() {
+            return self.give_up();
         }
-        self.awaits_regions = self.needs_regions();
-        match self.awaits_regions {
-            true => Next::Ask(vec![Ask::Regions(RegionAsk::Barrier { salt: self.plan.salt })]),
-            false => self.start_following(),
+        if self.pending.is_empty() {
+            return self.end_phase();
         }
+        let wait_ms = self.poll_ms;
+        self.poll_ms = (wait_ms + wait_ms / 2).min(POLL_MS_MAX.max(self.pending.len() as u64));
+        if self.custody_term.is_some() && self.pending.len() < self.present.len() / 2 {
+            self.straggled_ms += wait_ms;
+        }
+        Next::Wait(wait_ms)
     }
 }
 
@@ -249,12 +405,4 @@ impl From<Failure> for Blocked {
     fn from(failure: Failure) -> Self {
         Self { nodes: Vec::new(), failure: failure.into(), may_lock_out: None }
     }
-}
-
-fn blocked(failed: Vec<((NodeIndex, NodeId), Failure)>) -> Result<(), Blocked> {
-    let nodes = failed.iter().map(|((index, _), _)| *index).collect();
-    failed
-        .into_iter()
-        .next()
-        .map_or(Ok(()), |(_, failure)| Err(Blocked { nodes, failure: failure.into(), may_lock_out: None }))
 }

@@ -1,20 +1,27 @@
 //! The bytes of reaping requests and replies between nodes: a tag, then the fields in their order, big-endian. New
 //! messages get new tags, which older nodes refuse.
 
-use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    string::String,
+    sync::Arc,
+    vec::Vec,
+};
 
-use super::{Horizon, Mark, Notes, PAGE_RECORDS_MAX, Reply, Request, Scope, Step, Tally, Ticket, notes::KEY_BITS};
+use super::{
+    Horizon, Mark, Notes, PAGE_RECORDS_MAX, Reply, Request, Rules, Scope, Step, Tally, Ticket, notes::KEY_BITS,
+};
 use crate::{
     departures::Departures,
     ident::StoreKey,
     layout::{
-        PARTITION_BITS_MAX, View,
+        NodeIndex, PARTITION_BITS_MAX, View,
         codec::{DecodeError, Reader, Writer},
     },
 };
 
-/// The longest message: notes with a full bitmap, and a bitmap of all partitions of the largest ring.
-pub const MESSAGE_BYTES_MAX: usize = 64 + ((1 << KEY_BITS) + (1 << PARTITION_BITS_MAX)) / 64 * WORD_BYTES;
+/// The longest message: notes with full bitmaps, and a bitmap of all partitions of the largest ring.
+pub const MESSAGE_BYTES_MAX: usize = 64 + ((2 << KEY_BITS) + (1 << PARTITION_BITS_MAX)) / 64 * WORD_BYTES;
 
 /// A word of a bitmap, with its index.
 const WORD_BYTES: usize = 4 + 8;
@@ -27,10 +34,15 @@ impl Request {
         let mut writer = Writer(Vec::new());
         match self {
             Self::Clock => writer.u8(0),
-            Self::Open { epoch, region_term, departures } => {
-                match region_term {
-                    0 => writer.tagged(1, &[*epoch]),
-                    term => writer.tagged(6, &[*term, *epoch]),
+            Self::Open { epoch, region_term, departures, rules } => {
+                match (rules, region_term) {
+                    (None, 0) => writer.tagged(1, &[*epoch]),
+                    (None, term) => writer.tagged(6, &[*term, *epoch]),
+                    (Some(rules), term) => {
+                        writer.tagged(8, &[*term, *epoch]);
+                        writer.tagged(rules.custody_term.is_some().into(), rules.custody_term.as_slice());
+                        writer.u8(rules.has_ordered_notes.into());
+                    }
                 }
                 let departures = departures.encode();
                 writer.count(departures.len());
@@ -62,10 +74,10 @@ impl Request {
         let mut reader = Reader(bytes);
         let request = match reader.u8()? {
             0 => Self::Clock,
-            tag @ (1 | 6) => {
-                let region_term = if tag == 6 { reader.word()? } else { 0 };
-                let (epoch, length) = (reader.word()?, reader.count(1)?);
-                Self::Open { epoch, region_term, departures: Arc::new(Departures::decode(reader.take(length)?)) }
+            tag @ (1 | 6 | 8) => {
+                let (region_term, epoch) = (if tag == 1 { 0 } else { reader.word()? }, reader.word()?);
+                let (rules, length) = ((tag == 8).then(|| reader.rules()).transpose()?, reader.count(1)?);
+                Self::Open { epoch, region_term, departures: Arc::new(Departures::decode(reader.take(length)?)), rules }
             }
             2 => Self::Start { ticket: reader.ticket()?, step: reader.step()? },
             3 => Self::Poll { ticket: reader.ticket()? },
@@ -83,9 +95,9 @@ impl Reply {
         let mut writer = Writer(Vec::new());
         match self {
             Self::Clock(wall_ms) => writer.tagged(0, &[*wall_ms]),
-            Self::Opened { ticket, wall_ms, is_stable } => {
-                writer.tagged(1, &[ticket.process, ticket.number, *wall_ms]);
-                writer.u8((*is_stable).into());
+            Self::Opened { ticket, wall_ms, is_stable, mark } => {
+                writer.tagged(if mark.is_some() { 9 } else { 1 }, &[ticket.process, ticket.number, *wall_ms]);
+                writer.tagged((*is_stable).into(), mark.as_slice());
             }
             Self::Working => writer.u8(2),
             Self::Counted(Tally {
@@ -122,7 +134,12 @@ impl Reply {
         let mut reader = Reader(bytes);
         let reply = match reader.u8()? {
             0 => Self::Clock(reader.word()?),
-            1 => Self::Opened { ticket: reader.ticket()?, wall_ms: reader.word()?, is_stable: reader.flag()? },
+            tag @ (1 | 9) => Self::Opened {
+                ticket: reader.ticket()?,
+                wall_ms: reader.word()?,
+                is_stable: reader.flag()?,
+                mark: (tag == 9).then(|| reader.word()).transpose()?,
+            },
             2 => Self::Working,
             tag @ (3 | COUNTED_WITH_PINS) => Self::Counted(Tally {
                 has_pins: tag == COUNTED_WITH_PINS,
@@ -146,12 +163,12 @@ impl Reply {
 }
 
 impl Writer {
-    fn tagged(&mut self, tag: u8, words: &[u64]) {
+    pub(super) fn tagged(&mut self, tag: u8, words: &[u64]) {
         self.u8(tag);
         self.words(words);
     }
 
-    fn words(&mut self, words: &[u64]) {
+    pub(super) fn words(&mut self, words: &[u64]) {
         words.iter().for_each(|word| self.bytes(&word.to_be_bytes()));
     }
 
@@ -162,8 +179,11 @@ impl Writer {
 
     fn step(&mut self, step: &Step) {
         match step {
-            Step::Sweep { scope, horizon, salt } => {
-                self.tagged(0, &[horizon.expired, horizon.written, *salt]);
+            Step::Sweep { scope, horizon, salt, blocked } => {
+                self.tagged(if blocked.is_empty() { 0 } else { 5 }, &[horizon.expired, horizon.written, *salt]);
+                if !blocked.is_empty() {
+                    self.partitions(blocked);
+                }
                 match scope {
                     Scope::All => self.u8(0),
                     Scope::Bucket(name) => {
@@ -192,6 +212,15 @@ impl Writer {
                 }
             }
             Step::Release { notes } => self.notes(4, notes),
+            Step::DrainTo { number } => self.tagged(6, &[*number]),
+            Step::FenceExcept { absent } => {
+                self.u8(7);
+                self.count(absent.len());
+                for (node, number) in absent.iter() {
+                    self.bytes(&node.0.to_be_bytes());
+                    self.words(&[*number]);
+                }
+            }
         }
     }
 
@@ -207,29 +236,40 @@ impl Writer {
 
     fn notes(&mut self, tag: u8, notes: &Notes) {
         self.tagged(tag, &[notes.salt]);
-        let mut partitions = BTreeMap::<u32, u64>::new();
-        notes.partitions.iter().for_each(|at| *partitions.entry(at / 64).or_default() |= 1 << (at % 64));
-        for bitmap in [&notes.words, &partitions] {
-            self.count(bitmap.len());
-            for (at, word) in bitmap {
-                self.bytes(&at.to_be_bytes());
-                self.words(&[*word]);
-            }
+        self.bitmap(&notes.words);
+        self.partitions(&notes.partitions);
+    }
+
+    pub(super) fn partitions(&mut self, partitions: &BTreeSet<u32>) {
+        let mut words = BTreeMap::<u32, u64>::new();
+        partitions.iter().for_each(|at| *words.entry(at / 64).or_default() |= 1 << (at % 64));
+        self.bitmap(&words);
+    }
+
+    fn bitmap(&mut self, words: &BTreeMap<u32, u64>) {
+        self.count(words.len());
+        for (at, word) in words {
+            self.bytes(&at.to_be_bytes());
+            self.words(&[*word]);
         }
     }
 }
 
 impl Reader<'_> {
-    fn whole<T>(&self, value: T) -> Result<T, DecodeError> {
+    pub(super) fn whole<T>(&self, value: T) -> Result<T, DecodeError> {
         if self.0.is_empty() { Ok(value) } else { Err(DecodeError::Trailing(self.0.len())) }
     }
 
-    fn word(&mut self) -> Result<u64, DecodeError> {
+    pub(super) fn word(&mut self) -> Result<u64, DecodeError> {
         self.array().map(u64::from_be_bytes)
     }
 
     fn ticket(&mut self) -> Result<Ticket, DecodeError> {
         Ok(Ticket { process: self.word()?, number: self.word()? })
+    }
+
+    fn rules(&mut self) -> Result<Rules, DecodeError> {
+        Ok(Rules { custody_term: self.flag()?.then(|| self.word()).transpose()?, has_ordered_notes: self.flag()? })
     }
 
     fn mark(&mut self) -> Result<Mark, DecodeError> {
@@ -242,8 +282,9 @@ impl Reader<'_> {
 
     fn step(&mut self) -> Result<Step, DecodeError> {
         Ok(match self.u8()? {
-            0 => {
+            tag @ (0 | 5) => {
                 let (horizon, salt) = (Horizon { expired: self.word()?, written: self.word()? }, self.word()?);
+                let blocked = if tag == 5 { self.partitions()? } else { BTreeSet::new() };
                 let scope = match self.u8()? {
                     0 => Scope::All,
                     1 => Scope::Bucket(self.text()?),
@@ -251,7 +292,7 @@ impl Reader<'_> {
                     3 => Scope::Pressure { caches: self.names()?, full: self.names()? },
                     value => return Err(DecodeError::Choice { field: "scope", value }),
                 };
-                Step::Sweep { scope, horizon, salt }
+                Step::Sweep { scope, horizon, salt, blocked }
             }
             1 => Step::Begin { salt: self.word()? },
             2 => Step::Drain,
@@ -260,6 +301,11 @@ impl Reader<'_> {
                 Step::Fence { marks: Arc::new(marks.collect::<Result<_, DecodeError>>()?) }
             }
             4 => Step::Release { notes: Arc::new(self.notes()?) },
+            6 => Step::DrainTo { number: self.word()? },
+            7 => {
+                let absent = (0..self.count(10)?).map(|_| Ok((NodeIndex(self.u16()?), self.word()?)));
+                Step::FenceExcept { absent: Arc::new(absent.collect::<Result<_, DecodeError>>()?) }
+            }
             value => return Err(DecodeError::Choice { field: "step", value }),
         })
     }
@@ -277,11 +323,14 @@ impl Reader<'_> {
     }
 
     fn notes(&mut self) -> Result<Notes, DecodeError> {
-        let (salt, words) = (self.word()?, self.bitmap(KEY_BITS)?);
+        let (salt, words) = (self.word()?, self.bitmap(KEY_BITS + 1)?);
+        Ok(Notes { words, partitions: self.partitions()?, ..Notes::new(salt) })
+    }
+
+    pub(super) fn partitions(&mut self) -> Result<BTreeSet<u32>, DecodeError> {
         let ones =
             |(at, word): (u32, u64)| (0..64).filter(move |bit| word >> bit & 1 == 1).map(move |bit| at * 64 + bit);
-        let partitions = self.bitmap(PARTITION_BITS_MAX.into())?.into_iter().flat_map(ones).collect();
-        Ok(Notes { salt, words, partitions })
+        Ok(self.bitmap(PARTITION_BITS_MAX.into())?.into_iter().flat_map(ones).collect())
     }
 
     /// A bitmap of 2^`bits` bits.

@@ -4,7 +4,7 @@
 use alloc::{boxed::Box, collections::BTreeMap, format, sync::Arc};
 use core::mem;
 
-use super::{Mark, Notes, Release, Reply, Step, Sweep, Swept, Tally, Ticket, participants, unavailable};
+use super::{Mark, Notes, Release, Reply, Rules, Step, Sweep, Swept, Tally, Ticket, participants, unavailable};
 use crate::{
     bug::{self, Bug},
     departures::Departures,
@@ -13,7 +13,17 @@ use crate::{
     operation::Failure,
     peer::PartitionStatus,
     region_role::RegionRole,
+    settings::Settings,
 };
+
+/// Audits' numbers are above the counts of drains, which are not stored.
+pub(super) const NUMBER_MIN: u64 = 1 << 32;
+
+/// The mark with which a node starts. Any number that is at least its last mark will do, so nodes share the highest.
+const SETTING_MARK: &str = "audit.mark";
+
+/// Marks are reserved in blocks, so that few audits write the settings.
+const MARKS_RESERVED: u64 = 1 << 16;
 
 #[derive(Debug)]
 pub struct Participant {
@@ -22,6 +32,7 @@ pub struct Participant {
     tickets: u64,
     run: Option<Run>,
     role: RegionRole,
+    custody_term: Option<u64>,
 }
 
 /// The node at the time of a request.
@@ -72,11 +83,11 @@ pub(super) enum Phase {
     Release,
 }
 
-/// The lowest mark that is accepted from each node of a layout.
+/// The lowest mark and epoch that are accepted from each node of a layout.
 #[derive(Debug)]
 struct Fence {
     epoch: u64,
-    marks: Arc<BTreeMap<NodeId, Mark>>,
+    lowest: BTreeMap<NodeId, (Mark, u64)>,
 }
 
 #[derive(Debug)]
@@ -88,12 +99,44 @@ struct Run {
     status: Result<Reply, Failure>,
     swept: Swept,
     notes: Notes,
+    rules: Option<Rules>,
+    /// In a numbered audit: the leader's departures, the number, and the nodes that were absent at the fence.
+    departures: Arc<Departures>,
+    number: Option<u64>,
+    absent: Arc<BTreeMap<NodeIndex, u64>>,
+}
+
+/// Ensures that a node which starts with these settings has at least this mark.
+pub fn reserve_mark(settings: &mut Settings, number: u64) {
+    let reserved = number | (MARKS_RESERVED - 1);
+    settings.set_versioned(SETTING_MARK, reserved.to_be_bytes().to_vec(), reserved);
 }
 
 impl Participant {
     /// `process` must be higher at each start of the node.
     pub fn new(process: u64) -> Self {
-        Self { mark: Mark { process, count: 0 }, fence: None, tickets: 0, run: None, role: RegionRole::STANDALONE }
+        Self {
+            mark: Mark { process, count: 0 },
+            fence: None,
+            tickets: 0,
+            run: None,
+            role: RegionRole::STANDALONE,
+            custody_term: None,
+        }
+    }
+
+    /// Continues with the mark that the node's stored settings reserve.
+    #[must_use]
+    pub fn resume(mut self, settings: &Settings) -> Self {
+        let stored = settings.get(SETTING_MARK).filter(|_| !bug::is_on(Bug::MarkNotStored));
+        self.mark.count = stored.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes);
+        self
+    }
+
+    /// Must be called with the current [`super::custody_term`] before each request. Ends an audit that relies on another.
+    pub fn set_custody_term(&mut self, term: Option<u64>) {
+        self.custody_term = term;
+        self.run.take_if(|run| run.custody_term().is_some() && run.custody_term() != term);
     }
 
     /// Must be called with the current role before each request. A new term ends the audit.
@@ -112,8 +155,10 @@ impl Participant {
     /// fence need not be durable, because calls do not outlive their connection.
     pub fn admits(&self, sender: NodeId, mark: Mark, sender_epoch: u64) -> bool {
         let Some(fence) = &self.fence else { return true };
-        match fence.marks.get(&sender) {
-            Some(lowest) => mark >= *lowest,
+        match fence.lowest.get(&sender) {
+            Some((_, epoch)) if sender_epoch < *epoch => false,
+            Some((lowest, _)) if lowest.count >= NUMBER_MIN => mark.count >= lowest.count,
+            Some((lowest, _)) => mark >= *lowest,
             None => sender_epoch > fence.epoch || bug::is_on(Bug::RemovedNodeHeard),
         }
     }
@@ -124,16 +169,30 @@ impl Participant {
     }
 
     /// Answers [`super::Request::Open`].
-    pub fn open(&mut self, epoch: u64, region_term: u64, node: &NodeState<'_>) -> Result<Reply, Failure> {
+    pub fn open(
+        &mut self,
+        epoch: u64,
+        region_term: u64,
+        departures: Arc<Departures>,
+        rules: Option<Rules>,
+        node: &NodeState<'_>,
+    ) -> Result<Reply, Failure> {
         if region_term != self.role.term || self.role.is_changing {
             return Err(unavailable("the regions are changing"));
         }
         check_epoch(epoch, node.layout)?;
+        let is_agreed = match rules {
+            Some(rules) => rules.custody_term.is_none() || rules.custody_term == self.custody_term,
+            None => self.mark.count < NUMBER_MIN,
+        };
+        if !is_agreed {
+            return Err(unavailable("the node and the audit's leader have different cluster settings"));
+        }
         self.tickets += 1;
         let ticket = Ticket { process: self.mark.process, number: self.tickets };
         let is_stable = node.rows.iter().all(|row| !is_unsettled(row, node));
-        self.run = Some(Run::new(ticket, epoch, Phase::Open));
-        Ok(Reply::Opened { ticket, wall_ms: node.wall_ms, is_stable })
+        self.run = Some(Run { rules, departures, ..Run::new(ticket, epoch, Phase::Open) });
+        Ok(Reply::Opened { ticket, wall_ms: node.wall_ms, is_stable, mark: rules.map(|_| self.mark.count) })
     }
 
     /// Starts the step of a [`super::Request::Start`].
@@ -151,32 +210,30 @@ impl Participant {
             return Err(unavailable("the audit step is out of order; nothing was done"));
         }
         let job = match step {
-            Step::Sweep { scope, horizon, salt } => {
-                Job::Sweep(Box::new(Sweep::new(node, scope, horizon, salt).in_region(self.role)))
+            Step::Sweep { scope, horizon, salt, blocked } => {
+                let sweep = Sweep::new(node, scope, horizon, salt).in_region(self.role);
+                Job::Sweep(Box::new(sweep.without(&blocked, run.custody_term().is_some())))
             }
             Step::Begin { salt } => {
                 run.notes = former_partitions(node, salt)?;
-                Job::NoteHints(Notes::new(salt))
+                run.note_hints()
             }
-            Step::Drain => {
-                self.mark.count += u64::from(bug::is_on(Bug::MarkBeforeDrain));
-                if bug::is_on(Bug::AuditWithoutDrain) {
-                    Job::Release(Release::new(Swept::default(), Arc::default()))
-                } else {
-                    Job::Drain
-                }
-            }
+            Step::Drain => run.drain(None, &mut self.mark),
+            Step::DrainTo { number } => run.drain(Some(number), &mut self.mark),
             Step::Fence { marks } => {
-                if participants(node.layout, node.departures).any(|(_, id)| !marks.contains_key(&id)) {
-                    return Err(unavailable("the audit omits a node that may have data; nothing was done"));
-                }
-                self.fence = (!bug::is_on(Bug::AuditWithoutFence)).then_some(Fence { epoch: run.epoch, marks });
-                if bug::is_on(Bug::OnlyPresentHintsNoted) {
-                    run.notes.words.clear();
-                    Job::NoteHints(Notes::new(run.notes.salt))
-                } else {
-                    Job::Flush
-                }
+                run.fence(marks.iter().map(|(id, mark)| (*id, (*mark, 0))).collect(), &mut self.fence, node)?
+            }
+            Step::FenceExcept { absent } => {
+                let previous = self.fence.as_ref().filter(|_| !bug::is_on(Bug::FenceLowered));
+                let lowest = participants(node.layout, &run.departures).map(|(index, id)| {
+                    let Some(cleared) = absent.get(&index) else { return (id, (self.mark, 0)) };
+                    let unlisted = (Mark::default(), previous.map_or(0, |fence| fence.epoch + 1));
+                    let (mark, epoch) = *previous.and_then(|fence| fence.lowest.get(&id)).unwrap_or(&unlisted);
+                    (id, (Mark { count: mark.count.max(*cleared), ..mark }, epoch))
+                });
+                let lowest = lowest.collect();
+                run.absent = absent;
+                run.fence(lowest, &mut self.fence, node)?
             }
             Step::Release { notes } => Job::Release(Release::new(mem::take(&mut run.swept), notes)),
         };
@@ -194,7 +251,7 @@ impl Participant {
         let Some(run) = self.run.as_mut().filter(|run| run.ticket == ticket) else { return };
         run.status = result.and_then(|result| match (run.phase, result) {
             (Phase::Drain, _) | (_, JobResult::Drained) => {
-                self.mark.count += u64::from(!bug::is_on(Bug::MarkBeforeDrain));
+                self.mark.count = run.number.unwrap_or(self.mark.count + u64::from(!bug::is_on(Bug::MarkBeforeDrain)));
                 Ok(Reply::Drained(self.mark))
             }
             (_, JobResult::Released(tally)) => Ok(Reply::Counted(tally)),
@@ -205,6 +262,10 @@ impl Participant {
             (phase, JobResult::Noted(notes)) => {
                 check_epoch(run.epoch, layout)?;
                 run.notes.join(&notes);
+                if !run.absent.is_empty() {
+                    let is_blocked = |partition| layout.owners(partition).any(|owner| run.absent.contains_key(&owner));
+                    run.notes.condense(layout.partition_bits, is_blocked);
+                }
                 Ok(if phase == Phase::Fence { Reply::Fenced(mem::take(&mut run.notes)) } else { Reply::Begun })
             }
         });
@@ -213,7 +274,55 @@ impl Participant {
 
 impl Run {
     fn new(ticket: Ticket, epoch: u64, phase: Phase) -> Self {
-        Self { ticket, epoch, phase, status: Ok(Reply::Begun), swept: Swept::default(), notes: Notes::default() }
+        Self {
+            ticket,
+            epoch,
+            phase,
+            status: Ok(Reply::Begun),
+            swept: Swept::default(),
+            notes: Notes::default(),
+            rules: None,
+            departures: Arc::default(),
+            number: None,
+            absent: Arc::default(),
+        }
+    }
+
+    fn custody_term(&self) -> Option<u64> {
+        self.rules?.custody_term
+    }
+
+    fn note_hints(&self) -> Job {
+        let is_ordered = self.rules.is_some_and(|rules| rules.has_ordered_notes);
+        Job::NoteHints(if is_ordered { Notes::ordered(self.notes.salt) } else { Notes::new(self.notes.salt) })
+    }
+
+    fn drain(&mut self, number: Option<u64>, mark: &mut Mark) -> Job {
+        self.number = number;
+        if bug::is_on(Bug::MarkBeforeDrain) {
+            mark.count = number.unwrap_or(mark.count + 1);
+        }
+        match bug::is_on(Bug::AuditWithoutDrain) {
+            true => Job::Release(Release::new(Swept::default(), Arc::default())),
+            false => Job::Drain,
+        }
+    }
+
+    fn fence(
+        &mut self,
+        lowest: BTreeMap<NodeId, (Mark, u64)>,
+        fence: &mut Option<Fence>,
+        node: &NodeState<'_>,
+    ) -> Result<Job, Failure> {
+        if participants(node.layout, node.departures).any(|(_, id)| !lowest.contains_key(&id)) {
+            return Err(unavailable("the audit omits a node that may have data; nothing was done"));
+        }
+        *fence = (!bug::is_on(Bug::AuditWithoutFence)).then_some(Fence { epoch: self.epoch, lowest });
+        if bug::is_on(Bug::OnlyPresentHintsNoted) {
+            self.notes.words.clear();
+            return Ok(self.note_hints());
+        }
+        Ok(Job::Flush)
     }
 }
 
@@ -222,8 +331,8 @@ impl Phase {
         match step {
             Step::Sweep { .. } => Self::Sweep,
             Step::Begin { .. } => Self::Begin,
-            Step::Drain => Self::Drain,
-            Step::Fence { .. } => Self::Fence,
+            Step::Drain | Step::DrainTo { .. } => Self::Drain,
+            Step::Fence { .. } | Step::FenceExcept { .. } => Self::Fence,
             Step::Release { .. } => Self::Release,
         }
     }

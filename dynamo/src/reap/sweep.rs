@@ -1,7 +1,12 @@
 //! The work of a partition's first owner in an audit: it lists the dead records on which all owners agree, and has them
 //! removed once the audit has proven that safe.
 
-use alloc::{collections::VecDeque, sync::Arc, vec, vec::Vec};
+use alloc::{
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
+    vec,
+    vec::Vec,
+};
 use core::mem;
 
 use super::{
@@ -38,6 +43,8 @@ pub struct Sweep {
     /// Live records have a limit of their own, so that pins never keep a sweep from reaching the dead ones.
     listed_live: usize,
     listed_max: usize,
+    /// Whether an owner that fails only ends the sweep of its own partitions.
+    tolerates_absence: bool,
     swept: Swept,
 }
 
@@ -100,6 +107,7 @@ impl Sweep {
             listed: 0,
             listed_live: 0,
             listed_max: LISTED_MAX,
+            tolerates_absence: false,
             swept,
         }
     }
@@ -109,6 +117,11 @@ impl Sweep {
         self.partitions.retain(|_| role.is_primary);
         self.swept.is_linked = role.is_linked;
         self
+    }
+
+    pub(super) fn without(mut self, blocked: &BTreeSet<u32>, tolerates_absence: bool) -> Self {
+        self.partitions.retain(|partition| !blocked.contains(&partition.view.prefix));
+        Self { tolerates_absence, ..self }
     }
 
     /// The same with a lower limit of listed records.
@@ -130,6 +143,13 @@ impl Sweep {
     /// Lists the records that every one of these answers confirms.
     fn list(&mut self, answers: Vec<Answer>) -> Result<(), Failure> {
         let mut records = mem::take(&mut self.unconfirmed);
+        if let Some(owner) = self.failed_owner(&answers).filter(|_| self.tolerates_absence) {
+            self.partitions.retain(|partition| !partition.owners.contains(&owner));
+            self.after = None;
+            self.swept.tally.due += count_dead(&records);
+            self.swept.tally.differing += count_dead(&records);
+            return Ok(());
+        }
         let (count, mut confirmed) = (records.len(), vec![true; records.len()]);
         for answer in answers {
             if bug::is_on(Bug::ReapWithOwnerAway) && matches!(answer, Answer::Failed(_)) {
@@ -162,6 +182,11 @@ impl Sweep {
             self.partitions.pop_front();
         }
         Ok(())
+    }
+
+    fn failed_owner(&self, confirmations: &[Answer]) -> Option<NodeIndex> {
+        let others = self.partitions.front()?.owners.iter().filter(|owner| Some(**owner) != self.me);
+        others.zip(confirmations).find(|(_, answer)| matches!(answer, Answer::Failed(_))).map(|(owner, _)| *owner)
     }
 
     fn confirmations(&self) -> Vec<Ask> {

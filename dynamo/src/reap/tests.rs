@@ -1,5 +1,6 @@
 //! Tests of reaping on a ring in memory, whose nodes finish every job at once.
 
+mod absence;
 mod codec;
 mod ring;
 mod space;
@@ -32,14 +33,14 @@ fn ring_with_tombstones(count: u32) -> Ring {
 }
 
 fn open(ring: &mut Ring, node: usize) -> Ticket {
-    match ring.answer(node, Request::Open { epoch: 1, region_term: 0, departures: Departures::default().into() }) {
+    match ring.answer(node, Request::Open { epoch: 1, region_term: 0, departures: Arc::default(), rules: None }) {
         Ok(Reply::Opened { ticket, .. }) => ticket,
         other => panic!("not opened: {other:?}"),
     }
 }
 
 fn sweep() -> Step {
-    Step::Sweep { scope: Scope::All, horizon: Horizon::agreed(vec![NOW_MS], GRACE_MS), salt: 0 }
+    Step::Sweep { scope: Scope::All, horizon: Horizon::agreed(vec![NOW_MS], GRACE_MS), salt: 0, blocked: [].into() }
 }
 
 fn numbered(number: u64) -> StoreKey {
@@ -71,7 +72,7 @@ fn the_requests_to_all_nodes_share_one_copy_of_the_marks_and_notes() {
     let audit = ring.audit_with(plan(), |_, step| match step {
         Step::Fence { marks } => references.push(Arc::strong_count(marks)),
         Step::Release { notes } => references.push(Arc::strong_count(notes)),
-        Step::Sweep { .. } | Step::Begin { .. } | Step::Drain => {}
+        _ => {}
     });
     assert_eq!(audit.unwrap().removed, 1);
     assert_eq!(references, [ring.nodes.len(); 2]);
@@ -143,7 +144,7 @@ fn an_outage_a_restart_or_a_new_epoch_before_the_release_ends_the_audit() {
     let faults: [fn(&mut Ring); 3] = [
         |ring| ring.nodes[2].is_up = false,
         |ring| ring.nodes[2].participant = Participant::new(2),
-        |ring| ring.nodes[2].host.layout.epoch = 2,
+        |ring| Arc::make_mut(&mut ring.nodes[2].host.layout).epoch = 2,
     ];
     for fault in faults {
         for faulty_step in 1..=4 {
@@ -167,7 +168,7 @@ fn a_replaced_node_may_be_locked_out_only_if_nothing_else_is_wrong() {
     let may_lock_out = |ring: &mut Ring| ring.audit(plan()).unwrap_err().may_lock_out;
     assert_eq!(may_lock_out(&mut ring), None, "it is only down");
     for node in &mut ring.nodes {
-        node.host.layout.members[4].state = MemberState::Leaving;
+        Arc::make_mut(&mut node.host.layout).members[4].state = MemberState::Leaving;
         node.host.departures.note(replaced, Departure::Replaced);
     }
     assert_eq!(may_lock_out(&mut ring), Some(replaced));

@@ -36,7 +36,20 @@ pub struct ReapStatus {
     pub waiting_for: Vec<String>,
     /// On the leader: why the last audit failed.
     pub error: Option<String>,
+    /// On the leader: the nodes that the last audit has completed without.
+    pub absent: Vec<AbsentNode>,
     pub totals: ReapTotals,
+}
+
+/// A node that has missed an audit. The partitions that it may hold were not reaped.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AbsentNode {
+    pub name: String,
+    pub is_replaced: bool,
+    pub blocked_partitions: u32,
+    /// Of the whole ring.
+    pub partitions: u32,
 }
 
 /// One node's counters since it started.
@@ -45,6 +58,8 @@ pub struct ReapStatus {
 pub struct ReapTotals {
     /// Audits that the node has completed as a participant.
     pub audits: u64,
+    /// The size of the leaders' requests to this node, and of its replies.
+    pub audit_bytes: u64,
     /// Keys that it had all owners remove. Each key counts on one node, its first owner.
     pub removed: u64,
     /// The size of one copy of each.
@@ -79,6 +94,16 @@ pub struct ReapRun {
     pub error: Option<String>,
     /// The names of the nodes that made it fail.
     pub waiting_for: Vec<String>,
+    /// The nodes that it has completed without.
+    pub absent: Vec<AbsentNode>,
+}
+
+impl AbsentNode {
+    /// Such as "17.2% of the partitions".
+    pub fn share(&self) -> String {
+        let permille = (u64::from(self.blocked_partitions) * 1_000).div_ceil(self.partitions.max(1).into());
+        format!("{}.{}% of the partitions", permille / 10, permille % 10)
+    }
 }
 
 impl ReapRun {

@@ -4,7 +4,10 @@ pub mod keys;
 
 use std::time::Duration;
 
-use dynamo::{reap::leader, upgrade::Feature};
+use dynamo::{
+    layout::{Member, NodeIndex},
+    upgrade::Feature,
+};
 pub use reports::reap::ReapRun;
 use reports::{names::list, reap::ReapRequest, upgrade::COUNTER_CLUSTER};
 
@@ -17,6 +20,9 @@ use crate::{
 
 /// How often the leader is asked whether the audit has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Members that are asked to lead if the first does not respond. Each may cost a timeout.
+const DEPUTIES_MAX: usize = 8;
 
 /// Whether the cluster version has audits, as far as the nodes that respond know.
 pub async fn has_audits(connection: &ClusterConnection) -> bool {
@@ -36,11 +42,35 @@ pub async fn audit(
     mut progress: impl FnMut(&ReapRun),
 ) -> Result<Option<ReapRun>, AdminError> {
     let layout = connection.layout();
-    let Some((index, member)) = leader(&layout).and_then(|index| Some((index, layout.member(index)?))) else {
+    let mut members = (0..).map(NodeIndex).zip(&layout.members).filter(|(index, _)| layout.is_active(*index));
+    let Some(first) = members.next() else {
         return Err(AdminError::failed("the ring has no active node; nothing was removed").next("quorate ring show"));
     };
+    let request = ReapRequest::Run { bucket: bucket.map(str::to_owned), key: key.map(<[u8]>::to_vec), dry_run };
+    let run = audit_at(connection, first, request.clone(), dry_run, &mut progress).await?;
+    let is_unreached = |run: &ReapRun| run.id == 0 && !run.waiting_for.is_empty();
+    if run.as_ref().is_some_and(|run| run.id == 0) {
+        for deputy in members.take(DEPUTIES_MAX) {
+            match audit_at(connection, deputy, request.clone(), dry_run, &mut progress).await {
+                Ok(Some(run)) if run.id != 0 => return Ok(Some(run)),
+                Ok(Some(run)) if is_unreached(&run) => {}
+                // It refuses to lead if audits need every node.
+                Ok(_) | Err(_) => break,
+            }
+        }
+    }
+    Ok(run)
+}
+
+/// The run has no id if the node has not accepted it.
+async fn audit_at(
+    connection: &ClusterConnection,
+    (index, member): (NodeIndex, &Member),
+    mut request: ReapRequest,
+    dry_run: bool,
+    progress: &mut impl FnMut(&ReapRun),
+) -> Result<Option<ReapRun>, AdminError> {
     let node = connection.node(index);
-    let mut request = ReapRequest::Run { bucket: bucket.map(str::to_owned), key: key.map(<[u8]>::to_vec), dry_run };
     let mut run = ReapRun { dry_run, ..ReapRun::default() };
     loop {
         run = match node.call_serialized(JsonMethod::Reaping, &request).await {
@@ -75,7 +105,11 @@ pub fn obstacles(run: &ReapRun) -> Vec<String> {
         (run.moving_partitions, "partition(s) were skipped because they are moving"),
     ];
     let counts = counts.into_iter().filter(|(count, _)| *count > 0);
-    failure.chain(counts.map(|(count, what)| format!("{} {what}", grouped(count)))).collect()
+    let absent = run.absent.iter().map(|node| {
+        let state = if node.is_replaced { "was replaced" } else { "is not responding" };
+        format!("{} {state}, and blocks {}", node.name, node.share())
+    });
+    failure.chain(absent).chain(counts.map(|(count, what)| format!("{} {what}", grouped(count)))).collect()
 }
 
 /// Fails if the regions rule out an audit here. Call it before locking out nodes for one, which is permanent.

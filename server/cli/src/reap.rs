@@ -228,7 +228,7 @@ impl Reap {
         match self.cluster.output {
             Output::Json => output::print_line(json!({
                 "dry_run": !self.yes, "removed": run.removed, "removed_bytes": run.removed_bytes, "kept": kept,
-                "has_more": run.has_more, "waiting_for": run.waiting_for, "reasons": reasons,
+                "has_more": run.has_more, "waiting_for": run.waiting_for, "absent": run.absent, "reasons": reasons,
             }))?,
             Output::Table => {
                 let at_least = if run.has_more && !self.yes { "at least " } else { "" };

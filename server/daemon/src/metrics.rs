@@ -466,8 +466,8 @@ fn about_autopilot(node: &NodeParts) -> Metric {
 fn about_reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<Metric> {
     let (status, departures) = (node.reaping.status(node.clock.uptime()), node.membership.departures());
     let members = participants(known.layout(), &departures).filter_map(|(index, _)| known.layout().member(index));
-    let waiting =
-        members.map(|member| (vec![("node", member.name.clone())], flag(status.waiting_for.contains(&member.name))));
+    let blocks = |name: &String| status.waiting_for.contains(name) || status.absent.iter().any(|it| it.name == *name);
+    let waiting = members.map(|member| (vec![("node", member.name.clone())], flag(blocks(&member.name))));
     let (totals, age_ms) = (status.totals, if status.after_ms.is_some() { status.since_audit_ms } else { 0 });
     vec![
         Metric {
@@ -481,6 +481,7 @@ fn about_reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<Metric> {
             age_ms as f64 / 1e3,
         ),
         Metric::counter("quorate_reap_audits", "Reaping audits completed", totals.audits as f64),
+        Metric::counter("quorate_reap_audit_bytes", "Bytes exchanged with audit leaders", totals.audit_bytes as f64),
         Metric::counter(
             "quorate_reap_removed_keys",
             "Keys reaped, counted on their first owner",

@@ -9,6 +9,7 @@ use dynamo::{
     layout::{Layout, MemberState},
     operation::{ErrorCode, Failure},
     peer::PartitionStatus,
+    reap::Clearances,
     ring::{LayoutMismatch, Ring},
 };
 use store::{OpenError, Store};
@@ -19,6 +20,10 @@ use crate::process::clock::wall_ms;
 /// Layouts that are kept although no partition here needs them, so that a node that was away during as many changes of the ring can still
 /// follow them one by one.
 const LAYOUTS_KEPT: u64 = 32;
+
+/// An audit needs the layouts since the previous one to tell what an absent node may hold. After more changes than this,
+/// such a node blocks all partitions.
+const AUDIT_LAYOUTS_MAX: u64 = 256;
 
 /// Within a feed's retention, layouts name the former owners that its consumers must read. They are kept up to this encoded
 /// size; a consumer that needs an older one is reset.
@@ -127,7 +132,9 @@ impl Membership {
             .filter(|row| !row.is_moved && !is_settled(row))
             .map(|row| row.view.lo)
             .min();
-        let needed = needed.unwrap_or(u64::MAX).min(known.ring.oldest_wanted());
+        let cleared = Clearances::of(&self.state.settings.get()).map(|cleared| cleared.epoch);
+        let cleared = cleared.filter(|epoch| known.ring.epoch().saturating_sub(*epoch) <= AUDIT_LAYOUTS_MAX);
+        let needed = needed.into_iter().chain(cleared).fold(known.ring.oldest_wanted(), u64::min);
         let before =
             needed.min(known.ring.epoch().saturating_sub(LAYOUTS_KEPT)).min(self.oldest_for_feeds(&known.ring));
         if known.ring.layouts().next().is_none_or(|oldest| oldest.epoch >= before) {

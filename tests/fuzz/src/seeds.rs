@@ -286,7 +286,7 @@ pub fn layouts() -> Seeds {
     acceptor.prepare(NodeId(1), &layout, layout.epoch + 1, ballot);
     let delta = convert::write_delta(&delta()).expect("it has one kind of spans");
     let horizon = Horizon { expired: 3, written: 4 };
-    let step = Step::Sweep { scope: Scope::Bucket("carts".to_owned()), horizon, salt: 5 };
+    let step = Step::Sweep { scope: Scope::Bucket("carts".to_owned()), horizon, salt: 5, blocked: [].into() };
     let (view, records) = (View { prefix: 0, bits: 0, lo: 1, hi: 1 }, vec![(StoreKey([7; 32]), 8)]);
     vec![
         ("three-nodes", layout.encode()),

@@ -7,9 +7,9 @@ use super::ring::key;
 use crate::{
     departures::{Departure, Departures},
     ident::NodeId,
-    layout::{PARTITION_BITS_MAX, View, codec::DecodeError},
+    layout::{NodeIndex, PARTITION_BITS_MAX, View, codec::DecodeError},
     reap::{
-        Horizon, MESSAGE_BYTES_MAX, Mark, Notes, PAGE_RECORDS_MAX, Reply, Request, Scope, Step, Tally, Ticket,
+        Horizon, MESSAGE_BYTES_MAX, Mark, Notes, PAGE_RECORDS_MAX, Reply, Request, Rules, Scope, Step, Tally, Ticket,
         notes::KEY_BITS,
     },
 };
@@ -38,21 +38,27 @@ fn check<T: Debug + PartialEq>(message: &T, mut bytes: Vec<u8>, decode: fn(&[u8]
 fn every_request_is_decoded_whole_or_not_at_all() {
     let mut departures = Departures::default();
     departures.note(NodeId(1), Departure::Rejected);
-    let sweep = |scope| Step::Sweep { scope, horizon: Horizon { expired: 10, written: 11 }, salt: 12 };
+    let sweep =
+        |scope| Step::Sweep { scope, horizon: Horizon { expired: 10, written: 11 }, salt: 12, blocked: [].into() };
     let steps = [
         sweep(Scope::All),
         sweep(Scope::Bucket("carts".into())),
         sweep(Scope::Key(key(1))),
         sweep(Scope::Pressure { caches: ["a".into(), "b".into()].into(), full: ["c*".into()].into() }),
         Step::Begin { salt: 13 },
+        Step::Sweep { scope: Scope::All, horizon: Horizon { expired: 1, written: 2 }, salt: 3, blocked: [4].into() },
         Step::Drain,
+        Step::DrainTo { number: 18 },
+        Step::FenceExcept { absent: Arc::new([(NodeIndex(19), 20)].into()) },
         Step::Fence { marks: Arc::new([(NodeId(1), MARK), (NodeId(2), Mark::default())].into()) },
         Step::Release { notes: Arc::new(notes()) },
     ];
+    let rules = Rules { custody_term: Some(21), has_ordered_notes: true };
     let others = [
         Request::Clock,
         Request::Hurry { full: ["c*".into()].into() },
-        Request::Open { epoch: 14, region_term: 0, departures: Arc::new(departures) },
+        Request::Open { epoch: 14, region_term: 0, departures: Arc::new(departures), rules: None },
+        Request::Open { epoch: 14, region_term: 0, departures: Arc::default(), rules: Some(rules) },
         Request::Poll { ticket: TICKET },
         Request::Confirm { view: VIEW, records: vec![(key(1), 15), (key(2), u128::MAX)] },
         Request::Remove { view: VIEW, clock: 16, records: vec![(key(3), 17)] },
@@ -78,7 +84,8 @@ fn every_reply_is_decoded_whole_or_not_at_all() {
     };
     let replies = [
         Reply::Clock(1),
-        Reply::Opened { ticket: TICKET, wall_ms: 3, is_stable: true },
+        Reply::Opened { ticket: TICKET, wall_ms: 3, is_stable: true, mark: None },
+        Reply::Opened { ticket: TICKET, wall_ms: 3, is_stable: true, mark: Some(4) },
         Reply::Working,
         Reply::Counted(tally),
         Reply::Begun,
@@ -103,9 +110,10 @@ fn a_request_names_at_most_a_page_of_records() {
 
 #[test]
 fn the_longest_message_fits_and_no_bitmap_is_larger() {
-    let (words, partitions): (u32, u32) = ((1 << KEY_BITS) / 64, 1 << PARTITION_BITS_MAX);
+    let (words, partitions): (u32, u32) = ((2 << KEY_BITS) / 64, 1 << PARTITION_BITS_MAX);
     let full = Notes {
         salt: 1,
+        is_ordered: false,
         words: (0..words).map(|at| (at, u64::MAX)).collect(),
         partitions: (0..partitions).step_by(64).collect(),
     };

@@ -1,6 +1,6 @@
 //! A ring in memory that drives the tasks and participants of reaping.
 
-use alloc::{collections::BTreeMap, format, vec::Vec};
+use alloc::{collections::BTreeMap, format, sync::Arc, vec::Vec};
 use core::mem;
 
 use bytes::Bytes;
@@ -15,10 +15,12 @@ use crate::{
     peer::PartitionStatus,
     reap::{
         Answer, Ask, Audit, AuditPlan, Blocked, Candidate, Job, JobResult, Next, NodeState, Notes, Participant, Reply,
-        Request, Scope, Step, Tally, Task, confirms, unavailable,
+        Request, Scope, Step, Tally, Task, confirms, custody_term, reserve_mark, unavailable,
     },
     record,
+    region_role::RegionRole,
     replica::ReplicaReply,
+    settings::Settings,
     version::{Actor, Content, Dot, Object, Version},
 };
 
@@ -29,6 +31,12 @@ pub(super) struct Ring {
     pub(super) nodes: Vec<Node>,
     pub(super) listed_max: usize,
     pub(super) page_records: usize,
+    /// The leader's older layouts.
+    pub(super) earlier: Vec<Arc<Layout>>,
+    /// Whether the acceptors have accepted a layout that no node knows.
+    pub(super) has_accepted: bool,
+    /// The size of the leader's requests and their replies.
+    pub(super) leader_bytes: usize,
 }
 
 pub(super) struct Node {
@@ -37,6 +45,7 @@ pub(super) struct Node {
     pub(super) records: BTreeMap<StoreKey, Bytes>,
     pub(super) hints: Vec<StoreKey>,
     pub(super) is_up: bool,
+    pub(super) settings: Settings,
     /// The empty notes of the current audit.
     noting: Notes,
 }
@@ -44,7 +53,7 @@ pub(super) struct Node {
 /// The contents of a [`NodeState`].
 pub(super) struct Host {
     me: NodeIndex,
-    pub(super) layout: Layout,
+    pub(super) layout: Arc<Layout>,
     pub(super) departures: Departures,
     pub(super) rows: Vec<PartitionStatus>,
     pub(super) wall_ms: u64,
@@ -60,20 +69,57 @@ impl Host {
 impl Ring {
     /// Four partitions with up to three owners each.
     pub(super) fn new(nodes: u16) -> Self {
-        let layout = Layout::round_robin(nodes, 2, 3);
-        let node = |me: NodeIndex| {
-            let owned = (0..4).filter(|partition| layout.owners(*partition).any(|owner| owner == me));
-            let rows = owned.map(|partition| PartitionStatus::new(layout.settled_view(partition))).collect();
-            Node {
-                host: Host { me, layout: layout.clone(), departures: Departures::default(), rows, wall_ms: NOW_MS },
-                participant: Participant::new(1),
-                records: BTreeMap::new(),
-                hints: Vec::new(),
-                is_up: true,
-                noting: Notes::default(),
-            }
+        Self::with_layout(Layout::round_robin(nodes, 2, 3))
+    }
+
+    pub(super) fn with_layout(layout: Layout) -> Self {
+        let layout = Arc::new(layout);
+        let node = |me: NodeIndex| Node {
+            host: Host {
+                me,
+                layout: Arc::clone(&layout),
+                departures: Departures::default(),
+                rows: Vec::new(),
+                wall_ms: NOW_MS,
+            },
+            settings: Settings::default(),
+            participant: Participant::new(1),
+            records: BTreeMap::new(),
+            hints: Vec::new(),
+            is_up: true,
+            noting: Notes::default(),
         };
-        Self { nodes: (0..nodes).map(NodeIndex).map(node).collect(), listed_max: usize::MAX, page_records: 2 }
+        let nodes = (0..layout.members.len() as u16).map(NodeIndex).map(node).collect();
+        let mut ring = Self {
+            nodes,
+            listed_max: usize::MAX,
+            page_records: 2,
+            earlier: Vec::new(),
+            has_accepted: false,
+            leader_bytes: 0,
+        };
+        ring.adopt(&layout);
+        ring
+    }
+
+    /// Moves all nodes to the next layout, without their records.
+    pub(super) fn change(&mut self, edit: impl FnOnce(&mut Layout)) {
+        let old = Arc::clone(&self.nodes[0].host.layout);
+        let mut layout = Layout { epoch: old.epoch + 1, parent_hash: old.hash(), ..Layout::clone(&old) };
+        edit(&mut layout);
+        self.earlier.push(old);
+        self.adopt(&Arc::new(layout));
+    }
+
+    fn adopt(&mut self, layout: &Arc<Layout>) {
+        for node in &mut self.nodes {
+            (node.host.layout, node.host.rows, node.records) = (Arc::clone(layout), Vec::new(), BTreeMap::new());
+        }
+        for partition in 0..layout.partitions() {
+            for owner in layout.owners(partition) {
+                self.nodes[usize::from(owner.0)].host.rows.push(PartitionStatus::new(layout.settled_view(partition)));
+            }
+        }
     }
 
     pub(super) fn owners(&self, number: u32) -> Vec<usize> {
@@ -101,16 +147,22 @@ impl Ring {
         plan: AuditPlan,
         before: impl FnMut(&mut Self, &Step),
     ) -> Result<Tally, Blocked> {
-        let leader = &self.nodes[0].host;
-        let audit = Audit::new(&leader.layout, leader.departures.clone(), plan);
-        self.run_with(0, audit, before)
+        let Node { host, settings, .. } = &self.nodes[0];
+        let mut ring = crate::ring::Ring::new(Arc::clone(&host.layout));
+        self.earlier.iter().rev().for_each(|layout| ring.prepend(Arc::clone(layout)).unwrap());
+        let mut audit = Audit::new(ring.into(), settings, RegionRole::STANDALONE, host.departures.clone(), plan);
+        let result = self.run_with(0, &mut audit, before);
+        if let Some(cleared) = audit.clearances() {
+            cleared.store(&mut self.nodes[0].settings);
+        }
+        result
     }
 
-    pub(super) fn run<T: Task>(&mut self, at: usize, task: T) -> T::Output {
-        self.run_with(at, task, |_, _| {})
+    pub(super) fn run<T: Task>(&mut self, at: usize, mut task: T) -> T::Output {
+        self.run_with(at, &mut task, |_, _| {})
     }
 
-    fn run_with<T: Task>(&mut self, at: usize, mut task: T, mut before: impl FnMut(&mut Self, &Step)) -> T::Output {
+    fn run_with<T: Task>(&mut self, at: usize, task: &mut T, mut before: impl FnMut(&mut Self, &Step)) -> T::Output {
         let mut answers = Vec::new();
         for _ in 0..10_000 {
             match task.next(mem::take(&mut answers)) {
@@ -129,7 +181,15 @@ impl Ring {
 
     fn carry_out(&mut self, at: usize, ask: Ask) -> Answer {
         match ask {
-            Ask::Node { to, request } => self.answer(to.0.into(), request).map_or_else(Answer::Failed, Answer::Reply),
+            Ask::Node { to, request } => {
+                let reply = self.answer(to.0.into(), request.clone());
+                if !matches!(request, Request::Confirm { .. } | Request::Remove { .. }) {
+                    self.leader_bytes += request.encode().len() + reply.as_ref().map_or(0, |it| it.encode().len());
+                }
+                reply.map_or_else(Answer::Failed, Answer::Reply)
+            }
+            Ask::Acceptors if self.has_accepted => Answer::Failed(unavailable("the ring is changing")),
+            Ask::Acceptors => Answer::Reply(Reply::Working),
             Ask::Scan { view, after, filter } => {
                 let records = self.nodes[at].records.iter();
                 let rest = records.filter(|(key, _)| key.id().prefix(view.bits) == view.prefix && Some(**key) > after);
@@ -159,8 +219,18 @@ impl Ring {
         match request {
             Request::Hurry { .. } => unreachable!("only the reaper sends it"),
             Request::Clock => Ok(Reply::Clock(node.host.wall_ms)),
-            Request::Open { epoch, region_term, .. } => node.participant.open(epoch, region_term, &node.host.state()),
+            Request::Open { epoch, region_term, departures, rules } => {
+                node.participant.set_custody_term(custody_term(
+                    &node.host.layout,
+                    &node.settings,
+                    RegionRole::STANDALONE,
+                ));
+                node.participant.open(epoch, region_term, departures, rules, &node.host.state())
+            }
             Request::Start { ticket, step } => {
+                if let Step::DrainTo { number } = step {
+                    reserve_mark(&mut node.settings, number);
+                }
                 let job = node.participant.start(ticket, step, &node.host.state())?;
                 let result = self.work(at, job);
                 let node = &mut self.nodes[at];

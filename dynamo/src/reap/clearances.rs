@@ -1,0 +1,144 @@
+//! What nodes may hold, as far as earlier audits have shown. That is all an audit knows about a node that is absent.
+//!
+//! A node that finishes a fence is *cleared*: it has only the partitions in its custody and those that it has noted,
+//! and can acquire others only by becoming their custodian. An outdated table is safe, and blocks more.
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    vec::Vec,
+};
+
+use super::notes::rescale;
+use crate::{
+    bug::{self, Bug},
+    custody::Custody,
+    layout::{
+        Layout, MemberState, NodeIndex,
+        codec::{DecodeError, Reader, Writer},
+    },
+    region_role::RegionRole,
+    ring::Ring,
+    settings::Settings,
+};
+
+/// Not under `reap.`, because regions share those settings.
+const SETTING: &str = "audit.cleared";
+
+/// Most strays in the table, which keeps it below a fifth of the settings' limit. Further nodes are not cleared.
+const STRAYS_MAX: usize = 16_384;
+
+/// The partitions of which a node may have records; `None` for all.
+pub type Held = Option<BTreeSet<u32>>;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Clearances {
+    /// The [`custody_term`] under which they hold.
+    term: u64,
+    /// The layout that node indexes and partitions refer to.
+    pub epoch: u64,
+    /// The audit that wrote the table. It has cleared all active members without strays, but for the exceptions.
+    pub(super) number: u64,
+    exceptions: BTreeMap<NodeIndex, Clearance>,
+}
+
+/// The default is that of a node that was never cleared.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Clearance {
+    /// The node's calls with a lower mark may have records of any partition.
+    pub(super) number: u64,
+    /// What it may hold outside its custody.
+    pub(super) strays: Held,
+}
+
+/// Identifies the rules that confine records to custodians. `None` if there are none, so that audits need every node.
+pub fn custody_term(layout: &Layout, settings: &Settings, role: RegionRole) -> Option<u64> {
+    let term = Custody::term(settings).filter(|_| !role.is_linked && Custody::of(settings).limits(layout))?;
+    let mut writer = Writer(layout.cluster.to_be_bytes().to_vec());
+    writer.words(&[layout.generation, role.term, term]);
+    Some(xxhash_rust::xxh3::xxh3_64(&writer.0))
+}
+
+impl Clearances {
+    /// `nodes` must include every active member. Their strays may include partitions in their custody.
+    pub(super) fn new(
+        (term, number): (u64, u64),
+        layout: &Layout,
+        custody: Custody,
+        mut nodes: BTreeMap<NodeIndex, Clearance>,
+    ) -> Self {
+        let mut room = STRAYS_MAX;
+        nodes.retain(|node, clearance| {
+            let Some(strays) = &mut clearance.strays else { return true };
+            strays.retain(|at| !custody.includes(layout, *at, *node) && !bug::is_on(Bug::ClearedWithStrays));
+            let count = strays.len();
+            match room.checked_sub(count) {
+                Some(left) => room = left,
+                None => clearance.strays = None,
+            }
+            count > 0 || clearance.number != number || !layout.is_active(*node)
+        });
+        Self { term, epoch: layout.epoch, number, exceptions: nodes }
+    }
+
+    pub fn of(settings: &Settings) -> Option<Self> {
+        Self::decode(Reader(settings.get(SETTING)?)).ok()
+    }
+
+    /// Of two tables, that of the later audit stays.
+    pub fn store(&self, settings: &mut Settings) {
+        let mut writer = Writer(Vec::new());
+        writer.words(&[self.term, self.epoch, self.number]);
+        writer.count(self.exceptions.len());
+        for (node, Clearance { number, strays }) in &self.exceptions {
+            writer.bytes(&node.0.to_be_bytes());
+            writer.tagged(strays.is_some().into(), &[*number]);
+            strays.iter().for_each(|strays| writer.partitions(strays));
+        }
+        settings.set_versioned(SETTING, writer.0, self.number);
+    }
+
+    fn decode(mut reader: Reader<'_>) -> Result<Self, DecodeError> {
+        let (term, epoch, number) = (reader.word()?, reader.word()?, reader.word()?);
+        let mut exceptions = BTreeMap::new();
+        for _ in 0..reader.count(11)? {
+            let (node, is_cleared, number) = (NodeIndex(reader.u16()?), reader.flag()?, reader.word()?);
+            exceptions.insert(node, Clearance { number, strays: is_cleared.then(|| reader.partitions()).transpose()? });
+        }
+        reader.whole(Self { term, epoch, number, exceptions })
+    }
+
+    /// A node's clearance, in the indexes and partitions of the newest layout.
+    pub(super) fn get(&self, term: u64, ring: &Ring, node: NodeIndex) -> Option<Clearance> {
+        let newest = ring.newest();
+        let layout = ring.layout(self.epoch).or(bug::is_on(Bug::LeaderBehindClearance).then_some(newest))?;
+        let id = newest.member(node)?.id;
+        let member = layout.member(node).filter(|member| member.id == id && term == self.term)?;
+        let common = Clearance { number: self.number, strays: Some(BTreeSet::new()) };
+        let found = self.exceptions.get(&node).or((member.state == MemberState::Active).then_some(&common))?;
+        let strays = found.strays.as_ref()?.iter().filter(|at| **at < layout.partitions());
+        let strays = strays.flat_map(|at| rescale(*at, layout.partition_bits, newest.partition_bits));
+        Some(Clearance { number: found.number, strays: Some(strays.collect()) })
+    }
+
+    /// Adds to the strays of these nodes what has been in their custody since the table was written.
+    pub(super) fn add_custody(&self, ring: &Ring, custody: Custody, nodes: &mut BTreeMap<NodeIndex, Held>) {
+        let since = if bug::is_on(Bug::FormerCustodianIgnored) { ring.epoch() } else { self.epoch.min(ring.epoch()) };
+        let mut layouts: Vec<_> = ring.layouts().filter(|layout| layout.epoch >= since).collect();
+        layouts.dedup_by(|one, other| (&one.slots, &one.members) == (&other.slots, &other.members));
+        for layout in layouts {
+            for partition in 0..layout.partitions() {
+                let Some(mut custodians) = custody.custodians(layout, partition) else {
+                    return nodes.values_mut().for_each(|held| *held = None);
+                };
+                if bug::is_on(Bug::AbsentFallbackIgnored) {
+                    custodians.truncate(layout.replicas.into());
+                }
+                for node in custodians {
+                    if let Some(Some(held)) = nodes.get_mut(&node) {
+                        held.extend(rescale(partition, layout.partition_bits, ring.newest().partition_bits));
+                    }
+                }
+            }
+        }
+    }
+}
