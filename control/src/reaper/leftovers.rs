@@ -10,7 +10,11 @@ use dynamo::{
     reap::{Answer, Ask, Filter, Horizon, Next, Purpose, Scope, Task},
 };
 
-use super::{registers, requests::with_state, tasks};
+use super::{
+    registers,
+    requests::{custody_term, with_state},
+    tasks,
+};
 use crate::{ClusterState, Host};
 
 /// A record counts as passed over when this many audits have completed since it was due.
@@ -60,6 +64,9 @@ pub(super) async fn sync_leftovers(host: &impl Host) {
                 let ranges = partitions.iter().map(|at| TreePath::of_partition(*at, layout.partition_bits));
                 host.sync_with_regions(ranges.map(|range| range.first_key()).collect());
             }
+        }
+        // Audits may complete while the owner that hints are for stays away.
+        if !partitions.is_empty() || host.has_hints() && custody_term(host).is_some() {
             host.reaping().progress().overdue_ms = Some(overdue_ms);
         }
     }

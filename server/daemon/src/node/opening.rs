@@ -131,7 +131,11 @@ impl Node {
         let connector = Connector::new(Arc::clone(&config), tls, Arc::clone(&membership), Arc::clone(&lifecycle));
         let workers = config.worker_count();
         let maintenance = maintenance::NodeParts {
-            reaping: Arc::new(ReapState::new(membership.known_peers.me().start(), clock.uptime())),
+            reaping: Arc::new(ReapState::new(
+                membership.known_peers.me().start(),
+                clock.uptime(),
+                &membership.state.settings.get(),
+            )),
             config,
             store,
             clock,

@@ -5,11 +5,12 @@ use std::fs;
 use control::ClusterState;
 use dynamo::{
     coordinator::is_disk_slower,
+    custody::{Custody, FALLBACKS_DEFAULT, SETTING_FALLBACKS},
     departures::Departure,
     layout::{Member, MemberState, NodeIndex},
     replica::SOFT_PERCENT,
     ring::topology::LISTED_PEERS_MAX,
-    upgrade::{ClusterVersion, NodeVersions},
+    upgrade::{ClusterVersion, Feature, NodeVersions},
 };
 use reports::{
     backup::RESTORING,
@@ -274,13 +275,14 @@ fn warnings(
         warnings.push(coded(WarningCode::PeerUnreachable, name, format!("node {name} {state}, as seen from here")));
     }
     warnings.extend(reaping(node, known));
+    warnings.extend(custody_advice(node, known));
     warnings
 }
 
 /// Names the nodes that reaping is waiting for, or says why else it has stalled.
 fn reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<Warning> {
     let status = node.reaping.status(node.clock.uptime());
-    if status.waiting_for.is_empty() {
+    if status.waiting_for.is_empty() && status.absent.is_empty() {
         let error = status.error.filter(|_| status.is_stalled);
         return Vec::from_iter(
             error.map(|error| coded(WarningCode::Other, "", format!("reaping has stalled: {error}"))),
@@ -292,7 +294,7 @@ fn reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<Warning> {
     };
     let option = if node.membership.regions.role().is_primary { "" } else { " --only-lock-out" };
     let is_replaced = |member: &Member| node.membership.departure_of(member.id) == Some(Departure::Replaced);
-    let warning = |name: &String| {
+    let warning = |name: &String, share: String| {
         let why = match known.layout().members.iter().any(|member| member.name == *name && is_replaced(member)) {
             true => format!(
                 "it was replaced, but may still return with writes that no other node has. {advice} with \
@@ -300,9 +302,23 @@ fn reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<Warning> {
             ),
             false => "deleted and expired keys are kept until it is back, replaced or force-removed".to_owned(),
         };
-        coded(WarningCode::ReapingBlocked, name, format!("reaping is waiting for {name}: {why}"))
+        coded(WarningCode::ReapingBlocked, name, format!("reaping is waiting for {name}: {share}{why}"))
     };
-    status.waiting_for.iter().map(warning).collect()
+    let absent = status.absent.iter().map(|it| warning(&it.name, format!("it blocks {}; ", it.share())));
+    status.waiting_for.iter().map(|name| warning(name, String::new())).chain(absent).collect()
+}
+
+/// Suggests custodians to an upgraded ring that is large enough for them, until an operator has chosen.
+fn custody_advice(node: &NodeParts, known: &RingSnapshot) -> Option<Warning> {
+    let (settings, layout) = (node.membership.state.settings.get(), known.layout());
+    let is_unset = Custody::of(&settings) == Custody::OFF && settings.get(SETTING_FALLBACKS).is_none();
+    let is_useful = settings.version() >= Feature::Custodians.since() && Custody::DEFAULT.limits(layout);
+    let text = format!(
+        "any node that is down stops all reaping. After `quorate settings set {SETTING_FALLBACKS} {FALLBACKS_DEFAULT}`, \
+         it blocks only its share, but only {} nodes accept writes for a key. Set it to `off` to dismiss this",
+        layout.replicas + FALLBACKS_DEFAULT
+    );
+    (is_unset && is_useful && known.is_acceptor(node.membership.id)).then(|| coded(WarningCode::Other, "", text))
 }
 
 /// Warns of members that ignore the users or strong buckets that an earlier release let the cluster have.
