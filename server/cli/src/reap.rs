@@ -41,7 +41,7 @@ const KEPT_SHOWN_MAX: u64 = 20;
 #[command(after_help = "Nodes reap automatically after the `reap.after` setting (see `quorate settings`), so this \
         command is only needed to get the space back sooner. Without --yes, it shows what could be removed.
 
-Every node must respond. A key is kept if its owners disagree, a node has a hint for it, or its partition is moving. \
+A key is kept if an absent node may hold it, its owners disagree, a node has a hint for it, or its partition is moving. \
         With --yes, replaced nodes that are not responding are locked out, and a client's retry of a write to a \
         removed key counts as a new write.
 
