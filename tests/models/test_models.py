@@ -14,7 +14,8 @@ FOLDER = Path(__file__).parent
 # The scenarios of each model. A safeguard is removed in the first, unless it is listed below.
 SCENARIOS = {
     "promotion": ("THERE_AND_BACK", "CANCELLED", "TAKEOVER"),
-    "audit": ("THREE_REGIONS",),
+    "audit": ("THREE_REGIONS", "ABSENT_NODES"),
+    "lock_out": ("RETURNING_NODE", "TWO_COPIES"),
     "strip": ("TWO_REGIONS",),
 }
 SCENARIO_OF_FLAG = {
@@ -22,6 +23,19 @@ SCENARIO_OF_FLAG = {
     "NO_LOST_EPOCHS": "TAKEOVER",
     "NO_RECOVERY_PASS": "TAKEOVER",
     "NO_STOPPED_PRIMARY": "TAKEOVER",
+    "NO_IMPORT_FENCE": "ABSENT_NODES",
+    "NO_RESERVATION": "ABSENT_NODES",
+    "NO_STORED_FENCE": "ABSENT_NODES",
+    "NO_FENCE_IN_TOKEN": "ABSENT_NODES",
+    "NO_PINNED_FENCE": "ABSENT_NODES",
+    "NO_PINNED_LAYOUT": "ABSENT_NODES",
+    "NO_PINNED_PULL": "ABSENT_NODES",
+    "NO_PINNED_PUSH": "ABSENT_NODES",
+    "NO_LAYOUT_CHECK": "ABSENT_NODES",
+    "NO_EARLY_CHECK": "TWO_COPIES",
+    "NO_WAIT_FOR_REPLACED": "TWO_COPIES",
+    "NO_WAIT_FOR_CUSTODIANS": "TWO_COPIES",
+    "NO_STABLE_PARTITION": "TWO_COPIES",
 }
 
 
