@@ -9,6 +9,7 @@
 pub mod autopilot;
 mod host;
 pub mod listing;
+pub mod lock_out;
 pub mod members;
 pub mod reaper;
 pub mod regions;

@@ -13,6 +13,7 @@ mod forwarding;
 mod gateway;
 mod generations;
 mod host;
+mod import_fence;
 mod list;
 mod message;
 mod owner;
@@ -39,6 +40,7 @@ pub use self::{
     codec::Codec,
     generations::{Generation, Series, seal, sealed_epoch},
     host::{Host, LocalState, Sender, Target},
+    import_fence::Stamp,
     list::{Change, Membership, OWNERS_MAX, Phase, Region, RegionId, RegionList, RingInfo},
     message::{Answer, Call, Query, Reply, Request, Response},
     report::{LinkReport, Report},
@@ -81,6 +83,8 @@ pub struct Replicator<H> {
     in_flight: InFlight,
     /// Imports must present it. Replacing it invalidates those that are still in the network.
     token: Cell<u64>,
+    /// The lowest stamp of imports that this node accepts, and the one that it gives them.
+    import_fence: Cell<u64>,
     /// By partition: views that owners have reported under the layout of this epoch.
     views: RefCell<(u64, BTreeMap<u32, View>)>,
     /// The partitions that this node owns under the layout of this epoch.
@@ -134,12 +138,14 @@ impl<H: Host> Replicator<H> {
             links: RefCell::default(),
             changed: Signal::default(),
             in_flight: InFlight::default(),
+            import_fence: Cell::new(0),
             views: RefCell::default(),
             owned: RefCell::default(),
             barriers: RefCell::default(),
             is_checking_empty: Cell::new(false),
             founders: Rc::default(),
         });
+        this.load_fence();
         this.on_list_changed();
         // The previous process may have lost its queues.
         for link in this.links() {

@@ -29,7 +29,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::{
     members::{Members, is_present},
-    sync::{FairLock, lock},
+    sync::{FairLock, Notify, lock},
     tables::{ClusterTable, Table, TableStore},
 };
 
@@ -38,7 +38,10 @@ pub struct State {
     pub settings: Table<Settings>,
     /// If they are unreadable, ring changes fail, but the node still serves.
     pub staged: Result<Table<StagedChanges>, Failure>,
-    departures: Table<Departures>,
+    pub(crate) departures: Table<Departures>,
+    /// The last epoch whose acceptors have sent their departures to this process.
+    pub(crate) refreshed_epoch: AtomicU64,
+    pub(crate) refresh_requested: Notify,
     /// Set before a leaving node reports that it has no data, so that the report stays true.
     pub(crate) refuses_hints: AtomicBool,
     pub(crate) is_departure_confirmed: AtomicBool,
@@ -87,6 +90,8 @@ impl State {
             settings: Table::new(settings),
             staged: staged.map(Table::new),
             departures: Table::new(departures),
+            refreshed_epoch: AtomicU64::new(0),
+            refresh_requested: Notify::default(),
             bucket_queue: BucketQueue::default(),
             rollout: Rollout::default(),
             autopilot: Mutex::new(Some(Activity::default())),

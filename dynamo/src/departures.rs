@@ -4,13 +4,17 @@
 //! By then it can't be asked whether it had handed over everything. So it announces that while it runs, and the others
 //! store it. A node that was replaced announces nothing, because it is dead: that it does not come back is the
 //! operator's word. If it comes back all the same, it hands over what only it has, until something was removed for good
-//! that it may still have: from then on its records are rejected, or deleted data would return.
+//! that it may still have: from then on its records are rejected, or deleted data would return. In a ring with
+//! custodians, that happens partition by partition ([`lock_out`]).
 //!
 //! Nodes join their sets when they have the same layout. Nothing here decides about a quorum: whether a configuration
 //! is retired is the business of [`crate::rebalance`].
 
+pub mod lock_out;
+
 use alloc::{collections::BTreeMap, vec::Vec};
 
+use self::lock_out::LockOut;
 use crate::{
     ident::NodeId,
     layout::{Layout, MemberState, NODES_MAX},
@@ -39,6 +43,8 @@ pub struct Departures {
     /// The epoch of the layout under which that holds.
     epoch: u64,
     nodes: BTreeMap<NodeId, Departure>,
+    /// The replaced nodes that are on their way to [`Departure::Rejected`].
+    lock_outs: BTreeMap<NodeId, LockOut>,
 }
 
 impl Departures {
@@ -52,7 +58,7 @@ impl Departures {
 
     /// Follows the ring to a newer layout. A node that is active again has something to hand over again; and where
     /// layouts were skipped, a node may have been active in between, so its departure is dropped too. A node whose
-    /// records are rejected stays so as long as the layout lists it.
+    /// records are rejected, even in part, stays so as long as the layout lists it.
     pub fn follow(&mut self, layout: &Layout) {
         if layout.epoch <= self.epoch {
             return;
@@ -62,10 +68,12 @@ impl Departures {
             let member = layout.index_of(*node).and_then(|at| layout.member(at));
             match (member.map(|member| member.state), *departure) {
                 (Some(_), Departure::Rejected) => true,
+                (Some(_), _) if self.lock_outs.get(node).is_some_and(LockOut::has_begun) => true,
                 (Some(MemberState::Leaving), Departure::Replaced | Departure::Left) => is_next,
                 (Some(MemberState::Active | MemberState::Lost | MemberState::Gone) | None, _) => false,
             }
         });
+        self.lock_outs.retain(|node, _| self.nodes.contains_key(node));
         self.epoch = layout.epoch;
     }
 
@@ -75,6 +83,9 @@ impl Departures {
         if is_new {
             self.nodes.insert(node, departure);
         }
+        if departure == Departure::Rejected {
+            self.lock_outs.remove(&node);
+        }
         is_new
     }
 
@@ -83,10 +94,18 @@ impl Departures {
     pub fn join(&mut self, other: &Self) -> bool {
         let counts = |departure: Departure| other.epoch == self.epoch || departure == Departure::Rejected;
         let known: Vec<(NodeId, Departure)> = other.iter().filter(|(_, departure)| counts(*departure)).collect();
-        known.into_iter().fold(false, |is_news, (node, departure)| is_news | self.note(node, departure))
+        let mut is_news =
+            known.into_iter().fold(false, |is_news, (node, departure)| is_news | self.note(node, departure));
+        for (node, lock_out) in &other.lock_outs {
+            if other.epoch == self.epoch || lock_out.has_begun() {
+                is_news |= self.join_lock_out(*node, lock_out);
+            }
+        }
+        is_news
     }
 
     /// The bytes that are stored and sent: the epoch, then for each node its identity and how it departed; big-endian.
+    /// The entries of a node's lock-out follow its own.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = self.epoch.to_be_bytes().to_vec();
         for (node, departure) in self.iter() {
@@ -96,6 +115,9 @@ impl Departures {
                 Departure::Left => 2,
                 Departure::Rejected => 3,
             });
+            if let Some(lock_out) = self.lock_outs.get(&node) {
+                lock_out.encode(&mut bytes);
+            }
         }
         bytes
     }
@@ -104,18 +126,23 @@ impl Departures {
     /// departure that only a newer version knows are left out.
     pub fn decode(bytes: &[u8]) -> Self {
         let Some((epoch, entries)) = bytes.split_first_chunk() else { return Self::default() };
-        let entry = |entry: &[u8]| {
-            let (node, departure) = entry.split_first_chunk()?;
-            let departure = match departure {
-                [1] => Departure::Replaced,
-                [2] => Departure::Left,
-                [3] => Departure::Rejected,
-                _ => return None,
+        let (mut decoded, mut node) = (Self { epoch: u64::from_be_bytes(*epoch), ..Self::default() }, NodeId(0));
+        for [body @ .., kind] in entries.as_chunks::<ENTRY_BYTES>().0 {
+            let departure = match *kind {
+                1 => Departure::Replaced,
+                2 => Departure::Left,
+                3 => Departure::Rejected,
+                lock_out::UNCHECKED | lock_out::ACCEPTED if decoded.nodes.contains_key(&node) => {
+                    decoded.lock_outs.entry(node).or_default().decode_entry(*kind, body);
+                    continue;
+                }
+                _ => continue,
             };
-            Some((NodeId(u128::from_be_bytes(*node)), departure))
-        };
-        let nodes = entries.chunks_exact(ENTRY_BYTES).filter_map(entry).collect();
-        Self { epoch: u64::from_be_bytes(*epoch), nodes }
+            node = NodeId(u128::from_be_bytes(*body));
+            decoded.nodes.insert(node, departure);
+        }
+        decoded.lock_outs.retain(|_, lock_out| *lock_out != LockOut::default());
+        decoded
     }
 }
 

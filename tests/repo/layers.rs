@@ -133,6 +133,7 @@ const CONTROL_RANKS: &[(&str, u8)] = &[
     ("state", 2),
     ("host", 3),
     ("survey", 4),
+    ("lock_out", 5),
     ("upgrade", 5),
     ("ring", 6),
     ("reaper", 6),

@@ -16,7 +16,7 @@ use dynamo::{
 };
 
 use super::{
-    Answer, Host, Query, RegionId, Replicator, Reply, Request,
+    Answer, Host, Query, RegionId, Replicator, Reply, Request, Stamp,
     message::Budget,
     queue::merge_records,
     tasks::{Guard, Pending},
@@ -81,7 +81,13 @@ impl<H: Host> Replicator<H> {
         }
     }
 
-    pub(super) async fn ask_owners(self: &Rc<Self>, queries: Vec<Query>, needs_all: bool) -> Result<Reply, Failure> {
+    /// With a `token`, imports are sent only while it is valid.
+    pub(super) async fn ask_owners(
+        self: &Rc<Self>,
+        queries: Vec<Query>,
+        needs_all: bool,
+        token: Option<u64>,
+    ) -> Result<Reply, Failure> {
         let imports = queries.iter().any(Query::is_import);
         let guard = (imports && !bug::is_on(Bug::ImportNotNoted)).then(|| self.in_flight.begin());
         let _write = imports.then(|| self.host.begin_write());
@@ -89,7 +95,11 @@ impl<H: Host> Replicator<H> {
         let mut open: Vec<usize> = (0..queries.len()).collect();
         for _ in 0..ATTEMPTS_MAX {
             if !open.is_empty() {
-                self.attempt(&queries, &open, needs_all, &mut result, guard.clone()).await;
+                let (ring, stamp) = (self.host.ring(), self.stamp());
+                if imports && self.has_fence() && token.is_some_and(|token| token != self.token_for(stamp, &ring)) {
+                    return Ok(Reply::NeedsToken);
+                }
+                self.attempt((&ring, stamp), &queries, &open, needs_all, &mut result, guard.clone()).await;
                 open.retain(|at| matches!(result.answers[*at], Answer::Stale(_)));
             }
         }
@@ -108,16 +118,16 @@ impl<H: Host> Replicator<H> {
     /// Answers the `open` queries. Those that have to start again get [`Answer::Stale`].
     async fn attempt(
         self: &Rc<Self>,
+        (ring, stamp): (&Ring, Stamp),
         queries: &[Query],
         open: &[usize],
         needs_all: bool,
         result: &mut Answers,
         guard: Option<Rc<Guard>>,
     ) {
-        let ring = self.host.ring();
         let (mut tallies, mut by_owner) = (BTreeMap::new(), BTreeMap::<NodeIndex, Vec<usize>>::new());
         for &at in open {
-            match self.begin_tally(&ring, &queries[at], needs_all) {
+            match self.begin_tally(ring, &queries[at], needs_all) {
                 Ok(tally) => {
                     tally.owners(|node| self.is_up(node)).for_each(|node| by_owner.entry(node).or_default().push(at));
                     tallies.insert(at, tally);
@@ -128,8 +138,12 @@ impl<H: Host> Replicator<H> {
         let mut calls = Pending::new(by_owner.into_iter().map(|(node, places)| {
             let queries =
                 places.iter().map(|at| (tallies[at].view, tallies[at].query_for(node, &queries[*at]))).collect();
-            let (this, request) = (Rc::clone(self), Request::Replica { sender: self.host.sender(), queries });
-            async move { (node, places, this.ask_node(node, request).await) }
+            let (this, sender) = (Rc::clone(self), self.host.sender());
+            let request = match stamp.fence {
+                0 => Request::Replica { sender, queries },
+                _ => Request::Stamped { stamp, sender, queries },
+            };
+            async move { (node, places, this.ask_owner(node, request).await) }
         }));
         while !tallies.is_empty()
             && let Some((node, places, reply)) = calls.next().await
@@ -139,12 +153,18 @@ impl<H: Host> Replicator<H> {
                     (result.epoch, result.floor_clock) = (result.epoch.max(epoch), result.floor_clock.max(floor_clock));
                     answers
                 }
+                Ok(Reply::Fenced(_)) => {
+                    for (at, tally) in places.iter().filter_map(|at| tallies.remove_entry(at)) {
+                        result.answers[at] = Answer::Stale(tally.view);
+                    }
+                    continue;
+                }
                 other => vec![Answer::Failed(other.err().unwrap_or_else(unexpected)); places.len()],
             };
             for (at, answer) in places.into_iter().zip(answers) {
                 let Some(answer) = tallies.get_mut(&at).and_then(|tally| tally.count(node, answer)) else { continue };
                 let Some(Tally { view, .. }) = tallies.remove(&at) else { continue };
-                result.answers[at] = self.conclude(&ring, view, &queries[at], answer);
+                result.answers[at] = self.conclude(ring, view, &queries[at], answer);
             }
         }
         for (at, Tally { failure, .. }) in tallies {
@@ -158,6 +178,14 @@ impl<H: Host> Replicator<H> {
         });
     }
 
+    async fn ask_owner(self: &Rc<Self>, node: NodeIndex, request: Request) -> Result<Reply, Failure> {
+        let reply = self.ask_node(node, request).await?;
+        if let Reply::Fenced(fence) = reply {
+            self.store_fence(fence).await?;
+        }
+        Ok(reply)
+    }
+
     fn begin_tally(&self, ring: &Ring, query: &Query, needs_all: bool) -> Result<Tally, Answer> {
         let (layout, id) = (ring.newest(), query.key().id());
         if matches!(query, Query::Sum(range) | Query::Keys(range) if range.bits < layout.partition_bits) {
@@ -168,6 +196,10 @@ impl<H: Host> Replicator<H> {
             views.clear();
         }
         let partition = layout.partition(&id);
+        if matches!(query, Query::Confirm(..)) && self.has_fence() && !layout.owners(partition).all(|it| self.is_up(it))
+        {
+            return Err(Answer::OwnerAbsent);
+        }
         let view = views.get(&partition).copied().unwrap_or_else(|| layout.view(partition));
         let Some(configurations) = ring.configurations(&id, &view) else { return Err(self.behind(view.hi)) };
         let is_new = |node: &NodeIndex| configurations.iter().all(|it| !it.owners.contains(node));
@@ -238,7 +270,7 @@ impl Tally {
             _ if self.successors.contains(&node) && !matches!(answer, Answer::Stale(_)) => {}
             Answer::Failed(failure) => self.failure = Some(failure),
             Answer::Stale(view) if view.bits == self.view.bits && self.view.covers(&view) => {}
-            Answer::Stale(_) | Answer::Split | Answer::Deferred => return Some(answer),
+            Answer::Stale(_) | Answer::Split | Answer::Deferred | Answer::OwnerAbsent => return Some(answer),
             Answer::Sum { .. } | Answer::Keys(_) | Answer::Record(_) | Answer::Flag(_) => {
                 self.merged = self.merged.take().into_iter().chain([answer]).reduce(merge);
                 for (_, need) in self.quorums.iter_mut().filter(|(owners, _)| owners.contains(&node)) {

@@ -33,7 +33,7 @@ const EXIT_DELAY_TICKS: u64 = 4;
 const SEAL_SETTING: &str = "regions.sealed";
 
 /// Passes every seal, for reads that rely on no majority.
-const ANY_EPOCH: u64 = u64::MAX;
+pub(super) const ANY_EPOCH: u64 = u64::MAX;
 
 /// Names the generations of one region for one witness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub struct Series {
 /// Merges by maximum, so sending the default only reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Generation {
-    number: u64,
+    pub(super) number: u64,
     /// Whether a node was rejected for lacking it. This only explains the outage to operators.
     is_lost: bool,
     /// At the witness: the nodes of the region that had stored it.
@@ -56,7 +56,18 @@ pub struct Generation {
 structure!(Series { lineage, region, witness });
 structure!(Generation { number, is_lost, holders });
 
+impl Generation {
+    pub(super) fn numbered(number: u64) -> Self {
+        Self { number, ..Self::default() }
+    }
+}
+
 impl Series {
+    /// A counter of this ring that has no witness.
+    pub(super) const fn local(id: u64) -> Self {
+        Self { lineage: id, region: RegionId(0), witness: RegionId(0) }
+    }
+
     fn setting(self) -> String {
         format!("regions.{:x}.{:x}.{:x}", self.lineage, self.region.0, self.witness.0)
     }
@@ -188,7 +199,7 @@ impl<H: Host> Replicator<H> {
         self.verify(link).await?;
         let (series, _) = self.series(link.region)?;
         let (latest, _) = self.merge_on_acceptors(series, &Generation::default()).await?;
-        let next = Generation { number: latest.number + 1, ..Generation::default() };
+        let next = Generation::numbered(latest.number + 1);
         let (_, holders) = self.merge_on_acceptors(series, &next).await?;
         let witnessed = self.ask_witness(series, Generation { holders, ..next }).await?;
         if witnessed.number > latest.number + 1
@@ -198,7 +209,7 @@ impl<H: Host> Replicator<H> {
                 target: "server::regions",
                 "this region's acceptors lack a generation that was witnessed; its holders may have been lost"
             );
-            self.merge_on_acceptors(series, &Generation { number: witnessed.number, ..Generation::default() }).await?;
+            self.merge_on_acceptors(series, &Generation::numbered(witnessed.number)).await?;
             return Err(unavailable("the region had to catch up with its witness"));
         }
         Ok(())
@@ -225,7 +236,7 @@ impl<H: Host> Replicator<H> {
         Ok(Reply::Generation(self.merge_on_acceptors(series, &generation).await?.0))
     }
 
-    async fn merge_on_acceptors(
+    pub(super) async fn merge_on_acceptors(
         self: &Rc<Self>,
         series: Series,
         generation: &Generation,
@@ -288,7 +299,7 @@ impl<H: Host> Replicator<H> {
         Ok(Reply::Generation(self.generation(series)))
     }
 
-    fn generation(&self, series: Series) -> Generation {
+    pub(super) fn generation(&self, series: Series) -> Generation {
         let settings = self.host.settings();
         settings.get(&series.setting()).and_then(|bytes| Generation::decode(&bytes.to_vec().into())).unwrap_or_default()
     }

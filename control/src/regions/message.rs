@@ -10,7 +10,7 @@ use dynamo::{
 };
 
 use super::{
-    Command, Generation, RegionId, RegionList, Report, RingInfo, Sender, Series,
+    Command, Generation, RegionId, RegionList, Report, RingInfo, Sender, Series, Stamp,
     codec::{structure, variants},
 };
 
@@ -51,6 +51,10 @@ pub enum Request {
     Records { queries: Vec<Query>, needs_all: bool },
     /// From a gateway to an owner: [`Reply::Answers`].
     Replica { sender: Sender, queries: Vec<(View, Query)> },
+    /// The same from a gateway that has an import fence.
+    Stamped { stamp: Stamp, sender: Sender, queries: Vec<(View, Query)> },
+    /// To a gateway: imports that must not be repeated with another token. [`Reply::Answers`].
+    Pinned { token: u64, queries: Vec<Query> },
     /// Operations on strong keys: [`Reply::Executed`].
     Execute { operations: Vec<Operation>, budget_ms: u64 },
     /// This node's state: [`Reply::Report`].
@@ -87,6 +91,10 @@ pub enum Reply {
     NeedsList,
     /// Nothing was done; repeat the call with the token of this response.
     NeedsToken,
+    /// Nothing was done, because the stamp is too old. It has the owner's import fence.
+    Fenced(u64),
+    /// The acceptor vouches, but may have missed audits.
+    NeedsMajority,
     Done,
     /// With the highest epoch and floor clock of the owners that answered.
     Answers {
@@ -148,6 +156,8 @@ pub enum Answer {
     Split,
     /// The reply is full; ask again.
     Deferred,
+    /// An owner is down, which blocks reaping only in its partitions.
+    OwnerAbsent,
     Stale(View),
     Failed(Failure),
 }
@@ -159,12 +169,13 @@ variants!(Request {
     4 Report, 5 Survey, 6 Shared { tables, buckets }, 7 SetBucket { name, before, after },
     8 MakeStrong { name, properties }, 9 Barrier { id, salt, bits }, 10 Command(command), 11 TakeOver(list),
     12 Vote { version, ballot, value }, 13 Vouch(node), 14 Witness(series, generation),
-    15 Generation(series, generation, epoch), 16 Hurry { full },
+    15 Generation(series, generation, epoch), 16 Hurry { full }, 17 Stamped { stamp, sender, queries },
+    18 Pinned { token, queries },
 });
 variants!(Reply {
     0 NeedsList, 1 NeedsToken, 2 Done, 3 Answers { answers, epoch, floor_clock }, 4 Executed(replies), 5 Report(report),
     6 Shared { ring, tables, buckets }, 7 Changed(is_changed), 8 Barrier(notes), 9 Voted { promised, accepted },
-    10 Generation(generation),
+    10 Generation(generation), 11 Fenced(fence), 12 NeedsMajority,
 });
 variants!(Query {
     0 Sum(range), 1 Keys(range), 2 Fetch(key), 3 Import(key, record), 4 Confirm(key, digest),
@@ -172,7 +183,7 @@ variants!(Query {
 });
 variants!(Answer {
     0 Sum { sum, is_agreed }, 1 Keys(keys), 2 Record(record), 3 Flag(flag), 4 Split, 5 Deferred, 6 Stale(view),
-    7 Failed(failure),
+    7 Failed(failure), 8 OwnerAbsent,
 });
 
 impl Request {
@@ -183,7 +194,7 @@ impl Request {
 
     pub(super) fn moves_records(&self) -> bool {
         let moves = |query: &Query| matches!(query, Query::Import(..) | Query::Fetch(_));
-        matches!(self, Self::Records { queries, .. } if queries.iter().any(moves))
+        matches!(self, Self::Records { queries, .. } | Self::Pinned { queries, .. } if queries.iter().any(moves))
     }
 
     /// Each limit leaves room for the calls that the callee makes.
@@ -192,13 +203,14 @@ impl Request {
             Self::Report | Self::Vouch(_) | Self::Vote { .. } | Self::Generation(..) => 2_000,
             Self::Ping
             | Self::Replica { .. }
+            | Self::Stamped { .. }
             | Self::Barrier { .. }
             | Self::Hurry { .. }
             | Self::Shared { .. }
             | Self::Survey
             | Self::Witness(..) => 5_000,
             Self::Execute { budget_ms, .. } => budget_ms.saturating_add(5_000),
-            Self::Records { .. } | Self::MakeStrong { .. } => 15_000,
+            Self::Records { .. } | Self::Pinned { .. } | Self::MakeStrong { .. } => 15_000,
             Self::SetBucket { .. } | Self::Command(_) | Self::TakeOver(_) => 30_000,
         }
     }

@@ -12,13 +12,18 @@ use dynamo::{
     replica::{ReplicaReply, WriteOperation},
 };
 
-use super::{Answer, Host, Query, Replicator, Reply, Sender, message::Budget, unexpected};
+use super::{Answer, Host, Query, Replicator, Reply, Sender, Stamp, message::Budget, unexpected};
 
 /// Reads between two yields to other tasks, such as the stream.
 const READS_PER_TURN: usize = 16;
 
 impl<H: Host> Replicator<H> {
-    pub(super) async fn answer_queries(&self, sender: Sender, queries: Vec<(View, Query)>) -> Result<Reply, Failure> {
+    pub(super) async fn answer_queries(
+        &self,
+        stamp: Stamp,
+        sender: Sender,
+        queries: Vec<(View, Query)>,
+    ) -> Result<Reply, Failure> {
         let mut views: BTreeMap<View, Result<(), Failure>> = queries.iter().map(|(view, _)| (*view, Ok(()))).collect();
         for (view, result) in &mut views {
             *result = self.host.catch_up(*view).await;
@@ -44,6 +49,9 @@ impl<H: Host> Replicator<H> {
                     Some(self.read(view, &query)).filter(|it| budget.take(it.bytes())).unwrap_or(Answer::Deferred)
                 }
             });
+        }
+        if !self.passes_fence(stamp) && writes.iter().any(|write| matches!(write, WriteOperation::Import { .. })) {
+            return Ok(Reply::Fenced(self.import_fence.get()));
         }
         if !writes.is_empty() {
             for (at, reply) in places.into_iter().zip(self.host.write(sender, writes).await) {

@@ -4,18 +4,21 @@
 //! regions, or at a gateway. A [`Replicator::drain`] ends what a node sends, and then refuses what was sent to it before.
 //! So no such copy is left once every node has drained after all nodes of the *other* regions did. The secondaries
 //! therefore run a *barrier*, an audit that removes nothing, both before and after the primary's own drain.
+//! An absent gateway does not drain, so [`super::import_fence`] refuses what it holds.
 
 use std::rc::Rc;
 
 use dynamo::{
     bug::{self, Bug},
     ident::{NodeId, StoreKey},
+    layout::NodeIndex,
     operation::Failure,
+    quorum::majority,
     reap::{self, Notes, RegionAsk},
 };
 
 use super::{
-    Answer, Host, Link, Query, RegionId, Replicator, Reply, Request,
+    Answer, Host, Link, Query, RegionId, Replicator, Reply, Request, RingInfo,
     stream::BATCH_INTERVAL_MS,
     sync::Direction,
     tasks::{Pending, join_all},
@@ -39,7 +42,7 @@ pub(super) struct Barrier {
 
 impl<H: Host> Replicator<H> {
     /// The end of [`reap::Job::Drain`]. The records of the operations that were drained must have been passed in.
-    pub async fn drain(&self) {
+    pub async fn drain(self: &Rc<Self>) -> Result<(), Failure> {
         let links = self.links().into_iter().filter(|_| !bug::is_on(Bug::ReapIgnoresQueue));
         let links: Vec<(u64, Rc<Link>)> = links.map(|link| (link.queue.borrow().next_serial(), link.clone())).collect();
         let until = self.host.now().after(QUEUE_WAIT_MS);
@@ -49,10 +52,12 @@ impl<H: Host> Replicator<H> {
             }
             link.queue.borrow_mut().discard_below(serial).iter().for_each(|key| self.mark_dirty(&link, key));
         }
+        self.fetch_fence().await?;
         self.token.set(self.host.random());
         // Twice, because a sync that ends may leave an import that still waits for its slowest owner.
         self.in_flight.drain().await;
         self.in_flight.drain().await;
+        Ok(())
     }
 
     /// Must succeed between receiving a token and using it. A node that was removed from its ring was not drained, and
@@ -64,18 +69,35 @@ impl<H: Host> Replicator<H> {
         }
         let acceptors = known.acceptors().iter().filter_map(|id| ring.newest().index_of(*id));
         let mut calls = Pending::new(acceptors.map(|node| self.ask_node(node, Request::Vouch(me))));
+        let mut vouched = 0;
         while let Some(reply) = calls.next().await {
-            if reply.is_ok() {
+            vouched += usize::from(reply.is_ok());
+            if reply == Ok(Reply::Done) || vouched >= majority(known.acceptors().len(), 0) {
                 return Ok(());
             }
         }
-        Err(unavailable("no acceptor of this node's ring confirms that the node is a member"))
+        Err(unavailable("the acceptors of this node's ring do not confirm that the node is a member"))
+    }
+
+    /// Serves [`Request::Vouch`].
+    pub(super) fn vouch(&self, node: NodeId) -> Result<Reply, Failure> {
+        self.check_audited(&[node]).map(|()| if self.has_fence() { Reply::NeedsMajority } else { Reply::Done })
+    }
+
+    /// Fails unless the listed acceptors learn from an audit which nodes it omits. With absent nodes, it only reaches a
+    /// majority of the layout's.
+    fn check_acceptors(&self, listed: &[NodeId]) -> Result<(), Failure> {
+        if self.has_fence() && listed != RingInfo::of(self.host.ring().newest()).acceptors {
+            return Err(unavailable("the ring is changing"));
+        }
+        self.check_audited(listed)
     }
 
     /// Fails unless audits of this ring wait for all of these nodes.
     pub(super) fn check_audited(&self, nodes: &[NodeId]) -> Result<(), Failure> {
         let (ring, departures) = (self.host.ring(), self.host.departures());
-        let audited = reap::participants(ring.newest(), &departures).filter(|(_, id)| nodes.contains(id));
+        let audited = reap::participants(ring.newest(), &departures)
+            .filter(|(_, id)| nodes.contains(id) && !departures.is_locked_out(*id));
         if audited.count() == nodes.len() { Ok(()) } else { Err(unavailable("the ring is changing")) }
     }
 
@@ -85,7 +107,7 @@ impl<H: Host> Replicator<H> {
         if known.list.change.is_some() || !known.list.is_open(known.me) {
             return Err(unavailable("the regions are changing"));
         }
-        self.check_audited(known.acceptors())?;
+        self.check_acceptors(known.acceptors())?;
         let queries: Vec<Query> = match ask {
             RegionAsk::Confirm { records } => records.into_iter().map(|it| Query::Confirm(it.0, it.1)).collect(),
             RegionAsk::Remove { clock, records } => records.iter().map(|it| Query::Remove(it.0, it.1, clock)).collect(),
@@ -102,6 +124,7 @@ impl<H: Host> Replicator<H> {
                     notes.join(&result?);
                 }
                 self.outdate_copies().await?;
+                self.raise_fence().await?;
                 return Ok(reap::Reply::Fenced(notes));
             }
         };
@@ -119,7 +142,7 @@ impl<H: Host> Replicator<H> {
             flags.push(answer == Answer::Flag(true));
             match (query, answer) {
                 (Query::Confirm(key, _), Answer::Flag(false)) => differing.push(*key),
-                (_, Answer::Flag(_)) => {}
+                (_, Answer::Flag(_) | Answer::OwnerAbsent) => {}
                 (Query::Remove(key, ..), _) => differing.push(*key),
                 (_, other) => {
                     let (known, why) = (self.membership()?, other.into_failure().message);
@@ -148,7 +171,10 @@ impl<H: Host> Replicator<H> {
     }
 
     pub(super) async fn poll_barrier(self: &Rc<Self>, id: u64, salt: u64, bits: u8) -> Result<Reply, Failure> {
-        let leader = reap::leader(self.host.ring().newest()).ok_or_else(unexpected)?;
+        let (ring, needs_all) = (self.host.ring(), !self.tolerates_absence());
+        let mut members = (0..ring.newest().members.len() as u16).map(NodeIndex);
+        let leader = members.find(|node| ring.newest().is_active(*node) && (needs_all || self.is_up(*node)));
+        let leader = leader.ok_or_else(|| unavailable("no member of the ring responds"))?;
         if Some(leader) != self.host.me() {
             // The pause keeps two nodes that disagree on the leader from spinning until their layouts agree.
             self.host.sleep(BATCH_INTERVAL_MS).await;
@@ -166,15 +192,20 @@ impl<H: Host> Replicator<H> {
         barriers.push(Barrier { id, result: Ok(None) });
         let this = Rc::clone(self);
         self.spawn(async move {
-            let result = match this.outdate_copies().await {
-                Ok(()) => this.host.barrier(salt, bits).await.map(Some),
-                Err(failure) => Err(failure),
-            };
-            let result = this.check_audited(known.acceptors()).and(result);
+            let result = this.lead_barrier(salt, bits).await.map(Some);
+            let result = this.check_acceptors(known.acceptors()).and(result);
             if let Some(running) = this.barriers.borrow_mut().last_mut() {
                 running.result = result;
             }
         });
         Ok(Reply::Barrier(None))
+    }
+
+    async fn lead_barrier(self: &Rc<Self>, salt: u64, bits: u8) -> Result<Notes, Failure> {
+        self.outdate_copies().await?;
+        let is_raised = self.raise_fence().await?;
+        let notes = self.host.barrier(salt, bits).await?;
+        // The ring may have got custodians in between.
+        if is_raised || !self.has_fence() { Ok(notes) } else { Err(unavailable("the ring is changing")) }
     }
 }

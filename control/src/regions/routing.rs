@@ -11,7 +11,7 @@ use dynamo::{
 
 use super::{
     Call, Host, Link, LocalState, Membership, Phase, Query, Region, RegionId, RegionList, Replicator, Reply, Report,
-    Request, Response, Target, unavailable,
+    Request, Response, Stamp, Target, unavailable,
 };
 
 /// A call may have to be repeated for the list and for the token, and once more if either has changed meanwhile.
@@ -31,7 +31,12 @@ impl<H: Host> Replicator<H> {
     pub async fn receive(self: &Rc<Self>, origin: Origin, call: Call) -> Response {
         let (from, lineage, version) = (call.from, call.lineage, call.version);
         let reply = match self.admit(origin, &call).await {
-            Ok(None) => self.serve(call.request).await,
+            Ok(None) => match call.request {
+                Request::Records { queries, needs_all } => {
+                    Box::pin(self.ask_owners(queries, needs_all, Some(call.token))).await
+                }
+                request => self.serve(request).await,
+            },
             Ok(Some(reply)) => Ok(reply),
             Err(failure) => Err(failure),
         };
@@ -42,7 +47,7 @@ impl<H: Host> Replicator<H> {
         let is_newer = |known: &&Membership| {
             known.list.version > version && (origin == Origin::OwnRing || known.list.lineage == lineage)
         };
-        Response { newer: self.host.membership().as_deref().filter(is_newer).cloned(), token: self.token.get(), reply }
+        Response { newer: self.host.membership().as_deref().filter(is_newer).cloned(), token: self.token(), reply }
     }
 
     /// Fetches the list from a member that has reported a newer term.
@@ -63,7 +68,7 @@ impl<H: Host> Replicator<H> {
                 _ if call.to == RegionId::default() && call.request == Request::Survey => return Ok(None),
                 _ if matches!(
                     call.request,
-                    Request::Replica { .. } | Request::Vote { .. } | Request::Generation(..)
+                    Request::Replica { .. } | Request::Stamped { .. } | Request::Vote { .. } | Request::Generation(..)
                 ) || call.version == 0 =>
                 {
                     return refuse("only members of the ring may send this request");
@@ -104,7 +109,7 @@ impl<H: Host> Replicator<H> {
             link.has_traffic.update(|had| had || call.request.moves_records());
         }
         let imports = matches!(&call.request, Request::Records { queries, .. } if queries.iter().any(Query::is_import));
-        let is_stale = imports && call.token != self.token.get() && !bug::is_on(Bug::BatchHasNoMark);
+        let is_stale = imports && call.token != self.token() && !bug::is_on(Bug::BatchHasNoMark);
         Ok(is_stale.then_some(Reply::NeedsToken))
     }
 
@@ -146,8 +151,10 @@ impl<H: Host> Replicator<H> {
     fn serve(self: &Rc<Self>, request: Request) -> Pin<Box<dyn Future<Output = Result<Reply, Failure>> + '_>> {
         match request {
             Request::Ping => Box::pin(async { Ok(Reply::Done) }),
-            Request::Records { queries, needs_all } => Box::pin(self.ask_owners(queries, needs_all)),
-            Request::Replica { sender, queries } => Box::pin(self.answer_queries(sender, queries)),
+            Request::Records { queries, needs_all } => Box::pin(self.ask_owners(queries, needs_all, None)),
+            Request::Pinned { token, queries } => Box::pin(self.import_pinned(token, queries)),
+            Request::Replica { sender, queries } => Box::pin(self.answer_queries(Stamp::default(), sender, queries)),
+            Request::Stamped { stamp, sender, queries } => Box::pin(self.answer_queries(stamp, sender, queries)),
             Request::Execute { operations, budget_ms } => Box::pin(self.execute(operations, budget_ms)),
             Request::Report => Box::pin(async { Ok(Reply::Report(self.drained_report().await)) }),
             Request::Survey => Box::pin(async { Ok(Reply::Report(self.survey_ring().await)) }),
@@ -163,7 +170,7 @@ impl<H: Host> Replicator<H> {
                 self.host.hurry(full);
                 Box::pin(async { Ok(Reply::Done) })
             }
-            Request::Vouch(node) => Box::pin(async move { self.check_audited(&[node]).map(|()| Reply::Done) }),
+            Request::Vouch(node) => Box::pin(async move { self.vouch(node) }),
             Request::Command(command) => Box::pin(async { self.command(command).await.map(|()| Reply::Done) }),
             Request::TakeOver(list) => Box::pin(async { self.take_over(list).await.map(|()| Reply::Done) }),
             Request::Vote { version, ballot, value } => Box::pin(async move { self.vote(version, ballot, value) }),

@@ -12,9 +12,9 @@ use std::{
 use dynamo::{ident::StoreKey, layout::NodeIndex, merkle::UNREADABLE, operation::Failure, peer::TreePath, tick::Tick};
 
 use super::{
-    Answer, Host, Link, Membership, Phase, Query, RegionId, Replicator,
+    Answer, Host, Link, Membership, Phase, Query, RegionId, Replicator, Reply, Request,
     tasks::{join, join_all, race},
-    unavailable,
+    unavailable, unexpected,
 };
 
 /// Ranges that are compared in one round trip.
@@ -239,6 +239,7 @@ impl<H: Host> Replicator<H> {
         let (mut fetches, mut failures): (Vec<Query>, _) = (keys.iter().copied().map(Query::Fetch).collect(), vec![]);
         while !fetches.is_empty() {
             let (_guard, mut imports) = (self.in_flight.begin(), Vec::new());
+            let pinned = self.pin(direction.sink, keys);
             let fetched = self.query_first(direction.source, &fetches, direction.needs_all).await?.answers;
             for (query, answer) in fetches.drain(..fetched.len()).zip(fetched) {
                 match answer {
@@ -246,7 +247,16 @@ impl<H: Host> Replicator<H> {
                     other => failures.push((query.key(), other.into_failure())),
                 }
             }
-            for (query, answer) in imports.iter().zip(self.query(direction.sink, &imports, false).await?.answers) {
+            let answers = match pinned.filter(|_| !imports.is_empty()) {
+                None => self.query(direction.sink, &imports, false).await?.answers,
+                Some(token) => {
+                    match self.ask_region(direction.sink, Request::Pinned { token, queries: imports.clone() }).await? {
+                        Reply::Answers { answers, .. } if answers.len() == imports.len() => answers,
+                        _ => return Err(unexpected()),
+                    }
+                }
+            };
+            for (query, answer) in imports.iter().zip(answers) {
                 match answer {
                     Answer::Flag(true) => link.synced_records.update(|synced| synced + 1),
                     other => failures.push((query.key(), other.into_failure())),

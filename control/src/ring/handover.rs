@@ -1,4 +1,5 @@
 //! Gives a region's generations to its next acceptors before the layout that names them is proposed (decision 71).
+//! Lock-outs that absent nodes may have missed are handed over in the same way.
 //!
 //! The proposer *seals* the epoch on a majority of its acceptors, so no generation is stored under it afterward. Their
 //! replies have all earlier ones. Only the next layout ends a seal, because a failed proposal may still be decided.
@@ -16,7 +17,7 @@ use futures_util::{StreamExt, future::ready, stream::FuturesUnordered};
 
 use super::commit::decide;
 use crate::{
-    ClusterState, Host,
+    ClusterState, Host, lock_out,
     regions::{seal, sealed_epoch},
     upgrade::exchange_settings,
 };
@@ -52,26 +53,37 @@ pub async fn run(host: &impl Host) {
 /// Must succeed before `new` is proposed.
 pub(super) async fn hand_over(host: &impl Host, old: &Layout, new: &Layout) -> Result<(), Failure> {
     let has_generations = host.region_role().is_linked && host.own_versions().prepared >= Feature::Fences.since();
-    if !has_generations || old.electors == new.electors || bug::is_on(Bug::LeavesWithGeneration) {
+    let has_lock_outs = lock_out::may_be_missed(host, old);
+    if !(has_generations || has_lock_outs) || old.electors == new.electors || bug::is_on(Bug::LeavesWithGeneration) {
         return Ok(());
     }
     // Avoids a seal for a change that can't succeed.
-    exchange_with_majority(host, new, "new").await?;
+    exchange_with_majority(host, new, "new", false).await?;
     let epoch = old.epoch;
     host.blocking(move |host| host.edit_settings(None, |settings| seal(settings, epoch))).await?;
-    exchange_with_majority(host, old, "current").await?;
-    exchange_with_majority(host, new, "new").await
+    exchange_with_majority(host, old, "current", has_lock_outs).await?;
+    exchange_with_majority(host, new, "new", has_lock_outs).await
 }
 
-async fn exchange_with_majority(host: &impl Host, layout: &Layout, which: &str) -> Result<(), Failure> {
+async fn exchange_with_majority(
+    host: &impl Host,
+    layout: &Layout,
+    which: &str,
+    has_lock_outs: bool,
+) -> Result<(), Failure> {
     let acceptors = layout.electors.iter().filter_map(|index| layout.member(*index));
-    let exchanges: FuturesUnordered<_> = acceptors.map(|member| exchange_settings(host, member, None)).collect();
+    // Only a sealed acceptor's departures count: any other can still take part in an audit.
+    let exchange = async |member| {
+        exchange_settings(host, member, None).await?;
+        if has_lock_outs { lock_out::exchange_departures(host, member).await } else { Ok(()) }
+    };
+    let exchanges: FuturesUnordered<_> = acceptors.map(exchange).collect();
     let need = majority(layout.electors.len(), 0);
     if exchanges.filter(|exchanged| ready(exchanged.is_ok())).take(need).count().await == need {
         return Ok(());
     }
     let message = format!(
-        "a region can change its acceptors only while a majority of the {which} ones responds; nothing was committed. \
+        "the ring can change its acceptors only while a majority of the {which} ones responds; nothing was committed. \
          Check that they are running and reachable, then plan again"
     );
     Err(Failure::with_message(ErrorCode::Unavailable, message))

@@ -3,7 +3,6 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use dynamo::{
-    departures::Departure,
     ident::NodeId,
     layout::{Layout, Member, MemberState},
     operation::{ErrorCode, Failure},
@@ -61,7 +60,7 @@ pub(super) async fn plan_with(
     progress: fn(&MemberReports, &Layout) -> RebalanceProgress,
 ) -> Result<Plan, PlanError> {
     // The join may have been staged before the node was locked out.
-    let is_locked_out = |id| survey.departures.of(id) == Some(Departure::Rejected);
+    let is_locked_out = |id| survey.departures.is_locked_out(id);
     let rejoining = survey.staged.pending(ring.newest()).into_iter().find_map(|change| match change {
         Change::Join(member) => Some(member.id).filter(|id| is_locked_out(*id)),
         _ => None,

@@ -71,10 +71,7 @@ fn handle(replicator: &Shared, message: Message) {
             answer(host, to, async move { this.set_bucket(bucket, before, properties).await });
         }
         Message::Audit(ask, to) => answer(host, to, async move { this.answer_audit(ask).await }),
-        Message::Drain(to) => answer(host, to, async move {
-            this.drain().await;
-            Ok(())
-        }),
+        Message::Drain(to) => answer(host, to, async move { this.drain().await }),
         Message::AwaitQueues(to) => answer(host, to, async move { this.await_queues().await }),
         Message::Turn(to) => drop(to.send(Ok(()))),
         Message::Flush(to) => answer(host, to, async move {

@@ -195,7 +195,12 @@ impl Host for RegionHost {
 
     async fn write(&self, Sender { id, epoch, mark }: Sender, operations: Vec<WriteOperation>) -> Vec<ReplicaReply> {
         let known = self.node.membership.ring_snapshot();
-        if !(worker::Sender { id, index: known.index_of(id), epoch, mark }).may_write(&self.node, known.layout()) {
+        let (layout, index) = (known.layout(), known.index_of(id));
+        let admits = |it: &WriteOperation| {
+            control::lock_out::admits(&*self.node.membership, layout, (id, index), &it.store_key())
+        };
+        if !(worker::Sender { id, index, epoch, mark }).may_write(&self.node, layout) || !operations.iter().all(admits)
+        {
             self.node.reaping.progress().totals.refused_writes += operations.len() as u64;
             return vec![ReplicaReply::Failed(reap::refusal()); operations.len()];
         }

@@ -9,7 +9,6 @@ use control::{
 };
 use dynamo::{
     autopilot::is_author,
-    departures::Departure,
     ident::NodeId,
     layout::{ConflictRule, Layout},
     operation::{ErrorCode, Failure},
@@ -143,13 +142,11 @@ fn check(node: &NodeParts, layout: &Layout, change: &Change) -> Result<(), Failu
             "there are 2^{} partitions; they can be split, but not merged to 2^{bits}; nothing was staged",
             layout.partition_bits
         )),
-        Change::Join(member) if node.membership.departure_of(member.id) == Some(Departure::Rejected) => {
-            refused(format!(
-                "{} was replaced and locked out, so it can't rejoin with its old data, which may include deleted values; \
+        Change::Join(member) if node.membership.departures().is_locked_out(member.id) => refused(format!(
+            "{} was replaced and locked out, so it can't rejoin with its old data, which may include deleted values; \
                  nothing was staged",
-                member.name
-            ))
-        }
+            member.name
+        )),
         Change::Leave(node) | Change::Lost(node) if layout.index_of(*node).is_none() => {
             refused(format!("the ring has no node {node}; nothing was staged"))
         }

@@ -1,0 +1,172 @@
+//! Locks replaced nodes out while other nodes are absent (decision 87). The rule is in [`dynamo::departures::lock_out`].
+//!
+//! An audit stores its lock-outs on the custodians and on a majority of the acceptors. A node that missed it may become a
+//! custodian in a later layout, so it *refreshes* its departures from the acceptors before it trusts a leaving node.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::atomic::Ordering,
+    time::Duration,
+};
+
+use dynamo::{
+    bug::{self, Bug},
+    custody::{Custody, FALLBACKS_DEFAULT},
+    departures::Departure,
+    ident::{NodeId, StoreKey},
+    layout::{Layout, Member, MemberState, NodeIndex},
+    operation::{ErrorCode, Failure},
+    quorum::majority,
+    reap::{Held, Policy},
+    upgrade::Feature,
+};
+use futures_util::{StreamExt, future::ready, stream::FuturesUnordered};
+
+use crate::{ClusterState, Event, Host, regions::sealed_epoch, survey::collect_reports_from};
+
+const LOG: &str = "server::reaper::leading";
+
+/// What the leader remembers between audits.
+#[derive(Default)]
+pub(crate) struct LockOuts {
+    /// Since when each replaced node has missed every audit.
+    silent: BTreeMap<NodeId, Duration>,
+}
+
+impl LockOuts {
+    /// Follows an audit that went on without the `absent` nodes, or gave up because of the `failed` ones. Only scheduled
+    /// audits, which have a `policy`, start the time or lock out. The next audit tells the other nodes.
+    pub(crate) async fn follow(
+        &mut self,
+        host: &impl Host,
+        layout: &Layout,
+        absent: &BTreeMap<NodeIndex, Held>,
+        failed: &[NodeIndex],
+        policy: Option<Policy>,
+    ) {
+        let id = |node: &NodeIndex| layout.members[usize::from(node.0)].id;
+        self.silent.retain(|silent, _| absent.keys().chain(failed).any(|node| id(node) == *silent));
+        let Some(policy) = policy.filter(|_| absent.keys().any(|node| !layout.is_active(*node))) else { return };
+        // This node may have been down during a replacement, or while another one led.
+        exchange_with_acceptors(host, layout).await;
+        let replaced: BTreeSet<NodeId> =
+            absent.keys().map(id).filter(|id| host.departure_of(*id) == Some(Departure::Replaced)).collect();
+        for id in replaced {
+            self.silent.entry(id).or_insert(host.uptime());
+        }
+        let partitions = |held: &Held| held.clone().unwrap_or_else(|| (0..layout.partitions()).collect());
+        let absent = absent.iter().map(|(node, held)| (id(node), partitions(held))).collect();
+        if let Err(failure) = self.advance(host, layout, &absent, policy).await {
+            tracing::warn!(target: LOG, why = %failure.message, "a replaced node could not be locked out");
+        }
+    }
+
+    async fn advance(
+        &self,
+        host: &impl Host,
+        layout: &Layout,
+        absent: &BTreeMap<NodeId, BTreeSet<u32>>,
+        policy: Policy,
+    ) -> Result<(), Failure> {
+        let (now, bits) = (host.uptime(), layout.partition_bits);
+        let is_overdue = |id| {
+            let times = self.silent.get(&id).zip(policy.lock_out_after_ms);
+            times.is_some_and(|(since, after_ms)| now.saturating_sub(*since) >= Duration::from_millis(after_ms))
+        };
+        // Most audits change nothing, and need no survey.
+        if !host.departures().advance_lock_outs(absent, bits, |_| true, is_overdue) {
+            return Ok(());
+        }
+        let survey = collect_reports_from(&host.fork(), |id| !absent.contains_key(&id)).await?;
+        let (progress, before) = (survey.rebalance_progress(layout), host.departures());
+        if survey.epoch().max(host.ring().epoch()) != layout.epoch {
+            return Ok(());
+        }
+        let mut next = before.clone();
+        next.advance_lock_outs(absent, bits, |partition| progress.is_stable(partition), is_overdue);
+        let stored = next.clone();
+        host.blocking(move |host| host.join_departures(&stored)).await?;
+        for member in layout.members.iter().filter(|it| next.is_locked_out(it.id) && !before.is_locked_out(it.id)) {
+            host.observe(Event::LockedOut(member.id));
+            tracing::warn!(target: LOG, node = member.name, "locked an unresponsive replaced node out of the partitions whose other custodians respond");
+        }
+        Ok(())
+    }
+}
+
+/// Whether lock-outs let a member write a key here. `layout` is this node's newest one. The index only saves a search.
+pub fn admits(
+    node: &impl ClusterState,
+    layout: &Layout,
+    (id, index): (NodeId, Option<NodeIndex>),
+    store_key: &StoreKey,
+) -> bool {
+    let is_leaving = |layout: &Layout| {
+        let known = index.and_then(|index| layout.member(index)).filter(|member| member.id == id);
+        known.or_else(|| layout.member(layout.index_of(id)?)).is_some_and(|it| it.state == MemberState::Leaving)
+    };
+    if !is_leaving(layout) || bug::is_on(Bug::RemovedNodeHeard) {
+        return true;
+    }
+    let state = node.state();
+    // No audit under an earlier layout can have locked out a node that has just begun to leave.
+    let is_informed = state.refreshed_epoch.load(Ordering::Acquire) >= layout.epoch
+        || node.ring().layout(layout.epoch - 1).is_some_and(|before| !is_leaving(before))
+        || !may_be_missed(node, layout);
+    if !is_informed {
+        state.refresh_requested.notify_one();
+    }
+    is_informed && !state.departures.get().locks_out_key(id, store_key)
+}
+
+/// Refreshes the departures whenever [`admits`] needs that, forever.
+pub(crate) async fn refresh(host: &impl Host) {
+    loop {
+        host.state().refresh_requested.notified().await;
+        let (layout, refreshed) = (host.layout(), &host.state().refreshed_epoch);
+        if refreshed.load(Ordering::Acquire) < layout.epoch && exchange_with_acceptors(host, &layout).await {
+            refreshed.store(layout.epoch, Ordering::Release);
+        }
+        host.sleep(host.tuning().reaper_poll).await;
+    }
+}
+
+/// Fails if this node must be absent from an audit, whose departures it has just stored.
+pub(crate) fn check_participant(host: &impl Host) -> Result<(), Failure> {
+    let layout = host.layout();
+    let is_sealed = sealed_epoch(&host.state().settings.get()) >= layout.epoch;
+    let message = if host.state().departures.get().is_locked_out(host.id()) {
+        // It would note the records that it can't hand over, and so keep their tombstones forever.
+        "the node was replaced and is locked out"
+    } else if is_sealed && may_be_missed(host, &layout) {
+        // The next acceptors may not get these departures.
+        "the acceptors are changing"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new(ErrorCode::Unavailable, message))
+}
+
+/// Whether an audit may have relied on a lock-out that some node has missed. The ring may have shrunk since.
+pub(crate) fn may_be_missed(node: &impl ClusterState, layout: &Layout) -> bool {
+    let fallbacks = Custody::of(&node.state().settings.get()).fallbacks.unwrap_or(FALLBACKS_DEFAULT);
+    layout.members.len() > usize::from(layout.replicas + fallbacks)
+        && node.own_versions().prepared >= Feature::Custodians.since()
+        && layout.members.iter().any(|member| member.state == MemberState::Leaving)
+}
+
+/// Exchanges departures with a majority of a layout's acceptors. Returns whether it did.
+async fn exchange_with_acceptors(host: &impl Host, layout: &Layout) -> bool {
+    let (peers, need) = (host.fork(), majority(layout.electors.len(), 0));
+    let acceptors = layout.electors.iter().filter_map(|index| layout.member(*index));
+    let exchanges: FuturesUnordered<_> = acceptors.map(|member| exchange_departures(&peers, member)).collect();
+    exchanges.filter(|exchanged| ready(exchanged.is_ok())).take(need).count().await == need
+}
+
+pub(crate) async fn exchange_departures(host: &impl Host, member: &Member) -> Result<(), Failure> {
+    if member.id == host.id() {
+        return Ok(());
+    }
+    let theirs = host.stage(member, &host.staged()?.encode(), &host.departures().encode()).await?.departures;
+    host.blocking(move |host| host.join_departures(&theirs)).await.map(drop)
+}
