@@ -17,7 +17,7 @@ use dynamo::{
     layout::{Layout, Member, MemberState, NodeIndex},
     operation::{ErrorCode, Failure},
     quorum::majority,
-    reap::{Held, Policy},
+    reap::{Audit, Held, Policy},
     upgrade::Feature,
 };
 use futures_util::{StreamExt, future::ready, stream::FuturesUnordered};
@@ -34,18 +34,12 @@ pub(crate) struct LockOuts {
 }
 
 impl LockOuts {
-    /// Follows an audit that went on without the `absent` nodes, or gave up because of the `failed` ones. Only scheduled
-    /// audits, which have a `policy`, start the time or lock out. The next audit tells the other nodes.
-    pub(crate) async fn follow(
-        &mut self,
-        host: &impl Host,
-        layout: &Layout,
-        absent: &BTreeMap<NodeIndex, Held>,
-        failed: &[NodeIndex],
-        policy: Option<Policy>,
-    ) {
+    /// Follows an audit that has ended. Only scheduled ones, which have a `policy`, start the time or lock out.
+    /// The next audit tells the other nodes.
+    pub(crate) async fn follow(&mut self, host: &impl Host, layout: &Layout, audit: &Audit, policy: Option<Policy>) {
         let id = |node: &NodeIndex| layout.members[usize::from(node.0)].id;
-        self.silent.retain(|silent, _| absent.keys().chain(failed).any(|node| id(node) == *silent));
+        let absent = audit.absent();
+        self.silent.retain(|id, _| !audit.has_opened(*id) && host.departure_of(*id) == Some(Departure::Replaced));
         let Some(policy) = policy.filter(|_| absent.keys().any(|node| !layout.is_active(*node))) else { return };
         // This node may have been down during a replacement, or while another one led.
         exchange_with_acceptors(host, layout).await;
