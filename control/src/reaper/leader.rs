@@ -11,7 +11,7 @@ use dynamo::{
     reap::{self, Audit, AuditPlan, Blocked, Clearances, Policy, RegionAsk, Request, Scope, Tally},
     ring::topology::LISTED_PEERS_MAX,
 };
-use futures_util::future::{join_all, join3};
+use futures_util::future::{join_all, join4};
 use reports::{
     names::list,
     reap::{AbsentNode, ReapRun},
@@ -21,7 +21,12 @@ use super::{
     requests::{self, candidates, custody_term},
     tasks,
 };
-use crate::{ClusterState, Event, Host, state::reaping::BarrierRequest, upgrade::exchange_settings};
+use crate::{
+    ClusterState, Event, Host,
+    lock_out::{self, LockOuts},
+    state::reaping::BarrierRequest,
+    upgrade::exchange_settings,
+};
 
 const LOG: &str = "server::reaper::leading";
 
@@ -49,6 +54,7 @@ struct Leader<'b> {
     silent: Option<(NodeId, Duration)>,
     /// The node that the last audit would allow to be locked out.
     may_lock_out: Option<NodeId>,
+    lock_outs: LockOuts,
     has_more: bool,
     /// When the next audit under pressure may start, and the pause before it.
     pressure_due: (Duration, Duration),
@@ -62,18 +68,25 @@ pub(super) async fn lead(host: &impl Host) {
             host.sleep(host.tuning().reaper_poll).await;
         }
     };
-    join3(following, start_audits(host, &blocked_by), forward_pressure(host)).await;
+    join4(following, start_audits(host, &blocked_by), forward_pressure(host), lock_out::refresh(host)).await;
 }
 
 async fn start_audits(host: &impl Host, blocked_by: &RefCell<Vec<String>>) {
-    let mut leader =
-        Leader { blocked_by, silent: None, may_lock_out: None, has_more: false, pressure_due: Default::default() };
+    let mut leader = Leader {
+        blocked_by,
+        silent: None,
+        may_lock_out: None,
+        lock_outs: LockOuts::default(),
+        has_more: false,
+        pressure_due: Default::default(),
+    };
     let mut last_audit = host.uptime();
     loop {
         let known = host.members();
         let is_leader = known.me.is_some() && requests::leader(host) == known.me;
         if !is_leader {
             (leader.silent, leader.has_more) = (None, false);
+            leader.lock_outs = LockOuts::default();
             blocked_by.take();
             host.reaping().progress().error = None;
             host.reaping().progress().absent.clear();
@@ -261,6 +274,7 @@ impl Leader<'_> {
         grace_ms: u64,
         is_dry_run: bool,
     ) -> Result<Tally, Blocked> {
+        let scheduled = host.reaping().progress().policy.filter(|it| scope == Scope::All && grace_ms == it.after_ms);
         let plan = AuditPlan { scope, grace_ms, is_dry_run, salt: host.random(), settle_ms: host.tuning().settle_ms };
         let (mut audit, layout) = prepare(host, plan.clone()).await;
         host.observe(Event::AuditStarted(&plan));
@@ -269,6 +283,7 @@ impl Leader<'_> {
         host.observe(Event::AuditEnded(&result));
         self.may_lock_out = audit.may_lock_out();
         self.silent = self.silent.filter(|(id, _)| Some(*id) == self.may_lock_out);
+        self.lock_outs.follow(host, &layout, &audit, scheduled).await;
         let absent = if result.is_ok() { absent_nodes(host, &layout, &audit) } else { Vec::new() };
         host.reaping().progress().absent = absent;
         let blocked_by = result.as_ref().err().map(|blocked| names(&layout, &blocked.nodes)).unwrap_or_default();
@@ -286,11 +301,11 @@ impl Leader<'_> {
 }
 
 fn absent_nodes(host: &impl Host, layout: &Layout, audit: &Audit) -> Vec<AbsentNode> {
-    let members = audit.absent().iter().filter_map(|(index, held)| Some((layout.member(*index)?, held)));
-    Vec::from_iter(members.map(|(member, held)| AbsentNode {
+    let members = audit.absent().keys().filter_map(|index| Some((layout.member(*index)?, audit.blocked_by(*index))));
+    Vec::from_iter(members.map(|(member, blocked)| AbsentNode {
         name: member.name.clone(),
         is_replaced: host.departure_of(member.id) == Some(Departure::Replaced),
-        blocked_partitions: held.as_ref().map_or(layout.partitions(), |held| held.len() as u32),
+        blocked_partitions: blocked.len() as u32,
         partitions: layout.partitions(),
     }))
 }

@@ -66,6 +66,7 @@ async fn execute(host: &impl Host, request: Request) -> Result<Reply, Failure> {
                 let departures = Arc::clone(&departures);
                 host.blocking(move |host| host.join_departures(&departures)).await?;
             }
+            crate::lock_out::check_participant(host)?;
             with_state(host, |state, _| reaping.participant_mut().open(epoch, region_term, departures, rules, state))
         }
         Request::Start { ticket, step } => with_state(host, |state, _| {

@@ -77,6 +77,7 @@ pub struct Audit {
     custody: Custody,
     custody_term: Option<u64>,
     clearances: Clearances,
+    opened: BTreeSet<NodeId>,
     /// The nodes that have missed no step.
     present: BTreeMap<NodeIndex, Seat>,
     failures: BTreeMap<NodeIndex, Failure>,
@@ -129,6 +130,7 @@ impl Audit {
             custody: Custody::of(settings),
             custody_term: custody_term(ring.newest(), settings, role),
             clearances,
+            opened: BTreeSet::new(),
             present: BTreeMap::new(),
             failures: BTreeMap::new(),
             absent: BTreeMap::new(),
@@ -159,9 +161,24 @@ impl Audit {
         self.notes.rescaled(self.ring.newest().partition_bits, bits.min(PARTITION_BITS_MAX))
     }
 
-    /// The nodes that the audit has continued without, and the partitions that each blocks.
+    /// The nodes that the audit has continued without, and the partitions that each may hold.
     pub fn absent(&self) -> &BTreeMap<NodeIndex, Held> {
         &self.absent
+    }
+
+    /// The partitions that an absent node may hold and is not locked out of.
+    pub fn blocked_by(&self, node: NodeIndex) -> Vec<u32> {
+        let (layout, id) = (self.ring.newest(), self.id(node));
+        let blocks = |at: &u32| !self.departures.locks_out(id, *at, layout.partition_bits);
+        match &self.absent[&node] {
+            Some(held) => held.iter().copied().filter(blocks).collect(),
+            None => (0..layout.partitions()).filter(blocks).collect(),
+        }
+    }
+
+    /// Whether a node has joined the audit, even if it has dropped out since.
+    pub fn has_opened(&self, node: NodeId) -> bool {
+        self.opened.contains(&node)
     }
 
     /// As [`Blocked::may_lock_out`], also for an audit that has completed.
@@ -241,6 +258,7 @@ impl Audit {
         match (self.phase, reply) {
             (Phase::Open, Reply::Opened { ticket, wall_ms, is_stable, mark }) => {
                 self.present.insert(node, Seat { ticket, partitions: Vec::new() });
+                self.opened.insert(self.id(node));
                 self.clocks_ms.push(wall_ms);
                 self.is_ring_stable &= is_stable;
                 self.number = self.number.max(mark.map(|mark| mark.saturating_add(1)));
@@ -286,12 +304,13 @@ impl Audit {
         if absent.values().any(Option::is_some) && !is_ignored {
             self.clearances.add_custody(&self.ring, self.custody, &mut absent);
         }
-        match absent.values().all(Option::is_some) {
-            true => self.blocked.extend(absent.values().flatten().flatten()),
-            false => self.blocked = (0..self.ring.newest().partitions()).collect(),
+        for (node, held) in absent {
+            self.absent.insert(node, held);
+            if self.blocked.len() < self.ring.newest().partitions() as usize {
+                self.blocked.extend(self.blocked_by(node));
+            }
         }
         self.notes.partitions.extend(&self.blocked);
-        self.absent.append(&mut absent);
     }
 
     fn end_phase(&mut self) -> Progress {

@@ -52,9 +52,10 @@ pub(super) struct Clearance {
 
 /// Identifies the rules that confine records to custodians. `None` if there are none, so that audits need every node.
 pub fn custody_term(layout: &Layout, settings: &Settings, role: RegionRole) -> Option<u64> {
-    let term = Custody::term(settings).filter(|_| !role.is_linked && Custody::of(settings).limits(layout))?;
+    let term = Custody::term(settings).filter(|_| Custody::of(settings).limits(layout))?;
     let mut writer = Writer(layout.cluster.to_be_bytes().to_vec());
-    writer.words(&[layout.generation, role.term, term]);
+    // A node that was cleared in a linked region has an import fence, which holds in later terms too.
+    writer.words(&[layout.generation, if role.is_linked { u64::MAX } else { role.term }, term]);
     Some(xxhash_rust::xxh3::xxh3_64(&writer.0))
 }
 

@@ -164,8 +164,16 @@ impl ReplicaRequests {
             match operation {
                 ReplicaRequest {
                     action: ReplicaAction::Merge { .. } | ReplicaAction::Vote(_) | ReplicaAction::Hint { .. },
+                    store_key,
                     ..
-                } if !may_write => {
+                } if !may_write
+                    || !control::lock_out::admits(
+                        &*self.node.membership,
+                        layout,
+                        (sender.id, sender.index),
+                        &store_key,
+                    ) =>
+                {
                     self.node.reaping.progress().totals.refused_writes += 1;
                     waiting.put(ticket, ReplicaReply::Failed(reap::refusal()));
                 }

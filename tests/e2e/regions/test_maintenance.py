@@ -30,6 +30,24 @@ def test_reaping_waits_for_every_node_of_every_region(world: Regions) -> None:
     assert "primary" in us.run("reap --yes", code=EXIT_REFUSED)
 
 
+def test_with_custodians_an_absent_node_of_a_region_blocks_only_its_partitions(world: Regions) -> None:
+    eu, us = world.linked(eu=1, us=7)
+    us.run("settings set ring.fallbacks 1 --force")
+    eu.run("settings set reap.after 2s --force")
+    # Writes at `each_quorum` succeed while audits raise the import fence, and those audits clear every node.
+    for _ in range(2):
+        for key in range(50):
+            eu.db.put(str(key), "v", ttl=1, level="each_quorum")
+        wait_for(lambda: eu.metric("store_records") == us.metric("store_records") == 0)
+    values = fill(eu, 200, level="each_quorum")
+    us.nodes[0].kill()
+    eu.db.delete_many(list(values))
+    wait_for(lambda: eu.metric("store_records"), lambda count: count < 170)
+    assert eu.metric("store_records") > 50
+    us.revive()
+    wait_for(lambda: eu.metric("store_records") == us.metric("store_records") == 0)
+
+
 def test_a_strong_key_is_reaped_after_a_rebuild_in_a_secondary(world: Regions) -> None:
     eu, us = world.linked(STRONG, eu=1, us=2)
     value, node = os.urandom(1_000), us.nodes[0]

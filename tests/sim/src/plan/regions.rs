@@ -10,6 +10,7 @@ const STREAM: u64 = 0x4e61;
 
 /// Keeps the rest of a plan independent of [`Fault::Rejoin`].
 const REJOIN_STREAM: u64 = 0x4e62;
+const FEATURES_STREAM: u64 = 0x4e63;
 
 /// Most rings of a run.
 pub const RINGS_MAX: usize = 4;
@@ -32,6 +33,8 @@ pub struct Regions {
     pub config: Config,
     /// The kinds that keys have in turn.
     pub kinds: &'static [KeyKind],
+    /// Whether plain keys are the items of [`Regions::GROUP`].
+    pub has_group: bool,
     /// Out of a thousand operations.
     pub each_quorum: u32,
     pub touches: u32,
@@ -50,6 +53,8 @@ pub enum Script {
     TouchWhileCutOff,
     MissTouch,
     CallDepartedGateway,
+    /// In this ring.
+    PauseGateway(usize),
     LoseReplacedAcceptor,
     AbsentAcceptor,
     AbandonSeal,
@@ -74,16 +79,20 @@ pub enum KeyKind {
     Strong,
     Counter,
     Set,
+    Map,
 }
 
 impl Regions {
+    pub const GROUP: &str = "cart";
+
     pub fn kind(&self, key: usize) -> KeyKind {
         self.kinds[key % self.kinds.len()]
     }
 
     pub fn address(&self, key: usize) -> Address {
         let bucket = if self.kind(key) == KeyKind::Strong { "strong" } else { "default" };
-        Address::new(bucket.into(), format!("key {key}").into())
+        let is_item = self.has_group && self.kind(key) == KeyKind::Plain;
+        Address::named(bucket, is_item.then_some(Self::GROUP.as_bytes()), format!("key {key}").into())
     }
 
     fn draw(random: &mut Random) -> Self {
@@ -116,6 +125,7 @@ impl Regions {
             // Shorter values are not stripped.
             value_bytes: 64,
             script: None,
+            has_group: false,
         }
     }
 }
@@ -146,6 +156,24 @@ impl Plan {
         }
     }
 
+    /// Adds maps, a group and the autopilot, each to a share of the plans with regions.
+    #[must_use]
+    pub fn with_region_features(mut self) -> Self {
+        use KeyKind::{Counter, Map, Plain, Set, Strong};
+        let (random, Some(regions)) = (&mut Random::new(self.seed ^ FEATURES_STREAM), &mut self.regions) else {
+            return self;
+        };
+        regions.has_group = random.chance(300);
+        if regions.kinds.contains(&Counter) && random.chance(500) {
+            regions.kinds = &[Map, Plain, Strong, Set, Plain, Counter];
+        }
+        if random.chance(200) {
+            self = self.with_autopilot();
+            self.faults.set(Fault::Wipe, 0);
+        }
+        self
+    }
+
     /// The plan of one ring. It has no clients, because those of the run use all regions.
     pub(crate) fn of_ring(&self, regions: &Regions, ring: usize) -> Self {
         let RingShape { founders, replicas, partition_bits, is_healthy, .. } = regions.rings[ring];
@@ -159,11 +187,12 @@ impl Plan {
         Self {
             repair: Repair { scrub_every_ms: if corrupts { SCRUB_MS } else { NEVER_MS }, ..self.repair },
             seed: self.seed.wrapping_mul(RINGS_MAX as u64) + ring as u64,
-            nodes: founders + if faults.change_ring() { 2 } else { 0 },
+            nodes: founders + if faults.change_ring() || self.autopilot.is_some() { 2 } else { 0 },
             founders,
             replicas,
             partition_bits,
             clients: 0,
+            has_application: false,
             faults,
             regions: Some(Regions { ring, ..regions.clone() }),
             ..self.clone()

@@ -7,7 +7,6 @@ use dynamo::{
     command::Command,
     coordinator::{CallId, ForwardFailed, HEARTBEAT_MS, Input, PeerCallResult},
     hint::HintOperation,
-    layout::MemberState,
     maintenance,
     operation::Reply,
     peer_health::{Breaker, Settings},
@@ -21,7 +20,6 @@ use super::{
     moving::Waiting,
     network::is_write,
     queue::{Body, Caller, Connection, Event, Party},
-    ring::identity,
     store::Origin,
 };
 
@@ -74,10 +72,16 @@ impl World {
         operation: ReplicaRequest,
     ) {
         // No node would accept the delivery of a hint that a node keeps after it has left the ring.
-        let newest = self.nodes[node].ring.newest();
-        let is_active = newest.members.iter().any(|one| one.id == identity(node) && one.state == MemberState::Active);
-        let refuses_hint = !is_active && matches!(operation.action, ReplicaAction::Hint { .. });
-        if refuses_hint || is_write(&operation.action) && !self.admits(node, from, connection) {
+        let (ring, (custody, clock)) = (&self.nodes[node].ring, self.control(node).custody.get());
+        let may_keep = |me| {
+            ring.newest().is_active(me)
+                && connection.custody_clock >= clock
+                && custody.check_hint(ring, me, &operation.store_key, connection.epoch).is_ok()
+        };
+        let refuses_hint =
+            matches!(operation.action, ReplicaAction::Hint { .. }) && !self.position(node, node).is_some_and(may_keep);
+        let is_locked_out = is_write(&operation.action) && self.locks_out(node, identity(from), &operation.store_key);
+        if refuses_hint || is_write(&operation.action) && !self.admits(node, from, connection) || is_locked_out {
             let origin = Origin::Peer { node: from, incarnation, call, doubled };
             return self.ended(node, origin, ReplicaReply::Failed(reap::refusal()));
         }

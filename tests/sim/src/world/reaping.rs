@@ -6,10 +6,12 @@ use std::{collections::BTreeMap, rc::Rc};
 use bytes::Bytes;
 use control::{ClusterState, reaper, ring::commit};
 use dynamo::{
+    custody::Custody,
     departures::{Departure, Departures},
     hint::{HintKey, HintOperation},
     hlc,
     ident::NodeId,
+    layout::NodeIndex,
     reap::{self, AuditPlan, Blocked, Notes, Request, Scope, Step, Tally},
     record,
     staging::Change,
@@ -44,6 +46,8 @@ pub(super) struct Audits {
     current: Option<(u64, Departures)>,
     /// Since when each node has missed all of its audits, starting with a scheduled one.
     missed_since: BTreeMap<NodeId, Tick>,
+    /// The nodes that have missed the audit that is ending.
+    pub(super) absent: Vec<NodeIndex>,
 }
 
 impl World {
@@ -75,7 +79,17 @@ impl World {
     }
 
     pub fn request_audit_at(&mut self, asked: usize, scope: Scope, is_dry_run: bool) {
-        let Some(leader) = self.leader_at(asked) else { return };
+        if self.plan.custody == Custody::OFF {
+            self.leader_at(asked).into_iter().for_each(|leader| self.queue_audit(leader, scope.clone(), is_dry_run));
+        } else {
+            self.spawn(asked, async move |host| {
+                let leader = reaper::leader(&host).and_then(|index| host.world().number_at(asked, index));
+                leader.map(|leader| host.world().queue_audit(leader, scope, is_dry_run))
+            });
+        }
+    }
+
+    fn queue_audit(&mut self, leader: usize, scope: Scope, is_dry_run: bool) {
         self.spawn(leader, async move |host| {
             // A long queue of requests would starve scheduled audits.
             if !host.world().running(leader).audits.is_requested {
@@ -139,19 +153,24 @@ impl World {
     }
 
     pub(super) fn audit_ended(&mut self, node: usize, result: &Result<Tally, Blocked>) {
-        self.trace.line(self.now_us, || format!("n{node}'s audit ends: {result:?}"));
+        let absent = std::mem::take(&mut self.running(node).audits.absent);
+        self.trace.line(self.now_us, || format!("n{node}'s audit ends without {absent:?}: {result:?}"));
         let (tally, seen) = (result.clone().unwrap_or_default(), &mut self.figures.sometimes);
         seen.audits += u64::from(result.is_ok());
         seen.audits_blocked += u64::from(result.is_err());
         seen.audits_at_limit += u64::from(tally.has_more);
         seen.kept_for_notes += tally.noted;
+        if !absent.is_empty() {
+            seen.audits_with_absent += u64::from(result.is_ok());
+            seen.reaped_with_absent += tally.removed;
+        }
         let (now, layout) = (self.nodes[node].tick(self.now_us), self.control(node).layout());
         let audits = &mut self.running(node).audits;
         audits.has_listed_live = tally.has_pins;
         if audits.current.take().is_none_or(|(grace_ms, _)| grace_ms == 0) {
             return;
         }
-        let missing = result.as_ref().err().into_iter().flat_map(|blocked| &blocked.nodes);
+        let missing = result.as_ref().err().into_iter().flat_map(|blocked| &blocked.nodes).chain(&absent);
         for member in missing.filter_map(|index| layout.member(*index)) {
             audits.missed_since.entry(member.id).or_insert(now);
         }
@@ -209,6 +228,10 @@ impl World {
         self.figures.sometimes.refused_senders += u64::from(!is_member);
         self.figures.sometimes.refused_writes += u64::from(is_member && !is_recent);
         is_member && is_recent
+    }
+
+    pub(super) fn locks_out(&self, node: usize, sender: NodeId, store_key: &dynamo::ident::StoreKey) -> bool {
+        !control::lock_out::admits(self.control(node), self.nodes[node].ring.newest(), (sender, None), store_key)
     }
 
     /// Whether the other nodes accept what a node has.

@@ -25,8 +25,10 @@ use crate::{
     trace::Trace,
 };
 
+mod absence;
 mod checks;
 mod clients;
+mod failover;
 mod generations;
 mod hooks;
 mod host;
@@ -96,6 +98,7 @@ pub fn run(plan: &Plan, regions: &Regions, is_shown: bool) -> Run {
             Some(Script::TouchWhileCutOff) => globe.touch_while_cut_off().await,
             Some(Script::MissTouch) => globe.miss_touch().await,
             Some(Script::CallDepartedGateway) => globe.call_departed_gateway().await,
+            Some(Script::PauseGateway(ring)) => globe.pause_gateway(ring).await,
             Some(Script::OnlyAcceptorLeaves) => globe.remove_only_acceptor().await,
             Some(Script::LoseReplacedAcceptor) => globe.lose_replaced_acceptor().await,
             Some(Script::AbsentAcceptor) => globe.hand_over_to_absent_acceptor().await,
@@ -165,10 +168,7 @@ impl Globe {
             Notice::Work(work) => self.pass_work(place, work),
             Notice::NewerTerm(peer) => drop(self.run_on(place, async move |it| it.learn_from(peer).await)),
             Notice::Ask(ask, reply) => drop(self.run_on(place, async move |it| reply.set(it.answer_audit(ask).await))),
-            Notice::Drain(drained) => drop(self.run_on(place, async move |it| {
-                it.drain().await;
-                drained.set(());
-            })),
+            Notice::Drain(drained) => drop(self.run_on(place, async move |it| drained.set(it.drain().await))),
             Notice::Sync(keys) => {
                 drop(self.run_on(place, async |it| keys.into_iter().for_each(|key| it.stream(key, None))))
             }

@@ -1,6 +1,7 @@
 //! The simulator as tests: seeds, scripted maintenance, and its store against the real one.
 
 mod exemptions;
+mod lock_out;
 mod maintenance;
 mod membership;
 mod refinement;

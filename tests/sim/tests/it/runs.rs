@@ -122,6 +122,20 @@ fn the_autopilot_commits_nothing_without_a_fault_or_request() {
     }
 }
 
+#[test]
+#[ignore = "long"]
+fn no_seed_with_a_hundred_nodes_breaks_an_invariant() {
+    let mut reaped_with_absent = 0;
+    for mode in ["--extended", "--ring", "--strong --ring", "--autopilot"] {
+        let options = Options::parse(format!("--nodes 100 {mode}").split(' ').map(String::from)).expect("they exist");
+        let campaign = campaign::run(0..scaled(6).max(2), &options);
+        let broken: Vec<String> = campaign.failures.iter().map(|(seed, run)| report::run(*seed, run)).collect();
+        assert!(broken.is_empty(), "with --nodes 100 {mode}:\n{}", broken.join("\n"));
+        reaped_with_absent += campaign.sometimes().reaped_with_absent;
+    }
+    assert!(reaped_with_absent > 0);
+}
+
 /// The number of seeds with several regions. `QUORATE_REGION_SEEDS` sets another one.
 const REGION_SEEDS: u64 = 32;
 
@@ -354,6 +368,17 @@ fn scripted(seed: u64, script: Script, sizes: &[usize]) -> Plan {
     (regions.rings, regions.linked) = (sizes.iter().map(shape).collect(), sizes.len());
     (regions.script, regions.kinds, regions.latency_ms) = (Some(script), &[KeyKind::Plain], 2);
     plan
+}
+
+#[test]
+fn regions_reap_without_an_absent_gateway_and_refuse_what_it_held() {
+    for (ring, sizes) in [[5, 1], [1, 5]].iter().enumerate() {
+        let mut plan = scripted(0, Script::PauseGateway(ring), sizes);
+        (plan.custody.fallbacks, plan.reaping.after_ms) = (Some(1), Some(12_000));
+        let shape = &mut plan.regions.as_mut().expect("the plan has regions").rings[ring];
+        (shape.replicas, shape.partition_bits) = (2, 3);
+        sound(plan);
+    }
 }
 
 /// Owners refuse its removals, so tombstones would stay for as long as it runs.

@@ -161,7 +161,7 @@ impl Replica for NodeHost {
         })
         .await;
         if self.world().is_region() {
-            self.start(|world, drained| world.notify(self.node, Notice::Drain(drained))).await;
+            self.start(|world, drained| world.notify(self.node, Notice::Drain(drained))).await?;
         }
         self.world().drained(self.node);
         Ok(())

@@ -52,7 +52,7 @@ pub(in crate::world) enum Notice {
     Work(RegionWork),
     NewerTerm(NodeIndex),
     Ask(RegionAsk, Promise<Result<Reply, Failure>>),
-    Drain(Promise<()>),
+    Drain(Promise<Result<(), Failure>>),
     Sync(Vec<StoreKey>),
     /// The read or the delete of an eviction has begun.
     Evicting(KeyNumber, Action, Promise<Outcome>),

@@ -292,7 +292,10 @@ impl Host for SimHost {
     }
 
     async fn write(&self, Sender { id, epoch, mark }: Sender, operations: Vec<WriteOperation>) -> Vec<ReplicaReply> {
-        if !self.world().admits(self.place.node, number(id), &Connection { mark, epoch, ..Connection::default() }) {
+        let is_locked_out = operations.iter().any(|it| self.world().locks_out(self.place.node, id, &it.store_key()));
+        if is_locked_out
+            || !self.world().admits(self.place.node, number(id), &Connection { mark, epoch, ..Connection::default() })
+        {
             return vec![ReplicaReply::Failed(reap::refusal()); operations.len()];
         }
         let replies = Promise::all(operations.iter().map(|operation| self.submit(operation.clone()))).await;
