@@ -112,10 +112,15 @@ exemptions! {
         reason: "Otherwise every strong write would wait for other regions. The oracle forgets all earlier results.",
         manual: "Losing the primary region can roll back strong keys.";
 
-    WatchAwaitsLogs: Choice,
-        reason: "The missing writes may be in the log of a node that is down. Reporting a gap instead would force a \
-            resync that the node's return makes unnecessary.",
-        manual: "A watch waits while the nodes that are down or have lost their logs may be a majority of a key's owners.";
+    SessionMinority: Choice,
+        reason: "Telling a lost or moving copy from a reaped key would mean keeping something of every deleted key.",
+        manual: "A version that was on a minority of the owners can be";
+    SessionLaterWrite: Choice,
+        reason: "The reply to a write that leaves siblings has no context, so the session knows only its clock.",
+        manual: "If a session's write created siblings, its next read may show a later write instead.";
+    WatchAwaitsLogs: Inherent,
+        reason: "An acknowledged write may be on those nodes alone, so no resync could find it either.",
+        manual: "A watch waits while the nodes that are down may be a majority of a key's owners.";
     WatchUnchosenVersion: Choice,
         reason: "Otherwise a watch would stop while an owner is unreachable.",
         manual: "In a strong bucket, a watch may deliver a version that never took effect.";

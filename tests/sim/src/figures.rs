@@ -150,6 +150,12 @@ sometimes! {
     audits,
     /// Audits that ended early.
     audits_blocked,
+    /// Audits that completed while a node was absent.
+    audits_with_absent,
+    /// Records that those audits removed.
+    reaped_with_absent,
+    /// Members that a large ring left out of a broadcast because they were down.
+    skipped_members,
     /// Audits in which a sweep stopped at its limit.
     audits_at_limit,
     /// Dead records that an audit kept because of a hint or a former owner.
@@ -208,6 +214,14 @@ sometimes! {
     pages,
     /// Of those, the empty ones that were not the last.
     pages_empty,
+    /// Reads of a session that were judged.
+    session_reads,
+    /// Those that failed instead of showing too little.
+    sessions_behind,
+    /// Scans that completed.
+    scans,
+    /// Buckets that were emptied.
+    buckets_emptied,
     /// Proposals of the autopilot that change addresses.
     autopilot_addresses,
     /// Those that replace nodes.
@@ -278,6 +292,10 @@ sometimes! {
     region_stripped,
     /// Entries that were evicted in a region.
     region_evicted,
+    /// Operations that a client took with it to another region.
+    region_failovers,
+    /// Lists of a group in a region.
+    region_lists,
     /// Retries of clients.
     retries,
 }

@@ -78,6 +78,10 @@ pub enum Invariant {
     /// When writes stop, the mirror that a watch or a feed has built equals the store. Neither is stuck, and each gap or
     /// reset has a documented cause.
     I34,
+    /// A read in a session reflects everything that the session has written or read.
+    I35,
+    /// Emptying a bucket deletes every value that a quorum had acknowledged before.
+    I36,
     /// The code under test never panics.
     Panic,
 }
@@ -119,6 +123,8 @@ impl Invariant {
             Self::I32 => "an eviction deletes only the sampled entry of a cache",
             Self::I33 => "a feed is in order, and complete when it has caught up",
             Self::I34 => "a consumer's mirror converges, without needless gaps",
+            Self::I35 => "a session reads its own writes, and never goes back",
+            Self::I36 => "emptying a bucket leaves no earlier value",
             Self::Panic => "the code under test never panics",
         }
     }

@@ -59,10 +59,11 @@ fn many(campaign: &Campaign, options: &Options) -> bool {
         Format::Text => println!("{}", report::table(campaign)),
         Format::Json => println!("{}", report::json(campaign)),
     }
-    for (seed, run) in campaign.failures.iter().take(3) {
+    // Shrinking takes dozens of runs, and the JSON already lists every violation.
+    for (seed, run) in campaign.failures.iter().take(if options.format == Format::Text { 3 } else { 0 }) {
         println!("{}", report::run(*seed, run));
         let smaller = runs::shrink(options.plan(*seed), run);
-        println!("replay with: {}\n", report::command(&smaller));
+        println!("replay with: {}\n", report::command(&smaller, options));
     }
     let idle = campaign.branches_missed();
     if !idle.is_empty() {

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::plan::{Fault, Plan};
+use crate::plan::{FOUNDERS_MAX, Fault, Plan};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Task {
@@ -41,6 +41,8 @@ pub struct Options {
     pub operations: Option<u32>,
     /// The number of clients, if not that of the seed.
     pub clients: Option<usize>,
+    /// The size of the first ring, if not that of the seed.
+    pub nodes: Option<usize>,
 }
 
 /// The default number of seeds, which every change has to pass.
@@ -60,6 +62,7 @@ quorate-sim                    2,000 seeds and a table of their figures
   --extended                   also counters, sets, maps, touches and groups; also with --ring and --strong
   --autopilot                  the autopilot changes the ring, in some seeds beside operators; implies --ring
   --regions                    two to four regions, which are added, removed, promoted and lost
+  --nodes N                    a single ring that starts with 3 to 120 nodes
   --without FAULT[,FAULT]      switch faults off    --operations N   --clients N   make a run smaller";
 
     pub fn parse(arguments: impl Iterator<Item = String>) -> Result<Self, String> {
@@ -79,6 +82,7 @@ quorate-sim                    2,000 seeds and a table of their figures
             has_regions: false,
             operations: None,
             clients: None,
+            nodes: None,
         };
         while let Some(argument) = arguments.next() {
             if argument == "--bugs" {
@@ -125,6 +129,9 @@ quorate-sim                    2,000 seeds and a table of their figures
             "--jobs" => self.jobs = value.parse::<usize>().map_err(|_| wrong())?.max(1),
             "--operations" => self.operations = Some(value.parse().map_err(|_| wrong())?),
             "--clients" => self.clients = Some(value.parse::<usize>().map_err(|_| wrong())?.max(1)),
+            "--nodes" => {
+                self.nodes = Some(value.parse().ok().filter(|it| (3..=FOUNDERS_MAX).contains(it)).ok_or_else(wrong)?)
+            }
             "--output" => {
                 self.format = match value {
                     "text" => Format::Text,
@@ -143,13 +150,17 @@ quorate-sim                    2,000 seeds and a table of their figures
     }
 
     pub fn plan(&self, seed: u64) -> Plan {
-        let plan = self.plan_without_feed(seed);
-        if seed.is_multiple_of(2) { plan.with_feed() } else { plan }
+        let plan = self.plan_of_mode(seed).with_application();
+        let plan = match self.nodes {
+            Some(nodes) if !self.has_regions => plan.with_founders(nodes),
+            _ => plan.with_low_thresholds(),
+        };
+        self.limited(if seed.is_multiple_of(2) { plan.with_feed() } else { plan })
     }
 
-    fn plan_without_feed(&self, seed: u64) -> Plan {
+    fn plan_of_mode(&self, seed: u64) -> Plan {
         if self.has_regions {
-            return self.limited(Plan::with_regions(seed).with_retries().with_caches());
+            return Plan::with_regions(seed).with_retries().with_caches().with_region_features();
         }
         let plan = match (self.is_strong, self.is_ring || self.has_autopilot) {
             (true, changes_ring) => Plan::strong(seed, changes_ring),
@@ -157,7 +168,8 @@ quorate-sim                    2,000 seeds and a table of their figures
             (false, false) => Plan::new(seed),
         };
         let plan = if self.has_autopilot { plan.with_autopilot() } else { plan };
-        self.limited(if self.is_extended { plan.extend() } else { plan }.with_retries().with_caches())
+        let plan = if self.is_extended { plan.extend() } else { plan };
+        plan.with_retries().with_caches()
     }
 
     pub fn limited(&self, mut plan: Plan) -> Plan {

@@ -48,6 +48,7 @@ mod records;
 pub mod regions;
 pub mod registers;
 mod rings;
+pub mod sessions;
 mod states;
 mod updates;
 mod writes;
@@ -115,9 +116,9 @@ struct Minting {
     clock: u64,
     expires: u64,
     /// Nodes, as bits, that had it in a committed record.
-    durable: u32,
+    durable: u128,
     /// Nodes that had it in a committed hint.
-    hinted: u32,
+    hinted: u128,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -126,7 +127,7 @@ struct Acknowledgement {
     at_us: u64,
     demand: Demand,
     /// Owners that had it on disk and have not lost it since.
-    owners: u32,
+    owners: u128,
     /// Reads may miss it, except those that reach one of these owners.
     is_forsaken: bool,
 }
@@ -164,6 +165,8 @@ struct KeyTruth {
     abandoned: Dots,
     /// Too few owners were left at some time.
     was_bereft: bool,
+    /// A fault has destroyed one of its copies.
+    has_lost_copy: bool,
     writes: Vec<OpNumber>,
     history: History,
     expiries: Expiries,
@@ -225,6 +228,7 @@ impl Oracle {
             reaped_fence: 0,
             abandoned: Dots::default(),
             was_bereft: false,
+            has_lost_copy: false,
             writes: Vec::new(),
             history: History::new(plan, rule == ConflictRule::LastWriterWins),
             expiries: Expiries::default(),

@@ -4,6 +4,7 @@
 
 use dynamo::{
     autopilot::Policy,
+    custody::Custody,
     version::{SIBLINGS_MAX, guard::Memory},
 };
 
@@ -16,6 +17,7 @@ mod feeds;
 mod reaping;
 mod regions;
 mod retries;
+mod scale;
 mod strong;
 
 pub use extended::Extended;
@@ -24,6 +26,7 @@ pub use feeds::FeedPlan;
 pub use reaping::Reaping;
 pub use regions::{KeyKind, RINGS_MAX, Regions, RingShape, Script};
 pub use retries::Workload;
+pub use scale::FOUNDERS_MAX;
 pub use strong::Strong;
 
 #[derive(Clone, Copy, Debug)]
@@ -123,6 +126,11 @@ pub struct Plan {
     pub feed: Option<FeedPlan>,
     /// `None` for a single ring.
     pub regions: Option<Regions>,
+    /// A ring of so many nodes counts as large, whatever the product's threshold.
+    pub large_from: usize,
+    pub custody: Custody,
+    /// Whether an application uses a session, and scans and empties buckets or fails over between regions.
+    pub has_application: bool,
 }
 
 /// Client operations of one run: enough for dozens of overwrites of each key, few enough that a failing run can be read.
@@ -180,6 +188,13 @@ impl Plan {
         }
     }
 
+    /// Adds an application to a third of the seeds. Its reads repair keys, and could hide other faults.
+    #[must_use]
+    pub fn with_application(self) -> Self {
+        let is_possible = !self.is_strong && self.workload == Workload::Mixed;
+        Self { has_application: is_possible && self.seed.is_multiple_of(3), ..self }
+    }
+
     /// Whether operators or the autopilot may change the ring.
     pub fn changes_ring(&self) -> bool {
         self.faults.change_ring() || self.autopilot.is_some() || self.regions.is_some()
@@ -231,6 +246,9 @@ impl Plan {
             autopilot: None,
             feed: None,
             regions: None,
+            large_from: usize::MAX,
+            custody: Custody::OFF,
+            has_application: false,
         };
         plan.draw_reaping();
         if plan.faults.change_ring() {

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use crate::{
     campaign::Campaign,
     exemption::{self, Counts},
+    options::Options,
     plan::{Fault, Plan},
     runs::Run,
 };
@@ -112,21 +113,18 @@ fn exemptions_json(counts: &Counts) -> serde_json::Value {
     counts.iter().map(|(exemption, count)| (format!("{exemption:?}"), *count)).collect()
 }
 
-pub fn command(plan: &Plan) -> String {
-    let is_ring = plan.nodes > plan.founders;
-    let usual = match (plan.is_strong, is_ring) {
-        (true, _) => Plan::strong(plan.seed, is_ring),
-        (false, true) => Plan::changing(plan.seed),
-        (false, false) => Plan::new(plan.seed),
-    };
-    let ring = if is_ring { " --ring" } else { "" };
-    let (usual, ring) = if plan.autopilot.is_some() { (usual.with_autopilot(), " --autopilot") } else { (usual, ring) };
-    let (usual, extended) = if plan.extended.is_some() { (usual.extend(), " --extended") } else { (usual, "") };
-    let (usual, ring) =
-        if plan.regions.is_some() { (Plan::with_regions(plan.seed), " --regions") } else { (usual, ring) };
-    let usual = usual.with_retries();
-    let kind = if plan.is_strong { " --strong" } else { "" };
-    let mut command = format!("quorate-sim --seed {}{kind}{ring}{extended} --trace", plan.seed);
+pub fn command(plan: &Plan, options: &Options) -> String {
+    let usual = Options { without: Vec::new(), operations: None, clients: None, ..options.clone() }.plan(plan.seed);
+    let modes = [
+        (options.is_strong, " --strong"),
+        (options.is_ring, " --ring"),
+        (options.is_extended, " --extended"),
+        (options.has_autopilot, " --autopilot"),
+        (options.has_regions, " --regions"),
+    ];
+    let mut command = format!("quorate-sim --seed {} --trace", plan.seed);
+    command.extend(modes.into_iter().filter_map(|(is_on, flag)| is_on.then_some(flag)));
+    command.extend(options.nodes.map(|nodes| format!(" --nodes {nodes}")));
     let without: Vec<String> =
         usual.faults.on().filter(|fault| plan.faults.rate(*fault) == 0).map(Fault::name).collect();
     if !without.is_empty() {

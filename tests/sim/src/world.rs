@@ -25,6 +25,7 @@ use crate::{
     trace::Trace,
 };
 
+mod application;
 mod autopilot;
 mod background;
 mod clients;
@@ -185,6 +186,7 @@ impl World {
         world.check_short_ids();
         (0..world.plan.nodes).for_each(|node| world.note_rows(node));
         world.set_reap_after(world.plan.reaping.after_ms);
+        (0..world.plan.nodes).for_each(|node| world.edit_settings(node, |it| world.plan.custody.found(it)));
         world.start_autopilot();
         (0..world.plan.nodes).for_each(|node| world.start(node));
         for client in 0..world.plan.clients {
@@ -199,6 +201,7 @@ impl World {
             world.schedule_strike(fault);
         }
         world.queue.push(1_000_000, Event::RequestAudit);
+        world.start_application();
         world
     }
 

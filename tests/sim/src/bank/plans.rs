@@ -24,6 +24,9 @@ const UPGRADES: &str = "upgrades have a simulation of their own, beside their ru
 /// Random schedules hardly ever reach it.
 const GUARD_MISSED: &str = "a late attempt must find a coordinator that got the guard in no other way";
 
+/// Random schedules hardly ever reach it.
+const ABSENT_IN_BETWEEN: &str = "a node must become absent just as its custody changes, or with a write in flight";
+
 /// A property test of the table finds it.
 const USERS: &str = "the simulator has no user tables";
 
@@ -67,6 +70,14 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::DeleteDropsFence, GUARD_MISSED),
     (Bug::ContextSkipsGuard, GUARD_MISSED),
     (Bug::OldSyncCounts, "a sync must outlast an absence that no client noticed"),
+    (Bug::OutsiderRepairs, ABSENT_IN_BETWEEN),
+    (Bug::ServesNewerEpoch, ABSENT_IN_BETWEEN),
+    (Bug::ClearedWithStrays, ABSENT_IN_BETWEEN),
+    (Bug::ClearedWithoutNumber, ABSENT_IN_BETWEEN),
+    (Bug::LeaderBehindClearance, ABSENT_IN_BETWEEN),
+    (Bug::LeaderBehindAcceptors, ABSENT_IN_BETWEEN),
+    (Bug::MarkNotStored, ABSENT_IN_BETWEEN),
+    (Bug::FenceLowered, ABSENT_IN_BETWEEN),
     (Bug::MergedRemovalsOpen, USERS),
     (Bug::MergeRevivesOperator, USERS),
     (Bug::EditOutlivesUser, USERS),

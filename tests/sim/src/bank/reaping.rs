@@ -57,6 +57,17 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             (plan.reaping.hides_removals, plan.repair.hints_every_ms) = (true, 20_000);
             &[(Fault::ForceRemove, 8_000), (Fault::Delay, 150)]
         }
+        // A fallback keeps its hints for long, and is absent meanwhile.
+        Bug::AbsentFallbackIgnored
+        | Bug::DropoutCountsAsPresent
+        | Bug::FormerCustodianIgnored
+        | Bug::OutsiderKeepsHint => {
+            (plan.nodes, plan.founders, plan.partition_bits, plan.keys) = (7, 7, 3, 20);
+            (plan.custody.fallbacks, plan.repair.hints_every_ms, plan.think_ms) = (Some(1), 20_000, 400);
+            (plan.reaping.settle_ms, plan.reaping.restarts) = (500, 30);
+            plan.faults.set(Fault::Reweight, if bug == Bug::FormerCustodianIgnored { 5_000 } else { 0 });
+            &[(Fault::Absence, 12_000), (Fault::Crash, 8_000), (Fault::Delay, 150)]
+        }
         Bug::ReapWithoutGrace => {
             (plan.reaping.after_ms, plan.reaping.operator_every_ms) = (Some(6_000), None);
             // Limits would stop the late attempts.

@@ -154,7 +154,7 @@ impl Oracle {
         if (demand.is_strict() && receipt.stand_ins > 0) || (is_certain && !is_told) {
             self.broken(Invariant::I8, || format!("{text}: {fallbacks:?} are fallbacks in {receipt:?}"));
         }
-        let mut on_disk = 0_u32;
+        let mut on_disk = 0_u128;
         for &node in answered {
             let is_owner = !fallbacks.contains(&node);
             if !self.has_on_disk(op, node, is_owner) {
@@ -177,7 +177,7 @@ impl Oracle {
 
     /// Whether a node has had a write on its disk; as a hint only if it is not an owner.
     fn has_on_disk(&self, op: OpNumber, node: usize, is_owner: bool) -> bool {
-        let (truth, bit) = (&self.keys[self.ops[op].key], 1_u32 << node);
+        let (truth, bit) = (&self.keys[self.ops[op].key], 1_u128 << node);
         let mut minted = self.ops[op].dots.iter().map(|number| &truth.minted[number]);
         minted.any(|minting| minting.durable & bit != 0 || (!is_owner && minting.hinted & bit != 0))
     }
@@ -270,7 +270,7 @@ impl Oracle {
         demand: Demand,
         known: &Dots,
     ) {
-        let mask = answered.iter().fold(0_u32, |mask, node| mask | 1 << node);
+        let mask = answered.iter().fold(0_u128, |mask, node| mask | 1 << node);
         let mut bound = 0;
         let mut missed = None;
         for acknowledged in &self.keys[key].acknowledgements {

@@ -19,6 +19,7 @@ use super::{
     KeyNumber,
     history::History,
     numbers::{Numbers, parse},
+    sessions::Facts,
 };
 use crate::{
     exemption::Exemption,
@@ -345,6 +346,12 @@ impl RegionOracle {
         }
     }
 
+    pub fn session_facts(&self, key: KeyNumber, is_disturbed: bool) -> Facts {
+        let kept = self.keys[key].minted.iter().filter(|minted| !minted.is_forgotten);
+        let loss = self.rings.iter().any(|ring| ring.is_doomed).then_some(Exemption::LostRegion);
+        Facts { versions: kept.map(|it| (it.version.dot, it.version.clock)).collect(), is_disturbed, loss }
+    }
+
     pub fn clock_jumped(&mut self, offset_ms: i64) {
         self.skew_ms = self.skew_ms.max(offset_ms.try_into().unwrap_or(0));
     }
@@ -420,10 +427,12 @@ impl RegionOracle {
         let kind = match history.kind {
             KeyKind::Counter => Kind::Counter,
             KeyKind::Set => Kind::Set,
+            KeyKind::Map => Kind::Map,
             KeyKind::Plain | KeyKind::Strong => return,
         };
         let bits = match crdt::read(object.live().map(|version| State::decode(version.content.bytes()?)), kind) {
             Ok(Value::Counter(sum)) => sum,
+            Ok(Value::Map(fields)) => fields.iter().filter_map(|(_, value)| parse(value)).sum(),
             Ok(Value::Set(members)) => members.iter().filter_map(|value| parse(value)).map(|bit| 1 << bit).sum(),
             other => return self.broken(Invariant::I15, format!("key {key} holds {other:?}")),
         };

@@ -244,6 +244,7 @@ impl Oracle {
 
     /// A node's record was destroyed in a way that the node notices.
     pub fn destroyed(&mut self, node: usize, key: KeyNumber) {
+        self.keys[key].has_lost_copy = true;
         self.unfence(node, key);
         self.keys[key].held[node] = Rc::default();
         self.keys[key].acknowledgements.iter_mut().for_each(|known| known.owners &= !(1 << node));

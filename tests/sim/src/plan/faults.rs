@@ -111,10 +111,14 @@ pub enum Fault {
     CrashAfterMint,
     /// One node at a time restarts, or is paused or cut off for long enough to notice.
     Outage,
+    /// A node is down or cut off for several audits.
+    Absence,
+    /// An operator changes `ring.fallbacks`.
+    SetFallbacks,
 }
 
 impl Fault {
-    pub const ALL: [Self; 56] = [
+    pub const ALL: [Self; 58] = [
         Self::Crash,
         Self::Pause,
         Self::Cut,
@@ -171,6 +175,8 @@ impl Fault {
         Self::FreezeInWrite,
         Self::CrashAfterMint,
         Self::Outage,
+        Self::Absence,
+        Self::SetFallbacks,
     ];
 
     /// The faults of runs with several regions.
@@ -263,6 +269,7 @@ impl Fault {
             Self::Crash | Self::Pause | Self::Outage => (1_500, 12_000),
             Self::Cut | Self::OneWayCut => (700, 6_000),
             Self::Isolate => (2_000, 15_000),
+            Self::Absence | Self::SetFallbacks => (8_000, 25_000),
             Self::Clog => (1_000, 8_000),
             Self::Loss | Self::Duplicate | Self::Reorder | Self::Stall | Self::Delay => (2, 60),
             Self::Damage => (1, 15),
@@ -304,6 +311,7 @@ impl Faults {
         let is_drawn_elsewhere = |fault: &Fault| {
             matches!(fault, Fault::ForceRemove | Fault::Stall | Fault::Delay)
                 || matches!(fault, Fault::FreezeInWrite | Fault::CrashAfterMint | Fault::Outage)
+                || matches!(fault, Fault::Absence | Fault::SetFallbacks)
                 || Fault::AUTOPILOT.contains(fault)
                 || Fault::REGIONS.contains(fault)
         };

@@ -2,7 +2,7 @@
 //! for reports use those and take no time, so that the oracle knows exactly who could reach whom. Votes use the network.
 
 mod incidents;
-mod liveness;
+pub(super) mod liveness;
 
 use control::{ClusterState, ring::own_changes, upgrade::exchange_settings};
 use dynamo::{

@@ -16,7 +16,9 @@ use quorate::{
 use schema::convert::{NodeLimits, ReplyHeader};
 
 use super::{
-    WALL_MS, World, extended,
+    WALL_MS, World,
+    executor::Promise,
+    extended,
     listing::Listing,
     network::flipped,
     queue::{Body, Event, Party},
@@ -35,6 +37,14 @@ const OLD_CONTEXTS: usize = 4;
 /// How long a client waits for a connection that is not answered.
 const CONNECT_TIMEOUT_US: u64 = 1_000_000;
 
+pub(super) const NODE_LIMITS: NodeLimits = NodeLimits {
+    key_bytes_max: 1_024,
+    value_bytes_max: 1 << 20,
+    batch_operations_max: 1_024,
+    batch_bytes_max: 4 << 20,
+    calls_in_flight_max: 16,
+};
+
 pub(super) struct Client {
     pub(super) machine: Machine,
     id: u64,
@@ -50,6 +60,8 @@ pub(super) struct Client {
     /// The result of a read at the end of the run.
     pub(super) last: Option<Result<Reply, ()>>,
     pub(super) listing: Option<Listing>,
+    /// The application's operations, by token.
+    pub(super) awaited: BTreeMap<u64, Promise<Result<Reply, Error>>>,
 }
 
 #[derive(Clone, Debug)]
@@ -92,6 +104,7 @@ impl Client {
             again: None,
             last: None,
             listing: None,
+            awaited: BTreeMap::new(),
         }
     }
 
@@ -341,14 +354,7 @@ impl World {
         let (now, id) = (self.now(), identity(node));
         self.trace.line(self.now_us, || format!("c{client} dialled n{node}"));
         if is_up && self.network.is_whole(self.plan.nodes + client, node) {
-            let limits = NodeLimits {
-                key_bytes_max: 1_024,
-                value_bytes_max: 1 << 20,
-                batch_operations_max: 1_024,
-                batch_bytes_max: 4 << 20,
-                calls_in_flight_max: 16,
-            };
-            self.clients[client].machine.connected(now, id, &limits, self.nodes[node].wall_ms(self.now_us));
+            self.clients[client].machine.connected(now, id, &NODE_LIMITS, self.nodes[node].wall_ms(self.now_us));
         } else {
             self.clients[client].machine.unreachable(now, id);
         }
@@ -363,6 +369,7 @@ impl World {
                 self.clients[client].machine.answered(now, call, &header, replies);
             }
             Body::AnswerList { began_us, wall_ms, list } => self.hear_list(client, (node, wall_ms), began_us, list),
+            Body::Control { handler, .. } => handler.run(self, true),
             Body::Closed => self.clients[client].machine.disconnected(now, identity(node)),
             Body::Layout { layout, .. } => {
                 let is_newer = self.clients[client].machine.set_layout(now, layout);
@@ -385,13 +392,18 @@ impl World {
         self.trace.line(self.now_us, || format!("c{client}: {} ended: {}", outline(&pending.operation), told(&result)));
         self.figures.count_result(&result);
         self.remember_result(client, &pending, &result);
+        if let Some(promise) = self.clients[client].awaited.remove(&token) {
+            return promise.set(result);
+        }
         if self.hear_item(client, token, &result) {
             return;
         }
         self.clients[client].last = Some(result.map_err(drop));
-        // A listing runs beside the client's other operations.
-        let Client { pending, listing, .. } = &self.clients[client];
-        let is_done = pending.keys().all(|token| listing.as_ref().is_some_and(|listing| listing.reads(*token)));
+        // A listing and the application run beside the client's other operations.
+        let Client { pending, listing, awaited, .. } = &self.clients[client];
+        let is_done = pending
+            .keys()
+            .all(|token| awaited.contains_key(token) || listing.as_ref().is_some_and(|it| it.reads(*token)));
         if self.is_stormy && is_done && !self.plan.strong.overlaps {
             let at_us = self.now_us + self.random.around(self.plan.think_ms * 1_000);
             self.queue.push(at_us, Event::Turn(client));

@@ -49,6 +49,8 @@ impl World {
             Fault::Crash => self.crash(node),
             Fault::Pause => self.pause(node),
             Fault::Outage => self.outage(node),
+            Fault::SetFallbacks => self.set_fallbacks(node),
+            Fault::Absence => self.absence(node),
             Fault::Cut => self.cut_pair(node, true),
             Fault::OneWayCut => self.cut_pair(node, false),
             Fault::Isolate => self.isolate(node),
@@ -129,6 +131,17 @@ impl World {
                 // The server's pings would notice, but are not simulated.
                 (0..self.plan.nodes).filter(|peer| *peer != node).for_each(|peer| self.set_away(node, peer));
             }
+        }
+        true
+    }
+
+    fn absence(&mut self, node: usize) -> bool {
+        let away_us = 1_000 * self.random.between(3_000, 15_000);
+        if self.random.chance(500) {
+            self.cut_off(node, away_us);
+        } else {
+            self.stop(node);
+            self.queue.push(self.now_us + away_us, Event::Start(node));
         }
         true
     }

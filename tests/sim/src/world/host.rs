@@ -6,8 +6,12 @@ mod state;
 
 use std::{ops::Deref, pin::pin, rc::Rc, sync::Arc, time::Duration};
 
-use control::{Event as ControlEvent, Host, Tuning, reaper, ring::decommission};
-use dynamo::{ident::NodeId, layout::Layout, operation::Failure, staging::Change};
+use control::{
+    ClusterState, Event as ControlEvent, Host, Tuning, reaper,
+    ring::{custodians, decommission},
+    upgrade::exchange_settings,
+};
+use dynamo::{custody::Custody, ident::NodeId, layout::Layout, operation::Failure, staging::Change};
 use futures_util::future::{Either, select};
 
 pub(super) use self::{
@@ -23,6 +27,9 @@ use super::{
 
 /// The mean wait for a thread that may block.
 const BLOCKING_US: u64 = 300;
+
+/// The longest time between two exchanges of settings. It is long, so that nodes often act on old ones.
+const SETTINGS_GOSSIP_US: u64 = 10_000_000;
 
 #[derive(Clone)]
 pub(super) struct NodeHost {
@@ -44,6 +51,17 @@ impl World {
         }
         if self.is_region() {
             self.spawn(node, async |host| control::ring::handover::run(&host).await);
+        }
+        if self.plan.custody != Custody::OFF {
+            self.spawn(node, async |host| custodians::run(&host).await);
+            // The daemon's gossip, which spreads clearances.
+            self.spawn(node, async |host| {
+                loop {
+                    host.timer(host.random() % SETTINGS_GOSSIP_US).await;
+                    let peer = host.world().random.pick(&host.layout().members).clone();
+                    _ = exchange_settings(&host, &peer, None).await;
+                }
+            });
         }
         self.start_pilot(node);
     }
@@ -151,9 +169,10 @@ impl Host for NodeHost {
         }
     }
 
-    /// No simulated ring is large.
-    fn is_skipped(&self, _: NodeId) -> bool {
-        false
+    fn is_skipped(&self, node: NodeId) -> bool {
+        let is_skipped = self.members().is_large() && self.is_down(node);
+        self.world().figures.sometimes.skipped_members += u64::from(is_skipped);
+        is_skipped
     }
 
     fn request_layout(&self, epoch: u64) {
@@ -196,6 +215,7 @@ impl Host for NodeHost {
         match event {
             ControlEvent::AuditStarted(plan) => world.audit_started(node, plan),
             ControlEvent::AuditRequest(request) => world.audit_requested(node, request),
+            ControlEvent::AuditMissed(absent) => world.running(node).audits.absent = absent.to_vec(),
             ControlEvent::AuditEnded(result) => world.audit_ended(node, result),
             ControlEvent::LockedOut(id) => world.judge_lock_out(node, id),
             ControlEvent::AutopilotCommit(commit) => world.judge_autopilot(node, commit),

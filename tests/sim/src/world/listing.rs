@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use control::{ClusterState, listing::check_complete};
 use dynamo::{
     group::{Detail, Merge, Merged, OwnerList, Query, Selection, short_id},
     hlc,
@@ -114,21 +115,20 @@ impl World {
 
     /// An owner answers if it has the whole partition, and the client counts its quorum among the same owners.
     pub(super) fn serve_list(&mut self, node: usize, client: Party, (began_us, epoch): (u64, u64), query: Query) {
+        let (layout, wall_ms) = (self.nodes[node].ring.newest(), self.nodes[node].wall_ms(self.now_us));
+        if !layout.has_same_owners_at(layout.partition(&query.any_address().store_key.id()), epoch) {
+            self.serve_client_layout(node, client);
+        } else if let Some(list) = self.list_at(node, epoch, &query) {
+            self.send(node, client, 0, Body::AnswerList { began_us, wall_ms, list });
+        }
+    }
+
+    pub(super) fn list_at(&self, node: usize, epoch: u64, query: &Query) -> Option<OwnerList> {
         let (state, store_key) = (&self.nodes[node], query.any_address().store_key);
-        let layout = state.ring.newest();
+        let (layout, process) = (state.ring.newest(), state.process.as_ref()?);
         let partition = layout.partition(&store_key.id());
-        let me = self.position(node, node).filter(|me| layout.owners(partition).any(|owner| owner == *me));
-        let row =
-            state.disk.row_of(&store_key, layout.partition_bits).filter(|row| row.view.bits == layout.partition_bits);
-        let view = row.as_ref().map(|row| row.view);
-        if !layout.has_same_owners_at(partition, epoch) {
-            return self.serve_client_layout(node, client);
-        }
-        if !me.zip(row).is_some_and(|(me, row)| row.status().is_complete(me, &state.ring)) {
-            return;
-        }
-        // In a real node, the checks above use the ring that the coordinator has.
-        let Some(process) = state.process.as_ref().filter(|process| !process.is_follow_due) else { return };
+        check_complete(&process.control.members(), epoch, partition, |it| self.has_received(node, it)).ok()?;
+        let view = state.disk.row_of(&store_key, layout.partition_bits).map(|row| row.view);
         let (prefix, wall_ms) = (query.prefix(), state.wall_ms(self.now_us));
         let mut selection = Selection::new(query.clone(), hlc::clock_of(wall_ms));
         for (store_key, record) in state.disk.records.iter().filter(|(key, _)| key.id().prefix(GROUP_BITS) == prefix) {
@@ -141,7 +141,7 @@ impl World {
                 process.coordinator.describe_item(item, &address, record, view, query.detail, hlc::clock_of(wall_ms));
             }
         }
-        self.send(node, client, 0, Body::AnswerList { began_us, wall_ms, list });
+        layout.has_same_owners_at(partition, epoch).then_some(list)
     }
 
     pub(super) fn hear_list(&mut self, client: usize, (owner, wall_ms): (usize, u64), began_us: u64, list: OwnerList) {

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use dynamo::{
     coordinator::{ForwardFailed, PeerCallResult},
+    peer::MoveQuery,
     replica::{ReplicaAction, ReplicaReply},
 };
 
@@ -122,6 +123,7 @@ impl World {
             mark: sender.control.reaping.participant().mark(),
             epoch: self.nodes[from].ring.epoch(),
             region_term: self.role(from).term,
+            custody_clock: sender.control.custody.get().1,
             receiver: process(to).map_or(0, |receiver| receiver.incarnation),
         })
     }
@@ -166,7 +168,19 @@ impl World {
         let Some(process) = self.nodes.get(node).and_then(|node| node.process.as_ref()) else { return false };
         let incarnation = process.incarnation;
         let is_following = process.is_follow_due;
-        if !is_following && !self.lacks_layouts(node, &view) {
+        let (custody, layout) = (process.control.custody.get().0, self.nodes[node].ring.newest());
+        let needs_layout = |caller, key| custody.needs_layout(layout, caller, message.connection.epoch, &key);
+        let is_early = match &message.body {
+            Body::Ask { operation, .. } => {
+                let is_hint = matches!(operation.action, ReplicaAction::Hint { .. });
+                needs_layout(self.position(node, message.from).filter(|_| !is_hint), operation.store_key)
+            }
+            Body::AskMove { question, .. } => {
+                matches!(question.ask, MoveQuery::Range { .. }) && needs_layout(None, view.first_key())
+            }
+            _ => false,
+        };
+        if !is_following && !is_early && !self.lacks_layouts(node, &view) {
             return false;
         }
         if !is_following {

@@ -281,7 +281,7 @@ impl World {
         self.trace.line(self.now_us, || format!("n{node} dies"));
         self.tasks.cancel(|owner| owner == Some(node));
         self.notify(node, Notice::Stopped);
-        self.watches.stopped(node, process.committing.is_some() || process.keeping.is_some());
+        self.watches.stopped(node, process.committing.is_some() || process.keeping.is_some() || process.has_failed);
         if let Some(committing) = process.committing {
             self.figures.sometimes.crash_in_commit += 1;
             // The commit was under way: it may have reached the disk before the process died.

@@ -4,9 +4,10 @@ use std::{rc::Rc, sync::Arc};
 
 use control::{
     ClusterState,
-    ring::{buckets, commit, plan, rollout},
+    ring::{buckets, commit, custodians, plan, rollout},
 };
 use dynamo::{
+    custody::SETTING_FALLBACKS,
     layout::{BucketProperties, ConflictRule, Layout, Member, MemberState},
     operation::{ErrorCode, Failure},
     planner::plan_hash,
@@ -173,6 +174,18 @@ impl World {
             rollout::confirm(&host, decided.epoch, strong.as_deref()).await?;
             Ok(!decided.changes.is_empty())
         })
+    }
+
+    /// `quorate settings set ring.fallbacks`.
+    pub(super) fn set_fallbacks(&mut self, node: usize) -> bool {
+        let (value, is_member) = (*self.random.pick(&["off", "1", "1", "2"]), self.is_member(node));
+        if is_member {
+            self.spawn(node, async move |host| {
+                host.set_setting(SETTING_FALLBACKS, value.as_bytes())?;
+                custodians::enforce(&host).await
+            });
+        }
+        is_member
     }
 
     fn start_rival(&mut self, intent: Intent) {

@@ -64,7 +64,7 @@ pub(super) enum Event {
     RequestAudit,
     /// Every node runs a round of its autopilot.
     AutopilotRound,
-    /// A timer of a node's control plane expires.
+    /// A timer of a node's control plane, or of the application, expires.
     Timer { node: usize, expired: Promise<()> },
     /// A node's process ends.
     Stop(usize),
@@ -105,6 +105,8 @@ pub(super) struct Connection {
     pub(super) receiver: u64,
     /// The term of the sender's list of regions.
     pub(super) region_term: u64,
+    /// When the number of fallbacks last changed, as far as the sender knows.
+    pub(super) custody_clock: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -262,7 +264,7 @@ impl Event {
             | Self::Timer { node, .. }
             | Self::Gossip { node, .. }
             | Self::WantLayout { node, .. }
-            | Self::ServeAgain { node, .. } => Some(*node),
+            | Self::ServeAgain { node, .. } => Some(*node).filter(|node| *node < nodes),
             _ => None,
         }
     }

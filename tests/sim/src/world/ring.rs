@@ -69,7 +69,7 @@ impl World {
         self.trace.line(self.now_us, || format!("n{node} learns layout {}", layout.epoch));
         self.figures.sometimes.layouts_learned += 1;
         self.nodes[node].ring = Arc::new(ring);
-        self.control(node).adopt(&self.nodes[node].ring);
+        self.control(node).adopt(&self.nodes[node].ring, self.plan.large_from);
         self.follow(node);
     }
 

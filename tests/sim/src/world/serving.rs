@@ -76,6 +76,7 @@ impl World {
         let resumed = self.nodes[node].tick(self.nodes[node].resumed_us);
         let Some(process) = self.nodes[node].process.as_mut() else { return };
         process.coordinator.note_short_stall(resumed);
+        process.coordinator.set_custody(process.control.custody.get().0);
         let request = RequestId(process.next_request);
         process.next_request += 1;
         let judged = Request { operation: operation.operation.clone(), arrived_us: self.now_us, wall_ms };

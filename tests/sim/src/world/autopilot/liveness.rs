@@ -24,44 +24,57 @@ use crate::{
 };
 
 /// Longer than a process stays paused, so that all nodes hear the operators' last commands.
-const RESUME_MS: u64 = 6_000;
+pub(in crate::world) const RESUME_MS: u64 = 6_000;
 
 /// Longer than a proposal may take.
-const PROPOSAL_TIMEOUT_MS: u64 = 6_000;
+pub(in crate::world) const PROPOSAL_TIMEOUT_MS: u64 = 6_000;
 
 impl Simulation {
     /// Waits for the autopilot to finish, then turns it off, so that the remaining checks see a ring at rest.
     pub(in crate::world) fn finish_autopilot(&mut self) {
-        let Some(policy) = self.plan.autopilot else { return };
+        if self.plan.autopilot.is_none() {
+            return;
+        }
         self.run_for(RESUME_MS);
+        let began_us = self.resume_autopilot();
+        while !self.stop_autopilot_if_done(began_us) {
+            self.run_for(1_000);
+        }
+        self.run_for(PROPOSAL_TIMEOUT_MS);
+    }
+}
+
+impl World {
+    /// Withdraws whatever operators have put in its way, and returns the time.
+    pub(in crate::world) fn resume_autopilot(&mut self) -> u64 {
         if let Some(office) = self.last_office() {
             self.instruct(office, Instruction::Pause(false));
         }
         if self.plan.faults.change_ring() || self.plan.faults.rate(Fault::Stage) > 0 {
             self.piloting.clear_at_us = Some(self.now_us);
         }
-        let began_us = self.now_us;
-        while let Some(owed) = self.owed(&policy).filter(|_| self.oracle.violation().is_none()) {
-            // Only an operator can repair a ring that has lost a majority of some partition or of its acceptors.
-            if Exemption::LostMajority.excuses(!self.survives_without(self.plan.nodes)) || !self.can_be_changed() {
-                break;
-            }
-            if Exemption::StackedChanges.excuses(self.needs_force_removal()) {
-                break;
-            }
+        self.now_us
+    }
+
+    pub(in crate::world) fn stop_autopilot_if_done(&mut self, began_us: u64) -> bool {
+        // Only an operator can repair a ring that has lost a majority of some partition or of its acceptors.
+        if let Some(owed) = self.plan.autopilot.and_then(|policy| self.owed(&policy))
+            && self.violation().is_none()
+            && !Exemption::LostMajority.excuses(!self.survives_without(self.plan.nodes))
+            && self.can_be_changed()
+            && !Exemption::StackedChanges.excuses(self.needs_force_removal())
+        {
             if self.now_us > began_us + SETTLE_MS * 1_000 {
                 let waits = self.autopilot_waits();
                 self.oracle.broken(Invariant::I19, || format!("{owed}; nodes last waited for {waits:?}"));
             }
             self.accept_losses(began_us + REBUILD_MS * 1_000);
-            self.run_for(1_000);
+            return false;
         }
         self.piloting = Piloting::default();
-        self.run_for(PROPOSAL_TIMEOUT_MS);
+        true
     }
-}
 
-impl World {
     /// Why the nodes that lead are waiting.
     pub fn autopilot_waits(&self) -> Vec<String> {
         let processes = self.nodes.iter().filter_map(|node| node.process.as_ref());

@@ -36,7 +36,7 @@ pub(in crate::world) struct Handler(Rc<Cell<Option<OnArrival>>>);
 type OnArrival = Box<dyn FnOnce(&mut World, bool)>;
 
 impl Handler {
-    fn message(is_removal: bool, handle: impl FnOnce(&mut World, bool) + 'static) -> Body {
+    pub(in crate::world) fn message(is_removal: bool, handle: impl FnOnce(&mut World, bool) + 'static) -> Body {
         Body::Control { handler: Self(Rc::new(Cell::new(Some(Box::new(handle))))), is_removal }
     }
 

@@ -1,7 +1,7 @@
 //! The control plane's state in a simulated process, and its tables on the node's disk.
 
 use std::{
-    cell::{RefCell, RefMut},
+    cell::{Cell, RefCell, RefMut},
     collections::BTreeMap,
     fmt,
     rc::Rc,
@@ -15,6 +15,7 @@ use control::{
     tables::{TableKind, TableStore},
 };
 use dynamo::{
+    custody::Custody,
     departures::Departures,
     ident::NodeId,
     operation::Failure,
@@ -37,6 +38,8 @@ const VERSION: ClusterVersion = ClusterVersion::NEWEST;
 pub(in crate::world) struct Control {
     pub(in crate::world) node: usize,
     pub(in crate::world) reaping: ReapState,
+    /// What the settings say, and since which clock.
+    pub(in crate::world) custody: Cell<(Custody, u64)>,
     pub(super) ring_changed: Promise<()>,
     state: State,
     members: RefCell<Arc<Members>>,
@@ -54,10 +57,13 @@ impl Control {
         let tables = stored.tables.clone();
         Self {
             node,
-            reaping: ReapState::new(world.incarnations, stored.uptime(world.now_us)),
+            reaping: ReapState::new(world.incarnations, stored.uptime(world.now_us), &tables.settings()),
+            custody: Cell::new(custody_of(&tables.settings())),
             ring_changed: Promise::new(),
             state: State::new(me, &stored.ring, tables.settings(), Ok(tables.staged()), tables.departures()),
-            members: RefCell::new(Arc::new(Members::new(Arc::clone(&stored.ring), me))),
+            members: RefCell::new(Arc::new(
+                Members::new(Arc::clone(&stored.ring), me).large_from(world.plan.large_from),
+            )),
             tables,
             world: Rc::clone(&world.lent),
         }
@@ -67,9 +73,9 @@ impl Control {
         RefMut::map(self.world.borrow_mut(), |world| world.as_deref_mut().expect("a task is being polled"))
     }
 
-    pub(in crate::world) fn adopt(&self, ring: &Arc<Ring>) {
+    pub(in crate::world) fn adopt(&self, ring: &Arc<Ring>, large_from: usize) {
         self.follow_departures(&self.layout(), ring.newest());
-        self.members.replace(Arc::new(Members::new(Arc::clone(ring), self.id())));
+        self.members.replace(Arc::new(Members::new(Arc::clone(ring), self.id()).large_from(large_from)));
         self.ring_changed.set(());
     }
 }
@@ -170,6 +176,7 @@ impl ClusterState for Control {
         let mut settings = self.state.settings.begin();
         edit(&mut settings.draft);
         settings.commit(self).expect("tables are always saved");
+        self.custody.set(custody_of(&settings.draft));
         Ok(settings.draft)
     }
 }
@@ -178,4 +185,8 @@ impl fmt::Debug for Control {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.tables.fmt(formatter)
     }
+}
+
+fn custody_of(settings: &Settings) -> (Custody, u64) {
+    (Custody::of(settings), Custody::changed_at(settings))
 }

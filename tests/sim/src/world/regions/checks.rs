@@ -17,7 +17,10 @@ use crate::{
     invariant::Invariant,
     oracle::{KeyNumber, numbers::Intent, regions::ring_of},
     plan::KeyKind,
-    world::reaping,
+    world::{
+        autopilot::liveness::{PROPOSAL_TIMEOUT_MS, RESUME_MS},
+        reaping,
+    },
 };
 
 const PASS_CHECK_MS: u64 = 400;
@@ -92,6 +95,9 @@ impl Globe {
             quiet_us = quiet_us.max(world.network.stalled_until_us);
         }
         self.executor.sleep(quiet_us.saturating_sub(self.now_us())).await;
+        if self.plan.autopilot.is_some() {
+            self.finish_autopilots().await;
+        }
         self.eventually(async || {
             self.clear_staged();
             self.accept_losses();
@@ -125,6 +131,16 @@ impl Globe {
             }
             self.collect_violation(ring);
         }
+    }
+
+    async fn finish_autopilots(&self) {
+        self.sleep(RESUME_MS).await;
+        let mut busy: Vec<_> = (0..self.rings.len()).map(|ring| (ring, self.ring(ring).resume_autopilot())).collect();
+        while !busy.is_empty() {
+            self.sleep(1_000).await;
+            busy.retain(|(ring, began_us)| !self.ring(*ring).stop_autopilot_if_done(*began_us));
+        }
+        self.sleep(PROPOSAL_TIMEOUT_MS).await;
     }
 
     async fn await_level(&self, ring: usize) {

@@ -1,5 +1,5 @@
-//! Clients that send each attempt to any node of any region, so contexts and retries cross regions. They do not use the
-//! client engine, which the runs of a single ring cover.
+//! Clients that send each attempt to any node of any region, so contexts and retries cross regions. Only the
+//! [`FailoverClient`] uses the client engine.
 
 use std::rc::Rc;
 
@@ -10,14 +10,15 @@ use dynamo::{
         Kind,
         update::{Change, Update},
     },
+    group::{Detail, Merge, Query},
     hlc,
     ident::OpId,
     layout::Level,
-    operation::{Action, Basis, Consistency, Increment, Operation, Outcome},
+    operation::{Action, Basis, Consistency, Increment, Operation, Outcome, Reply},
     region_role::RegionRole,
 };
 
-use super::{Globe, Place, Promise, links::unavailable};
+use super::{Globe, Place, Promise, failover::FailoverClient, links::unavailable};
 use crate::{
     invariant::Invariant,
     oracle::{
@@ -25,7 +26,7 @@ use crate::{
         history::{Call, History},
         numbers::{EPOCH, Intent, encode},
     },
-    plan::{Fault, KeyKind},
+    plan::{Fault, KeyKind, Regions},
     world::{WALL_MS, serving::Asker},
 };
 
@@ -55,14 +56,18 @@ struct Client {
     contexts: Vec<Option<Bytes>>,
     /// Attempts that have timed out, and may still run.
     abandoned: Vec<Promise<Option<Outcome>>>,
+    failover: Option<FailoverClient>,
 }
 
 impl Globe {
     pub(super) async fn run_clients(self: &Rc<Self>) {
         (0..self.plan.keys).for_each(|key| *self.oracle().client_history(key) = History::new(&self.plan, false));
         let contexts = vec![None; self.plan.keys];
-        let client =
-            |globe, id| Client { globe, id, sequence: 0, stamp: 0, contexts: contexts.clone(), abandoned: Vec::new() };
+        let client = |globe, id| {
+            let failover =
+                (self.plan.has_application && id == self.plan.clients as u64).then(|| FailoverClient::new(self));
+            Client { globe, id, sequence: 0, stamp: 0, contexts: contexts.clone(), abandoned: Vec::new(), failover }
+        };
         Promise::all((1..=self.plan.clients as u64).map(|id| self.spawn(|globe| client(globe, id).run()))).await;
     }
 
@@ -93,18 +98,24 @@ impl Globe {
     }
 
     pub(super) async fn run_command(&self, place: Place, key: KeyNumber, command: Command) -> Outcome {
-        let (consistency, began_us, budget_ms) = (command.consistency, self.now_us(), self.plan.timeout_ms);
         if self.replicator(place).is_none() {
             return Outcome::Failed(unavailable("the connection was refused"));
         }
+        let died = Outcome::Failed(unavailable("the node has died").after_another());
+        self.reply_to(place, key, command).await.map_or(died, |reply| reply.outcome)
+    }
+
+    pub(super) async fn reply_to(&self, place: Place, key: KeyNumber, command: Command) -> Option<Reply> {
+        let (began_us, budget_ms) = (self.now_us(), self.plan.timeout_ms);
+        let is_remote = command.consistency.is_each_quorum() || command.reads_all_regions();
         let reply = self.run_on(place, async move |it| {
             let reply = Promise::new();
             it.host().world().request(place.node, Asker::Task(reply.clone()), command, 0, budget_ms);
             reply.await
         });
-        let Some(reply) = reply.await else { return Outcome::Failed(unavailable("the node has died").after_another()) };
+        let reply = reply.await?;
         let failure = if let Outcome::Failed(failure) = &reply.outcome { Some(failure) } else { None };
-        let is_local = self.regions.kind(key) != KeyKind::Strong && !consistency.is_each_quorum();
+        let is_local = self.regions.kind(key) != KeyKind::Strong && !is_remote;
         if is_local && self.regions.rings[place.ring].is_healthy {
             let closed = RegionRole { is_open: false, ..RegionRole::STANDALONE }.check_open().err();
             let has_failed = failure
@@ -120,7 +131,35 @@ impl Globe {
         figures.succeeded += u64::from(failure.is_none());
         figures.unclear += u64::from(failure.is_some_and(|failure| failure.maybe_applied));
         figures.acknowledged += u64::from(matches!(reply.outcome, Outcome::Stored { .. }));
-        reply.outcome
+        Some(reply)
+    }
+
+    pub(super) fn wall_ms(&self, place: Place) -> u64 {
+        self.ring(place.ring).nodes[place.node].wall_ms(self.now_us())
+    }
+
+    /// Merges the lists of a majority. An item that they agree on, or leave out, is judged as a read at `quorum`.
+    fn list_group(&self, ring: usize) {
+        let (bucket, group, (start, end)) = ("default".to_owned(), Regions::GROUP.into(), Default::default());
+        let query =
+            Query { bucket, group, start, end, reverse: false, limit: 100, by_score: false, detail: Detail::Values };
+        let items = || (0..self.plan.keys).filter(|key| self.regions.kind(*key) == KeyKind::Plain);
+        let (world, mut merge) = (self.ring(ring), Merge::new(&query));
+        let owners = items().next().map_or(&[][..], |key| world.oracle.owners(key));
+        let lists = owners.iter().filter_map(|owner| world.list_at(*owner, world.newest().epoch, &query));
+        if lists.map(|list| merge.add(list)).filter(|counts| *counts).nth(owners.len() / 2).is_none() {
+            return;
+        }
+        let merged = merge.finish();
+        self.seen().region_lists += 1;
+        for key in items() {
+            let item = merged.items.iter().find(|item| query.address_of(item) == self.regions.address(key));
+            match item.map(|item| item.result.as_ref().map(|reply| &reply.outcome)) {
+                Some(Some(Outcome::Found { siblings, .. })) => self.oracle().read(ring, key, self.now_us(), siblings),
+                Some(None) => {}
+                _ => self.oracle().read(ring, key, self.now_us(), &[]),
+            }
+        }
     }
 }
 
@@ -136,6 +175,10 @@ impl Client {
                 KeyKind::Strong => self.use_strong(key).await,
                 KeyKind::Counter => self.update(key, Kind::Counter).await,
                 KeyKind::Set => self.update(key, Kind::Set).await,
+                KeyKind::Map => self.update(key, Kind::Map).await,
+            }
+            if globe.regions.has_group && globe.chance(300) {
+                globe.list_group(self.any_ring(key));
             }
         }
         Promise::all(self.abandoned).await;
@@ -157,9 +200,15 @@ impl Client {
             put(value.into(), basis, op_id, if globe.chance(globe.plan.expiring) { ttl_ms } else { 0 })
         };
         let (ring, consistency, began_us) = (self.any_ring(key), self.any_level(), globe.now_us());
-        let (ring, has_failed_over, outcome) = match Attempt::applies_to(&action) {
-            true => self.write(ring, key, consistency, &action).await,
-            false => (ring, false, globe.attempt(ring, key, consistency, action.clone()).await),
+        let (ring, has_failed_over, outcome) = match &mut self.failover {
+            Some(client) => {
+                globe.oracle().client_history(key).begin(&action, began_us, false);
+                client
+                    .run(key, Operation { address: globe.regions.address(key), consistency, action: action.clone() })
+                    .await
+            }
+            None if Attempt::applies_to(&action) => self.write(ring, key, consistency, &action).await,
+            None => (ring, false, globe.attempt(ring, key, consistency, action.clone()).await),
         };
         let has_majority = consistency.level == Some(Level::Quorum);
         // After a failover, its version may be based on a read in another region.
@@ -199,7 +248,7 @@ impl Client {
         globe.oracle().client_history(key).begin(action, globe.now_us(), is_released);
         for _ in 0..ATTEMPTS_MAX {
             let place = globe.any_member(ring);
-            let wall_ms = globe.ring(ring).nodes[place.node].wall_ms(globe.now_us());
+            let wall_ms = globe.wall_ms(place);
             let attempt = if is_released { Attempt::default() } else { attempts.next(wall_ms, MARGIN_MS) };
             let operation = Operation { address: globe.regions.address(key), consistency, action: action.clone() };
             let sent = globe.spawn(async move |globe| {
@@ -241,16 +290,23 @@ impl Client {
     }
 
     /// Each update has a bit of its own: as its amount, or as the member that it adds.
-    async fn update(&self, key: KeyNumber, kind: Kind) {
+    async fn update(&mut self, key: KeyNumber, kind: Kind) {
         let Some(bit) = self.globe.oracle().begin_update(key) else { return };
         let change = match kind {
             Kind::Set => Change::Add(bit.to_string().into()),
-            Kind::Counter | Kind::Map => Change::Increment(Bytes::new(), 1 << bit),
+            Kind::Map => Change::Increment(format!("f{}", bit % 3).into(), 1 << bit),
+            Kind::Counter => Change::Increment(Bytes::new(), 1 << bit),
         };
         let (update, op_id) = (Update { kind, changes: vec![change] }, OpId { client: 1 + bit as u64, sequence: 1 });
         let action = |is_retry| Action::Update { changes: update.encode(), is_retry, op_id, seen_clock: 0, ttl_ms: 0 };
         let consistency = self.any_level();
-        let (ring, outcome) = self.with_retry(key, consistency, action).await;
+        let (ring, outcome) = if let Some(client) = &mut self.failover {
+            let operation = Operation { address: self.globe.regions.address(key), consistency, action: action(false) };
+            let (ring, _, outcome) = client.run(key, operation).await;
+            (ring, outcome)
+        } else {
+            self.with_retry(key, consistency, action).await
+        };
         self.globe.oracle().update_ended(ring, (key, bit), consistency, &outcome);
     }
 

@@ -179,7 +179,9 @@ impl Globe {
     /// A lost region may return with its data, once all other nodes know of its removal.
     fn revive(&self) {
         let (listed, term) = (self.oracle.borrow().listed(), self.oracle.borrow().term());
-        for ring in (0..self.rings.len()).filter(|ring| !listed.contains(ring) && self.ring(*ring).nodes[0].is_out) {
+        for ring in (0..self.rings.len())
+            .filter(|ring| !listed.contains(ring) && self.ring(*ring).nodes.iter().all(|it| it.is_out))
+        {
             let mut nodes = listed.iter().flat_map(|ring| self.members(*ring));
             if self.chance(100) && nodes.all(|place| self.ring(place.ring).role(place.node).term == term) {
                 let mut world = self.ring(ring);
