@@ -10,7 +10,8 @@ use std::{
 };
 
 use dynamo::{
-    layout::{BucketProperties, ConflictRule, Layout, Member, SLOT_EMPTY},
+    custody::Custody,
+    layout::{BucketProperties, ConflictRule, Layout, Member, NodeIndex, SLOT_EMPTY},
     operation::Address,
     planner::{self, Desired},
     token::TokenKey,
@@ -334,8 +335,10 @@ fn layout(plan: &Plan, random: &mut Random) -> Layout {
             slots.push(if nodes.is_empty() { SLOT_EMPTY } else { nodes.swap_remove(at) });
         }
     }
+    // An audit goes on without a node only if most acceptors take part.
+    let acceptors = if plan.custody == Custody::OFF { 0 } else { 3 };
     Layout {
-        electors: Vec::new(),
+        electors: (0..acceptors).map(NodeIndex).collect(),
         members,
         slots,
         buckets,
