@@ -47,6 +47,7 @@ def test_a_large_secondary_gets_a_strong_bucket_and_shrinks_while_a_node_is_down
     for tickets, region in enumerate((eu, us), 1):
         assert region.db.ensure_bucket("names", conflict_rule="strong").increment("tickets") == tickets
         assert "n11" in region.run(command, code=EXIT_MAYBE_APPLIED)
+    us.run("ring transfers --watch")
     us.run("autopilot set --min-nodes 3")
     us.run("node leave n20")
     wait_for(lambda: "autopilot" in us.run("ring history"))

@@ -1,8 +1,14 @@
 //! The progress of a rebalance: the partitions that move to and from each node, and the nodes that have left.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
-use dynamo::layout::{Member, MemberState};
+use dynamo::{
+    autopilot::routinely_down,
+    layout::{Member, MemberState},
+};
 use serde_json::{Value, json};
 
 use crate::client::{ClusterConnection, Departure, NodeReply, Transfer, Transfers, sleep};
@@ -62,7 +68,8 @@ pub struct RebalanceProgress {
 
 impl RebalanceProgress {
     /// Asks all nodes. Nodes that own partitions or will own them must answer; of those that leave, only the answers
-    /// count, because a dead one hands over nothing.
+    /// count, because a dead one hands over nothing. A large ring may lack a few, whose partitions' other owners report
+    /// any move that waits for them.
     pub async fn query(connection: &ClusterConnection, epoch: u64) -> Self {
         let (nodes, layout) = (connection.present(), connection.layout());
         let answers = connection.transfers(&nodes).await;
@@ -70,8 +77,15 @@ impl RebalanceProgress {
         for transfers in answers.iter().flat_map(|answer| &answer.answer) {
             progress.epoch = progress.epoch.max(transfers.epoch);
         }
+        let is_active = |node| layout.member(node).is_some_and(|member| member.state == MemberState::Active);
+        let silent: BTreeSet<_> =
+            answers.iter().filter(|it| it.answer.is_err() && is_active(it.index)).map(|it| it.index).collect();
+        let has_majority =
+            |at| 2 * layout.owners(at).filter(|it| silent.contains(it)).count() < layout.owners(at).count();
+        let is_routine = silent.len() <= routinely_down(answers.len())
+            && progress.epoch == layout.epoch
+            && (0..layout.partitions()).all(has_majority);
         for answer in &answers {
-            let is_active = layout.member(answer.index).is_some_and(|member| member.state == MemberState::Active);
             match &answer.answer {
                 Ok(transfers) => {
                     progress.coming += u64::from(transfers.coming);
@@ -86,7 +100,7 @@ impl RebalanceProgress {
                         progress.behind.push(answer.name.clone());
                     }
                 }
-                Err(_) if is_active => progress.behind.push(answer.name.clone()),
+                Err(_) if is_active(answer.index) && !is_routine => progress.behind.push(answer.name.clone()),
                 Err(_) => {}
             }
         }
