@@ -30,7 +30,8 @@ use crate::{
 
 const LOG: &str = "server::reaper::leading";
 
-/// A failed audit is repeated sooner than usual: most failures are a restart or a ring change.
+/// A failed audit is repeated sooner than usual: most failures are a restart or a ring change. So is one whose
+/// [`membership`] has changed, to clear new nodes and to report absent ones.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The shortest pause between audits under pressure. It doubles, up to the longest, while they remove nothing.
@@ -56,6 +57,7 @@ struct Leader<'b> {
     may_lock_out: Option<NodeId>,
     lock_outs: LockOuts,
     has_more: bool,
+    audited: Option<(u64, Vec<NodeIndex>)>,
     /// When the next audit under pressure may start, and the pause before it.
     pressure_due: (Duration, Duration),
 }
@@ -78,6 +80,7 @@ async fn start_audits(host: &impl Host, blocked_by: &RefCell<Vec<String>>) {
         may_lock_out: None,
         lock_outs: LockOuts::default(),
         has_more: false,
+        audited: None,
         pressure_due: Default::default(),
     };
     let mut last_audit = host.uptime();
@@ -99,7 +102,7 @@ async fn start_audits(host: &impl Host, blocked_by: &RefCell<Vec<String>>) {
         } else if let Some((run, scope)) = requested {
             leader.run_for_operator(host, run, scope).await;
         } else if let Some(policy) =
-            policy.filter(|policy| is_leader && host.elapsed(last_audit) >= leader.pause(policy))
+            policy.filter(|policy| is_leader && host.elapsed(last_audit) >= leader.pause(host, policy))
         {
             last_audit = host.uptime();
             leader.run_scheduled(host, policy).await;
@@ -112,6 +115,12 @@ async fn start_audits(host: &impl Host, blocked_by: &RefCell<Vec<String>>) {
             let _ = host.timeout(host.tuning().reaper_poll, host.reaping().run_requested.notified()).await;
         }
     }
+}
+
+/// The epoch and the members that are up; `None` while audits need every node.
+fn membership(host: &impl Host) -> Option<(u64, Vec<NodeIndex>)> {
+    let layout = host.layout();
+    custody_term(host).map(|_| (layout.epoch, candidates(host, &layout).collect()))
 }
 
 fn take_pressure(host: &impl Host) -> Option<Vec<String>> {
@@ -202,9 +211,9 @@ fn follow(host: &impl Host, blocked_by: &[String]) {
 
 impl Leader<'_> {
     /// The time from the start of one scheduled audit to the next.
-    fn pause(&self, policy: &Policy) -> Duration {
+    fn pause(&self, host: &impl Host, policy: &Policy) -> Duration {
         let interval = Duration::from_millis(policy.interval_ms());
-        match (self.has_more, self.blocked_by.borrow().is_empty()) {
+        match (self.has_more, self.blocked_by.borrow().is_empty() && self.audited == membership(host)) {
             (true, _) => Duration::ZERO,
             (false, true) => interval,
             (false, false) => interval.min(RETRY_INTERVAL),
@@ -212,6 +221,7 @@ impl Leader<'_> {
     }
 
     async fn run_scheduled(&mut self, host: &impl Host, policy: Policy) {
+        self.audited = membership(host);
         let result = self.audit(host, Scope::All, policy.after_ms, false).await;
         self.has_more = result.as_ref().is_ok_and(|tally| tally.has_more && tally.removed > 0);
         self.silent = self.silent.or(self.may_lock_out.map(|id| (id, host.uptime())));

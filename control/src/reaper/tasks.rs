@@ -133,5 +133,8 @@ async fn has_accepted_nothing(host: &impl Host, to: &Member, epoch: u64) -> bool
     if let Ok(AcceptorReply::Refused(ballot)) = reply {
         reply = host.vote(to, &BallotRequest { epoch, ballot, layout: None }).await;
     }
+    if let Ok(AcceptorReply::Promised(Some(_))) = reply {
+        host.reaping().progress().undecided_epoch = epoch;
+    }
     reply == Ok(AcceptorReply::Promised(None))
 }

@@ -49,6 +49,8 @@ pub struct Progress {
     pub(crate) absent: Vec<AbsentNode>,
     /// The last sweep skipped most of this node's partitions because of absent nodes.
     pub(crate) is_mostly_blocked: bool,
+    /// An audit found a proposal for this epoch accepted. Audits with absent nodes may fail until it is decided.
+    pub(crate) undecided_epoch: u64,
     /// Why the last audit that this node led has failed.
     pub(crate) error: Option<String>,
     /// The last sweep stopped at its limit.
@@ -189,7 +191,7 @@ impl ReapState {
             is_stalled: progress.policy.is_some_and(|policy| policy.is_stalled(since_audit_ms)),
             waiting_for: progress.waiting_for.clone(),
             error: progress.error.clone(),
-            absent: progress.absent.clone(),
+            absent: progress.policy.map(|_| progress.absent.clone()).unwrap_or_default(),
             totals: progress.totals,
         }
     }
