@@ -35,12 +35,14 @@ pub async fn run(host: &impl Host) {
     loop {
         host.sleep(POLL_INTERVAL).await;
         let layout = host.layout();
-        if sealed_epoch(&host.state().settings.get()) != layout.epoch || !host.members().is_acceptor(host.id()) {
+        let is_sealed = sealed_epoch(&host.state().settings.get()) == layout.epoch;
+        let blocks_audits = host.reaping().progress().undecided_epoch == layout.epoch + 1;
+        if !(blocks_audits || is_sealed && host.members().is_acceptor(host.id())) {
             continue;
         }
         host.sleep(ABANDONED_AFTER).await;
         if host.ring().epoch() == layout.epoch {
-            tracing::info!(target: LOG, "a change of the acceptors was interrupted; proposing an unchanged layout");
+            tracing::info!(target: LOG, "a ring change was interrupted; proposing an unchanged layout");
             let next = Layout { epoch: layout.epoch + 1, parent_hash: layout.hash(), ..Layout::clone(&layout) };
             if let Err(failure) = decide(host, layout, &next).await {
                 tracing::warn!(target: LOG, why = %failure.message, "the unchanged layout was not committed; retrying");

@@ -146,6 +146,22 @@ fn deleted_and_expired_keys_are_reaped_automatically_or_on_request() {
 }
 
 #[test]
+fn another_node_leads_audits_and_reports_the_share_that_the_first_blocks() {
+    let mut cluster = Cluster::start_with(&Options { nodes: 5, replicas: 1, ..Options::default() });
+    set(&cluster, "ring.fallbacks", "1");
+    cluster.run(&["reap", "--yes"]).expect(0);
+    let (first, second) = (cluster.node(0).name.clone(), cluster.node(1).address.clone());
+    cluster.kill(0);
+    let reaped = ask(&second, &["reap", "--yes", "--output", "json"]).expect(5).json();
+    let absent = &reaped["absent"][0];
+    assert_eq!(absent["name"], first, "{reaped}");
+    assert!(absent["blocked_partitions"].as_u64() < absent["partitions"].as_u64(), "{reaped}");
+    ask(&second, &["settings", "set", "reap.after", "100ms", "--force"]);
+    let warning = format!("reaping is waiting for {first}: it blocks ");
+    wait_until("status has the share", || ask(&second, &["status"]).text().contains(&warning));
+}
+
+#[test]
 fn an_absent_node_blocks_only_the_keys_that_it_may_hold() {
     let mut cluster = Cluster::start_with(&Options { nodes: 4, replicas: 1, ..Options::default() });
     let set_fallbacks = |cluster: &Cluster, value| {
