@@ -132,7 +132,7 @@ pub(crate) fn check_participant(host: &impl Host) -> Result<(), Failure> {
     let message = if host.state().departures.get().is_locked_out(host.id()) {
         // It would note the records that it can't hand over, and so keep their tombstones forever.
         "the node was replaced and is locked out"
-    } else if is_sealed && may_be_missed(host, &layout) {
+    } else if is_sealed && may_be_missed(&**host, &layout) {
         // The next acceptors may not get these departures.
         "the acceptors are changing"
     } else {

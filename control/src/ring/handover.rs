@@ -55,7 +55,7 @@ pub async fn run(host: &impl Host) {
 /// Must succeed before `new` is proposed.
 pub(super) async fn hand_over(host: &impl Host, old: &Layout, new: &Layout) -> Result<(), Failure> {
     let has_generations = host.region_role().is_linked && host.own_versions().prepared >= Feature::Fences.since();
-    let has_lock_outs = lock_out::may_be_missed(host, old);
+    let has_lock_outs = lock_out::may_be_missed(&**host, old);
     if !(has_generations || has_lock_outs) || old.electors == new.electors || bug::is_on(Bug::LeavesWithGeneration) {
         return Ok(());
     }
