@@ -10,6 +10,7 @@ import json
 import os
 import random
 import re
+import shutil
 import socket
 import ssl
 import subprocess
@@ -44,6 +45,19 @@ SETTINGS: Mapping[str, object] = {
 # Release 42c0db0 refuses these keys.
 LATER_KEYS = ("any_filesystem", "busy_poll", "http.listen")
 
+SKEWED_CLOCK = """
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <time.h>
+int clock_gettime(clockid_t clock, struct timespec *time) {
+  static int (*real)(clockid_t, struct timespec *);
+  if (!real) real = dlsym(RTLD_NEXT, "clock_gettime");
+  int result = real(clock, time);
+  if (clock == CLOCK_REALTIME) time->tv_sec += SECONDS;
+  return result;
+}
+"""
+
 _reservations: list[socket.socket] = []
 
 
@@ -76,11 +90,9 @@ class Cluster:
         if tls:
             self._certs("create-ca")
         for node in self.nodes:
-            own: dict[str, object] = {"cluster.members": members}
             if tls:
-                self._certs("create-node", node.name, "127.0.0.1")
-                own["tls"] = {"ca": "ca.crt", "certificate": f"{node.name}.crt", "key": f"{node.name}.key"}
-            node.settings |= {**own, **(settings or {})}
+                self.certify(node)
+            node.settings |= {"cluster.members": members, **(settings or {})}
 
     def __enter__(self) -> Self:
         try:
@@ -112,6 +124,17 @@ class Cluster:
         self.nodes.append(node)
         node.start(*options)
         return node
+
+    def certify(self, node: Node) -> None:
+        """Gives a node a certificate from the CA in `folder`."""
+        self._certs("create-node", node.name, node.address.partition(":")[0])
+        node.settings["tls"] = {"ca": "ca.crt", "certificate": f"{node.name}.crt", "key": f"{node.name}.key"}
+
+    def replace_disk(self, node: Node) -> None:
+        """Kills a node and deletes its data. At its next start, it asks to take its own place."""
+        node.kill()
+        shutil.rmtree(node.data)
+        node.settings["join.through"] = [other.address for other in self.nodes if other.is_running()]
 
     def _certs(self, *arguments: str) -> None:
         subprocess.run([binary(), "certs", *arguments, "--dir", self.folder], check=True, stdout=subprocess.DEVNULL)
@@ -166,7 +189,7 @@ class Node:
             return
         self._wait_for("/health/ready", "is not ready", lambda _: True)
 
-    def wait_for_peers(self, count: int) -> None:
+    def wait_for_peers(self, count: int, token: str | None = None) -> None:
         """Waits until the node reaches so many others. It is ready before that, but refuses requests that need them."""
         if self._is_first():
             # It has no HTTP; the test has to ask the command.
@@ -178,17 +201,23 @@ class Node:
         def has_peers(metrics: str) -> bool:
             return max(len(up.findall(metrics)), sum(map(int, totals.findall(metrics)))) >= count
 
-        self._wait_for("/metrics", "lacks peers", has_peers)
+        self._wait_for("/metrics", "lacks peers", has_peers, token)
 
-    def _wait_for(self, path: str, problem: str, is_expected: Callable[[str], bool]) -> None:
+    def fetch(self, path: str, token: str | None = None) -> str:
+        """The body of the response to an HTTP GET."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         if self._ca:
             context.load_verify_locations(self._ca)
         opener = build_opener(ProxyHandler({}), HTTPSHandler(context=context))
+        opener.addheaders = [("Authorization", f"Bearer {token}")] if token else []
+        with self.network(), opener.open(self.url + path, timeout=WAIT_SECONDS) as response:
+            return str(response.read().decode())
+
+    def _wait_for(self, path: str, problem: str, is_expected: Callable[[str], bool], token: str | None = None) -> None:
         deadline = time.monotonic() + WAIT_SECONDS
         while True:
-            with self.network(), suppress(OSError), opener.open(self.url + path, timeout=WAIT_SECONDS) as answer:
-                if is_expected(answer.read().decode()):
+            with suppress(OSError):
+                if is_expected(self.fetch(path, token)):
                     return
             assert self.is_running(), f"{self.name} ended:\n{self.log()}"
             assert time.monotonic() < deadline, f"{self.name} {problem}:\n{self.log()}"
@@ -265,6 +294,14 @@ def free_port() -> int:
             _reservations.append(reservation)
             return port
     raise OSError(f"there is no free port from {PORTS[0]} to {PORTS[-1]}")
+
+
+def skewed_clock(folder: Path, seconds: int) -> str:
+    """Compiles a library for LD_PRELOAD that shifts the wall clock, and returns its path."""
+    library = str(folder / f"clock{seconds}.so")
+    command = ["cc", "-shared", "-fPIC", f"-DSECONDS={seconds}", "-o", library, "-xc", "-", "-ldl"]
+    subprocess.run(command, input=SKEWED_CLOCK, text=True, check=True)
+    return library
 
 
 def _toml(value: object) -> str:

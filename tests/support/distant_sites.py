@@ -50,7 +50,8 @@ class Sites:
         self.names = list(names)
         self.round_trip_ms = round_trip_ms
         self._namespaces: dict[str, int] = {}
-        self._cut: set[int] = set()
+        # Packets pass only between sites on the same side.
+        self._sides = dict.fromkeys(names, 0)
 
     def __enter__(self) -> Self:
         with ExitStack() as stack:
@@ -63,7 +64,7 @@ class Sites:
             self._relay = stack.enter_context(
                 subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, pass_fds=devices, bufsize=0)
             )
-            self._update_relay()
+            self._apply_sides()
             self._stack = stack.pop_all()
         return self
 
@@ -81,47 +82,86 @@ class Sites:
             _libc("setns", self._namespaces[site], CLONE_NEWNET)
             yield
 
-    def cut(self, site: str) -> None:
-        """Silently drops all further packets between this site and the others."""
-        self._cut.add(self.names.index(site))
-        self._update_relay()
+    def cut(self, *sites: str) -> None:
+        """Silently drops all further packets between these sites and the others."""
+        self._sides |= dict.fromkeys(sites, max(self._sides.values()) + 1)
+        self._apply_sides()
 
     def heal(self) -> None:
         """Reconnects all sites."""
-        self._cut.clear()
-        self._update_relay()
+        self._sides = dict.fromkeys(self.names, 0)
+        self._apply_sides()
 
-    def _create(self, site: str, stack: ExitStack) -> int:
-        """Creates a site's namespace, and returns its TUN device."""
+    def _add_namespace(self, site: str, stack: ExitStack) -> None:
         with _restoring_namespace():
             _libc("unshare", CLONE_NEWNET)
             self._namespaces[site] = os.open(OWN_NAMESPACE, os.O_RDONLY)
             stack.callback(os.close, self._namespaces[site])
+
+    def _create(self, site: str, stack: ExitStack) -> int:
+        """Creates a site's namespace, and returns its TUN device."""
+        self._add_namespace(site, stack)
+        with self.inside(site):
             device = os.open("/dev/net/tun", os.O_RDWR)
             stack.callback(os.close, device)
             fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", DEVICE.encode(), IFF_TUN_NO_PI))
-            commands = [
-                "link set lo up",
-                f"link set {DEVICE} mtu {MTU} txqueuelen {QUEUE_PACKETS} up",
-                f"address add {self.host(site)}/16 dev {DEVICE}",
-                f"route add local {self.host(site, 0)}/24 dev lo",
-            ]
-            subprocess.run(["ip", "-batch", "-"], input="\n".join(commands), text=True, check=True)
+        self._configure(site)
         return device
 
-    def _update_relay(self) -> None:
+    def _configure(self, site: str) -> None:
+        self._ip(
+            site,
+            "link set lo up",
+            f"link set {DEVICE} mtu {MTU} txqueuelen {QUEUE_PACKETS} up",
+            f"address add {self.host(site)}/16 dev {DEVICE}",
+            f"route add local {self.host(site, 0)}/24 dev lo",
+        )
+
+    def _ip(self, site: str, *commands: str) -> None:
+        with self.inside(site):
+            subprocess.run(["ip", "-batch", "-"], input="\n".join(commands), text=True, check=True)
+
+    def _apply_sides(self) -> None:
         assert self._relay.stdin and self._relay.stdout
-        self._relay.stdin.write(" ".join(map(str, self._cut)).encode() + b"\n")
+        self._relay.stdin.write(" ".join(map(str, self._sides.values())).encode() + b"\n")
         assert self._relay.stdout.read(1), "the relay has exited"
 
 
-class SiteNode(Node):
-    """A node without TLS at a site. Its addresses are reachable only inside `Sites.inside`."""
+class BridgedSites(Sites):
+    """Sites without a delay, and with one cut at a time. The kernel forwards their packets, which costs little CPU."""
 
-    def __init__(self, name: str, folder: Path, program: Path | None, sites: Sites, site: str) -> None:
-        super().__init__(name, folder, program, tls=False, host=sites.host(site))
+    def __init__(self, names: Sequence[str]) -> None:
+        super().__init__(names, round_trip_ms=0)
+
+    def __enter__(self) -> Self:
+        with ExitStack() as stack:
+            try:
+                for name in ("switch", *self.names):
+                    self._add_namespace(name, stack)
+                self._ip("switch", "link add side0 up type bridge", "link add side1 up type bridge")
+            except OSError as error:
+                raise Unavailable(f"needs root, network namespaces and iproute2: {error}") from error
+            for name in self.names:
+                peer = f"{DEVICE} netns /proc/{os.getpid()}/fd/{self._namespaces[name]}"
+                self._ip("switch", f"link add name {name} mtu {MTU} up type veth peer name {peer}")
+                self._configure(name)
+            self._apply_sides()
+            self._stack = stack.pop_all()
+        return self
+
+    def _apply_sides(self) -> None:
+        self._ip("switch", *(f"link set dev {name} master side{side}" for name, side in self._sides.items()))
+
+
+class SiteNode(Node):
+    """A node at a site. Its addresses are reachable only inside `Sites.inside`."""
+
+    def __init__(
+        self, name: str, folder: Path, program: Path | None, sites: Sites, site: str, *, tls: bool = False
+    ) -> None:
+        super().__init__(name, folder, program, tls=tls, host=sites.host(site))
         self.site = site
-        self.settings["insecure"] = True
+        self.settings["insecure"] = not tls
         self._sites = sites
 
     def network(self) -> AbstractContextManager[None]:
@@ -173,9 +213,9 @@ def _libc(function: str, *arguments: int) -> None:
 
 
 def _relay(delay_seconds: float, devices: Sequence[int]) -> None:
-    """Forwards packets until standard input closes. Each line of input lists the sites that are cut off."""
+    """Forwards packets until standard input closes. Each line of input lists the side that each site is on."""
     in_flight: deque[tuple[float, int, bytes]] = deque()
-    cut: set[int] = set()
+    sides = [0] * len(devices)
     control = sys.stdin.fileno()
     while True:
         timeout = max(0.0, in_flight[0][0] - time.monotonic()) if in_flight else None
@@ -184,11 +224,11 @@ def _relay(delay_seconds: float, devices: Sequence[int]) -> None:
             if source == control:
                 if not data:
                     return
-                cut = set(map(int, data.split()))
+                sides = list(map(int, data.split()))
                 print(flush=True)
             elif data[0] >> 4 == 4:
                 site = data[SITE_OFFSET]
-                if site < len(devices) and cut.isdisjoint((site, devices.index(source))):
+                if site < len(devices) and sides[site] == sides[devices.index(source)]:
                     in_flight.append((time.monotonic() + delay_seconds, devices[site], data))
         while in_flight and in_flight[0][0] <= time.monotonic():
             _, device, packet = in_flight.popleft()

@@ -12,7 +12,6 @@ from contextlib import AbstractContextManager, ExitStack
 from functools import cached_property
 from pathlib import Path
 from typing import Any, Self, TypeVar
-from urllib.request import ProxyHandler, build_opener
 
 from cluster import WAIT_SECONDS, Cluster, Node, binary
 from distant_sites import DEVICE, SiteCluster, Sites
@@ -84,12 +83,15 @@ class Region:
         with self.network():
             return self._regions.enter_context(quorate.connect(url, **(defaults | self.credentials | options)))
 
-    def run(self, line: str, *paths: Path, code: int | None = 0) -> str:
-        """Runs the command. Returns standard output, followed by standard error if `code` expects a failure."""
+    def environment(self, query: str = "timeout=30s") -> dict[str, str]:
+        """The variables with which a command or a client connects to the running nodes."""
         endpoints = ",".join(node.address for node in self.nodes if node.is_running())
         variables = {f"QUORATE_{name.upper()}": value for name, value in self.credentials.items()}
-        variables["QUORATE_URL"] = f"quorate://{endpoints}?timeout=30s"
-        command = [binary(), *line.split(), *map(str, paths)]
+        return variables | {"QUORATE_URL": f"quorate://{endpoints}?{query}"}
+
+    def run(self, line: str, *paths: Path, code: int | None = 0) -> str:
+        """Runs the command. Returns standard output, followed by standard error if `code` expects a failure."""
+        command, variables = [binary(), *line.split(), *map(str, paths)], self.environment()
         with self.network():
             done = subprocess.run(
                 command, env=variables, input="", capture_output=True, text=True, timeout=WAIT_SECONDS, check=False
@@ -113,8 +115,8 @@ class Region:
         """The sum of `quorate_NAME` over all labels and running nodes."""
         values = []
         for node in filter(Node.is_running, self.nodes):
-            with self.network(), build_opener(ProxyHandler({})).open(f"{node.url}/metrics") as response:
-                values += re.findall(rf"^quorate_{name}(?:\{{.*\}})? (\S+)", response.read().decode(), re.MULTILINE)
+            metrics = node.fetch("/metrics", self.credentials.get("token"))
+            values += re.findall(rf"^quorate_{name}(?:\{{.*\}})? (\S+)", metrics, re.MULTILINE)
         assert values, f"{self.name} has no metric {name}"
         return sum(map(float, values))
 

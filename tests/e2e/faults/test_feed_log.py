@@ -3,11 +3,11 @@
 import json
 import os
 import shutil
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from cluster import skewed_clock
 from region_clusters import Region, Regions, wait_for, wait_for_replication
 
 from quorate import Bucket, QuorateError
@@ -15,19 +15,6 @@ from quorate import Bucket, QuorateError
 WRITES = round(1_000_000 * float(os.environ.get("QUORATE_PROOF", "0.1")))
 BATCH = 500
 CAPACITY = 16 << 20
-
-SKEWED_CLOCK = """
-#define _GNU_SOURCE
-#include <dlfcn.h>
-#include <time.h>
-int clock_gettime(clockid_t clock, struct timespec *time) {
-  static int (*real)(clockid_t, struct timespec *);
-  if (!real) real = dlsym(RTLD_NEXT, "clock_gettime");
-  int result = real(clock, time);
-  if (clock == CLOCK_REALTIME) time->tv_sec += SECONDS;
-  return result;
-}
-"""
 
 
 class Mirror:
@@ -89,13 +76,6 @@ def begin_join(ring: Region) -> None:
     ring.cluster.add_node().wait_for_log("staged to join")
     plan = json.loads(ring.run("ring plan --output json"))["plan"]
     ring.run(f"ring commit --epoch {plan['epoch']} --plan {plan['hash']}")
-
-
-def skewed_clock(folder: Path, seconds: int) -> str:
-    library = str(folder / f"clock{seconds}.so")
-    command = ["cc", "-shared", "-fPIC", f"-DSECONDS={seconds}", "-o", library, "-xc", "-", "-ldl"]
-    subprocess.run(command, input=SKEWED_CLOCK, text=True, check=True)
-    return library
 
 
 def test_a_token_survives_sigkill(world: Regions) -> None:
