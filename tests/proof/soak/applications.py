@@ -1,0 +1,205 @@
+"""Python and Node applications under a paced random load, and the history of their calls on this process's clock."""
+
+import json
+import os
+import random
+import re
+import subprocess
+import sys
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from dataclasses import asdict
+from itertools import count
+from pathlib import Path
+
+from checker import COLLECTIONS, COUNTERS, LAST_WRITER_WINS, REGISTERS, SEQUENCES, SESSION_TTL_SECONDS, STRONG, Call
+from cluster import ROOT, WAIT_SECONDS, Node, binary
+from region_clusters import Region, wait_for
+
+HERE = Path(__file__).parent
+SCALE = float(os.environ.get("QUORATE_PROOF", "0.1"))
+KINDS = REGISTERS + COLLECTIONS + COUNTERS + SEQUENCES
+# Release 0.2.0 has no rankings.
+OLD_KINDS = tuple(kind for kind in KINDS if kind != "ranking")
+# Timeouts for loads in which no call may fail, even on a busy machine.
+PATIENT = "timeout=60s&attempt_timeout=10s&connect_timeout=30s"
+
+# Each worker makes a burst of calls on one key at every tick. All share the ticks, so that their calls overlap.
+WORKERS, BURST, TICK_SECONDS = 4, 3, 0.5
+COLD_KEYS = 12
+
+_ids = count(1)
+
+
+class Application:
+    """A client process in a region. `release` is a folder of `tests/compat/build-releases`."""
+
+    def __init__(
+        self, region: Region, language: str, query: str = PATIENT, release: Path | None = None, token: str = ""
+    ) -> None:
+        self.region, self.name = region.name, f"{region.name} {language}"
+        variables = os.environ | region.environment(query) | ({"QUORATE_TOKEN": token} if token else {})
+        package = os.environ.get("QUORATE_NODE_PACKAGE", ROOT / "sdk-node")
+        if release:
+            variables["PYTHONPATH"], package = str(release / "python"), release / "node"
+        command = {"python": [sys.executable, HERE / "client.py"], "node": ["node", HERE / "client.mjs", package]}
+        with region.network():
+            self.process = subprocess.Popen(
+                command[language], env=variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+            )
+        self._pending: dict[int, Future] = {}
+        threading.Thread(target=self._receive, daemon=True).start()
+
+    def __enter__(self) -> "Application":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.process.stdin.close()
+        assert self.process.wait(WAIT_SECONDS) == 0, f"{self.name} failed"
+
+    def call(self, kind: str, key: str, op: str, level: str = "quorum", *, is_final: bool = False) -> Call:
+        number, level = next(_ids), "quorum" if kind in STRONG else level
+        value = number if op in ("put", "update", "add") else None
+        request = {"id": number, "kind": kind, "key": key, "op": op, "level": level, "value": str(value)}
+        request["text"] = f"{value} " + "compressible text " * (200 if kind == "cache" else 20)
+        request["ttl"] = SESSION_TTL_SECONDS if kind == "session" else None
+        future = self._pending[number] = Future()
+        call = Call(kind, key, op, value, self.region, level, time.monotonic(), is_final=is_final, client=self.name)
+        # A request is shorter than PIPE_BUF, so those of different threads do not interleave.
+        os.write(self.process.stdin.fileno(), json.dumps(request).encode() + b"\n")
+        reply = future.result(WAIT_SECONDS)
+        call.ended, call.found = time.monotonic(), tuple(sorted(map(int, reply.get("found", ()))))
+        if "error" in reply:
+            call.error, call.outcome = reply["error"], "doubt" if reply["doubt"] else "failed"
+        return call
+
+    def read_back(self, history: Sequence[Call]) -> list[Call]:
+        """Makes a final read of each key."""
+        keys = sorted({(call.kind, call.key) for call in history if call.kind != "lock"})
+        with ThreadPoolExecutor(WORKERS) as pool:
+            return list(pool.map(lambda key: self.call(*key, "get", "all", is_final=True), keys))
+
+    def _receive(self) -> None:
+        for reply in map(json.loads, self.process.stdout):
+            self._pending.pop(reply["id"]).set_result(reply)
+
+
+@contextmanager
+def repeating(steps: Sequence[Callable[[], object]], seconds: float) -> Iterator[None]:
+    """Repeats each step in its own thread until the end of a `with` block, which raises their errors."""
+    stop = threading.Event()
+
+    def repeat(step: Callable[[], object]) -> None:
+        while not stop.wait(seconds - time.monotonic() % seconds):
+            step()
+
+    with ThreadPoolExecutor(len(steps)) as pool:
+        results = pool.map(repeat, steps)
+        try:
+            yield
+        finally:
+            stop.set()
+        list(results)
+
+
+@contextmanager
+def load(history: list[Call], regions: Sequence[Region], kinds: Sequence[str], **options) -> Iterator[list]:
+    """Runs an application in each language and region, and yields them once each has made calls."""
+    with ExitStack() as stack:
+        languages = ("python", "node")
+        running = [stack.enter_context(Application(at, each, **options)) for at in regions for each in languages]
+        start, names = len(history), [region.name for region in regions]
+        steps = [lambda each=each: history.extend(_burst(each, kinds, names)) for each in running]
+        stack.enter_context(repeating(steps * WORKERS, TICK_SECONDS))
+        retiring = [_retire(each) for each in running]
+        stack.enter_context(
+            repeating([lambda each=each: history.append(next(each)) for each in retiring], TICK_SECONDS)
+        )
+        wait_for(lambda: len({call.client for call in history[start:]}) == len(running))
+        yield running
+
+
+def _burst(application: Application, kinds: Sequence[str], regions: Sequence[str]) -> Iterator[Call]:
+    """A key is written either in one region, where the guarantees are strictest, or in all. It is read in all."""
+    if random.random() < 0.4:
+        kind, name = kinds[int(time.monotonic() / 2) % len(kinds)], "hot"
+    else:
+        kind, name = random.choice(kinds), random.randrange(COLD_KEYS)
+        if kind in ("session", "cache"):
+            # These move on to new keys, so only reaping and eviction keep their buckets from growing.
+            name += int(time.monotonic() / 2)
+    home = random.choice([application.region, "shared", "shared", *regions])
+    for _ in range(BURST):
+        if kind in REGISTERS:
+            op = random.choice(["get", "get", "put", "put", "delete", "get" if kind in STRONG else "update"])
+        else:
+            op = random.choice(["get", "get", "add", "add", "take" if kind in COLLECTIONS else "add"])
+        op = "add" if kind == "lock" else op if home in (application.region, "shared") else "get"
+        other = {("plain", "put"): "each_quorum", ("counter", "add"): "available", ("set", "add"): "available"}
+        level = other.get((kind, op), "quorum") if random.random() < 0.3 else "quorum"
+        call = application.call(kind, f"{home}/{name}", op, level)
+        yield call
+        if call.error:
+            return
+
+
+def _retire(application: Application) -> Iterator[Call]:
+    """Deletes each key for good a while after writing it, so that no later write can hide its return."""
+    keys = []
+    while True:
+        keys.append((random.choice(["plain", "lww", "strong"]), f"once/{next(_ids)}"))
+        yield application.call(*keys[-1], "put")
+        yield application.call(*random.choice(keys), "get")
+        if len(keys) > COLD_KEYS:
+            yield application.call(*keys[-1 - COLD_KEYS], "delete")
+
+
+def create_buckets(region: Region) -> None:
+    for kind in LAST_WRITER_WINS + STRONG:
+        region.run(f"bucket create {kind} --conflict-rule {'strong' if kind in STRONG else 'lww'}")
+
+
+def old_release() -> Path:
+    folder = Path(os.environ.get("QUORATE_RELEASES") or Path(binary()).resolve().parents[1] / "releases")
+    subprocess.run([ROOT / "tests/compat/build-releases", folder], check=True)
+    return folder / "bab6b04b"
+
+
+def upgrade(region: Region, node: Node) -> None:
+    region.run(f"node drain {node.name} --wait")
+    node.stop()
+    node.program = None
+    node.start()
+    node.wait()
+    node.wait_for_peers(len(region.nodes) - 1, region.credentials.get("token"))
+
+
+def wait_for_handoff(region: Region) -> None:
+    hints, token = re.compile(r"^quorate_hints\{.*\} [1-9]", re.MULTILINE), region.credentials.get("token")
+    wait_for(lambda: not any(hints.search(node.fetch("/metrics", token)) for node in region.nodes))
+
+
+def errors(history: Sequence[Call]) -> list[Call]:
+    return [call for call in history if call.error]
+
+
+@contextmanager
+def recording(name: str, regions: Sequence[Region]) -> Iterator[list[Call]]:
+    """Yields an empty history, which is kept with the nodes' logs if the test fails."""
+    history: list[Call] = []
+    try:
+        yield history
+    except BaseException:
+        folder = ROOT / "target/proof" / f"{name}-{os.getpid()}"
+        folder.mkdir(parents=True, exist_ok=True)
+        (folder / "history.jsonl").write_text("".join(json.dumps(asdict(call)) + "\n" for call in history))
+        for log in (log for region in regions for log in region.cluster.folder.glob("*.log")):
+            (folder / log.name).write_bytes(log.read_bytes())
+        print(f"the history and the logs are in {folder}")
+        raise
+    finally:
+        print(f"{len(history)} calls:", dict(Counter(call.error.partition(":")[0] or "ok" for call in history)))

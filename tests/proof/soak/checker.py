@@ -1,0 +1,160 @@
+"""Checks a history of calls and results against docs/concepts/guarantees.md. It knows nothing of nodes or faults.
+
+It extends the rules of `tests/support/history/src/checker/hot_key.rs` to regions, expiry and data types. Every written
+value is unique. A set, map or group counts as one key whose siblings are its members.
+"""
+
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from itertools import accumulate
+from math import inf
+
+# Each kind of key has a bucket of the same name.
+REGISTERS = ("plain", "lww", "session", "cache", "strong")
+COLLECTIONS = ("set", "map", "group")
+COUNTERS = ("counter", "ranking")
+SEQUENCES = ("ticket", "lock")
+LAST_WRITER_WINS = ("lww", "cache")
+STRONG = ("strong", *SEQUENCES)
+
+SESSION_TTL_SECONDS = 15
+# How far a node's clock may be off, in either direction.
+SKEW_SECONDS = 4
+# How long after its failure a write in doubt may still replace others. Its value may appear at any time.
+DOUBT_SECONDS = 45
+
+
+@dataclass(eq=False, slots=True)
+class Call:
+    kind: str
+    key: str
+    # `put` and `delete` have no context. `update` and `take` replace or remove what they read; `add` replaces nothing.
+    op: str
+    value: int | None = None
+    region: str = "eu"
+    level: str = "quorum"
+    began: float = 0
+    ended: float = 0
+    # `ok`, `failed` or `doubt`.
+    outcome: str = "ok"
+    # The values or the number that the call read.
+    found: tuple[int, ...] = ()
+    # A read after all writes have stopped and replicated.
+    is_final: bool = False
+    client: str = ""
+    error: str = ""
+
+
+def check(history: Iterable[Call]) -> list[str]:
+    """Returns the violations, each beginning with the name of its rule."""
+    keys, violations = defaultdict(list), []
+    for call in history:
+        if call.outcome == "ok" or (call.outcome == "doubt" and call.op != "get"):
+            keys[call.kind, call.key].append(call)
+    for (kind, _), calls in keys.items():
+        writes, views = [call for call in calls if call.op != "get"], defaultdict(list)
+        for read in (call for call in calls if call.op == "get"):
+            views[None if read.is_final or kind in STRONG else read.region].append(read)
+        for region, reads in views.items():
+            visible = {write for write in writes if _is_visible(write, region)}
+            rule = _check_values if kind in REGISTERS + COLLECTIONS else _check_totals
+            violations += rule(writes, visible, reads)
+        if kind in SEQUENCES:
+            violations += _check_sequence([write for write in writes if write.outcome == "ok"])
+        final = [call for call in calls if call.is_final]
+        if len({read.found for read in final}) > 1:
+            violations.append(f"diverged: {final}")
+    return violations
+
+
+def _is_visible(write: Call, region: str | None) -> bool:
+    """Whether later reads in the region must reflect the write. Those without a region reflect all."""
+    is_local = write.level == "quorum" and write.region == region
+    return write.outcome == "ok" and (region is None or write.level == "each_quorum" or is_local)
+
+
+def _check_values(writes: list[Call], visible: set[Call], reads: list[Call]) -> Iterator[str]:
+    """Replays the calls in order of time, tracking the writes that are not certain to be overwritten."""
+    initial = Call(reads[0].kind, reads[0].key, "delete", began=-inf, ended=-inf)
+    by_value = {write.value: write for write in writes}
+    current, contested = {initial}, set()
+    candidates: dict[Call, set[Call]] = {}
+    events = [(time, is_end, call) for call in writes + reads for is_end, time in enumerate((call.began, call.ended))]
+    for _, is_end, call in sorted(events, key=lambda event: event[:2]):
+        if call.op == "get" and not is_end:
+            candidates[call] = set(current)
+        elif call.op == "get":
+            possible = candidates.pop(call)
+            yield from _check_read(call, possible, (possible & visible) - contested, by_value)
+            if call.kind == "strong":
+                # Later reads cannot go back behind this one.
+                shown = {write for write in possible if write.value in (call.found or (None,))}
+                floor = max(call.began, min((write.began for write in shown), default=-inf))
+                current = {write for write in current if write in shown or _applied_by(write) >= floor}
+        elif not is_end:
+            contested.update(write for write in current if _may_replace(call, write))
+            contested.update(call for write in current if _may_replace(write, call))
+            for each in (current, *candidates.values()):
+                each.add(call)
+        elif call in visible:
+            current = {write for write in current - {initial} if not _overwrites(call, write)}
+
+
+def _check_read(read: Call, possible: set[Call], required: set[Call], by_value: dict) -> Iterator[str]:
+    ttl = SESSION_TTL_SECONDS if read.kind == "session" else inf
+
+    def may_be_absent(write: Call) -> bool:
+        return write.value is None or read.kind == "cache" or read.ended > write.began + ttl - 2 * SKEW_SECONDS
+
+    for value in read.found:
+        write = by_value.get(value)
+        if not write or write.began > read.ended:
+            yield f"invented: {value} in {read}"
+        elif write.outcome == "ok" and write not in possible:
+            yield f"returned: {write} in {read}"
+        elif read.began > _applied_by(write) + ttl + 2 * SKEW_SECONDS:
+            yield f"unexpired: {write} in {read}"
+    has_siblings = read.kind not in LAST_WRITER_WINS + STRONG
+    shows_absence = (has_siblings or not read.found) and any(map(may_be_absent, possible))
+    if not shows_absence and not any(write.value in read.found for write in possible):
+        yield f"stale: {read} has none of {possible}"
+    elif has_siblings:
+        missing = (write for write in required if write.ended < read.began and write.value not in read.found)
+        yield from (f"lost: {write} in {read}" for write in missing if not may_be_absent(write))
+    elif len(read.found) > 1:
+        yield f"siblings: {read}"
+
+
+def _applied_by(write: Call) -> float:
+    return write.ended + (DOUBT_SECONDS if write.outcome == "doubt" else 0)
+
+
+def _may_replace(write: Call, other: Call) -> bool:
+    if write.op in ("update", "take") and write.outcome == "ok":
+        return other.value in write.found
+    return write.op != "add" and _applied_by(write) >= other.began
+
+
+def _overwrites(write: Call, other: Call) -> bool:
+    quorums_overlap = write.kind in STRONG or (write.region == other.region and other.level != "available")
+    return write.op != "add" and _applied_by(other) < write.began and (quorums_overlap or other.value in write.found)
+
+
+def _check_totals(writes: list[Call], visible: set[Call], reads: list[Call]) -> Iterator[str]:
+    """Every write adds one."""
+    begun, acknowledged = sorted(write.began for write in writes), sorted(write.ended for write in visible)
+    for read in reads:
+        least, most = bisect_left(acknowledged, read.began), bisect_left(begun, read.ended)
+        if not least <= sum(read.found) <= most:
+            yield f"miscounted: {read} is not from {least} to {most}"
+
+
+def _check_sequence(calls: list[Call]) -> Iterator[str]:
+    """Strong increments and lock tokens are unique, and rise in real time."""
+    calls = sorted(calls, key=lambda call: call.found)
+    latest_starts = accumulate((call.began for call in calls), max)
+    for lower, latest_start, call in zip(calls, latest_starts, calls[1:], strict=False):
+        if lower.found == call.found or call.ended < latest_start:
+            yield f"unordered: {call} after {lower}"

@@ -1,0 +1,57 @@
+// The same as client.py, with the Node package in the folder that the argument names.
+import { createRequire } from 'node:module';
+import { createInterface } from 'node:readline';
+
+const { Client, QuorateError } = createRequire(import.meta.url)(process.argv[2]);
+
+async function execute(bucket, { kind, key, op, value, text, ttl }) {
+  const expiry = ttl ? { ttlMs: ttl * 1000 } : {};
+  if (kind === 'counter') {
+    if (op === 'get') return [await bucket.counter(key).get()];
+    await bucket.counter(key).add(1);
+  } else if (kind === 'ranking') {
+    if (op === 'get') return [(await bucket.ranking('scores').score(key)) ?? 0];
+    await bucket.ranking('scores').add(key, 1);
+  } else if (kind === 'lock') {
+    const lock = await bucket.lock(key, { ttlMs: 10_000, waitMs: 30_000 });
+    await lock.release();
+    return [lock.token];
+  } else if (op === 'add') {
+    if (kind === 'ticket') return [await bucket.increment(key, 1)];
+    await (kind === 'set' ? bucket.set(key).add([value]) : bucket[kind](key).put(value, text));
+  } else if (kind === 'set' || kind === 'map') {
+    const members = [...(await bucket[kind](key).get()).keys()];
+    if (op === 'take' && members.length > 0) await bucket[kind](key).remove(members);
+    return members;
+  } else if (kind === 'group') {
+    const members = (await bucket.group(key).list({ limit: 1000 })).items.map((item) => item.key);
+    const results = op === 'take' ? await bucket.group(key).deleteMany(members) : [];
+    const error = results.find((result) => result instanceof Error);
+    // The other deletes may have succeeded.
+    if (error) throw Object.assign(error, { maybeApplied: true });
+    return members;
+  } else if (op === 'put') {
+    await bucket.put(key, text, expiry);
+  } else if (op === 'delete') {
+    await bucket.delete(key);
+  } else {
+    const found = await bucket.lookup(key);
+    if (op === 'update') await bucket.put(key, text, { context: found.context, ...expiry });
+    return (found.values ?? []).map((each) => `${each}`.split(' ')[0]);
+  }
+  return [];
+}
+
+const db = await Client.fromEnv();
+for await (const line of createInterface({ input: process.stdin })) {
+  const request = JSON.parse(line);
+  const reply = (fields) => console.log(JSON.stringify({ id: request.id, ...fields }));
+  execute(db.bucket(request.kind, { level: request.level }), request).then(
+    (found) => reply({ found: found.map(String) }),
+    (error) => {
+      const code = error instanceof QuorateError ? error.code : 'exception';
+      reply({ error: `${code}: ${error.message}`, doubt: error.maybeApplied ?? true });
+    },
+  );
+}
+await db.close();

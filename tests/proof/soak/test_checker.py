@@ -1,0 +1,45 @@
+"""The checker accepts a correct history, and rejects it once its last result is doctored."""
+
+import pytest
+from checker import Call, check
+
+DOUBT, FAILED, US, FINAL = {"outcome": "doubt"}, {"outcome": "failed"}, {"region": "us"}, {"is_final": True}
+PUT_1, PUT_2, ADD_1, ADD_2 = ("put", 1, {}), ("put", 2, {}), ("add", 1, {}), ("add", 2, {})
+GET = ("get", None, {})
+
+
+@pytest.mark.parametrize(
+    ("rule", "kind", "steps", "correct", "doctored"),
+    [
+        ("stale", "plain", [PUT_1, GET], [1], []),
+        ("stale", "lww", [PUT_1, PUT_2, GET], [2], [1]),
+        ("stale", "session", [PUT_1, GET], [1], []),
+        ("stale", "plain", [("put", 1, US | {"level": "each_quorum"}), GET], [1], []),
+        ("stale", "plain", [("put", 1, US), GET, ("get", None, FINAL)], [1], []),
+        ("stale", "strong", [("put", 1, US), GET], [1], []),
+        ("returned", "plain", [PUT_1, PUT_2, GET], [2], [1, 2]),
+        ("returned", "plain", [PUT_1, ("delete", None, {}), GET], [], [1]),
+        ("returned", "cache", [PUT_1, PUT_2, GET], [], [1]),
+        ("returned", "set", [("add", 1, US), ("take", None, {"found": (1,)}), ADD_2, GET], [2], [1, 2]),
+        ("returned", "strong", [PUT_1, ("put", 2, DOUBT), ("get", None, {"found": (2,)}), GET], [2], [1]),
+        ("lost", "group", [ADD_1, ADD_2, GET], [1, 2], [2]),
+        ("lost", "plain", [PUT_1, ("update", 2, US), GET], [1, 2], [2]),
+        ("invented", "plain", [("put", 1, DOUBT), ("put", 2, FAILED), GET], [1], [2]),
+        ("unexpired", "session", [PUT_1, ("get", None, {"began": 30, "ended": 31})], [], [1]),
+        ("siblings", "lww", [PUT_1, ("put", 2, US), GET], [2], [1, 2]),
+        ("miscounted", "counter", [ADD_1, ("add", 2, DOUBT), ("add", 3, FAILED), GET], [2], [3]),
+        ("miscounted", "ranking", [ADD_1, ("add", 2, US), GET], [1], [0]),
+        ("unordered", "ticket", [("add", 1, {"found": (1,)}), ADD_2], [2], [1]),
+        ("unordered", "lock", [("add", 1, {"found": (7,)}), ADD_2], [9], [5]),
+        ("diverged", "plain", [("put", 1, DOUBT), ("get", None, FINAL), ("get", None, FINAL | US)], [], [1]),
+    ],
+)
+def test_a_doctored_history_breaks_its_rule(rule, kind, steps, correct, doctored):
+    history = [
+        Call(kind, "key", op, value, **({"began": at, "ended": at + 0.5} | fields))
+        for at, (op, value, fields) in enumerate(steps)
+    ]
+    history[-1].found = tuple(correct)
+    assert check(history) == []
+    history[-1].found = tuple(doctored)
+    assert rule in [violation.partition(":")[0] for violation in check(history)]

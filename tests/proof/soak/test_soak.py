@@ -1,0 +1,260 @@
+"""All features at once: two regions upgrade from 0.2.0, serve through faults, and are restored from their last backup.
+
+The faults last for QUORATE_SOAK_SECONDS, and until each kind has occurred. Every node, and each region's clients, have
+a network namespace of their own, so this needs root.
+"""
+
+import os
+import random
+import re
+import shutil
+import signal
+import subprocess
+import time
+from collections import defaultdict
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
+from statistics import median
+
+import pytest
+from applications import (
+    KINDS,
+    OLD_KINDS,
+    SCALE,
+    Application,
+    create_buckets,
+    errors,
+    load,
+    old_release,
+    recording,
+    repeating,
+    upgrade,
+    wait_for_handoff,
+)
+from checker import SESSION_TTL_SECONDS, SKEW_SECONDS, check
+from cluster import Cluster, binary, skewed_clock
+from distant_sites import BridgedSites, SiteNode
+from region_clusters import Region, Regions, wait_for, wait_for_replication
+
+pytestmark = pytest.mark.long
+
+SECONDS = float(os.environ.get("QUORATE_SOAK_SECONDS", 180 * SCALE))
+# A shorter run ends before buffers and logs have filled, and takes its backups more often.
+IS_FULL = SECONDS >= 900
+NODES = {"eu": ["eu1", "eu2", "eu3", "eu4"], "us": ["us1", "us2", "us3"]}
+# Small buffers fill early, so that later growth is a leak.
+SETTINGS = {"workers": 2, "shards": 2, "cache_bytes": 2 << 20, "watch_bytes": 1 << 20}
+FAULTS = ("skew", "kill", "freeze", "cut off node", "cut off node with clients", "cut off region", "replace")
+# The errors that faults explain.
+EXPECTED = ("timeout", "quorum_timeout", "unavailable", "connection", "overloaded")
+# From the second to the last quarter of a run, a resource may grow by this factor, plus an allocation step.
+GROWTH_MAX, STEPS = 1.15, {"memory": 4 << 20, "descriptors": 8, "disk": 2 << 20}
+
+
+class SecureRegion(Region):
+    """A region with TLS whose clients and nodes are at separate sites."""
+
+    def __init__(self, name, world, certs, program):
+        self.sites, cluster = world.sites, Cluster(0)
+        cluster.nodes += [SiteNode(each, cluster.folder, program, self.sites, each, tls=True) for each in NODES[name]]
+        shutil.copytree(certs, cluster.folder, dirs_exist_ok=True)
+        members = [{"name": node.name, "address": node.address} for node in cluster.nodes]
+        for node in cluster.nodes:
+            cluster.certify(node)
+            node.settings |= SETTINGS | {"cluster.members": members}
+        super().__init__(name, world.enter_context(cluster), world)
+        self.credentials["tls_ca"] = str(certs / "ca.crt")
+
+    def network(self):
+        return self.sites.inside(self.name)
+
+
+class Mirror:
+    """A copy of the bucket `plain`, kept by a consumer that resumes its feed from a token."""
+
+    def __init__(self, region):
+        self.region, self.token, self.values = region, None, {}
+
+    def catch_up(self):
+        with self.region.network(), self.region.db.bucket("plain").changes(since=self.token) as feed:
+            for event in feed:
+                self.token = feed.token
+                if event.kind == "caught_up":
+                    return
+                if event.kind == "reset":
+                    self.values.clear()
+                elif event.kind != "synced":
+                    values = event.found.values if event.found else ()
+                    self.values[event.key.decode()] = tuple(sorted(int(value.split()[0]) for value in values))
+
+    def answers(self, reads):
+        self.catch_up()
+        plain = (read for read in reads if read.kind == "plain")
+        return [replace(read, client=f"{self.region.name} feed", found=self.values.get(read.key, ())) for read in plain]
+
+
+def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_restore(tmp_path):
+    release, certs, location = old_release(), tmp_path / "certs", tmp_path / "backups"
+    subprocess.run([binary(), "certs", "create-ca", "--dir", certs], check=True, capture_output=True)
+    with Regions() as world:
+        world.sites = world.enter_context(BridgedSites([*NODES, *NODES["eu"], *NODES["us"]]))
+        eu, us = regions = [SecureRegion(name, world, certs, release / "quorate") for name in NODES]
+        history = world.enter_context(recording("soak", regions))
+        token = link(eu, us)
+        with load(history, regions, OLD_KINDS, release=release, token=token):
+            for region in regions:
+                for node in region.nodes:
+                    upgrade(region, node)
+            wait_for(lambda: [link["up"] for each in eu.status()["regions"] for link in each["links"]] == [True] * 2)
+            eu.run("upgrade finalize")
+            # The feed of all buckets is for the backups, which would otherwise keep it for hours.
+            for options in ("* --feed 3m", "plain --feed 3m --compression zstd", "group --compression zstd"):
+                eu.run(f"bucket set {options}")
+            eu.run("bucket set cache --max-bytes 128KiB --when-full evict --compression zstd")
+        assert not errors(history)
+
+        mirrors, samples, start = [Mirror(region) for region in regions], defaultdict(list), len(history)
+        with backing_up(eu, location):
+            with (
+                load(history, regions, KINDS, query="timeout=4s", token=token) as applications,
+                repeating([mirror.catch_up for mirror in mirrors], 2),
+                repeating([lambda: sample(samples, regions, applications)], 5),
+            ):
+                deadline = time.monotonic() + SECONDS
+                while time.monotonic() < deadline:
+                    for fault in random.sample(FAULTS, len(FAULTS)):
+                        inject(fault, random.choice(regions))
+            succeeded = {(call.client, call.kind) for call in history[start:] if not call.error}
+            assert len(succeeded) == len(applications) * len(KINDS)
+            final = converge(eu, us, history)
+            history += [read for mirror in mirrors for read in mirror.answers(final)]
+            # The first of these may have begun before the regions converged.
+            for _ in range(2):
+                latest = backups(eu, location)
+                wait_for(lambda latest=latest: time.sleep(2) or backups(eu, location) != latest)
+        assert eu.metric("reap_removed_keys_total") > 0
+        assert eu.metric("bucket_evicted_keys_total") + us.metric("bucket_evicted_keys_total") > 0
+
+        restored = Region("restored", world.enter_context(Cluster(3)), world)
+        wait_for(lambda: restored.metric("cluster_version") == us.metric("cluster_version"))
+        restored.run("backup restore", location)
+        with Application(restored, "node", token=token) as application:
+            history += application.read_back(history)
+
+        violations = check(history)
+        assert not violations, "\n".join(violations[:20])
+        assert not [call for call in errors(history) if call.is_final or not is_expected(call)]
+        assert_doctoring_is_detected(history)
+        assert not growing(samples) or not IS_FULL
+
+
+def link(eu, us):
+    """Configures the regions as far as 0.2.0 allows. Returns the applications' token."""
+    wait_for(lambda: all(region.metric("cluster_version") == 3 * len(region.nodes) for region in (eu, us)))
+    create_buckets(eu)
+    eu.add(us)
+    for region in (eu, us):
+        region.run(f"autopilot set --min-nodes {len(region.nodes)} --join-delay 2s")
+    eu.run("settings set reap.after 20s --force")
+    eu.run("settings set reap.lock_out_after 10s --force")
+    eu.credentials["token"] = us.credentials["token"] = eu.run("auth add root --operator").strip()
+    token = eu.run("auth add shop --read * --write *").strip()
+    wait_for(lambda: "shop" in us.run("auth list", code=None))
+    wait_for_replication(eu)
+    return token
+
+
+def inject(fault, region):
+    """Causes a fault and ends it. A skewed clock stays until its node restarts, and so overlaps other faults."""
+    # The last node is never restarted, which would hide its leaks.
+    node = random.choice(region.nodes[:-1] if fault in ("skew", "kill", "replace") else region.nodes)
+    seconds = random.choice([1, 3, 8, 30 if IS_FULL else 12])
+    print(f"{time.strftime('%X')} ({time.monotonic():.1f}): {fault}, {node.name}, {seconds} s", flush=True)
+    assert node.is_running(), node.log()
+    if fault == "skew":
+        node.start(LD_PRELOAD=skewed_clock(region.cluster.folder, random.choice([-SKEW_SECONDS, SKEW_SECONDS])))
+    elif fault == "freeze":
+        node.process.send_signal(signal.SIGSTOP)
+        time.sleep(seconds)
+        node.process.send_signal(signal.SIGCONT)
+    elif fault in ("kill", "replace"):
+        node.kill()
+        time.sleep(seconds)
+        if fault == "replace":
+            region.cluster.replace_disk(node)
+        node.start()
+    else:
+        nodes = NODES[region.name] if fault == "cut off region" else [node.name]
+        region.sites.cut(*nodes, *([] if fault == "cut off node" else [region.name]))
+        time.sleep(seconds)
+        region.sites.heal()
+    node.wait()
+    time.sleep(random.uniform(1, 12))
+
+
+def is_expected(call):
+    """Besides, a holder can fail to release its lock, and tombstones can fill a cache while a node is away."""
+    code = call.error.partition(":")[0]
+    return code in EXPECTED or (call.kind, code) in (("lock", "conflict"), ("cache", "storage_full"))
+
+
+@contextmanager
+def backing_up(region, location):
+    command = [binary(), "backup", "create", location, "--every", "1m" if IS_FULL else "10s"]
+    with region.network(), (region.cluster.folder / "backup.log").open("w") as log:
+        process = subprocess.Popen(command, env=region.environment(), stdout=log, stderr=log)
+    try:
+        yield
+        assert process.poll() is None, "the backups have stopped"
+    finally:
+        process.kill()
+        process.wait()
+
+
+def backups(region, location):
+    return region.run("backup list --output json", location)
+
+
+def converge(eu, us, history):
+    """Waits until sessions have expired and the regions agree, and adds their final reads to the history."""
+    time.sleep(SESSION_TTL_SECONDS + 2 * SKEW_SECONDS)
+    wait_for_handoff(eu)
+    wait_for_handoff(us)
+    wait_for_replication(eu)
+    with Application(eu, "python") as first, Application(us, "node") as second:
+        final = first.read_back(history)
+        history += final + second.read_back(history)
+    return final
+
+
+def assert_doctoring_is_detected(history):
+    """Writes in doubt excuse some results. They must not excuse the loss or return of every value of a kind."""
+    for kind in KINDS:
+        calls = [call for call in history if call.kind == kind and not call.is_final]
+        first = {call.key: call.found for call in reversed(calls) if call.found}
+        assert check(replace(call, found=first[call.key]) if call.found else call for call in calls), kind
+
+
+def sample(samples, regions, applications):
+    survivors = [region.nodes[-1] for region in regions]
+    for each in (*survivors, *applications):
+        process = Path(f"/proc/{each.process.pid}")
+        samples[each.name, "memory"].append(
+            int(re.search(r"RssAnon:\s+(\d+)", (process / "status").read_text())[1]) << 10
+        )
+        samples[each.name, "descriptors"].append(len(list((process / "fd").iterdir())))
+    for node in survivors:
+        with suppress(FileNotFoundError):
+            samples[node.name, "disk"].append(sum(file.stat().st_blocks * 512 for file in node.data.rglob("*")))
+
+
+def growing(samples):
+    """Prints the median of each resource in each quarter of the run. Returns those that do not level off."""
+    found = []
+    for (name, resource), values in samples.items():
+        quarters = [round(median(values[len(values) * at // 4 : len(values) * (at + 1) // 4])) for at in range(4)]
+        print(f"{resource} of {name}: {quarters}")
+        if quarters[3] > GROWTH_MAX * quarters[1] + STEPS[resource]:
+            found.append((name, resource, quarters))
+    return found
