@@ -20,8 +20,8 @@ use crate::{Error, credentials::Credentials};
 /// announced its limit.
 pub(crate) const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// A reply can hold the siblings from the owners in all regions, up to the 128 MiB that a node can store of one key.
-const FRAME_BYTES_MAX: usize = 129 << 20;
+/// A reply can hold siblings from the owners in all regions, up to the 512 MiB that nodes can send as one record.
+const FRAME_BYTES_MAX: usize = 512 << 20;
 
 /// The ordinal of `execute` in `kv.capnp`.
 const EXECUTE_ORDINAL: u16 = 3;

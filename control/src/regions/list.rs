@@ -11,7 +11,8 @@ use dynamo::{
 
 use super::{Codec, codec::structure, invalid};
 
-/// Most owners of a key over all regions. A record can hold the siblings of each, and must fit in a frame.
+/// Changes are refused that would give a key more owners over all regions, since a record can hold the siblings of each.
+/// Regions change their rings independently and can exceed it together, so nothing may rely on it.
 pub const OWNERS_MAX: usize = 30;
 
 /// Addresses per region in the list: enough to find a live node.
@@ -230,7 +231,7 @@ impl Membership {
     pub fn remote_owners(&self) -> usize {
         let own = self.list.region(self.me).map_or(0, |region| region.ring.replicas);
         let owners = usize::from(self.list.owners().max(self.list.peak_owners) - own);
-        if bug::is_on(Bug::FrameLimitOfOneRing) { 0 } else { owners.min(OWNERS_MAX) }
+        if bug::is_on(Bug::FrameLimitOfOneRing) { 0 } else { owners }
     }
 
     pub fn role(&self) -> RegionRole {

@@ -134,6 +134,13 @@ fn a_removed_region_counts_toward_the_size_of_records_but_not_toward_the_limit_o
 }
 
 #[test]
+fn frames_fit_the_records_of_regions_that_together_exceed_the_limit_on_replicas() {
+    let mut known = membership(7);
+    known.list.peak_owners = 42;
+    assert_eq!(known.remote_owners(), 39);
+}
+
+#[test]
 fn takeovers_use_up_no_ballots_and_their_limit_is_announced_halfway() {
     let mut known = membership(7);
     known.list.regions.push(Region { id: RegionId(2), ..Region::default() });

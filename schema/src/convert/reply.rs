@@ -19,7 +19,7 @@ use crate::kv_capnp as wire;
 const SIBLINGS_MAX: usize = u16::MAX as usize;
 
 /// Most bytes of the values, keys and contexts of a reply: no frame is larger.
-const REPLY_BYTES_MAX: usize = 256 * 1024 * 1024;
+const REPLY_BYTES_MAX: usize = 512 * 1024 * 1024;
 
 /// The expected size of one result: a small value and its context.
 const RESULT_BYTES_EXPECTED: usize = 192;
