@@ -149,7 +149,8 @@ fn deleted_and_expired_keys_are_reaped_automatically_or_on_request() {
 fn another_node_leads_audits_and_reports_the_share_that_the_first_blocks() {
     let mut cluster = Cluster::start_with(&Options { nodes: 5, replicas: 1, ..Options::default() });
     set(&cluster, "ring.fallbacks", "1");
-    cluster.run(&["reap", "--yes"]).expect(0);
+    wait_until("the change is in effect", || cluster.ask(&["settings"])["fallbacks"]["is_pending"] == false);
+    wait_until("an audit has cleared every node", || cluster.run(&["reap", "--yes"]).code == 0);
     let (first, second) = (cluster.node(0).name.clone(), cluster.node(1).address.clone());
     cluster.kill(0);
     let reaped = ask(&second, &["reap", "--yes", "--output", "json"]).expect(5).json();
