@@ -181,7 +181,7 @@ class _Keyspace(Generic[T]):
 
         Extending or removing a TTL is a `touch`. Setting or shortening one writes a new version, which is atomic in a
         strong bucket and merges for a counter, set or map. In a bucket with siblings, a plain value is put again, so it
-        survives a concurrent put or delete until it expires. In a last-writer-wins bucket, those win.
+        still loses to a concurrent put or delete, as it does in a last-writer-wins bucket.
 
         >>> stored = db.put("code", "4711")
         >>> db.expire("code", 60)
