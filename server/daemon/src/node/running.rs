@@ -37,7 +37,7 @@ pub fn run<B>(
     mut frontend: impl FnMut(NodeView) -> Result<B, ServeError>,
 ) -> Result<(), ServeError> {
     // The first runtime opens six descriptors, and Tokio panics if it can't open the pair for signals.
-    drop((0..3).map(|_| std::io::pipe()).collect::<Result<Vec<_>, _>>().map_err(ServeError::System)?);
+    drop((0..3).map(|_| io::pipe()).collect::<Result<Vec<_>, _>>().map_err(ServeError::System)?);
     let runtime = runtime::Builder::new_current_thread().enable_all().build().map_err(ServeError::System)?;
     // Install the handlers first: a supervisor may send a signal as soon as the node listens.
     let mut signals = {
