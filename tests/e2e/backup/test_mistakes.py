@@ -130,7 +130,7 @@ def test_a_drop_by_a_released_client_is_undone(tmp_path):
         drop = [releases / "bab6b04b/quorate", "bucket", "drop", "default", "--yes"]
         subprocess.run(drop, env=command.variables, check=True)
         command("backup restore --only-missing", tmp_path)
-        assert command("bucket describe default")["conflict_rule"] == "last-writer-wins"
+        assert command("bucket describe default")["conflict_rule"] == "lww"
 
 
 @pytest.mark.long

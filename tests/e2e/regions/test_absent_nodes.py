@@ -37,7 +37,7 @@ def test_buckets_backups_regions_and_users_are_managed_without_a_node(world: Reg
         assert db.bucket("strong").increment("tickets") == tickets
         assert not any(db.bucket("dropped").get_many(keys))
         assert all(db.bucket("restored").get_many(keys))
-        assert "last-writer-wins" in region.run("bucket describe restored")
+        assert "lww" in region.run("bucket describe restored")
 
 
 def test_a_large_secondary_gets_a_strong_bucket_and_shrinks_while_a_node_is_down(world: Regions) -> None:
