@@ -142,9 +142,9 @@ impl Backend for FailoverClient {
             let (now, mut ended) = (self.now(), None);
             let effects = machine().advance(now);
             if effects.is_empty() {
-                self.follow(100);
                 let next = machine().next_event().unwrap_or(deadline);
                 self.sleep(next.saturating_sub(now)).await;
+                self.follow(150);
             }
             for effect in effects {
                 match effect {
