@@ -372,11 +372,12 @@ fn scripted(seed: u64, script: Script, sizes: &[usize]) -> Plan {
 
 #[test]
 fn regions_reap_without_an_absent_gateway_and_refuse_what_it_held() {
-    for (ring, sizes) in [[5, 1], [1, 5]].iter().enumerate() {
+    for (ring, sizes) in [[7, 1], [1, 7]].iter().enumerate() {
         let mut plan = scripted(0, Script::PauseGateway(ring), sizes);
         (plan.custody.fallbacks, plan.reaping.after_ms) = (Some(1), Some(12_000));
-        let shape = &mut plan.regions.as_mut().expect("the plan has regions").rings[ring];
-        (shape.replicas, shape.partition_bits) = (2, 3);
+        for shape in &mut plan.regions.as_mut().expect("the plan has regions").rings {
+            (shape.replicas, shape.partition_bits) = (shape.replicas.min(2), 3);
+        }
         sound(plan);
     }
 }
