@@ -63,6 +63,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         deletes: 0,
         value_bytes: 64,
         script: None,
+        has_group: false,
     };
     stage(&mut plan, &mut regions);
     Some(Plan { regions: Some(regions), ..plan })
