@@ -24,17 +24,23 @@ impl Plan {
         }
         let fallbacks = *random.pick(&[1, 1, 2]);
         self.custody = Custody { fallbacks: Some(fallbacks) };
-        self.faults.set(Fault::Absence, Fault::Absence.draw(random));
+        self.faults.set(Fault::Absence, Fault::Absence.draw(random) / if self.regions.is_some() { 2 } else { 1 });
         if random.chance(200) {
             self.faults.set(Fault::SetFallbacks, Fault::SetFallbacks.draw(random));
         }
         self.mix.delete += 20;
+        self.reaping.operator_every_ms.get_or_insert(2_000);
+        self.keys += if self.workload == Workload::Mixed && self.extended.is_none() { 4 } else { 0 };
+        self.lose_less(4);
         // Every partition leaves out at least two nodes.
         let needed = |replicas: u8| usize::from(replicas + fallbacks) + 2;
         if let Some(regions) = &mut self.regions {
             let ring = &mut regions.rings[random.index(regions.linked)];
-            ring.replicas = ring.replicas.min(2);
+            (ring.replicas, ring.partition_bits, regions.deletes) = (ring.replicas.min(2), 3, 300);
             (ring.founders, ring.is_healthy) = (needed(ring.replicas), false);
+            // A smaller ring needs every node, and so would block most audits.
+            let (founders, spares_others) = (ring.founders, random.chance(600));
+            regions.rings.iter_mut().for_each(|other| other.is_healthy |= spares_others && other.founders < founders);
             return self;
         }
         let founders = self.founders.max(needed(self.replicas));
@@ -50,7 +56,13 @@ impl Plan {
         if self.workload == Workload::Mixed && !self.is_strong {
             self.keys += founders / 2;
         }
+        self.lose_less(founders as u32);
         Self { partition_bits: founders.ilog2() as u8 + 1, custody: Custody::DEFAULT, ..self.resized(founders) }
+    }
+
+    /// A single lost message makes a node absent from an audit.
+    fn lose_less(&mut self, divisor: u32) {
+        self.faults.set(Fault::Loss, self.faults.rate(Fault::Loss).div_ceil(divisor));
     }
 
     fn resized(self, founders: usize) -> Self {
