@@ -3,7 +3,6 @@
 import random
 import subprocess
 import time
-from itertools import count
 from statistics import mean
 
 import pytest
@@ -31,6 +30,8 @@ IS_FULL = SCALE >= 1
 ZONES = ("a", "b", "c")
 PERIODS, PERIOD_SECONDS = 20 if IS_FULL else 12, 12
 SESSIONS_PER_SECOND = 100
+# Sessions must outweigh the Merkle trees and their log, which fill up to about 12 KiB per partition more slowly.
+SESSION_BYTES = 3500
 # From the second to the last quarter of the run. Without reaping, the factor is above 2.
 GROWTH_MAX = 1.4
 
@@ -47,14 +48,15 @@ def test_disk_use_levels_off_while_nodes_are_always_down_and_disks_are_replaced(
         # Nodes of one zone share no partition, so no call may fail. The first victim leads the audits.
         first, *others = ring.nodes[:: len(ZONES)]
         victims, samples = [first, *random.sample(others, len(others))], []
-        with load(history, [ring], KINDS), expiring_sessions(ring):
+        # Only the soak test gives the cache a quota.
+        with load(history, [ring], [kind for kind in KINDS if kind != "cache"]):
             wait_for_full_audits(ring)
             first.kill()
             for period in range(PERIODS):
                 returning, leaving = (victims[at % len(victims)] for at in (period, period + 1))
-                time.sleep(PERIOD_SECONDS / 2)
+                write_sessions(ring, PERIOD_SECONDS // 2)
                 leaving.kill()
-                time.sleep(PERIOD_SECONDS / 2)
+                write_sessions(ring, PERIOD_SECONDS // 2)
                 samples.append([ring.metric(name) for name in ("store_records", "store_used_bytes")])
                 print(f"{time.strftime('%X')}: {returning.name} and {leaving.name} down; records, bytes: {samples[-1]}")
                 if period % 4 == 1:
@@ -73,7 +75,7 @@ def test_a_large_ring_upgrades_under_load_and_then_reaps_with_a_node_down():
     with Regions() as world:
         ring = start(world, Cluster(40 if IS_FULL else 21, zones=ZONES, program=release / "quorate"), version=3)
         history = world.enter_context(recording("upgrade", [ring]))
-        with load(history, [ring], OLD_KINDS, release=release), expiring_sessions(ring):
+        with load(history, [ring], OLD_KINDS, release=release), repeating([lambda: write_sessions(ring, 1)], 1):
             # In random order, so that each release leads audits of the other.
             for node in random.sample(ring.nodes, len(ring.nodes)):
                 upgrade(ring, node)
@@ -105,16 +107,13 @@ def start(world, cluster, version):
     return ring
 
 
-def expiring_sessions(ring):
-    bucket, numbers = ring.db.bucket("logins"), count()
-
-    def write():
-        results = bucket.put_many(
-            [(str(next(numbers)), random.randbytes(200)) for _ in range(SESSIONS_PER_SECOND)], ttl=2
-        )
+def write_sessions(ring, seconds):
+    """Writes a fixed number, so that the backlog does not depend on how long a busy machine takes."""
+    for _ in range(seconds):
+        sessions = [(random.randbytes(8), random.randbytes(SESSION_BYTES)) for _ in range(SESSIONS_PER_SECOND)]
+        results = ring.db.bucket("logins").put_many(sessions, ttl=2)
         assert not [result for result in results if isinstance(result, Exception)]
-
-    return repeating([write], 1)
+        time.sleep(1 - time.monotonic() % 1)
 
 
 def wait_for_full_audits(ring):
