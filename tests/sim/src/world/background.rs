@@ -135,6 +135,9 @@ impl World {
     }
 
     pub(super) fn maintenance_call_ended(&mut self, node: usize, call: CallId, result: PeerCallResult) {
+        if let PeerCallResult::Answered(refusal @ (ReplicaReply::Stale(_) | ReplicaReply::Failed(_))) = &result {
+            self.trace.line(self.now_us, || format!("n{node}'s maintenance gets {refusal:?}"));
+        }
         let answer = match result {
             PeerCallResult::Answered(result) => RoundAnswer::Peer(result),
             PeerCallResult::NotSent => RoundAnswer::NotSent,
@@ -144,6 +147,9 @@ impl World {
     }
 
     pub(super) fn maintenance_wrote(&mut self, node: usize, call: CallId, outcome: ReplicaReply) {
+        if let ReplicaReply::Stale(_) | ReplicaReply::Failed(_) = &outcome {
+            self.trace.line(self.now_us, || format!("n{node}'s own store answers its maintenance with {outcome:?}"));
+        }
         self.step_maintenance(node, Input::Answer { call, answer: RoundAnswer::Written(outcome) });
     }
 
