@@ -186,7 +186,7 @@ impl World {
         world.declare_kinds();
         world.check_short_ids();
         (0..world.plan.nodes).for_each(|node| world.note_rows(node));
-        world.set_reap_after(world.plan.reaping.after_ms);
+        world.set_reap_after(world.plan.reaping.after_ms.filter(|_| world.plan.reaps()));
         (0..world.plan.nodes).for_each(|node| world.edit_settings(node, |it| world.plan.custody.found(it)));
         world.start_autopilot();
         (0..world.plan.nodes).for_each(|node| world.start(node));

@@ -50,7 +50,7 @@ impl World {
             let bytes_max = keys.count().max(1) as u64 * self.plan.reaping.quota_per_key;
             Cache { name: (*name).to_owned(), bytes, bytes_max }
         };
-        self.plan.reaping.caches.iter().filter(|_| self.is_stormy).map(cache).collect()
+        self.plan.reaping.caches.iter().filter(|_| self.is_stormy && self.plan.reaps()).map(cache).collect()
     }
 
     pub(super) fn is_cached(&self, key: KeyNumber) -> bool {

@@ -43,7 +43,8 @@ pub(super) struct NodeHost {
 impl World {
     /// Starts the control plane of a new process.
     pub(super) fn start_control(&mut self, node: usize) {
-        if self.plan.reaps() {
+        // With custodians, it also refreshes the lock-outs, without which a leaving node is refused.
+        if self.plan.reaps() || self.plan.custody != Custody::OFF {
             self.spawn(node, async |host| reaper::run(&host).await);
         }
         if self.plan.changes_ring() {

@@ -20,6 +20,7 @@ use super::{
     moving::Waiting,
     network::is_write,
     queue::{Body, Caller, Connection, Event, Party},
+    ring::identity,
     store::Origin,
 };
 
@@ -80,8 +81,7 @@ impl World {
         };
         let refuses_hint =
             matches!(operation.action, ReplicaAction::Hint { .. }) && !self.position(node, node).is_some_and(may_keep);
-        let is_locked_out =
-            is_write(&operation.action) && self.locks_out(node, super::ring::identity(from), &operation.store_key);
+        let is_locked_out = is_write(&operation.action) && self.locks_out(node, identity(from), &operation.store_key);
         if refuses_hint || is_write(&operation.action) && !self.admits(node, from, connection) || is_locked_out {
             let origin = Origin::Peer { node: from, incarnation, call, doubled };
             return self.ended(node, origin, ReplicaReply::Failed(reap::refusal()));
