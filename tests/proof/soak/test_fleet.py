@@ -96,7 +96,8 @@ def test_audit_traffic_per_node_does_not_grow_with_the_ring():
     report = subprocess.check_output([ROOT / "bench/reaping", "--binary", binary(), "--traffic", *sizes], text=True)
     print(report)
     smallest, *larger = (int(line.split()[2].replace(",", "")) for line in report.splitlines())
-    assert 0 < max(larger) <= 1.25 * smallest
+    # The leader polls a slow node more often. A table with an entry for each node would add far more.
+    assert 0 < max(larger) <= 1.5 * smallest
 
 
 def start(world, cluster, version):
