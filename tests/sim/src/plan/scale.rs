@@ -38,9 +38,15 @@ impl Plan {
             let ring = &mut regions.rings[random.index(regions.linked)];
             (ring.replicas, ring.partition_bits, regions.deletes) = (ring.replicas.min(2), 3, 300);
             (ring.founders, ring.is_healthy) = (needed(ring.replicas), false);
-            // A smaller ring needs every node, and so would block most audits.
-            let (founders, spares_others) = (ring.founders, random.chance(600));
-            regions.rings.iter_mut().for_each(|other| other.is_healthy |= spares_others && other.founders < founders);
+            // A smaller ring needs every node, and a change of the regions blocks audits too.
+            let founders = ring.founders;
+            if random.chance(600) {
+                regions.rings.iter_mut().for_each(|other| other.is_healthy |= other.founders < founders);
+                for fault in [Fault::AddRegion, Fault::RemoveRegion, Fault::Promote, Fault::LoseRegion] {
+                    self.faults.set(fault, 0);
+                }
+                (self.reaping.operator_every_ms, self.think_ms) = (Some(1_000), 2 * self.think_ms);
+            }
             return self;
         }
         let founders = self.founders.max(needed(self.replicas));

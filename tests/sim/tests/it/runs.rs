@@ -136,6 +136,20 @@ fn no_seed_with_a_hundred_nodes_breaks_an_invariant() {
     assert!(reaped_with_absent > 0);
 }
 
+#[test]
+fn audits_remove_records_while_a_node_is_absent() {
+    let plan = |seed| Plan { operations: 150, ..audited(seed).with_low_thresholds() };
+    assert_happens(plan, |run| run.figures.sometimes.reaped_with_absent > 0);
+}
+
+#[test]
+fn a_seed_with_the_real_sessions_and_scans_can_be_replayed() {
+    for plan in [Plan::new(1), Plan::with_regions(1)] {
+        let plan = Plan { has_application: true, operations: 60, ..plan };
+        assert_eq!(sound(plan.clone()).hash, sound(plan).hash);
+    }
+}
+
 /// The number of seeds with several regions. `QUORATE_REGION_SEEDS` sets another one.
 const REGION_SEEDS: u64 = 32;
 
