@@ -288,6 +288,8 @@ sometimes! {
     region_touches,
     /// Records that were reaped while regions were linked.
     region_reaped,
+    /// Of those, the ones that were reaped while a node of some region was absent.
+    region_reaped_with_absent,
     /// Records that were stripped while regions were linked.
     region_stripped,
     /// Entries that were evicted in a region.

@@ -68,14 +68,14 @@ pub fn table(campaign: &Campaign) -> String {
     row("times real time, per core", format!("{:.0}", campaign.speed()));
     row("threads", campaign.jobs.to_string());
     row("seconds taken", format!("{:.1}", campaign.took.as_secs_f64()));
-    let _ = writeln!(text, "\n{:<24} {:>12} {:>12}", "branch", "times taken", "seeds");
+    let _ = writeln!(text, "\n{:<26} {:>12} {:>12}", "branch", "times taken", "seeds");
     for ((name, count), (_, seeds)) in campaign.sometimes().named().into_iter().zip(&campaign.branches) {
-        let _ = writeln!(text, "{name:<24} {count:>12} {seeds:>12}");
+        let _ = writeln!(text, "{name:<26} {count:>12} {seeds:>12}");
     }
-    let _ = writeln!(text, "\n{:<24} {:>12} {:>12}", "exemption", "times fired", "verdict");
+    let _ = writeln!(text, "\n{:<26} {:>12} {:>12}", "exemption", "times fired", "verdict");
     for row in exemption::TABLE {
         let (name, verdict) = (format!("{:?}", row.exemption), format!("{:?}", row.verdict));
-        let _ = writeln!(text, "{name:<24} {:>12} {verdict:>12}", total.exemptions.get(&row.exemption).unwrap_or(&0));
+        let _ = writeln!(text, "{name:<26} {:>12} {verdict:>12}", total.exemptions.get(&row.exemption).unwrap_or(&0));
     }
     text
 }

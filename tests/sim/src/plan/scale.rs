@@ -38,14 +38,18 @@ impl Plan {
             let ring = &mut regions.rings[random.index(regions.linked)];
             (ring.replicas, ring.partition_bits, regions.deletes) = (ring.replicas.min(2), 3, 300);
             (ring.founders, ring.is_healthy) = (needed(ring.replicas), false);
-            // A smaller ring needs every node, and a change of the regions blocks audits too.
+            // Most other faults block an audit of all regions, and so does an absent node of a smaller ring.
             let founders = ring.founders;
-            if random.chance(600) {
-                regions.rings.iter_mut().for_each(|other| other.is_healthy |= other.founders < founders);
-                for fault in [Fault::AddRegion, Fault::RemoveRegion, Fault::Promote, Fault::LoseRegion] {
+            if random.chance(500) {
+                for other in &mut regions.rings {
+                    (other.is_healthy, other.partition_bits) = (other.founders < founders, 3);
+                }
+                let kept = [Fault::Absence, Fault::Delay, Fault::Duplicate, Fault::SlowGateway, Fault::SetFallbacks];
+                for fault in Fault::ALL.into_iter().filter(|fault| !kept.contains(fault) && !fault.is_ring()) {
                     self.faults.set(fault, 0);
                 }
-                (self.reaping.operator_every_ms, self.think_ms) = (Some(1_000), 2 * self.think_ms);
+                (regions.latency_ms, regions.has_group) = (2, false);
+                (self.reaping.operator_every_ms, self.think_ms, self.keys) = (Some(1_000), 2 * self.think_ms, 24);
             }
             return self;
         }

@@ -137,6 +137,7 @@ impl World {
 
     fn absence(&mut self, node: usize) -> bool {
         let away_us = 1_000 * self.random.between(3_000, 15_000);
+        self.nodes[node].absent_us = self.now_us..self.now_us + away_us;
         if self.random.chance(500) {
             self.cut_off(node, away_us);
         } else {

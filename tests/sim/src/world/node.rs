@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::Range,
     rc::Rc,
     sync::{Arc, Weak},
     time::Duration,
@@ -55,6 +56,8 @@ pub(super) struct Node {
     pub(super) paused_until_us: u64,
     /// When it last resumed after a pause: events that were due before may be late.
     pub(super) resumed_us: u64,
+    /// Its last [`Fault::Absence`].
+    pub(super) absent_us: Range<u64>,
     /// The speed of its clocks, in millionths of the true speed.
     pub(super) rate: u64,
     pub(super) wall_offset_ms: i64,
@@ -138,6 +141,7 @@ impl Node {
             process: None,
             paused_until_us: 0,
             resumed_us: 0,
+            absent_us: 0..0,
             rate: 1_000_000 - drift + random.between(0, 2 * drift),
             wall_offset_ms: plan.reaping.wrong_clock.filter(|(node, _)| *node == at).map_or(0, |(_, ms)| ms),
             is_full: false,

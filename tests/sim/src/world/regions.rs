@@ -14,6 +14,7 @@ use dynamo::coordinator::RegionWork;
 use super::{
     Simulation, World,
     executor::{Executor, Promise},
+    ring::identity,
 };
 use crate::{
     figures::{Figures, Sometimes},
@@ -176,7 +177,11 @@ impl Globe {
                 self.spawn(async move |globe| globe.judge_eviction(ring, key, action, outcome).await);
             }
             Notice::Minted(key, record) => self.oracle().minted(key, &record),
-            Notice::Removed { key, before, after } => self.oracle().removed(ring, key, &before, after.as_ref()),
+            Notice::Removed { key, before, after } => {
+                self.oracle().removed(ring, key, &before, after.as_ref());
+                let is_counted = after.is_none() && self.has_absent_member();
+                self.seen().region_reaped_with_absent += u64::from(is_counted);
+            }
             Notice::Committed(key, record) => {
                 self.check_frame(place, &record);
                 self.oracle().committed((ring, node), key, &record);
@@ -233,6 +238,18 @@ impl Globe {
     fn members(&self, ring: usize) -> Vec<Place> {
         let world = self.ring(ring);
         (0..world.nodes.len()).filter(|node| world.is_member(*node)).map(|node| Place { ring, node }).collect()
+    }
+
+    /// Whether an active member of a linked region has been absent for longer than a removal takes.
+    fn has_absent_member(&self) -> bool {
+        let (listed, now_us) = (self.oracle().listed(), self.now_us());
+        let is_absent = |Place { ring, node }| {
+            let world = self.ring(ring);
+            let (absent, layout) = (&world.nodes[node].absent_us, world.newest());
+            (absent.start + 2_000_000..absent.end).contains(&now_us)
+                && layout.index_of(identity(node)).is_some_and(|it| layout.is_active(it))
+        };
+        listed.len() > 1 && listed.into_iter().flat_map(|ring| self.members(ring)).any(is_absent)
     }
 
     fn any_member(&self, ring: usize) -> Place {

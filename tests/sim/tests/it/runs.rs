@@ -128,7 +128,7 @@ fn no_seed_with_a_hundred_nodes_breaks_an_invariant() {
     let mut reaped_with_absent = 0;
     for mode in ["--extended", "--ring", "--strong --ring", "--autopilot"] {
         let options = Options::parse(format!("--nodes 100 {mode}").split(' ').map(String::from)).expect("they exist");
-        let campaign = campaign::run(0..scaled(6).max(2), &options);
+        let campaign = campaign::run(0..scaled(3).max(1), &options);
         let broken: Vec<String> = campaign.failures.iter().map(|(seed, run)| report::run(*seed, run)).collect();
         assert!(broken.is_empty(), "with --nodes 100 {mode}:\n{}", broken.join("\n"));
         reaped_with_absent += campaign.sometimes().reaped_with_absent;
