@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import time
 from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack
 from functools import cached_property
 from pathlib import Path
@@ -113,10 +114,10 @@ class Region:
 
     def metric(self, name: str) -> float:
         """The sum of `quorate_NAME` over all labels and running nodes."""
-        values = []
-        for node in filter(Node.is_running, self.nodes):
-            metrics = node.fetch("/metrics", self.credentials.get("token"))
-            values += re.findall(rf"^quorate_{name}(?:\{{.*\}})? (\S+)", metrics, re.MULTILINE)
+        running, token = list(filter(Node.is_running, self.nodes)), self.credentials.get("token")
+        with ThreadPoolExecutor(len(self.nodes)) as pool:
+            metrics = "\n".join(pool.map(lambda node: node.fetch("/metrics", token), running))
+        values = re.findall(rf"^quorate_{name}(?:\{{.*\}})? (\S+)", metrics, re.MULTILINE)
         assert values, f"{self.name} has no metric {name}"
         return sum(map(float, values))
 

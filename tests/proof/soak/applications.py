@@ -159,8 +159,9 @@ def _retire(application: Application) -> Iterator[Call]:
 
 
 def create_buckets(region: Region) -> None:
-    for kind in LAST_WRITER_WINS + STRONG:
-        region.run(f"bucket create {kind} --conflict-rule {'strong' if kind in STRONG else 'lww'}")
+    with region.network(), region.connect() as db:
+        for kind in LAST_WRITER_WINS + STRONG:
+            db.ensure_bucket(kind, conflict_rule="strong" if kind in STRONG else "last-writer-wins")
 
 
 def old_release() -> Path:

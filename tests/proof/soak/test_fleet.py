@@ -28,7 +28,8 @@ pytestmark = pytest.mark.long
 
 IS_FULL = SCALE >= 1
 ZONES = ("a", "b", "c")
-PERIODS, PERIOD_SECONDS = 20 if IS_FULL else 12, 12
+# Each period has six audits. At a faster pace, those of 60 unoptimized nodes would take more than a core.
+PERIODS, PERIOD_SECONDS = (20, 24) if IS_FULL else (12, 12)
 SESSIONS_PER_SECOND = 100
 # Sessions must outweigh the Merkle trees and their log, which fill up to about 12 KiB per partition more slowly.
 SESSION_BYTES = 3500
@@ -124,7 +125,7 @@ def wait_for_full_audits(ring):
 
 def wait_for_increase(ring, metric, amount):
     goal = ring.metric(metric) + amount
-    wait_for(lambda: time.sleep(1) or ring.metric(metric) >= goal)
+    wait_for(lambda: time.sleep(PERIOD_SECONDS / 4) or ring.metric(metric) >= goal)
 
 
 def verify(ring, history):
