@@ -64,7 +64,6 @@ def test_disk_use_levels_off_while_nodes_are_always_down_and_disks_are_replaced(
                     ring.cluster.replace_disk(returning)
                 returning.start()
                 returning.wait()
-        ring.revive()
         verify(ring, history)
         quarter = PERIODS // 4
         for values in zip(*samples, strict=True):
@@ -88,7 +87,6 @@ def test_a_large_ring_upgrades_under_load_and_then_reaps_with_a_node_down():
             # Keys that become due from now on were written without that node.
             time.sleep(2 * PERIOD_SECONDS)
             wait_for_increase(ring, "reap_removed_keys_total", SESSIONS_PER_SECOND)
-        ring.revive()
         verify(ring, history)
 
 
@@ -129,6 +127,9 @@ def wait_for_increase(ring, metric, amount):
 
 
 def verify(ring, history):
+    ring.revive()
+    for node in ring.nodes:
+        node.wait()
     wait_for_handoff(ring)
     with Application(ring, "python") as application:
         history += application.read_back(history)
