@@ -9,6 +9,7 @@ use dynamo::{
     planner::{QuorumCoverage, coverage},
     reap::participants,
     rebalance_progress::RebalanceProgress,
+    ring::topology::LISTED_PEERS_MAX,
 };
 use reports::{backup::BackupHistory, release, upgrade::Stage};
 use server::{
@@ -467,7 +468,10 @@ fn about_reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<Metric> {
     let (status, departures) = (node.reaping.status(node.clock.uptime()), node.membership.departures());
     let members = participants(known.layout(), &departures).filter_map(|(index, _)| known.layout().member(index));
     let blocks = |name: &String| status.waiting_for.contains(name) || status.absent.iter().any(|it| it.name == *name);
-    let waiting = members.map(|member| (vec![("node", member.name.clone())], flag(blocks(&member.name))));
+    // A series for every pair of nodes would be millions in a large ring.
+    let lists_all = participants(known.layout(), &departures).count() <= LISTED_PEERS_MAX + 1;
+    let listed = members.filter(|member| lists_all || blocks(&member.name));
+    let waiting = listed.map(|member| (vec![("node", member.name.clone())], flag(blocks(&member.name))));
     let (totals, age_ms) = (status.totals, if status.after_ms.is_some() { status.since_audit_ms } else { 0 });
     vec![
         Metric {

@@ -184,6 +184,7 @@ def test_reports_list_a_bounded_number_of_peers() -> None:
         wait_until(lambda: listed_and_omitted() == (0, 0, LISTED_PEERS_MAX + 1))
         cluster.nodes[0].kill()
         wait_until(lambda: listed_and_omitted() == (1, 1, LISTED_PEERS_MAX))
+        assert not re.search(r"^quorate_reap_waiting\{.*\} 0", http(node, "/metrics"), re.MULTILINE)
         for other in cluster.nodes[2:]:
             other.kill()
         wait_until(lambda: metric(node, DOWN) == LISTED_PEERS_MAX + 1)
