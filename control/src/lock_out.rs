@@ -50,7 +50,9 @@ impl LockOuts {
         }
         let partitions = |held: &Held| held.clone().unwrap_or_else(|| (0..layout.partitions()).collect());
         let absent = absent.iter().map(|(node, held)| (id(node), partitions(held))).collect();
-        if let Err(failure) = self.advance(host, layout, &absent, policy).await {
+        if audit.knows_all_absent()
+            && let Err(failure) = self.advance(host, layout, &absent, policy).await
+        {
             tracing::warn!(target: LOG, why = %failure.message, "a replaced node could not be locked out");
         }
     }
@@ -129,7 +131,8 @@ pub(crate) async fn refresh(host: &impl Host) {
 pub(crate) fn check_participant(host: &impl Host) -> Result<(), Failure> {
     let layout = host.layout();
     let is_sealed = sealed_epoch(&host.state().settings.get()) >= layout.epoch;
-    let message = if host.state().departures.get().is_locked_out(host.id()) {
+    let is_active = layout.index_of(host.id()).is_some_and(|index| layout.is_active(index));
+    let message = if !is_active && host.state().departures.get().is_locked_out(host.id()) {
         // It would note the records that it can't hand over, and so keep their tombstones forever.
         "the node was replaced and is locked out"
     } else if is_sealed && may_be_missed(&**host, &layout) {

@@ -96,8 +96,9 @@ impl<H: Host> Replicator<H> {
     /// Fails unless audits of this ring wait for all of these nodes.
     pub(super) fn check_audited(&self, nodes: &[NodeId]) -> Result<(), Failure> {
         let (ring, departures) = (self.host.ring(), self.host.departures());
-        let audited = reap::participants(ring.newest(), &departures)
-            .filter(|(_, id)| nodes.contains(id) && !departures.is_locked_out(*id));
+        let audited = reap::participants(ring.newest(), &departures).filter(|(index, id)| {
+            nodes.contains(id) && (ring.newest().is_active(*index) || !departures.is_locked_out(*id))
+        });
         if audited.count() == nodes.len() { Ok(()) } else { Err(unavailable("the ring is changing")) }
     }
 

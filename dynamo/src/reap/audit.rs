@@ -169,11 +169,17 @@ impl Audit {
     /// The partitions that an absent node may hold and is not locked out of.
     pub fn blocked_by(&self, node: NodeIndex) -> Vec<u32> {
         let (layout, id) = (self.ring.newest(), self.id(node));
-        let blocks = |at: &u32| !self.departures.locks_out(id, *at, layout.partition_bits);
+        // A node that has rejoined is trusted, even if a lock-out spreads afterward.
+        let blocks = |at: &u32| layout.is_active(node) || !self.departures.locks_out(id, *at, layout.partition_bits);
         match &self.absent[&node] {
             Some(held) => held.iter().copied().filter(blocks).collect(),
             None => (0..layout.partitions()).filter(blocks).collect(),
         }
+    }
+
+    /// Whether [`Self::absent`] has every node that failed. It does not if their failures ended the audit.
+    pub fn knows_all_absent(&self) -> bool {
+        self.failures.len() == self.absent.len()
     }
 
     /// Whether a node has joined the audit, even if it has dropped out since.
@@ -286,7 +292,7 @@ impl Audit {
         let electors = &self.ring.newest().electors;
         let has_acceptors = electors.iter().filter(|node| self.present.contains_key(node)).count() > electors.len() / 2;
         let are_few = has_acceptors && self.failures.len() < self.present.len().min(ABSENT_MAX);
-        let are_known = self.phase != Phase::Release || self.failures.len() == self.absent.len();
+        let are_known = self.phase != Phase::Release || self.knows_all_absent();
         self.failures.is_empty() || self.custody_term.is_some() && are_few && are_known
     }
 

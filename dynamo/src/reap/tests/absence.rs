@@ -9,6 +9,7 @@ use super::{
 use crate::{
     bug::{Bug, assert_noticed},
     custody::{Custody, SETTING_FALLBACKS},
+    departures::Departure,
     ident::NodeId,
     layout::{Layout, NodeIndex},
     reap::{Mark, Participant, Step},
@@ -113,6 +114,15 @@ fn a_former_custodian_blocks_across_splits_and_forgotten_layouts_until_it_return
         ring.audit(plan()).unwrap();
         assert!(kept_without(&mut ring, AWAY).is_empty());
     });
+}
+
+#[test]
+fn a_node_that_has_rejoined_blocks_its_custody_despite_a_late_lock_out() {
+    let mut ring = cleared();
+    for node in &mut ring.nodes {
+        node.host.departures.note(NodeId(AWAY as u128 + 1), Departure::Rejected);
+    }
+    assert_eq!(kept_without(&mut ring, AWAY), in_custody(&ring));
 }
 
 #[test]
