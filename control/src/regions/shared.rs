@@ -4,7 +4,6 @@
 use std::{collections::BTreeMap, rc::Rc};
 
 use dynamo::{
-    autopilot::routinely_down,
     layout::{BucketProperties, ConflictRule, Layout},
     operation::{ErrorCode, Failure},
 };
@@ -52,7 +51,6 @@ impl<H: Host> Replicator<H> {
             return Err(unavailable("a region is being promoted; nothing was done. Try again"));
         }
         known.list.regions.iter().try_for_each(|region| region.check_bucket(&name, &after))?;
-        let mut unconfirmed = None;
         // A region that did not know would accept writes that no majority has decided.
         if after.conflict_rule == ConflictRule::Strong {
             let current = self.host.ring().newest().bucket(&name);
@@ -64,7 +62,7 @@ impl<H: Host> Replicator<H> {
                 let message = format!("the properties of {name} were changed concurrently; nothing was done");
                 return Err(Failure::with_message(ErrorCode::Conflict, message));
             }
-            unconfirmed = self.make_strong_elsewhere(&known, &name, &after).await?;
+            self.make_strong_elsewhere(&known, &name, &after).await?;
             if current.conflict_rule != ConflictRule::Strong {
                 self.await_queues().await.map_err(|failure| {
                     unavailable(format!("the bucket is not strong yet, because {}", failure.message)).after_another()
@@ -76,40 +74,25 @@ impl<H: Host> Replicator<H> {
         if !self.membership()?.role().decides {
             return Err(unavailable("a region was promoted during the change. Try again").after_another());
         }
-        unconfirmed.map_or(Ok(Reply::Changed(is_changed)), Err)
+        Ok(Reply::Changed(is_changed))
     }
 
-    /// Returns the failure of a large region that has committed the change, but lacks the confirmation of some nodes.
     async fn make_strong_elsewhere(
         self: &Rc<Self>,
         known: &Membership,
         name: &str,
         properties: &BucketProperties,
-    ) -> Result<Option<Failure>, Failure> {
+    ) -> Result<(), Failure> {
         let failed = |failure: Failure| {
             unavailable(format!("making a bucket strong needs every region ({}). Try again", failure.message))
         };
-        // An absent node may have writes to send, and can't confirm. But a large ring may never have all of its nodes.
-        let mut incomplete = Vec::new();
+        // An absent node would make the change fail after its ring has committed it.
         for (region, report) in self.survey(&known.others().map(|region| region.id).collect::<Vec<_>>()).await {
-            let report = report.map_err(failed)?;
-            let down = report.down().count();
-            match (1..=routinely_down(report.nodes as usize + down)).contains(&down) {
-                true => incomplete.push(region),
-                false => check_present(known.list.name(region), &report)?,
-            }
+            check_present(known.list.name(region), &report.map_err(failed)?)?;
         }
         let request = Request::MakeStrong { name: name.into(), properties: properties.clone() };
         let replies = join_all(known.others().map(|region| self.ask_ring(region, request.clone()))).await;
-        let mut unconfirmed = None;
-        for (region, reply) in known.others().zip(replies) {
-            let Err(failure) = reply else { continue };
-            if !(incomplete.contains(&region.id) && is_unconfirmed(&failure)) {
-                return Err(failed(failure).after_another());
-            }
-            unconfirmed = Some(failure);
-        }
-        Ok(unconfirmed)
+        replies.into_iter().find_map(Result::err).map_or(Ok(()), |failure| Err(failed(failure).after_another()))
     }
 
     /// Waits for the writes that the other regions have yet to send here, which a change of a conflict rule must not miss.
@@ -207,9 +190,4 @@ impl<H: Host> Replicator<H> {
 
 fn buckets_of(layout: &Layout) -> Vec<(String, BucketProperties)> {
     layout.buckets.clone().into_iter().filter(|(_, properties)| *properties != BucketProperties::default()).collect()
-}
-
-/// Whether a change of a bucket failed in its rollout, and so is committed. Its other failures of this code are retryable.
-fn is_unconfirmed(failure: &Failure) -> bool {
-    failure.code == ErrorCode::Unavailable && failure.maybe_applied && !failure.retryable
 }
