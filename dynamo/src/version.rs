@@ -20,7 +20,6 @@ use crate::{
 
 pub mod applied;
 pub mod context;
-pub(crate) mod expire;
 pub mod guard;
 pub mod merge;
 pub mod prune;

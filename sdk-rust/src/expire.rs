@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use dynamo::{
     layout::{ConflictRule, Level},
-    operation::{Action, Basis, Consistency, Sibling},
+    operation::{Action, Basis, Sibling},
     token::{self, Undelete},
 };
 
@@ -20,7 +20,7 @@ impl Bucket {
     ///
     /// * In a strong bucket, and for a counter, set or map, concurrent writes keep their effect.
     /// * In a last-writer-wins bucket, it is dated just after the value, so a later put or delete wins.
-    /// * In a bucket with siblings, a concurrent put or delete still replaces a plain value, from cluster version 4. A
+    /// * In a bucket with siblings, a plain value survives a put or delete that is still in flight, until it expires. A
     ///   key with siblings fails with [`Error::Siblings`].
     pub async fn expire(&self, key: impl IntoBytes, ttl: Option<Duration>) -> Result<bool, Error> {
         let (own, client) = (self.defaults().consistency, self.handle().shared.config.level);
@@ -77,10 +77,9 @@ impl Bucket {
 
     /// Conflicts if a plain value has changed since it was read.
     async fn rewrite(&self, key: &Bytes, ttl: Duration, rule: ConflictRule, until: Instant) -> Result<bool, Error> {
-        // Atomic, so that concurrent calls share one of a retried put's twins, and cannot drop each other's.
-        let mut get = self.operation(key.clone(), Action::Get { without_values: false });
-        get.consistency = Consistency::ATOMIC;
-        let Some(found) = Lookup::from_reply(self.carry_out(get, until).await?)?.found() else { return Ok(false) };
+        let Some(found) = self.find(key, Action::Get { without_values: false }, until).await? else {
+            return Ok(false);
+        };
         if let Some(content) = found.content() {
             let update = types::action(content.kind(), [], Some(ttl))?;
             return self.write_ttl(key, update, until).await;

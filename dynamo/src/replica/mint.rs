@@ -47,7 +47,7 @@ impl<R: Rows> Work<'_, R> {
         // Must come first: if anything fails from here on, this actor must not mint again.
         self.changed.insert(self.partition);
         if let Some(row) = self.replica.partitions.get_mut(&self.partition).filter(|_| !minted.retried) {
-            (row.last, row.writer) = (self.replica.actors.last(self.partition), writer);
+            (row.last, row.writer) = (minted.dot, writer);
         }
         self.store(before, &object, minted.record.clone())?;
         Ok(ReplicaReply::Minted(minted))
@@ -90,7 +90,7 @@ fn mint_plain(
     limits: &Limits,
     (stored, mut object): (Bytes, Object),
     address: &Address,
-    mut write: Write,
+    write: Write,
 ) -> Result<Minting, Failure> {
     let Minter { partition, floor, .. } = minter;
     let (now, pinning) = (hlc::clock_of(write.wall_ms), write.fencing.pinning);
@@ -104,12 +104,6 @@ fn mint_plain(
         }
         object.raise_fence(seen.fence);
     }
-    let revises = write.fencing.undeletes.filter(|(step, _)| {
-        *step == Undelete::Current && write.rule == ConflictRule::Siblings && !write.content.is_state()
-    });
-    if revises.is_some() {
-        write.op_id = version::expire::stored_id(&write.op_id, &write.content, write.expires);
-    }
     let (is_known, mut version) = match object.recognise(&write.op_id, &write.content) {
         DuplicateCheck::New => (false, None),
         DuplicateCheck::Present(version) => (true, Some(version.clone())),
@@ -122,13 +116,7 @@ fn mint_plain(
         Pinning::Fenced { after } => Some(fence(&mut object, after, &write)?),
         Pinning::Unfenced { may_be_retry } => (is_known || may_be_retry).then(|| object.next_pin_clock(now)),
     };
-    if !is_known && let Some((step, written)) = revises {
-        clock_within_limit(&object, floor, &write)?;
-        let clock = undelete_clock(&object, &object.siblings(write.rule, now), &write.content, step, written)?;
-        version = object.set_expiry(now, write.op_id, clock, write.expires);
-        // Sessions compare contexts, so the change needs a dot even though no version has it.
-        object.context.add(minter.actors.mint(partition));
-    } else if !is_known {
+    if !is_known {
         let mut clock = clock_within_limit(&object, floor, &write)?;
         let (mut basis, mut restored) = (write.basis, Vec::<Version>::new());
         if let Some((step, written)) = write.fencing.undeletes {

@@ -163,9 +163,8 @@ impl Object {
     }
 }
 
-/// Two versions with one dot are the same value, though one may be touched, stripped or revised ([`super::expire`]).
-/// The later clock comes first, and then the later expiry, because nodes strip copies that have missed a touch.
-/// If an actor ever reused a dot, the choice must at least be the
+/// Two versions with one dot are the same write, though one may be touched or stripped. The later expiry comes first,
+/// because nodes strip copies that have missed a touch. If an actor ever reused a dot, the choice must at least be the
 /// same at every replica.
 fn same_dot(ours: Version, theirs: &Version) -> Version {
     let rank = |version: &Version| {

@@ -102,7 +102,7 @@ impl Object {
 
     /// Remembers operations as overwritten at `clock`, or just above the latest remembered clock if `clock` is behind
     /// it: a clock that was once wrong must not make the memory keep the oldest entries.
-    pub(super) fn spend(&mut self, clock: u64, fingerprints: &[u64]) {
+    fn spend(&mut self, clock: u64, fingerprints: &[u64]) {
         if bug::is_on(Bug::ForgetSpent) {
             return;
         }

@@ -246,7 +246,7 @@ impl LoggedWrite {
             value,
             clock: version.clock,
             expires,
-            id: hash_of(version.dot) ^ version.revision() ^ xxh3_64(&self.store_key.0),
+            id: hash_of(version.dot) ^ xxh3_64(&self.store_key.0),
             ballot: if is_register { hash_of(object.ballot().dot()) } else { 0 },
             position: 0,
             lineage: (!is_register).then(|| Lineage {

@@ -4,7 +4,6 @@ mod agreement;
 mod answers;
 mod data_types;
 mod delta;
-mod expiring;
 mod hints;
 mod large_rings;
 mod layout;
