@@ -5,7 +5,7 @@
 //! other replica, of any release, drops these versions as if they had been overwritten. A version gives way only to one
 //! that is above it in a total order, so replicas that prune concurrently never drop each other's survivors. For the
 //! same reason pruned operations are not remembered as overwritten: that would also drop their twins, which may be the
-//! survivors elsewhere.
+//! survivors elsewhere. Before it drops a sibling with a TTL, the replica catches up, since it may have missed a touch.
 
 use alloc::vec::Vec;
 
