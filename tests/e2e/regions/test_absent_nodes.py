@@ -8,7 +8,6 @@ from region_clusters import Regions, wait_for
 pytestmark = pytest.mark.long
 
 
-
 def test_buckets_backups_regions_and_users_are_managed_without_a_node(world: Regions, tmp_path: Path) -> None:
     eu, us = world.start("eu", 3), world.start("us", 3)
     keys = [str(number) for number in range(30)]
