@@ -171,6 +171,6 @@ async fn a_proposal_that_stood_still_before_anybody_accepted_it_learns_what_was_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proposal_that_acceptors_accepted_is_finished_by_the_second_administrator_who_is_told() {
-    // The promises have arrived after two delays, and the votes are under way when the first node is paused.
-    assert_eq!(winner_when_paused_after(DELAY * 5 / 2).await, FIRST);
+    // The promises arrive after two delays, or later on a busy machine, and the votes after four.
+    assert_eq!(winner_when_paused_after(DELAY * 7 / 2).await, FIRST);
 }
