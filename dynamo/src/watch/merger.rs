@@ -90,6 +90,8 @@ pub struct Merger {
     sweep: Option<Sweep>,
     /// Counts requests and replies.
     turn: u64,
+    /// Replies to the requests up to this turn are ignored: see [`Self::start_over`].
+    discarded_turn: u64,
     /// The driver's monotonic clock.
     time_ms: u64,
     held: BTreeMap<Place, Held>,
@@ -205,6 +207,7 @@ impl Merger {
             next_gap_check_ms: 0,
             sweep: None,
             turn: 0,
+            discarded_turn: 0,
             time_ms: 0,
             held: BTreeMap::new(),
             held_bytes: 0,
@@ -256,6 +259,9 @@ impl Merger {
     }
 
     fn follow(&mut self, layout: Arc<Layout>) {
+        if !self.is_running && !self.is_idle() {
+            self.start_over();
+        }
         let scope = self.enter_scope(&layout);
         let is_followed = |node: &u64| scope.as_ref().is_none_or(|scope| scope.contains(node));
         let is_off =
@@ -330,11 +336,15 @@ impl Merger {
     /// Takes in a node's reply to the request of this turn.
     pub fn answered(&mut self, node: NodeId, turn: u64, page: Page) {
         let node = short(node);
-        let Some(cursor) = self.cursors.get_mut(&node) else { return };
+        let Some(cursor) = self.cursors.get_mut(&node).filter(|_| turn > self.discarded_turn) else { return };
         self.turn += 1;
         self.reported_epoch = self.reported_epoch.max(page.epoch);
         let is_excused = cursor.contact == Contact::Failed && bug::is_on(Bug::GapEndsAtDisconnect);
+        let was_read = cursor.log != UNREAD;
         let is_gap = cursor.advance(turn, &page, self.time_ms) && !is_excused;
+        if is_gap && was_read && !self.is_running {
+            return self.start_over();
+        }
         self.is_incomplete |= page.has_primary_moved && self.is_running;
         for change in page.changes {
             let is_decided = self.delivered.contains(change.id);
@@ -385,6 +395,18 @@ impl Merger {
         }
     }
 
+    /// A watch that has not begun owes no change, so it reports no gap. But what it has read may have been overwritten in
+    /// the gap, so it discards that and reads every log from its end again.
+    fn start_over(&mut self) {
+        self.held.clear();
+        (self.held_bytes, self.discarded_turn) = (0, self.turn);
+        for cursor in self.cursors.values_mut() {
+            if mem::replace(cursor, Cursor::at(UNREAD, 0)).contact == Contact::Failed {
+                cursor.contact = Contact::Failed;
+            }
+        }
+    }
+
     /// A request to a node has failed.
     pub fn failed(&mut self, node: NodeId) {
         if let Some(cursor) = self.cursors.get_mut(&short(node)) {
@@ -416,8 +438,10 @@ impl Merger {
             && self.cursors.values().all(|cursor| cursor.contact != Contact::New)
             && (self.cursors.keys().all(is_live) || self.partitions().all(is_covered));
         if is_ready && !mem::replace(&mut self.is_running, true) {
-            let now_ms = self.live().map(|cursor| cursor.now_ms).min().unwrap_or(0);
-            self.delivered = Delivered::resume(hlc::clock_of(now_ms), Default::default());
+            // Logs are first read at different times, so the successor of any earlier change may have been skipped.
+            let clocks = self.live().map(|cursor| hlc::clock_of(cursor.now_ms));
+            let horizon = clocks.chain(self.held.keys().map(|(clock, _)| *clock)).max().unwrap_or(0);
+            self.delivered = Delivered::resume(horizon, Default::default());
         }
         is_ready
     }

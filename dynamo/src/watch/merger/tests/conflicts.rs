@@ -1,6 +1,6 @@
 //! Changes whose clocks do not give their order. The last event of a key must still be what a read returns.
 
-use super::{Bug, StoredChange, World, assert_noticed, clock, dot, version};
+use super::{Bug, Merger, Page, StoredChange, World, assert_noticed, clock, dot, id, version};
 use crate::watch::Lineage;
 
 fn put(id: u64, replaced: &[u64]) -> StoredChange {
@@ -103,4 +103,43 @@ fn the_old_log_of_a_former_owner_does_not_revive_a_reaped_key() {
     world.poll();
     world.answer(&[]);
     assert_eq!(world.shown, [0, 0]);
+}
+
+/// A new watch has read this change from two nodes, and still waits for the third.
+fn starting(change: &StoredChange) -> World {
+    let mut world = World::new(3);
+    world.merger = Merger::new(world.layout.clone(), None);
+    for node in 0..2 {
+        world.read(node);
+        world.log(&[node], change);
+        world.read(node);
+    }
+    world
+}
+
+#[test]
+fn a_change_from_before_the_watch_began_is_verified_whatever_its_clock() {
+    let mut world = starting(&delete(2, &[]));
+    world.log(&[2], &conflicting(delete(2, &[])));
+    world.read(2);
+    assert!(world.merger.try_begin());
+    world.poll();
+    world.answer(&[1]);
+    assert_eq!(world.shown, [0, 1]);
+}
+
+#[test]
+fn a_gap_before_the_watch_begins_discards_what_it_has_read() {
+    let mut world = starting(&version(1, 7));
+    let in_flight = world.merger.ask(id(1));
+    // After a promotion, nodes serve their old entries under a new id.
+    world.nodes.iter_mut().for_each(|node| node.log += 1);
+    world.read(0);
+    let page = Page { log: 2, next: 1, last: 1, changes: world.nodes[1].changes.clone(), ..Page::default() };
+    world.merger.answered(id(1), in_flight.turn, page);
+    (0..3).for_each(|node| world.read(node));
+    assert!(world.merger.try_begin() && world.merger.is_idle());
+    world.log(&[0, 1], &version(3, 8));
+    world.poll();
+    assert_eq!(world.shown, [3]);
 }
