@@ -4,13 +4,16 @@
 //! and its newest value, or a delete, is delivered unless that came last anyway. Until then one of its changes stays
 //! held, so that no token passes it.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    vec::Vec,
+};
 
 use super::{Held, Merger, Place, ProbeState, StoredChange, verdict::Verdict};
 use crate::{
     bug::{self, Bug},
     ident::StoreKey,
-    version::CausalContext,
+    version::Dot,
 };
 
 impl Merger {
@@ -41,16 +44,27 @@ impl Merger {
             return;
         }
         let lineage = |place: &Place| self.held[place].change.lineage.as_ref();
-        let mut replaced = CausalContext::new();
-        let is_inverted = places.iter().filter_map(lineage).any(|lineage| {
-            replaced.join(&lineage.replaced);
-            replaced.covers(lineage.dot)
-        });
-        if is_inverted {
-            // A context grows along every chain of overwrites.
-            let size = |context: &CausalContext| context.iter().map(|(_, seq)| u128::from(seq)).sum::<u128>();
-            places.sort_by_cached_key(|place| lineage(place).map(|lineage| size(&lineage.replaced)));
+        let mut pending: BTreeSet<(Dot, Place)> =
+            places.iter().filter_map(|it| Some((lineage(it)?.dot, *it))).collect();
+        // A depth-first topological sort. Contexts can't be compared, because they include those of siblings.
+        let (mut sorted, mut path) = (Vec::with_capacity(places.len()), Vec::new());
+        for place in places.iter() {
+            if lineage(place).is_none_or(|lineage| pending.remove(&(lineage.dot, *place))) {
+                path.push(*place);
+            }
+            while let Some(last) = path.last() {
+                let overwritten =
+                    lineage(last).into_iter().flat_map(|it| it.replaced.iter()).find_map(|(actor, seq)| {
+                        let first = pending.range((Dot { actor, seq: 0 }, (0, 0))..).next();
+                        first.copied().filter(|(dot, _)| *dot <= Dot { actor, seq })
+                    });
+                match overwritten.and_then(|entry| pending.take(&entry)) {
+                    Some((_, earlier)) => path.push(earlier),
+                    None => sorted.extend(path.pop()),
+                }
+            }
         }
+        places.copy_from_slice(&sorted);
         places.sort_by_key(|place| !self.held[place].is_decided);
     }
 

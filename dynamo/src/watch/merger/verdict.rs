@@ -155,7 +155,12 @@ impl Merger {
         if !is_replaced && (is_live || is_concurrent) || (latest.is_none() && leads_to_current()) {
             DELIVER
         } else if voters.failed > 0 || voters.may_have_majority(held) || self.is_skewed {
-            Verdict::Incomplete
+            // It is not too late while the write that overwrote it is still held.
+            let mut successors = later.iter().filter_map(|place| self.held[place].change.lineage.as_ref());
+            let has_successor =
+                held.change.lineage.as_ref().is_some_and(|own| successors.any(|it| it.replaced.covers(own.dot)));
+            let is_in_time = has_successor && !is_replaced && latest.is_some_and(|latest| latest.dot.is_some());
+            if is_in_time { DELIVER } else { Verdict::Incomplete }
         } else {
             Verdict::Drop
         }

@@ -143,3 +143,22 @@ fn a_gap_before_the_watch_begins_discards_what_it_has_read() {
     world.poll();
     assert_eq!(world.shown, [3]);
 }
+
+#[test]
+fn an_older_sibling_that_is_read_together_with_its_successor_is_no_gap() {
+    let mut world = after(&[put(2, &[])]);
+    world.log(&[0, 1], &put(1, &[]));
+    world.log(&[0, 1], &put(3, &[1, 2]));
+    world.poll();
+    world.answer(&[3]);
+    assert_eq!(world.shown, [2, 1, 3]);
+}
+
+#[test]
+fn the_context_of_a_sibling_does_not_put_a_change_after_its_successor() {
+    let mut world = World::new(3);
+    world.log(&[0, 1], &put(2, &[7, 8]));
+    world.log(&[0, 1], &put(1, &[2]));
+    world.poll();
+    assert_eq!(world.shown, [2, 1]);
+}
