@@ -199,9 +199,11 @@ impl LoggedWrite {
                 || report.arrived.contains(&version.dot) && is_write() && !bug::is_on(Bug::OlderSiblingNotLogged)
             {
                 let is_overwritten = report.overwritten.contains(&version.dot);
+                // No log in this region has a write that expired on its way here, yet it replaces older values.
+                let is_unseen = version.is_stripped() && !self.is_copy && report.arrived.contains(&version.dot);
                 writes.push(Self {
                     index: Some(index),
-                    is_conflict: report.is_conflict,
+                    is_conflict: report.is_conflict || is_unseen,
                     has_siblings: report.has_siblings,
                     is_overwritten,
                     ..self.clone()
@@ -219,7 +221,7 @@ impl LoggedWrite {
     }
 
     /// The version, without a position. `None` if the record is damaged, is a copy of a register,
-    /// which is no vote, or has expired and was stripped, which is no delete.
+    /// which is no vote, or has expired and was stripped, which is a delete only if it may have removed other values.
     pub fn change(&self) -> Option<StoredChange> {
         let record = record::decode(&self.store_key, &self.record).ok()?;
         let is_register = record.object.register.is_some();
@@ -229,7 +231,7 @@ impl LoggedWrite {
         let (object, versions) = (&record.object, &record.object.versions);
         let newest = versions.iter().max_by_key(|version| (version.clock, version.dot))?;
         let version = self.index.map_or(Some(newest), |index| versions.get(usize::from(index)))?;
-        if version.is_stripped() {
+        if version.is_stripped() && !self.is_conflict {
             return None;
         }
         let value = version.content.bytes().filter(|_| !version.is_emptied());

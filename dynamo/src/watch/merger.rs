@@ -363,6 +363,11 @@ impl Merger {
             let place = (change.clock, change.id);
             let holder = Holder { node, ballot: change.ballot, position: change.position };
             cursor.open.insert(change.position, place);
+            // An owner that got the write only after it had expired has logged a delete.
+            if let Some(held) = self.held.get_mut(&place).filter(|held| held.change.value.is_none()) {
+                self.held_bytes += change.value.as_ref().map_or(0, Bytes::len);
+                (held.change.value, held.change.expires) = (change.value.clone(), change.expires);
+            }
             let held = self.held.entry(place).or_insert_with(|| {
                 self.held_bytes += change.bytes();
                 self.held_turn = self.turn;

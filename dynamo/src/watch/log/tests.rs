@@ -142,3 +142,16 @@ fn a_retried_or_late_version_is_logged_beside_a_newer_sibling() {
         assert_eq!(LoggedWrite::new(write.store_key, write.record.clone()).with_flags(write.flags()), write);
     }
 }
+
+#[test]
+fn a_write_that_is_imported_after_it_was_stripped_is_a_delete_and_a_repair_is_not() {
+    let (address, mut object) = (Address::new("b".into(), "k".into()), Object::new());
+    let dot = Dot { actor: Actor(1), seq: 2 };
+    object.add(Version { dot, op_id: OpId::NONE, clock: 5, expires: 9, content: Content::Tombstone });
+    let (record, mut writes) = (Bytes::from(record::encode(&address, &object)), Vec::new());
+    let report = MergeReport { arrived: [dot].into(), ..MergeReport::default() };
+    LoggedWrite::received(address.store_key, &record, true).split(&report, &mut writes);
+    LoggedWrite::new(address.store_key, record).split(&report, &mut writes);
+    assert_eq!(writes[0].change(), None);
+    assert_eq!(writes[1].change().map(|change| change.value), Some(None));
+}

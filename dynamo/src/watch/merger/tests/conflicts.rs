@@ -162,3 +162,13 @@ fn the_context_of_a_sibling_does_not_put_a_change_after_its_successor() {
     world.poll();
     assert_eq!(world.shown, [2, 1]);
 }
+
+#[test]
+fn a_stripped_copy_does_not_hide_the_value_that_other_owners_have_logged() {
+    let mut world = World::new(3);
+    world.log(&[0], &conflicting(delete(1, &[])));
+    world.log(&[1, 2], &put(1, &[]));
+    world.poll();
+    world.answer(&[]);
+    assert_eq!(world.shown, [1, 0]);
+}
