@@ -227,6 +227,9 @@ struct Stored @0x9e02bd64f1a7c835 {
   # How many live versions the key has, including this one.
   clock @2 :UInt64;
   # The clock of the write.
+  covered @3 :Data;
+  # For sessions, if `context` is empty, from cluster version 4: the versions that were stored, as a context whose tag is
+  # zero. No write accepts it.
 }
 
 struct Result @0xd783ec25906b1fa4 {
