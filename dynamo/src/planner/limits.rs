@@ -41,6 +41,12 @@ pub fn check(old: &Layout, new: &Layout) -> Result<(), Limit> {
     }
 }
 
+/// The changes that remain until [`Limit::BucketEpochs`], once a ring with strong buckets has used half of them.
+pub fn bucket_epochs_left(layout: &Layout) -> Option<u64> {
+    let is_near = layout.epoch >= BUCKET_EPOCH_MAX / 2 && layout.has_strong_bucket();
+    is_near.then(|| BUCKET_EPOCH_MAX.saturating_sub(layout.epoch))
+}
+
 impl fmt::Display for Limit {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         const START_OVER: &str = "back it up and restore it into a new cluster";

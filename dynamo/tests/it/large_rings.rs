@@ -100,6 +100,10 @@ fn a_ring_with_strong_buckets_stops_changing_before_its_ballots_stop_growing() {
         assert_eq!(refusal(&with_strong, last + 1, change), Some(PlanError::Limit(limit)));
     }
     assert_eq!(refusal(&plain, STRONG_EPOCH_MAX + 1, &leave), None);
+    let left = |old: &Layout| {
+        [59_999, 60_001, 125_000].map(|epoch| limits::bucket_epochs_left(&Layout { epoch, ..old.clone() }))
+    };
+    assert_eq!([left(&with_strong), left(&plain)], [[None, Some(59_999), Some(0)], [None; 3]]);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use dynamo::{
     custody::{Custody, FALLBACKS_DEFAULT, SETTING_FALLBACKS},
     departures::Departure,
     layout::{Member, MemberState, NodeIndex},
+    planner::limits::{STRONG_EPOCH_MAX, bucket_epochs_left},
     replica::SOFT_PERCENT,
     ring::topology::LISTED_PEERS_MAX,
     upgrade::{ClusterVersion, Feature, NodeVersions},
@@ -172,6 +173,13 @@ fn membership_warnings(node: &NodeParts, known: &RingSnapshot) -> Vec<String> {
         warnings.push(format!(
             "after {left} more ring or bucket changes, this region can't hand over the primary role; to reset the \
              limit, restore a backup into a new cluster"
+        ));
+    }
+    if let Some(left) = bucket_epochs_left(layout) {
+        warnings.push(format!(
+            "this ring has strong buckets, so it can't change buckets after {left} more ring or bucket changes, or \
+             nodes after {}; to reset the limit, restore a backup into a new cluster",
+            STRONG_EPOCH_MAX.saturating_sub(layout.epoch)
         ));
     }
     let mine = layout.members.iter().find(|member| member.id == node.membership.id);
