@@ -5,6 +5,7 @@ pub mod keys;
 use std::time::Duration;
 
 use dynamo::{
+    custody::Custody,
     layout::{Member, NodeIndex},
     upgrade::Feature,
 };
@@ -13,9 +14,10 @@ use reports::{names::list, reap::ReapRequest, upgrade::COUNTER_CLUSTER};
 
 use crate::{
     AdminError, ErrorKind,
-    client::{ClusterConnection, Error, JsonMethod, NodeReply, sleep},
+    client::{ClusterConnection, Error, JsonMethod, sleep},
     format::grouped,
     regions,
+    settings::{self, SettingsAction},
 };
 
 /// How often the leader is asked whether the audit has ended.
@@ -112,8 +114,24 @@ pub fn obstacles(run: &ReapRun) -> Vec<String> {
     failure.chain(absent).chain(counts.map(|(count, what)| format!("{} {what}", grouped(count)))).collect()
 }
 
-/// Fails if the regions rule out an audit here. Call it before locking out nodes for one, which is permanent.
-pub async fn check_regions(connection: &ClusterConnection) -> Result<(), AdminError> {
+/// Whether an audit should run without first locking out the replaced nodes, which is permanent and needs every other
+/// node. Only a ring with custodians can reap anything then. Fails if the regions rule out an audit here.
+pub async fn defers_lock_outs(connection: &ClusterConnection) -> Result<bool, AdminError> {
+    let fallbacks = settings::apply(connection, &SettingsAction::List).await.ok().and_then(|it| it.fallbacks?.count);
+    let has_custodians = Custody { fallbacks }.limits(&connection.layout());
+    match check_regions(connection).await {
+        Ok(()) => Ok(has_custodians && unresponsive_node(connection).await.is_some()),
+        Err(error) if has_custodians && error.kind == ErrorKind::Unavailable => Ok(true),
+        Err(error) => Err(error),
+    }
+}
+
+async fn unresponsive_node(connection: &ClusterConnection) -> Option<String> {
+    let replies = connection.ask(&connection.present(), async |node| node.status().await).await;
+    replies.into_iter().find(|reply| reply.answer.is_err()).map(|reply| reply.name)
+}
+
+async fn check_regions(connection: &ClusterConnection) -> Result<(), AdminError> {
     let report = match regions::status(connection).await {
         Err(error) if error.code == "unsupported" => return Ok(()),
         report => report?,
@@ -137,8 +155,7 @@ pub async fn replaced_nodes(connection: &ClusterConnection, locks_out: bool) -> 
     let (layout, mut names) = (connection.layout(), Vec::new());
     if locks_out && !connection.replaced().is_empty() {
         // One node's record of a lock-out spreads to all, so none may be asked unless all respond.
-        let replies = connection.ask(&connection.present(), async |node| node.status().await).await;
-        if let Some(NodeReply { name, .. }) = replies.iter().find(|reply| reply.answer.is_err()) {
+        if let Some(name) = unresponsive_node(connection).await {
             let message = format!("{name} is not responding, so no replaced node was locked out; nothing was removed");
             return Err(AdminError::new(ErrorKind::Unavailable, message).next("quorate status, then try again"));
         }

@@ -117,11 +117,12 @@ impl Reap {
             }
             return Ok(Exit::Done);
         }
-        if self.yes && !connection.replaced().is_empty() {
-            reap::check_regions(connection).await?;
+        let locks_out = !self.yes || connection.replaced().is_empty() || !reap::defers_lock_outs(connection).await?;
+        if !locks_out {
+            eprintln!("quorate: no replaced node was locked out, because that needs every other node");
         }
         if let Some(bucket) = self.bucket() {
-            return self.reap_in(connection, bucket).await;
+            return self.reap_in(connection, bucket, locks_out).await;
         }
         let not_finalized = || {
             CommandError::new(Exit::Refused, "reaping all buckets needs a finalized upgrade; nothing was removed")
@@ -131,11 +132,18 @@ impl Reap {
         if !reap::has_audits(connection).await {
             return Err(not_finalized());
         }
-        self.lock_out_replaced(connection).await?;
+        if locks_out {
+            self.lock_out_replaced(connection).await?;
+        }
         self.summarize(&self.audit(connection).await?.ok_or_else(not_finalized)?)
     }
 
-    async fn reap_in(&self, connection: &ClusterConnection, bucket: &str) -> Result<Exit, CommandError> {
+    async fn reap_in(
+        &self,
+        connection: &ClusterConnection,
+        bucket: &str,
+        locks_out: bool,
+    ) -> Result<Exit, CommandError> {
         let (mut batches, mut counts) = (self.batches(connection, bucket), Counts::default());
         if let (Some((name, key)), true) = (self.stored_key(), self.yes) {
             // The check gives better reasons than an audit, and tells an absent key from a removed one.
@@ -151,7 +159,9 @@ impl Reap {
             let listed: Vec<Batch> = batches.try_collect().await?;
             batches = stream::iter(listed).map(Ok).boxed_local();
         }
-        self.lock_out_replaced(connection).await?;
+        if locks_out {
+            self.lock_out_replaced(connection).await?;
+        }
         let run = if self.yes { self.audit(connection).await? } else { None };
         if let (Some(run), false) = (&run, is_by_key) {
             return self.summarize(run);

@@ -111,6 +111,19 @@ def test_a_refused_reap_locks_out_no_node(world: Regions) -> None:
     assert json.loads(ring.run("status --summary --output json"))["replaced"] == ["n3"]
 
 
+def test_with_custodians_reap_goes_on_without_locking_out_while_a_node_is_down(world: Regions) -> None:
+    ring = world.start("eu", 7)
+    ring.run("settings set ring.fallbacks 1 --force")
+    ring.run("reap --yes")
+    start_without_volume(ring, ring.nodes[6])
+    commit(ring)
+    ring.db.delete_many(list(fill(ring, 500, level="all")), level="all")
+    ring.nodes[5].kill()
+    assert "n7 was replaced, and blocks" in ring.run("reap --yes", code=EXIT_INCOMPLETE)
+    assert ring.metric("reap_removed_keys_total")
+    assert json.loads(ring.run("status --summary --output json", code=None))["replaced"] == ["n7"]
+
+
 def test_a_replaced_node_of_a_secondary_blocks_only_what_could_lose_its_writes(world: Regions) -> None:
     eu, us = world.linked(eu=1, us=3)
     start_without_volume(us, us.nodes[2])
