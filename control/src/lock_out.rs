@@ -17,7 +17,8 @@ use dynamo::{
     layout::{Layout, Member, MemberState, NodeIndex},
     operation::{ErrorCode, Failure},
     quorum::majority,
-    reap::{Audit, Held, Policy},
+    reap::{Audit, Policy, participants},
+    settings::Settings,
     upgrade::Feature,
 };
 use futures_util::{StreamExt, future::ready, stream::FuturesUnordered};
@@ -25,6 +26,9 @@ use futures_util::{StreamExt, future::ready, stream::FuturesUnordered};
 use crate::{ClusterState, Event, Host, regions::sealed_epoch, survey::collect_reports_from};
 
 const LOG: &str = "server::reaper::leading";
+
+/// Present once an audit has had custodians. A node stores it before it is cleared, so before audits can do without it.
+const SETTING_HAD_CUSTODIANS: &str = "audit.custodians";
 
 /// What the leader remembers between audits.
 #[derive(Default)]
@@ -48,9 +52,7 @@ impl LockOuts {
         for id in replaced {
             self.silent.entry(id).or_insert(host.uptime());
         }
-        let partitions = |held: &Held| held.clone().unwrap_or_else(|| (0..layout.partitions()).collect());
-        let absent = absent.iter().map(|(node, held)| (id(node), partitions(held))).collect();
-        if audit.knows_all_absent()
+        if let Some(absent) = audit.blockers()
             && let Err(failure) = self.advance(host, layout, &absent, policy).await
         {
             tracing::warn!(target: LOG, why = %failure.message, "a replaced node could not be locked out");
@@ -64,22 +66,25 @@ impl LockOuts {
         absent: &BTreeMap<NodeId, BTreeSet<u32>>,
         policy: Policy,
     ) -> Result<(), Failure> {
-        let (now, bits) = (host.uptime(), layout.partition_bits);
+        let now = host.uptime();
         let is_overdue = |id| {
             let times = self.silent.get(&id).zip(policy.lock_out_after_ms);
             times.is_some_and(|(since, after_ms)| now.saturating_sub(*since) >= Duration::from_millis(after_ms))
         };
         // Most audits change nothing, and need no survey.
-        if !host.departures().advance_lock_outs(absent, bits, |_| true, is_overdue) {
+        if !host.departures().advance_lock_outs(absent, layout, |_| true, is_overdue) {
             return Ok(());
         }
         let survey = collect_reports_from(&host.fork(), |id| !absent.contains_key(&id)).await?;
         let (progress, before) = (survey.rebalance_progress(layout), host.departures());
-        if survey.epoch().max(host.ring().epoch()) != layout.epoch {
+        // A node that has failed since the audit may not have seen its partitions become stable.
+        let is_complete =
+            participants(layout, &before).all(|(_, id)| absent.contains_key(&id) || survey.has_answered(id));
+        if !is_complete || survey.epoch().max(host.ring().epoch()) != layout.epoch {
             return Ok(());
         }
         let mut next = before.clone();
-        next.advance_lock_outs(absent, bits, |partition| progress.is_stable(partition), is_overdue);
+        next.advance_lock_outs(absent, layout, |partition| progress.is_stable(partition), is_overdue);
         let stored = next.clone();
         host.blocking(move |host| host.join_departures(&stored)).await?;
         for member in layout.members.iter().filter(|it| next.is_locked_out(it.id) && !before.is_locked_out(it.id)) {
@@ -144,10 +149,16 @@ pub(crate) fn check_participant(host: &impl Host) -> Result<(), Failure> {
     Err(Failure::new(ErrorCode::Unavailable, message))
 }
 
-/// Whether an audit may have relied on a lock-out that some node has missed. The ring may have shrunk since.
+pub(crate) fn note_custodians(settings: &mut Settings) {
+    settings.set_versioned(SETTING_HAD_CUSTODIANS, Vec::new(), 0);
+}
+
+/// Whether an audit may have relied on a lock-out that some node has missed, even if audits need every node by now.
 pub(crate) fn may_be_missed(node: &impl ClusterState, layout: &Layout) -> bool {
-    let fallbacks = Custody::of(&node.state().settings.get()).fallbacks.unwrap_or(FALLBACKS_DEFAULT);
-    layout.members.len() > usize::from(layout.replicas + fallbacks)
+    let settings = node.state().settings.get();
+    // To a new node that lacks the settings, every ring looks like one that has not opted in.
+    let fallbacks = Custody::of(&settings).fallbacks.unwrap_or(FALLBACKS_DEFAULT);
+    (settings.get(SETTING_HAD_CUSTODIANS).is_some() || layout.members.len() > usize::from(layout.replicas + fallbacks))
         && node.own_versions().prepared >= Feature::Custodians.since()
         && layout.members.iter().any(|member| member.state == MemberState::Leaving)
 }

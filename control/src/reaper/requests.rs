@@ -10,6 +10,7 @@ use dynamo::{
     operation::{ErrorCode, Failure},
     reap::{self, NodeState, Reply, Request, Scope, Step, confirms},
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
+    settings::Settings,
     upgrade::Feature,
 };
 use reports::reap::ReapRun;
@@ -49,8 +50,15 @@ pub(super) fn custody_term(host: &impl Host) -> Option<u64> {
 async fn execute(host: &impl Host, request: Request) -> Result<Reply, Failure> {
     host.check_serving()?;
     if let Request::Start { step: Step::DrainTo { number }, .. } = request {
+        let has_custodians = custody_term(host).is_some();
+        let edit = move |settings: &mut Settings| {
+            reap::reserve_mark(settings, number);
+            if has_custodians {
+                crate::lock_out::note_custodians(settings);
+            }
+        };
         // This also waits until the workers follow the settings that the audit relies on.
-        host.blocking(move |host| host.edit_settings(None, |settings| reap::reserve_mark(settings, number))).await?;
+        host.blocking(move |host| host.edit_settings(None, edit)).await?;
     }
     let (reaping, term) = (host.reaping(), custody_term(host));
     reaping.participant_mut().set_custody_term(term);

@@ -13,7 +13,7 @@ use alloc::{
 use super::{Departure, Departures};
 use crate::{
     ident::{NodeId, StoreKey},
-    layout::PARTITION_BITS_MAX,
+    layout::{Layout, PARTITION_BITS_MAX},
 };
 
 /// The kinds of the encoded entries, which have up to four partitions each.
@@ -57,18 +57,22 @@ impl Departures {
     pub fn advance_lock_outs(
         &mut self,
         absent: &BTreeMap<NodeId, BTreeSet<u32>>,
-        bits: u8,
+        layout: &Layout,
         is_stable: impl Fn(u32) -> bool,
         is_overdue: impl Fn(NodeId) -> bool,
     ) -> bool {
-        let mut is_news = false;
+        let (bits, mut is_news) = (layout.partition_bits, false);
+        // A node may have rejoined before its lock-out spread, and taken writes since.
+        let is_active = |node: &NodeId| layout.index_of(*node).is_some_and(|index| layout.is_active(index));
+        let active: BTreeSet<NodeId> = absent.keys().copied().filter(is_active).collect();
         for (&node, held) in absent {
-            if self.of(node) != Some(Departure::Replaced) {
+            if self.of(node) != Some(Departure::Replaced) || active.contains(&node) {
                 continue;
             }
             let must_wait = |partition: &u32| {
                 let mut others = absent.iter().filter(|(other, held)| **other != node && held.contains(partition));
-                !is_stable(*partition) || others.any(|(other, _)| !self.is_checked(*other, *partition, bits))
+                !is_stable(*partition)
+                    || others.any(|(other, _)| active.contains(other) || !self.is_checked(*other, *partition, bits))
             };
             let waiting = Partitions(held.iter().copied().filter(must_wait).map(|at| 1 << bits | at).collect());
             let others = self.lock_outs.iter().filter(|(other, _)| **other != node);
@@ -160,10 +164,17 @@ mod tests {
         departures
     }
 
+    /// Nodes 3 and 4 are active.
+    fn layout(bits: u8) -> Layout {
+        let mut layout = Layout::round_robin(4, bits, 1);
+        layout.members[..2].iter_mut().for_each(|member| member.state = MemberState::Leaving);
+        layout
+    }
+
     /// Partition 15 is moving.
     fn audit(departures: &mut Departures, absent: &[(u128, Range<u32>)], is_overdue: bool) -> bool {
         let absent = absent.iter().map(|(node, held)| (NodeId(*node), held.clone().collect())).collect();
-        let is_news = departures.advance_lock_outs(&absent, BITS, |at| at != 15, |_| is_overdue);
+        let is_news = departures.advance_lock_outs(&absent, &layout(BITS), |at| at != 15, |_| is_overdue);
         assert_eq!(Departures::decode(&departures.encode()), *departures);
         is_news
     }
@@ -199,6 +210,16 @@ mod tests {
     }
 
     #[test]
+    fn a_node_that_has_rejoined_is_waited_for_and_not_locked_out() {
+        let mut departures = replaced();
+        departures.note(NodeId(3), Departure::Rejected);
+        departures.note(NodeId(4), Departure::Replaced);
+        audit(&mut departures, &[(1, 0..8), (3, 6..10), (4, 10..12)], true);
+        assert_eq!(accepted(&departures, 1, BITS), [6, 7]);
+        assert!(!departures.is_locked_out(NodeId(4)));
+    }
+
+    #[test]
     fn a_lock_out_survives_splits_skipped_layouts_and_merges() {
         let (mut one, mut other) = (replaced(), replaced());
         audit(&mut one, &[(1, 0..8), (3, 1..3)], true);
@@ -216,7 +237,7 @@ mod tests {
     #[test]
     fn a_lock_out_waits_while_it_would_list_too_many_partitions() {
         let absent = [(NodeId(1), (0..LISTED_MAX as u32).collect())].into();
-        assert!(!replaced().advance_lock_outs(&absent, 16, |at| at == 0, |_| true));
-        assert!(replaced().advance_lock_outs(&absent, 16, |at| at != 0, |_| true));
+        assert!(!replaced().advance_lock_outs(&absent, &layout(16), |at| at == 0, |_| true));
+        assert!(replaced().advance_lock_outs(&absent, &layout(16), |at| at != 0, |_| true));
     }
 }

@@ -177,8 +177,13 @@ impl Audit {
         }
     }
 
-    /// Whether [`Self::absent`] has every node that failed. It does not if their failures ended the audit.
-    pub fn knows_all_absent(&self) -> bool {
+    /// What each absent node blocks. `None` if that is unknown for some, because their failures ended the audit.
+    pub fn blockers(&self) -> Option<BTreeMap<NodeId, BTreeSet<u32>>> {
+        let blockers = self.absent.keys().map(|node| (self.id(*node), BTreeSet::from_iter(self.blocked_by(*node))));
+        self.knows_all_absent().then(|| blockers.collect())
+    }
+
+    fn knows_all_absent(&self) -> bool {
         self.failures.len() == self.absent.len()
     }
 
@@ -189,7 +194,7 @@ impl Audit {
 
     /// As [`Blocked::may_lock_out`], also for an audit that has completed.
     pub fn may_lock_out(&self) -> Option<NodeId> {
-        let id = self.id(*self.failures.keys().next()?);
+        let id = self.id(*self.failures.keys().find(|node| !self.ring.newest().is_active(**node))?);
         let has_missed_open = self.clocks_ms.len() == self.present.len();
         let is_alone = self.failures.len() == 1 && has_missed_open && self.is_ring_stable;
         (is_alone && self.departures.of(id) == Some(Departure::Replaced)).then_some(id)
@@ -201,7 +206,10 @@ impl Audit {
         let (layout, stamp) = (self.ring.newest(), self.custody_term.zip(self.number).filter(|_| is_fenced)?);
         let mut nodes = self.cleared.clone();
         for (node, held) in &self.absent {
-            nodes.insert(*node, Clearance { strays: held.clone(), ..self.clearance(*node) });
+            // Its lock-out lists what it still blocks, so it need not fill the table. Storing only those partitions would
+            // let a leader that lacks the lock-out reap the others without telling their custodians.
+            let is_locked_out = !layout.is_active(*node) && self.departures.is_locked_out(self.id(*node));
+            nodes.insert(*node, Clearance { strays: held.clone().filter(|_| !is_locked_out), ..self.clearance(*node) });
         }
         let is_complete = participants(layout, &self.departures).all(|(node, _)| nodes.contains_key(&node));
         is_complete.then(|| Clearances::new(stamp, layout, self.custody, nodes))

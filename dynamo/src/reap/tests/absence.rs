@@ -9,9 +9,9 @@ use super::{
 use crate::{
     bug::{Bug, assert_noticed},
     custody::{Custody, SETTING_FALLBACKS},
-    departures::Departure,
+    departures::{Departure, Departures},
     ident::NodeId,
-    layout::{Layout, NodeIndex},
+    layout::{Layout, MemberState, NodeIndex},
     reap::{Mark, Participant, Step},
     upgrade::ClusterVersion,
 };
@@ -21,6 +21,7 @@ const KEYS: u32 = 64;
 
 /// The node that goes away. It owns no partition after [`retire`].
 const AWAY: usize = 7;
+const AWAY_ID: NodeId = NodeId(AWAY as u128 + 1);
 
 fn uncleared(nodes: u16, bits: u8, custody: Custody) -> Ring {
     let mut ring = Ring::with_layout(Layout::round_robin(nodes, bits, 3));
@@ -64,7 +65,7 @@ fn kept_without(ring: &mut Ring, absent: usize) -> Vec<u32> {
 }
 
 fn admits(ring: &Ring, receiver: usize, mark: Mark) -> bool {
-    ring.nodes[receiver].participant.admits(NodeId(AWAY as u128 + 1), mark, 1)
+    ring.nodes[receiver].participant.admits(AWAY_ID, mark, 1)
 }
 
 #[test]
@@ -119,10 +120,49 @@ fn a_former_custodian_blocks_across_splits_and_forgotten_layouts_until_it_return
 #[test]
 fn a_node_that_has_rejoined_blocks_its_custody_despite_a_late_lock_out() {
     let mut ring = cleared();
-    for node in &mut ring.nodes {
-        node.host.departures.note(NodeId(AWAY as u128 + 1), Departure::Rejected);
+    for departure in [Departure::Replaced, Departure::Rejected] {
+        for node in &mut ring.nodes {
+            node.host.departures.note(AWAY_ID, departure);
+        }
+        assert_eq!(kept_without(&mut ring, AWAY), in_custody(&ring));
+        assert_eq!(ring.last_audit.as_ref().unwrap().may_lock_out(), None);
     }
-    assert_eq!(kept_without(&mut ring, AWAY), in_custody(&ring));
+}
+
+#[test]
+fn a_partial_lock_out_takes_the_place_of_a_nodes_clearance() {
+    let mut ring = cleared();
+    let (held, partition) = (in_custody(&ring), |number: &u32| key(*number).id().prefix(5));
+    retire(&mut ring);
+    ring.change(|layout| layout.members[AWAY].state = MemberState::Leaving);
+    let (leader, moving) = (&mut ring.nodes[0].host, partition(&held[0]));
+    let absent = [(AWAY_ID, held.iter().map(partition).collect())].into();
+    leader.departures.note(AWAY_ID, Departure::Replaced);
+    leader.departures.advance_lock_outs(&absent, &leader.layout, |at| at != moving, |_| true);
+    for _ in 0..2 {
+        assert_eq!(kept_without(&mut ring, AWAY), Vec::from_iter((0..KEYS).filter(|it| partition(it) == moving)));
+    }
+    ring.nodes[0].host.departures = Departures::default();
+    assert_eq!(kept_without(&mut ring, AWAY).len(), KEYS as usize, "this leader has missed the lock-out");
+}
+
+#[test]
+fn an_audit_that_further_failures_have_ended_allows_no_lock_out() {
+    for (up, blockers) in [(11, Some(2)), (3, None)] {
+        let mut ring = cleared();
+        ring.nodes[AWAY].is_up = false;
+        kept_with(&mut ring, |ring, _| ring.nodes[up..].iter_mut().for_each(|node| node.is_up = false));
+        assert_eq!(ring.last_audit.unwrap().blockers().map(|nodes| nodes.len()), blockers);
+    }
+}
+
+#[test]
+fn a_node_that_hangs_in_a_step_is_absent_after_ten_minutes() {
+    for minutes in [9, 11] {
+        let mut ring = cleared();
+        ring.straggler = Some((AWAY, minutes * 60_000));
+        assert_eq!(kept_with(&mut ring, |_, _| {}), if minutes < 10 { Vec::new() } else { in_custody(&ring) });
+    }
 }
 
 #[test]
@@ -140,7 +180,8 @@ fn a_hint_outside_a_nodes_custody_blocks_its_partition() {
 #[test]
 fn an_absent_node_blocks_everything_if_it_may_know_a_newer_layout() {
     assert_noticed(Bug::LeaderBehindAcceptors, || {
-        let mut ring = Ring { has_accepted: true, ..cleared() };
+        let mut ring = cleared();
+        ring.has_accepted = true;
         assert_eq!(kept_without(&mut ring, AWAY).len(), KEYS as usize);
     });
     assert_noticed(Bug::LeaderBehindClearance, || {

@@ -37,6 +37,10 @@ pub(super) struct Ring {
     pub(super) has_accepted: bool,
     /// The size of the leader's requests and their replies.
     pub(super) leader_bytes: usize,
+    pub(super) last_audit: Option<Audit>,
+    /// The sum of all waits, and a node that finishes no step until that reaches this time.
+    waited_ms: u64,
+    pub(super) straggler: Option<(usize, u64)>,
 }
 
 pub(super) struct Node {
@@ -97,6 +101,9 @@ impl Ring {
             earlier: Vec::new(),
             has_accepted: false,
             leader_bytes: 0,
+            last_audit: None,
+            waited_ms: 0,
+            straggler: None,
         };
         ring.adopt(&layout);
         ring
@@ -155,6 +162,7 @@ impl Ring {
         if let Some(cleared) = audit.clearances() {
             cleared.store(&mut self.nodes[0].settings);
         }
+        self.last_audit = Some(audit);
         result
     }
 
@@ -167,7 +175,7 @@ impl Ring {
         for _ in 0..10_000 {
             match task.next(mem::take(&mut answers)) {
                 Next::End(output) => return output,
-                Next::Wait(_) => {}
+                Next::Wait(wait_ms) => self.waited_ms += wait_ms,
                 Next::Ask(asks) => {
                     if let Ask::Node { request: Request::Start { step, .. }, .. } = &asks[0] {
                         before(self, step);
@@ -235,6 +243,11 @@ impl Ring {
                 let result = self.work(at, job);
                 let node = &mut self.nodes[at];
                 node.participant.finish(ticket, result, &node.host.layout);
+                Ok(Reply::Working)
+            }
+            Request::Poll { .. }
+                if self.straggler.is_some_and(|(slow, until_ms)| slow == at && self.waited_ms < until_ms) =>
+            {
                 Ok(Reply::Working)
             }
             Request::Poll { ticket } => node.participant.poll(ticket),

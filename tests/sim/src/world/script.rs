@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use control::ClusterState;
 use dynamo::{
+    custody::{Custody, SETTING_FALLBACKS},
     departures::Departure,
     hint::HintOperation,
     layout::{Level, View},
@@ -146,6 +147,25 @@ impl Simulation {
         self.locked_out.insert(node);
     }
 
+    /// Runs until the moment at which an audit ends.
+    pub fn finish_audit(&mut self) {
+        let ended = |world: &Self| world.figures.sometimes.audits + world.figures.sometimes.audits_blocked;
+        let before = ended(self);
+        while ended(self) == before && self.violation().is_none() {
+            self.step();
+        }
+    }
+
+    /// Changes `ring.fallbacks` on all nodes at once.
+    pub fn enforce_fallbacks(&mut self, value: &str) {
+        for node in 0..self.plan.nodes {
+            self.edit_settings(node, |settings| {
+                settings.set_versioned(SETTING_FALLBACKS, value.into(), self.now_us);
+                Custody::enforce(settings, self.newest(), |_| true);
+            });
+        }
+    }
+
     pub fn pause_for(&mut self, node: usize, duration_ms: u64) {
         self.nodes[node].paused_until_us = self.now_us + duration_ms * 1_000;
     }
@@ -185,6 +205,11 @@ impl World {
     /// What a node has stored about the departure of another.
     pub fn departure(&self, at: usize, of: usize) -> Option<Departure> {
         self.nodes[at].tables.departures().of(identity(of))
+    }
+
+    /// Whether lock-outs let a node take a key from another.
+    pub fn trusts(&self, node: usize, sender: usize, key: usize) -> bool {
+        !self.locks_out(node, identity(sender), &self.oracle.address(key).store_key)
     }
 
     pub fn epoch(&self, node: usize) -> u64 {

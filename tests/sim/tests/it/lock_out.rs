@@ -12,12 +12,33 @@ const CUSTODY: Custody = Custody { fallbacks: Some(1) };
 const LOCK_OUT_AFTER_MS: u64 = 20_000;
 const REPLACED: usize = FOUNDERS - 1;
 
-#[test]
-fn a_replaced_node_is_locked_out_of_the_partitions_whose_other_custodians_respond() {
+fn cleared(spares: usize) -> Simulation {
     let reaping = Reaping { after_ms: Some(3_000), lock_out_after_ms: LOCK_OUT_AFTER_MS, ..Reaping::OFF };
-    let quiet = Plan::quiet((FOUNDERS + 1, FOUNDERS), 4, KEYS);
+    let quiet = Plan::quiet((FOUNDERS + spares, FOUNDERS), 4, KEYS);
     let mut world = Simulation::scripted(Plan { reaping, custody: CUSTODY, ..quiet });
     world.pass(5_000);
+    world
+}
+
+#[test]
+fn a_node_asks_for_missed_lock_outs_even_after_fallbacks_were_raised() {
+    let mut world = cleared(2);
+    world.stop(REPLACED);
+    for node in [REPLACED, REPLACED - 1] {
+        world.replace(node);
+        world.pass(3_000);
+    }
+    world.enforce_fallbacks("14");
+    world.stop(1);
+    world.start(1);
+    assert!(!world.trusts(1, REPLACED, 0));
+    world.pass(2_000);
+    assert!(world.trusts(1, REPLACED, 0));
+}
+
+#[test]
+fn a_replaced_node_is_locked_out_of_the_partitions_whose_other_custodians_respond() {
+    let mut world = cleared(1);
     // Two keys of the replaced node, each with a custodian that the other lacks.
     let holds = |node: usize, key| CUSTODY.includes(world.newest(), world.partition(key), NodeIndex(node as u16));
     let only = |key, other| (1..REPLACED).find(|node| holds(*node, key) && !holds(*node, other));
@@ -49,6 +70,14 @@ fn a_replaced_node_is_locked_out_of_the_partitions_whose_other_custodians_respon
     world.start(REPLACED);
     world.pass(LOCK_OUT_AFTER_MS);
     assert_eq!((copies(&world), world.records(REPLACED) > 0), (3, true), "its old value is refused");
+
+    for _ in 0..4 {
+        world.start(of_second);
+        world.finish_audit();
+        world.stop(of_second);
+        world.pass(200);
+    }
+    assert_eq!(world.departure(0, REPLACED), Some(Departure::Replaced), "a custodian has missed every survey");
 
     world.stop(of_first);
     world.start(of_second);
