@@ -108,6 +108,24 @@ def test_a_cache_that_is_full_of_tombstones_recovers_when_the_node_returns(world
 
 
 @pytest.mark.long
+def test_a_cache_evicts_from_the_partitions_that_an_absent_custodian_blocks(world: Regions) -> None:
+    ring, quota, keys = world.start("eu", 6), QUOTA // 2, [f"old{number}" for number in range(100)]
+    cache = ensure(ring, "lww", quota)
+    ring.run("settings set ring.fallbacks 1 --force")
+    cache.put_many(dict.fromkeys(keys, "old" * 20), ttl=1_800, level="all")
+    ring.run("reap --yes")
+    ring.nodes[5].kill()
+    ring.run("settings set reap.after 1s --force", code=None)
+    wait_for(lambda: "it blocks" in ring.run("status", code=None))
+    write_ten_quotas(cache, quota, LARGE, 5)
+    wait_for(lambda: ring.metric("bucket_stored_bytes") < ring.metric("bucket_stored_limit_bytes"))
+    wait_for(lambda: ring.metric("reap_removed_keys_total"))
+    ring.revive()
+    wait_for(lambda: ring.metric("store_records") == 3 * len(list(cache.scan())))
+    assert cache.get_many(keys, level="all") == [None] * len(keys)
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("rule", ["lww", "strong"])
 def test_a_cache_whose_quota_exceeds_the_store_makes_room(world: Regions, rule: str) -> None:
     ring = world.start("eu", 1, SMALL_STORE)
