@@ -347,7 +347,8 @@ impl Deciding {
             }
             PeerCallResult::Answered(refused) => {
                 shared.counters.corrupt += u64::from(refused == ReplicaReply::Corrupt);
-                self.fail_with(reason(&refused))
+                self.failure_reason.add_of(replica, reason(&refused), &self.quorums);
+                false
             }
             PeerCallResult::NotSent | PeerCallResult::Unanswered => self.fail_with(ErrorCode::Unavailable),
         };

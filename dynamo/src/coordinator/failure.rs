@@ -5,6 +5,7 @@ use alloc::{format, string::String};
 use super::{context::OperationState, route::Route};
 use crate::{
     operation::{ErrorCode, Failure},
+    quorum::{Quorums, ReplicaIndex, ReplicaSet, Verdict},
     replica::ReplicaReply,
 };
 
@@ -14,18 +15,33 @@ const OVERLOAD_RETRY_AFTER_MS: u32 = 20;
 
 /// The most specific reason so far why replicas failed or refused.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct FailureReason(Option<ErrorCode>);
+pub(super) struct FailureReason {
+    code: Option<ErrorCode>,
+    /// The owners that have no space.
+    full: ReplicaSet,
+}
 
 impl FailureReason {
     pub(super) fn add(&mut self, code: ErrorCode) {
-        if self.0.is_none_or(|known| weight(code) > weight(known)) {
-            self.0 = Some(code);
+        if self.code.is_none_or(|known| weight(code) > weight(known)) {
+            self.code = Some(code);
         }
+    }
+
+    /// Full owners are the reason only if the others are no quorum. Otherwise the client should wait for those.
+    pub(super) fn add_of(&mut self, replica: ReplicaIndex, code: ErrorCode, quorums: &Quorums) {
+        if code == ErrorCode::StorageFull && !quorums.fallbacks().contains(replica) {
+            self.full.insert(replica);
+            if quorums.verdict(ReplicaSet::NONE, self.full.union(quorums.fallbacks())) != Verdict::Lost {
+                return;
+            }
+        }
+        self.add(code);
     }
 
     /// Whether a replica omitted a record because the batch asked for too much at once.
     pub(super) fn is_too_large(self) -> bool {
-        self.0 == Some(ErrorCode::TooLarge)
+        self.code == Some(ErrorCode::TooLarge)
     }
 }
 
@@ -104,7 +120,7 @@ impl QuorumFailure<'_> {
     }
 
     fn lost_where(&self, advice: &'static str) -> Failure {
-        let code = self.failure_reason.0.unwrap_or(ErrorCode::Unavailable);
+        let code = self.failure_reason.code.unwrap_or(ErrorCode::Unavailable);
         let (what, advice) = match code {
             ErrorCode::Unavailable | ErrorCode::QuorumTimeout => ("too few replicas are reachable", advice),
             ErrorCode::StaleView => ("a replica has a different view of the partition", "fetch the ring and try again"),

@@ -190,7 +190,7 @@ impl Forwarding {
     /// an owner that has space can coordinate the write itself.
     fn may_go_elsewhere(&self, failure: &Failure) -> bool {
         let is_full = failure.code == ErrorCode::StorageFull && !failure.maybe_applied;
-        has_done_nothing(failure) || is_full && self.can_coordinate
+        has_done_nothing(failure) || is_full && (self.can_coordinate || !self.untried.is_empty())
     }
 
     pub(super) fn on_witness(

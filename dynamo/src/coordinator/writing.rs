@@ -176,7 +176,7 @@ impl Writing {
                 let failure = match refused {
                     ReplicaReply::Failed(failure) => {
                         shared.counters.late_attempts += u64::from(failure.stale_stamp.is_some());
-                        self.failure_reason.add(failure.code);
+                        self.failure_reason.add_of(ReplicaIndex::FIRST, failure.code, self.tally.quorums());
                         failure
                     }
                     other => self.refusal(reason(&other), state),
@@ -216,7 +216,7 @@ impl Writing {
             PeerCallResult::Answered(refused) => {
                 shared.counters.corrupt += u64::from(refused == ReplicaReply::Corrupt);
                 let code = reason(&refused);
-                self.failure_reason.add(code);
+                self.failure_reason.add_of(replica, code, self.tally.quorums());
                 if is_final(code) {
                     self.fallbacks.exclude(if is_fallback { self.fallbacks.target(replica) } else { replica });
                 }

@@ -114,7 +114,7 @@ impl WritingBack {
     }
 
     fn fail_at(&mut self, replica: ReplicaIndex, code: ErrorCode) {
-        self.failure_reason.add(code);
+        self.failure_reason.add_of(replica, code, &self.quorums);
         self.failed.insert(replica);
     }
 

@@ -4,6 +4,8 @@
 
 use std::time::Instant;
 
+use dynamo::operation::ErrorCode;
+
 use super::{
     Engine, TRIED_MAX,
     link::LinkId,
@@ -31,7 +33,8 @@ impl Engine {
         error: &AttemptError,
         cost: u32,
     ) -> RetryDecision {
-        let waits = self.settings.attempts_max.is_none() && !self.settings.fail_fast && error.is_transient();
+        let may_pass = error.is_transient() || self.note_full(ticket, error);
+        let waits = self.settings.attempts_max.is_none() && !self.settings.fail_fast && may_pass;
         let most = self.settings.attempts_max.unwrap_or(if waits { u32::MAX } else { ATTEMPTS_AT_ONCE });
         match self.table.get(ticket) {
             Some(entry) if entry.sent.saturating_sub(entry.hedges) < most => {}
@@ -42,6 +45,19 @@ impl Engine {
             false if waits => RetryDecision::Later,
             false => RetryDecision::Refused,
         }
+    }
+
+    /// Notes a node that has no space. Returns whether retries have found no second one, so that the write should wait
+    /// for the other owners.
+    fn note_full(&mut self, ticket: OperationTicket, error: &AttemptError) -> bool {
+        let (AttemptError::Refused(failure), Some(entry)) = (error, self.table.get_mut(ticket)) else { return false };
+        if failure.code != ErrorCode::StorageFull {
+            return false;
+        }
+        entry.full.extend(entry.last.filter(|link| !entry.full.contains(link)));
+        entry.refusal.get_or_insert_with(|| Box::new(failure.clone()));
+        let partition = self.layout.partition(&entry.submission.operation.address.store_key.id());
+        entry.sent > 1 && entry.full.len() == 1 && self.layout.owners(partition).count() > 1
     }
 
     /// Pauses an operation before it is routed again, to `prefer` if that is given. Nodes that have failed it are tried

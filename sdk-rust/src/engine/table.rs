@@ -63,6 +63,8 @@ pub(crate) struct Entry {
     pub(super) owes: u32,
     /// The nodes that answered with an error or not at all, each once.
     pub(super) asked: Vec<LinkId>,
+    /// Those that answered `storage_full`.
+    pub(super) full: Vec<LinkId>,
     /// The last error from a node that may be transient.
     pub(super) refusal: Option<Box<Failure>>,
     /// Whether an attempt may have stored something.
@@ -117,6 +119,7 @@ impl Entry {
             paid: 0,
             owes: 0,
             asked: Vec::new(),
+            full: Vec::new(),
             refusal: None,
             maybe_applied: false,
             has_moved: false,

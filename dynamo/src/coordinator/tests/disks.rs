@@ -78,6 +78,31 @@ fn a_write_that_a_full_node_with_an_idle_disk_refuses_is_coordinated_here() {
 }
 
 #[test]
+fn a_write_is_forwarded_to_each_owner_before_it_fails_for_lack_of_space() {
+    let mut desk = TestCoordinator::with(4, 3, |config| config.me = Some(NodeIndex(3)));
+    desk.put(Level::Available);
+    for _ in 0..3 {
+        let (call, _) = desk.forwarded();
+        let outcome = Outcome::Failed(Failure::new(ErrorCode::StorageFull, "full"));
+        desk.step(Input::Forwarded { call, result: Ok(Reply { outcome, receipt: Receipt::default() }) });
+    }
+    assert_eq!(desk.failure().code, ErrorCode::StorageFull);
+}
+
+#[test]
+fn a_full_owner_is_not_the_reason_while_a_quorum_has_space() {
+    for second in [ErrorCode::Unavailable, ErrorCode::StorageFull] {
+        let mut desk = TestCoordinator::new(3, 3);
+        desk.put_and_mint(Level::Quorum);
+        for (node, code) in [(1, ErrorCode::StorageFull), (2, second)] {
+            let (call, _) = desk.merge_at(node);
+            desk.answer(call, ReplicaReply::Failed(Failure::new(code, "")));
+        }
+        assert_eq!(desk.failure().code, second);
+    }
+}
+
+#[test]
 fn a_node_that_owns_nothing_of_a_key_hands_its_writes_to_a_quick_disk_too() {
     let mut desk = TestCoordinator::with(4, 3, |config| config.me = Some(NodeIndex(3)));
     told(&mut desk, [400, 2, 2]);

@@ -74,6 +74,20 @@ fn what_somebody_must_mend_ends_an_operation_soon() {
 }
 
 #[test]
+fn one_full_node_does_not_end_a_write_that_waits_for_the_others() {
+    let mut bench = Bench::with(3, 1024, None, false);
+    bench.put("k", 60_000);
+    while bench.sent.len() < 12 {
+        bench.pass(1);
+        if let Some(&(_, link)) = bench.calls.first() {
+            let failure = if link == bench.sent[0].0 { Failure::new(ErrorCode::StorageFull, "no") } else { too_few() };
+            bench.answer(0, &Reply { outcome: Outcome::Failed(failure), receipt: Receipt::default() });
+        }
+        assert_eq!(bench.notes.count(), 0);
+    }
+}
+
+#[test]
 fn an_outage_is_no_storm_and_all_go_on_when_it_is_over() {
     let mut bench = Bench::with(3, 256, None, false);
     for at in 0..256 {
