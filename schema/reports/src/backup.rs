@@ -1,9 +1,9 @@
 //! What a cluster remembers of backups and restores, and the JSON of `Admin.backups`. Nodes never touch the backups
 //! themselves: the command reads and writes them.
 
-use std::{collections::BTreeMap, fmt::Display};
+use std::collections::BTreeMap;
 
-use dynamo::{operation::value_hash, settings::Settings, upgrade::Feature};
+use dynamo::{ident::NodeId, operation::value_hash, settings::Settings, upgrade::Feature};
 use serde::{Deserialize, Serialize};
 
 /// The cluster setting with the latest backups, as JSON.
@@ -25,8 +25,15 @@ pub const SETTING_RESTORED: &str = "backup.restored";
 /// The prefix of the settings that regions exchange: one for each lineage, with its [`SETTING_RESTORED`].
 const SHARED_LINEAGE: &str = "backup.lineages.";
 
-/// The prefix of the settings with the times at which buckets were last dropped, by [`drop_slot`].
+/// The prefix of the settings that list drops of buckets, latest first. Each node has its own, so that concurrent drops
+/// do not overwrite each other.
 const DROPS: &str = "backup.drops.";
+
+/// The length of such a list. Every node stores all of them, at 2 KiB each.
+const DROPS_MAX: usize = 128;
+
+/// In place of a [`drop_hash`], stands for the drops that no longer fit in their list.
+pub const FORGOTTEN_DROPS: u64 = 0;
 
 /// The cluster setting with a [`RestoreProgress`], as JSON.
 pub const SETTING_PROGRESS: &str = "backup.progress";
@@ -104,7 +111,7 @@ pub struct BackupReport {
     /// See [`lineages`].
     pub lineages: BTreeMap<String, u64>,
     /// See [`drops`].
-    pub drops: Option<BTreeMap<u8, u64>>,
+    pub drops: Option<BTreeMap<u64, u64>>,
     pub has_enabled_log: bool,
     pub log: LogPage,
 }
@@ -191,33 +198,46 @@ pub fn lineages(settings: &Settings) -> BTreeMap<String, u64> {
     settings.under(SHARED_LINEAGE).map(|(name, text)| (name.to_owned(), time(text))).chain(own).collect()
 }
 
-/// Settings are never removed, so buckets share 256 of them.
-pub fn drop_slot(bucket: &str) -> u8 {
-    value_hash(bucket.as_bytes()) as u8
+/// Identifies a bucket in the [`drops`].
+pub fn drop_hash(bucket: &str) -> u64 {
+    value_hash(bucket.as_bytes()) as u64
 }
 
-/// The time of the last drop in each slot; `None` at cluster versions that do not record drops.
-pub fn drops(settings: &Settings) -> Option<BTreeMap<u8, u64>> {
-    let parse = |(slot, time): (&str, &[u8])| Some((slot.parse().ok()?, u64::from_be_bytes(time.try_into().ok()?)));
-    (settings.version() >= Feature::StorageOptions.since()).then(|| settings.under(DROPS).filter_map(parse).collect())
+/// The time of each bucket's last drop; `None` at cluster versions that do not record drops.
+pub fn drops(settings: &Settings) -> Option<BTreeMap<u64, u64>> {
+    let mut latest = BTreeMap::new();
+    for [hash, time] in settings.under(DROPS).flat_map(|(_, list)| decode_drops(list)) {
+        latest.entry(hash).and_modify(|known| *known = time.max(*known)).or_insert(time);
+    }
+    (settings.version() >= Feature::StorageOptions.since()).then_some(latest)
 }
 
 /// Records a drop after all known ones, so that a backup needs only the latest time to tell which drops followed it.
-pub fn record_drop(settings: &mut Settings, bucket: &str, wall_ms: u64) {
+pub fn record_drop(settings: &mut Settings, bucket: &str, wall_ms: u64, node: NodeId) {
     let Some(drops) = drops(settings) else { return };
-    set_drop(settings, drop_slot(bucket), drops.values().map(|time| time.saturating_add(1)).fold(wall_ms, u64::max));
+    let time = drops.values().map(|time| time.saturating_add(1)).fold(wall_ms, u64::max);
+    let (name, hash) = (format!("{DROPS}{:x}", node.0), drop_hash(bucket));
+    let mut list = vec![[hash, time]];
+    list.extend(decode_drops(settings.get(&name).unwrap_or_default()).filter(|[other, _]| *other != hash));
+    if list.len() > DROPS_MAX {
+        list.truncate(DROPS_MAX);
+        list[DROPS_MAX - 1][0] = FORGOTTEN_DROPS;
+    }
+    settings.set_versioned(&name, list.into_iter().flatten().flat_map(u64::to_be_bytes).collect(), time);
 }
 
-fn set_drop(settings: &mut Settings, slot: impl Display, time: u64) {
-    settings.set_versioned(&format!("{DROPS}{slot}"), time.to_be_bytes().into(), time);
+/// Pairs of a hash and a time.
+fn decode_drops(list: &[u8]) -> impl Iterator<Item = [u64; 2]> {
+    list.as_chunks::<8>().0.as_chunks::<2>().0.iter().map(|pair| pair.map(u64::from_be_bytes))
 }
 
 /// [`Settings::shared`] with the [`drops`] and [`lineages`]. Regions must agree on the result, and earlier releases
 /// would drop them, so a region announces its own only once it is upgraded.
 pub fn shared_settings(settings: &Settings) -> Settings {
     let (mut shared, is_upgraded) = (settings.shared(), settings.version() >= Feature::StorageOptions.since());
-    for (slot, time) in settings.under(DROPS) {
-        set_drop(&mut shared, slot, time.try_into().map_or(0, u64::from_be_bytes));
+    for (node, list) in settings.under(DROPS) {
+        let latest = decode_drops(list).next().map_or(0, |[_, time]| time);
+        shared.set_versioned(&format!("{DROPS}{node}"), list.into(), latest);
     }
     for (lineage, restored_ms) in lineages(settings) {
         let name = format!("{SHARED_LINEAGE}{lineage}");
@@ -238,9 +258,23 @@ pub fn text_of(settings: &Settings, name: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use dynamo::ident::NodeId;
-
     use super::*;
+
+    #[test]
+    fn drops_are_exact_until_they_are_forgotten_and_concurrent_ones_merge() {
+        let mut here = Settings::default();
+        here.raise(Feature::StorageOptions.since());
+        let (mut there, last) = (here.clone(), DROPS_MAX as u64 + 9);
+        record_drop(&mut here, "here", 1, NodeId(1));
+        for time in 1..=last {
+            record_drop(&mut there, &time.to_string(), 1, NodeId(2));
+            here.join(&shared_settings(&there));
+        }
+        let kept = (11..=last).map(|time| (drop_hash(&time.to_string()), time));
+        let expected: BTreeMap<_, _> = kept.chain([(drop_hash("here"), 1), (FORGOTTEN_DROPS, 10)]).collect();
+        assert_eq!(expected.len(), DROPS_MAX + 1);
+        assert_eq!(drops(&here), Some(expected));
+    }
 
     #[test]
     fn the_history_keeps_the_latest_backups_once_each() {

@@ -1,7 +1,7 @@
 //! What a cluster remembers of its backups. The crate `backup` creates and restores them.
 
 pub use reports::backup::{
-    BackupAction, BackupHistory, BackupReport, BackupSummary, LogPage, RestoreProgress, drop_slot,
+    BackupAction, BackupHistory, BackupReport, BackupSummary, FORGOTTEN_DROPS, LogPage, RestoreProgress, drop_hash,
 };
 
 use crate::{

@@ -8,7 +8,7 @@ use std::{
 
 use admin::{
     AdminError,
-    backup::{BackupAction, BackupReport, drop_slot},
+    backup::{BackupAction, BackupReport, FORGOTTEN_DROPS, drop_hash},
     bucket::create::{await_quota, is_empty, replace_limits},
     client::{Context, Error, Limits, clock_now},
     format, upgrade,
@@ -79,9 +79,14 @@ impl Restore<'_> {
         let cluster = &manifest.summary.cluster;
         // Only the cluster that made the backup knows which buckets were dropped since.
         let last_drop = manifest.last_drop.filter(|_| status.lineages.get(cluster) == Some(&manifest.restored_ms));
+        let may_follow_backup = |hash: u64| {
+            let mut drops = reports.iter().filter_map(|(_, it)| it.drops.as_ref()?.get(&hash));
+            last_drop.is_none_or(|last| drops.any(|time| *time > last))
+        };
         for bucket in verified.buckets.keys() {
-            let mut drops = reports.iter().filter_map(|(_, it)| it.drops.as_ref()?.get(&drop_slot(bucket)));
-            let may_be_dropped = last_drop.is_none_or(|last| drops.any(|time| *time > last));
+            // A guess must not put keys under a rule or quota that could discard them.
+            let may_be_dropped = may_follow_backup(drop_hash(bucket))
+                || may_follow_backup(FORGOTTEN_DROPS) && is_empty(connection, bucket).await?;
             let has_survivors = surviving.contains(bucket);
             recreations.extend(self.recreation(bucket, has_survivors, may_be_dropped, &saved, &table).await?);
         }
@@ -189,7 +194,8 @@ impl Restore<'_> {
             return Ok(None);
         }
         if target == bucket && !may_be_dropped {
-            observer.note(&format!("bucket {target} was not dropped, so it keeps the settings that it has now"));
+            observer
+                .note(&format!("no drop of bucket {target} is on record, so it keeps the settings that it has now"));
             return Ok(None);
         }
         observer.note(&format!("bucket {target} gets back the rule, level, limits and options that it lacks"));

@@ -45,7 +45,8 @@ impl Admin {
     pub(super) async fn record_drop(&self, bucket: String) -> Result<(), Failure> {
         let membership = Arc::clone(&self.driver.node.membership);
         if membership.own_versions().cluster >= Feature::StorageOptions.since() {
-            unblocked(move || membership.edit_settings(None, |it| record_drop(it, &bucket, wall_ms()))).await?;
+            unblocked(move || membership.edit_settings(None, |it| record_drop(it, &bucket, wall_ms(), membership.id)))
+                .await?;
             _ = tokio::time::timeout(SPREAD_WAIT, self.spread_settings()).await;
         }
         Ok(())
