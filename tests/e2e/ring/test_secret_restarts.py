@@ -1,7 +1,9 @@
 """Nodes that restart while the cluster secret is replaced, as pods do."""
 
+import time
+
 import pytest
-from cluster import Cluster
+from cluster import WAIT_SECONDS, Cluster
 
 import quorate
 
@@ -28,14 +30,23 @@ def test_a_restarted_node_keeps_the_old_secret_only_while_its_peers_do(tmp_path)
                 db.put(key, "1", context=context)
                 db.put(key, "2", context=db.get(key).context)
 
-        late, *others = cluster.nodes
-        late.kill()
-        # Without their copies, the others drop the earlier secrets at once.
-        for node in others:
+        # With no peer to confirm the earlier secrets, the first node drops them. The others follow it.
+        for node in cluster.nodes:
             node.kill()
-            (node.data / "data/secrets").unlink()
-        for node in (*others, late):
+        for node in cluster.nodes:
             restart(node, "the third secret of the cluster")
-        copy = late.data / "data/secrets"
-        assert (copy.read_text(), copy.stat().st_mode & 0o777) == ('["the third secret of the cluster"]', 0o600)
+            copy = node.data / "data/secrets"
+            assert (copy.read_text(), copy.stat().st_mode & 0o777) == ('["the third secret of the cluster"]', 0o600)
         db.put_many(dict.fromkeys(keys, "3"))
+
+        # A secret that was taken back ends as soon as one peer has dropped it.
+        first, *others = cluster.nodes
+        for node in others:
+            restart(node, "the fourth secret of the cluster")
+        assert "third" in copy.read_text()
+        (first.data / "data/secrets").unlink()
+        restart(first, "the fourth secret of the cluster")
+        deadline = time.monotonic() + WAIT_SECONDS
+        while "third" in copy.read_text():
+            assert time.monotonic() < deadline
+            time.sleep(0.1)

@@ -19,7 +19,7 @@ use server::{
     membership::secrets::KnownSecrets,
     peer::Connector,
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::discovery::probe;
 use crate::config::file::{read_secret, read_secrets};
@@ -35,21 +35,24 @@ const ADOPTION_TIME: Duration = Duration::from_secs(3);
 /// How long a replaced secret stays valid, for slower peers and for the contexts that clients hold.
 const OVERLAP: Duration = Duration::from_secs(600);
 
-/// How many addresses a restarted node asks whether an earlier secret is still valid, and for how long. It serves
-/// nothing meanwhile.
+/// How many addresses a restarted node asks whether an earlier secret is still valid. Each costs a connection.
 const WITNESSES_MAX: usize = 16;
-const WITNESS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Before the node serves, takes back the secrets that it had when it stopped, except those that its peers have dropped.
+/// How often it asks again, and so about how much longer than its peers it can accept that secret.
+const WITNESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Before the node serves, takes back those of its earlier secrets that are known to be still valid.
 pub(crate) async fn resume(connector: &Connector) {
     let (config, secrets) = (&*connector.config, &connector.membership.secrets);
     let (wanted, mut earlier) = (&config.cluster.secret, load(config).unwrap_or_default());
-    if earlier.first() == Some(wanted) && overlap_left(config).is_zero() {
+    let is_in_overlap = earlier.contains(wanted) && !overlap_left(config).is_zero();
+    if earlier.first() == Some(wanted) && !is_in_overlap {
         earlier.clear();
     }
     let mut valid = Vec::new();
     for secret in earlier {
-        if secret == *wanted || !secret.is_default() && !is_dropped(connector, &secret).await {
+        // Silence proves nothing: the node may have missed a whole rotation.
+        if secret == *wanted || !secret.is_default() && is_accepted(connector, &secret).await.unwrap_or(is_in_overlap) {
             valid.push(secret);
         }
     }
@@ -61,12 +64,13 @@ pub(crate) async fn resume(connector: &Connector) {
     save(config, &secrets.known());
 }
 
-/// Whether some member refuses a secret, and none accepts it.
-async fn is_dropped(connector: &Connector, secret: &Secret) -> bool {
-    let ask = async |address: String| timeout(WITNESS_TIMEOUT, probe(connector, &address, secret)).await.ok()?;
-    let replies = join_all(peer_addresses(connector).into_iter().take(WITNESSES_MAX).map(ask)).await;
-    let codes: Vec<_> = replies.into_iter().flatten().map(|reply| reply.err().map(|failure| failure.code)).collect();
-    codes.contains(&Some(ErrorCode::Unauthenticated)) && !codes.contains(&None)
+/// Whether all members that respond accept a secret; `None` if none responds.
+async fn is_accepted(connector: &Connector, secret: &Secret) -> Option<bool> {
+    let ask = async |address: String| match probe(connector, &address, secret).await? {
+        Ok(_) => Some(true),
+        Err(failure) => (failure.code == ErrorCode::Unauthenticated).then_some(false),
+    };
+    join_all(peer_addresses(connector).into_iter().take(WITNESSES_MAX).map(ask)).await.into_iter().flatten().min()
 }
 
 /// Never returns.
@@ -75,6 +79,7 @@ pub(crate) async fn follow(connector: Arc<Connector>) {
     let secrets = &connector.membership.secrets;
     rotation.overlap_end =
         (!secrets.known().others.is_empty()).then(|| Instant::now() + overlap_left(&connector.config));
+    rotation.next_check = rotation.overlap_end.map(|_| Instant::now());
     loop {
         sleep(POLL_INTERVAL).await;
         match reload(&connector, &mut rotation).await {
@@ -114,6 +119,8 @@ struct Rotation {
     unconfirmed: Vec<String>,
     /// When the other secrets stop being accepted.
     overlap_end: Option<Instant>,
+    /// When to ask the members about them again, if they came from the copy.
+    next_check: Option<Instant>,
 }
 
 impl Rotation {
@@ -121,9 +128,17 @@ impl Rotation {
         if wanted == known.current {
             if self.next.take().is_some() {
                 self.overlap_end = Some(Instant::now() + OVERLAP);
-            } else if self.overlap_end.take_if(|end| *end <= Instant::now()).is_some() {
+            } else if self.overlap_end.is_some_and(|end| end <= Instant::now() || known.others.is_empty()) {
+                (self.overlap_end, self.next_check) = (None, None);
                 known.others.clear();
                 tracing::info!(target: LOG, "the rotation of the cluster secret is complete");
+            } else if self.next_check.is_some_and(|time| time <= Instant::now()) {
+                for other in mem::take(&mut known.others) {
+                    if is_accepted(connector, &other).await != Some(false) {
+                        known.others.push(other);
+                    }
+                }
+                self.next_check = Some(Instant::now() + WITNESS_INTERVAL);
             }
         } else if self.next.as_ref() != Some(&wanted) {
             self.unconfirmed = peer_addresses(connector);
@@ -165,7 +180,7 @@ fn copy_path(config: &Config) -> PathBuf {
 /// The copy was last written when the secrets changed, so restarts do not prolong the overlap.
 fn overlap_left(config: &Config) -> Duration {
     let written = fs::metadata(copy_path(config)).and_then(|file| file.modified());
-    written.map_or(Duration::ZERO, |time| OVERLAP.saturating_sub(time.elapsed().unwrap_or_default()))
+    written.map_or(Duration::ZERO, |time| OVERLAP.saturating_sub(time.elapsed().unwrap_or(OVERLAP)))
 }
 
 /// The current secret comes first.
@@ -177,13 +192,14 @@ fn load(config: &Config) -> Option<Vec<Secret>> {
 /// Updates the copy, or deletes it if the node needs none. A full disk must stop neither the node nor the rotation.
 pub(crate) fn save(config: &Config, known: &KnownSecrets) {
     let path = copy_path(config);
+    let temporary = path.with_extension("new");
+    _ = fs::remove_file(&temporary);
     let write = || -> io::Result<()> {
         let texts: Vec<_> = known.all().map(|secret| String::from_utf8_lossy(secret.bytes())).collect();
-        let temporary = path.with_extension("new");
-        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
         file.write_all(&serde_json::to_vec(&texts)?)?;
         file.sync_all()?;
-        fs::rename(temporary, &path)
+        fs::rename(&temporary, &path)
     };
     let result = match rotates_itself(config) {
         true if load(config).is_none_or(|saved| !saved.iter().eq(known.all())) => write(),
@@ -191,6 +207,8 @@ pub(crate) fn save(config: &Config, known: &KnownSecrets) {
         true | false => Ok(()),
     };
     if let Err(error) = result {
+        // An outdated copy may hold a revoked secret.
+        _ = [&path, &temporary].map(fs::remove_file);
         tracing::warn!(target: LOG, %error, "could not update {}; do not restart this node during a rotation", path.display());
     }
 }
