@@ -144,7 +144,7 @@ impl Clear {
 #[derive(Debug, Args)]
 #[command(after_help = "Partitions that are still moving return to the nodes they came from. Four things can't be \
         reverted: an increase in the number of partitions, new node addresses, abandoned replicas, and nodes that \
-        have finished leaving.
+        were dropped from the member list.
 
 Examples:
   quorate ring abort
@@ -158,8 +158,8 @@ pub struct Abort {
     #[arg(long)]
     yes: bool,
 
-    /// With --yes, allow partitions to lose a majority of their replicas. Writes stored only on those replicas are
-    /// lost.
+    /// With --yes, allow partitions to lose a majority of their replicas. This includes returning half or more of
+    /// them to nodes that are down.
     #[arg(long = "allow-data-loss", alias = "accept-loss", requires = "yes")]
     accept_loss: bool,
 

@@ -237,7 +237,7 @@ pub(super) static FIELDS: &[Field] = fields! {
     /// waited for. 0 disables the slow log.
     log.slow_ms: milliseconds,
     /// Per-bucket properties, which must be the same on all nodes. `level` is the default consistency level:
-    /// one, available (the default; accepts writes while any majority is reachable), quorum (a read sees
+    /// one, available (the default; fallbacks accept writes for owners that are down), quorum (a read sees
     /// every previously completed write) or all. `r` and `w` are the numbers of replicas that reads and
     /// writes wait for; 0 uses those of the level. A request can override these three. `conflict_rule` is
     /// siblings (a read returns all concurrent values), lww (a read returns the value with the latest
