@@ -1,6 +1,7 @@
 //! Writes avoid slow disks: the coordinator's own, and those of other owners.
 
 use super::*;
+use crate::operation::Receipt;
 
 fn told(desk: &mut TestCoordinator, waits_ms: [u32; 3]) {
     for (node, wait_ms) in (0..).map(NodeIndex).zip(waits_ms) {
@@ -10,7 +11,7 @@ fn told(desk: &mut TestCoordinator, waits_ms: [u32; 3]) {
 
 fn stored() -> Reply {
     let outcome = Outcome::Stored { context: None, siblings: 1, clock: 1 };
-    Reply { outcome, receipt: crate::operation::Receipt::default() }
+    Reply { outcome, receipt: Receipt::default() }
 }
 
 #[test]
@@ -66,7 +67,6 @@ fn what_nobody_quicker_takes_is_done_here_after_all() {
 
 #[test]
 fn a_write_that_a_full_node_with_an_idle_disk_refuses_is_coordinated_here() {
-    use crate::operation::{ErrorCode, Failure, Outcome, Receipt, Reply};
     let mut desk = TestCoordinator::new(3, 3);
     told(&mut desk, [400, 2, 400]);
     desk.ask(Level::Quorum, put_of("v", Basis::Beside));
