@@ -170,6 +170,18 @@ fn seal_parts(
     sealed
 }
 
+/// Zeroes the tag, so that a token still says what it covers but no write accepts it. The reply to a write that left
+/// siblings carries one in place of a context, for sessions. It has its own field in the schema, and never reaches an
+/// application.
+pub fn unseal(token: &[u8]) -> Bytes {
+    [&token[..token.len().saturating_sub(TAG_BYTES)], &[0; TAG_BYTES][..]].concat().into()
+}
+
+/// Whether a token has a tag, valid or not.
+pub fn is_sealed(token: &Bytes) -> bool {
+    !token.ends_with(&[0; TAG_BYTES])
+}
+
 /// Verifies a token for this key and returns its context.
 pub fn open(key: &TokenKey, store_key: &StoreKey, token: &[u8]) -> Result<ReadContext, TokenError> {
     let longest = 5 + 24 * SEEN_ENTRIES_MAX + TAG_BYTES;

@@ -408,6 +408,7 @@ fn deliver(shared: &Shared, effects: &mut Vec<Effect>, mut perform: impl FnMut(E
 
 /// Delivers a result. A completer is the application's code; if it panics, the other operations still end.
 fn complete(completer: &dyn Completer, token: u64, result: Result<Reply, Error>) {
+    let result = if completer.is_session() { result } else { crate::submission::for_application(result) };
     if catch_unwind(AssertUnwindSafe(|| completer.complete(token, result))).is_err() {
         tracing::error!(token, "a completer panicked");
     }

@@ -108,4 +108,8 @@ impl Completer for Noting {
     fn is_wanted(&self, token: u64) -> bool {
         self.completer.is_wanted(token)
     }
+
+    fn is_session(&self) -> bool {
+        self.completer.is_session()
+    }
 }

@@ -3,7 +3,10 @@
 
 use std::{sync::Arc, time::Instant};
 
-use dynamo::operation::{Operation, Reply};
+use dynamo::{
+    operation::{Operation, Outcome, Reply},
+    token::is_sealed,
+};
 
 use crate::{Error, trace::Trace};
 
@@ -30,6 +33,20 @@ pub trait Completer: Send + Sync {
     fn wake(&self, _token: u64) -> bool {
         false
     }
+
+    /// Whether results go to a session, which also needs [unsealed](dynamo::token::unseal) contexts.
+    #[doc(hidden)]
+    fn is_session(&self) -> bool {
+        false
+    }
+}
+
+/// A result as applications get it: a write that left siblings has no context.
+pub(crate) fn for_application(mut result: Result<Reply, Error>) -> Result<Reply, Error> {
+    if let Ok(Reply { outcome: Outcome::Stored { context, .. }, .. }) = &mut result {
+        *context = context.take().filter(is_sealed);
+    }
+    result
 }
 
 /// The completer of an operation whose result is taken from the engine itself.

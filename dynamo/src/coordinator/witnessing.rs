@@ -153,7 +153,7 @@ impl Witnessing {
     /// Whether an object contains the write, or a later one that replaced it.
     fn is_in(&self, object: &Object, action: &Action) -> bool {
         let Outcome::Stored { context, clock, .. } = &self.reply.outcome else { return false };
-        if let Some(context) = context {
+        if let Some(context) = context.as_ref().filter(|it| token::is_sealed(it)) {
             return token::covered(context).is_ok_and(|covered| object.context.includes(&covered));
         }
         // A write that has siblings gets no context.

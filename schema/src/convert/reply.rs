@@ -2,7 +2,10 @@
 
 use std::ops::Range;
 
-use dynamo::operation::{ErrorCode, Failure, Outcome, Receipt, Reply, SUM_BYTES_MAX, Sibling};
+use dynamo::{
+    operation::{ErrorCode, Failure, Outcome, Receipt, Reply, SUM_BYTES_MAX, Sibling},
+    token,
+};
 
 use super::{
     BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, CONTEXT_BYTES_MAX,
@@ -65,8 +68,10 @@ pub fn encode_reply(mut result: wire::result::Builder<'_>, reply: &Reply) {
         }
         Outcome::Stored { context, siblings, clock } => {
             let mut stored = result.init_stored();
-            if let Some(context) = context {
-                stored.set_context(context);
+            match context {
+                Some(context) if token::is_sealed(context) => stored.set_context(context),
+                Some(covered) => stored.set_covered(covered),
+                None => {}
             }
             stored.set_siblings(*siblings);
             stored.set_clock(*clock);
@@ -163,6 +168,7 @@ impl Reading {
                 let stored = stored.map_err(unreadable)?;
                 let context = match stored.has_context() {
                     true => Some(self.context(stored.get_context())?),
+                    false if stored.has_covered() => Some(self.context(stored.get_covered())?),
                     false => None,
                 };
                 Ok(Draft::Stored { context, siblings: stored.get_siblings(), clock: stored.get_clock() })

@@ -19,7 +19,7 @@ use super::{
     evidence::{Evidence, Holders},
     seen::{Answer, Asked, Reach, Seen, SeenKey, ShortId, Verdict},
 };
-use crate::{Completer, Error, outlet::Outlet, trace::Trace};
+use crate::{Completer, Error, outlet::Outlet, submission::for_application, trace::Trace};
 
 /// An operation of a session that is under way.
 #[derive(Clone)]
@@ -196,11 +196,12 @@ impl Following {
 
     fn remember(&self, reply: &Reply, is_safe: bool, is_delete: bool) {
         if let Outcome::Stored { context, clock, siblings } = &reply.outcome {
+            // Even a delete may have left siblings.
+            let is_absent = context.as_ref().is_some_and(token::is_sealed) && (is_delete || *siblings == 0);
             let context = context.as_ref().and_then(|context| covered(context).ok());
             let (mut seen, has_moved) = self.seen();
             let holders = holders(&reply.receipt, is_safe);
-            let evidence =
-                Evidence { holders, is_remote: has_moved, is_absent: is_delete || *siblings == 0, is_one_record: true };
+            let evidence = Evidence { holders, is_remote: has_moved, is_absent, is_one_record: true };
             seen.wrote(ShortId::of(&self.address), context, *clock, is_safe, evidence);
         }
     }
@@ -211,7 +212,7 @@ impl Completer for Following {
         let result = match self.what {
             What::Write { is_safe, is_delete } => {
                 result.iter().for_each(|reply| self.remember(reply, is_safe, is_delete));
-                result
+                for_application(result)
             }
             What::Read { without_values, asked, is_behind } => {
                 let next = match result {
@@ -241,6 +242,10 @@ impl Completer for Following {
 
     fn is_wanted(&self, token: u64) -> bool {
         self.completer.is_wanted(token)
+    }
+
+    fn is_session(&self) -> bool {
+        true
     }
 }
 

@@ -35,7 +35,7 @@ pub(super) struct Seen {
 pub(super) struct SeenKey {
     /// Covers every version that was seen.
     pub(super) context: CausalContext,
-    /// The clocks of writes that left siblings, whose answers have no context.
+    /// The clocks of writes that left siblings before cluster version 4, when their replies had no context.
     pub(super) clocks: Vec<u64>,
     /// When the newest version that was seen was written, in seconds since 1970.
     pub(super) newest_s: u64,

@@ -15,7 +15,7 @@ use dynamo::{
     ident::OpId,
     operation::{Action, Address, Basis, Consistency, Operation, Outcome, Reply, TTL_IS_CLOCK_FROM},
     released,
-    token::ABSENT,
+    token::{ABSENT, is_sealed},
 };
 use futures_util::future::join_all;
 
@@ -132,7 +132,7 @@ impl Execution<'_> {
         }
         match reply.outcome {
             Outcome::Stored { context, siblings, clock } => {
-                let context = context.map(Context::from_bytes).transpose().map_err(|_| mismatch())?;
+                let context = context.filter(is_sealed).map(Context::from_bytes).transpose().map_err(|_| mismatch())?;
                 Ok(Executed::Written(Stored { context, siblings, clock, receipt: reply.receipt }))
             }
             Outcome::Failed(failure) => Err(failure.into()),

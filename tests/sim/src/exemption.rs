@@ -115,9 +115,6 @@ exemptions! {
     SessionMinority: Choice,
         reason: "Telling a lost or moving copy from a reaped key would mean keeping something of every deleted key.",
         manual: "A version that was on a minority of the owners can be";
-    SessionLaterWrite: Choice,
-        reason: "The reply to a write that leaves siblings has no context, so the session knows only its clock.",
-        manual: "If a session's write created siblings, its next read may show a later write instead.";
     WatchAwaitsLogs: Inherent,
         reason: "An acknowledged write may be on those nodes alone, so no resync could find it either.",
         manual: "A watch waits while the nodes that are down may be a majority of a key's owners.";

@@ -112,15 +112,17 @@ fn a_mint_shown_to_peers_is_no_acknowledgement() {
 }
 
 #[test]
-fn a_put_beside_siblings_returns_no_context() {
-    let mut desk = TestCoordinator::new(1, 1);
+fn a_put_beside_siblings_returns_a_context_that_no_write_accepts() {
+    let mut desk = TestCoordinator::with(1, 1, |it| it.has_fences = true);
     desk.put(Level::One);
     let (local, _) = desk.local_write();
     let mut both = written(1, "milk");
     both.merge(&written(2, "eggs"));
     desk.commit(local, minted(&both, false));
     let Outcome::Stored { context, siblings, .. } = desk.reply().outcome else { panic!() };
-    assert_eq!((context, siblings), (None, 2));
+    let context = context.unwrap();
+    assert_eq!((token::covered(&context), siblings), (Ok(both.context), 2));
+    assert!(token::open(&TOKEN_KEY, &address().store_key, &context).is_err());
 }
 
 #[test]

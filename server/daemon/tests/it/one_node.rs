@@ -94,7 +94,8 @@ fn siblings_are_shown_together_and_merged_by_their_context() {
         let client = cluster.client(0).await;
         client.one(put("cart", b"apples", Basis::Beside)).await;
         let stored = client.one(put("cart", b"pears", Basis::Beside)).await;
-        assert!(matches!(stored.outcome, Outcome::Stored { context: None, siblings: 2, .. }), "{stored:?}");
+        assert!(matches!(stored.outcome, Outcome::Stored { siblings: 2, .. }), "{stored:?}");
+        assert!(!dynamo::token::is_sealed(&context(&stored)));
         let both = client.one(get("cart")).await;
         assert_eq!(values(&both), [b"apples".to_vec(), b"pears".to_vec()]);
         client.one(put("cart", b"both", Basis::Context(context(&both)))).await;

@@ -48,7 +48,8 @@ impl Oracle {
             (action, Outcome::Stored { context, .. }) if action.is_write() => {
                 let Some(&op) = action.op_id().and_then(|op_id| self.by_op_id.get(&op_id)) else { return };
                 self.judge_acknowledgement(node, op, request, receipt, answered);
-                if let Some(context) = context.as_ref().filter(|_| self.ops[op].entitled != Entitled::State) {
+                let context = context.as_ref().filter(|it| token::is_sealed(it));
+                if let Some(context) = context.filter(|_| self.ops[op].entitled != Entitled::State) {
                     self.judge_own_context(key, op, context);
                 }
             }

@@ -55,10 +55,7 @@ impl SessionHistory {
         for &(dot, clock) in facts.versions.iter().filter(|(dot, _)| !known.covers(*dot)) {
             let is_unread = self.unread.contains(&clock)
                 && !facts.versions.iter().any(|(other, at)| *at == clock && known.covers(*other));
-            let is_owed = self.seen.covers(dot)
-                || is_unread
-                    && !Exemption::SessionLaterWrite
-                        .excuses(facts.versions.iter().any(|(other, at)| *at > clock && known.covers(*other)));
+            let is_owed = self.seen.covers(dot) || is_unread;
             if is_owed && !Exemption::SessionMinority.excuses(facts.is_disturbed && !self.on_majority.covers(dot)) {
                 facts
                     .loss

@@ -442,6 +442,7 @@ impl World {
                 }
                 let client = &mut self.clients[client];
                 match &reply.outcome {
+                    Outcome::Stored { context: Some(context), .. } if !dynamo::token::is_sealed(context) => {}
                     Outcome::Found { context, .. }
                     | Outcome::NotFound { context }
                     | Outcome::Stored { context: Some(context), .. } => client.remember(key, context),

@@ -200,6 +200,20 @@ fn a_session_reads_what_it_writes_after_a_reap() {
 }
 
 #[test]
+fn a_later_write_does_not_pass_for_one_that_left_siblings() {
+    for action in [put(), delete()] {
+        let (bench, covered) = (Bench::with_nodes(5), dynamo::token::unseal(&context(&[(1, 5), (2, 1)])));
+        let stored = |context| Outcome::Stored { context, siblings: 2, clock: CLOCK - 1 };
+        bench.begin(action);
+        bench.reply(Ok(reply(stored(Some(covered)), FALLBACKS)));
+        assert_eq!(bench.ended().unwrap().unwrap().outcome, stored(None));
+        assert_eq!(bench.owners_asked(&found(&[(1, 6)])), None);
+        assert_eq!(bench.owners_asked(&not_found(&[])), None);
+        assert_eq!(bench.owners_asked(&found(&[(1, 6), (2, 1)])), Some(1));
+    }
+}
+
+#[test]
 fn a_write_that_left_siblings_can_be_reaped() {
     let bench = Bench::after(put(), Outcome::Stored { context: None, siblings: 2, clock: CLOCK }, ONE);
     assert_eq!(bench.owners_asked(&not_found(&[])), Some(3));

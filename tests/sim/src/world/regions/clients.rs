@@ -222,7 +222,7 @@ impl Client {
             Outcome::Found { siblings, context } => (siblings, context),
             Outcome::NotFound { context } => (Vec::new(), context),
             Outcome::Stored { context, .. } => {
-                self.contexts[key] = context;
+                self.contexts[key] = context.filter(dynamo::token::is_sealed);
                 return globe.oracle().acknowledged(ring, (key, op_id), consistency, &globe.majorities());
             }
             Outcome::Failed(_) => return,
