@@ -3,7 +3,7 @@
 
 use alloc::collections::BTreeMap;
 
-use super::PartitionId;
+use super::{PartitionId, Replica};
 use crate::{
     bug::{self, Bug},
     version::{Actor, CausalContext, Dot},
@@ -25,11 +25,19 @@ pub(crate) struct Actors {
     /// How many actors were created; makes each different.
     taken: u64,
     current: BTreeMap<PartitionId, Dot>,
+    pub(super) writer_salt: u64,
+}
+
+impl Replica {
+    /// A writer's id is that in its partition's row XOR this salt, so a new salt retires all writers at once.
+    pub fn set_writer_salt(&mut self, salt: u64) {
+        self.actors.writer_salt = salt;
+    }
 }
 
 impl Actors {
     pub(crate) fn new(nonce: Nonce) -> Self {
-        Self { nonce, taken: 0, current: BTreeMap::new() }
+        Self { nonce, taken: 0, current: BTreeMap::new(), writer_salt: 0 }
     }
 
     pub(crate) fn last(&self, partition: PartitionId) -> Option<Dot> {

@@ -25,7 +25,7 @@ use crate::{
     layout::ConflictRule,
     operation::{Address, ErrorCode, Failure},
     record,
-    version::{CausalContext, Content, Dot, Object, Version, prune::NewVersion},
+    version::{Actor, CausalContext, Content, Dot, Object, Version, prune::NewVersion},
 };
 
 /// No update grows a state beyond this, since each one rewrites and replicates all of it.
@@ -51,17 +51,17 @@ pub(super) struct ReplacedStates {
 impl Minter<'_> {
     /// The dot inside the state of the version `dot`, which continues from `state`.
     fn next_inner(&mut self, dot: Dot, state: &State) -> Dot {
+        let salt = self.actors.writer_salt;
         let inner = match self.writer.as_deref() {
             None if bug::is_on(Bug::FallbackKeepsWriter) => self.actors.unretired(dot),
             None => dot,
             // A state with a higher counter than the row's shows that the directory is an old copy.
-            Some(Some(last)) if state.highest(last.actor.0) <= last.seq => Dot { seq: last.seq + 1, ..*last },
+            Some(Some(last)) if state.highest(last.actor.0 ^ salt) <= last.seq => Dot { seq: last.seq + 1, ..*last },
             Some(_) => Dot { actor: self.actors.fresh(self.partition), seq: 1 },
         };
-        if let Some(writer) = self.writer.as_deref_mut() {
-            *writer = Some(inner);
-        }
-        inner
+        let Some(writer) = self.writer.as_deref_mut() else { return inner };
+        *writer = Some(inner);
+        Dot { actor: Actor(inner.actor.0 ^ salt), ..inner }
     }
 }
 

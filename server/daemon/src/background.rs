@@ -1,6 +1,6 @@
 //! The bodies of the maintenance and reaper threads. Both end when the node drains.
 
-mod discovery;
+pub(crate) mod discovery;
 mod layouts;
 mod own_changes;
 pub(crate) mod secrets;

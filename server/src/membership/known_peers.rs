@@ -152,6 +152,11 @@ impl KnownPeers {
         !self.memory().unflushed.contains_key(&node)
     }
 
+    /// The latest process of a node, if one has connected.
+    pub fn process_of(&self, node: NodeId) -> Option<ProcessId> {
+        self.memory().known.get(&node).map(|known| known.process).filter(|process| !process.is_unsaid())
+    }
+
     /// Whether this is the latest process of a node; also true when the node does not report its process.
     pub fn is_latest(&self, node: NodeId, process: ProcessId) -> bool {
         process.is_unsaid() || self.memory().known.get(&node).is_none_or(|known| known.process == process)

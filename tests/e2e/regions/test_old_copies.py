@@ -60,6 +60,34 @@ def test_an_old_secondary_revives_nothing_and_its_latest_directories_still_work(
 
 
 @pytest.mark.long
+def test_a_snapshot_that_is_too_recent_to_be_detected_loses_no_increment(world: Regions, tmp_path: Path) -> None:
+    eu, us = world.linked(eu=1, us=1)
+    eu.connect(level="each_quorum").counter("sold").add(1)
+    copy_directories(eu, tmp_path)
+    eu.connect(level="each_quorum").counter("sold").add(10)
+    us.kill()
+    eu.kill()
+    # Only the records go back, as if no generation had followed the copy.
+    for shard in list(eu.nodes[0].data.glob("data/shard-*")):
+        shutil.rmtree(shard)
+        shutil.move(tmp_path / eu.nodes[0].name / "data" / shard.name, shard)
+    eu.revive()
+    eu.db.counter("sold").add(100)
+    assert eu.db.counter("sold").get() == 101
+    us.revive()
+    wait_for(lambda: [region.db.counter("sold").get() for region in (eu, us)], lambda totals: totals == [111, 111])
+
+
+@pytest.mark.long
+def test_nodes_take_new_writers_only_if_their_whole_region_restarts(world: Regions) -> None:
+    eu, _ = world.linked(eu=2, us=1)
+    for stopped, expected in ((eu.nodes[0], False), (eu, True)):
+        stopped.kill()
+        eu.revive()
+        assert ["new writers" in node.log.read_text() for node in eu.nodes] == [expected] * 2
+
+
+@pytest.mark.long
 def test_an_old_primary_cannot_catch_up_by_running_alone(world: Regions, tmp_path: Path) -> None:
     eu, us = world.linked(eu=1, us=1)
     eu.connect(level="each_quorum").counter("sold").add(1)

@@ -4,6 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use dynamo::operation::Failure;
+use futures_util::{StreamExt, future, stream};
 use schema::{convert::HelloReply, node_capnp::node};
 use server::{
     config::Secret,
@@ -26,6 +27,10 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The memory budget for a reply, which is short.
 const BUDGET_BYTES: usize = 1 << 20;
+
+/// How many peers a starting node probes at once, and for how long. It serves nothing meanwhile.
+const SURVIVOR_PROBES_MAX: usize = 16;
+const SURVIVOR_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Probes for unreachable members. Never returns.
 pub(crate) async fn discover_peers(connector: Arc<Connector>) {
@@ -79,6 +84,21 @@ pub(super) async fn probe(
     secret: &Secret,
 ) -> Option<Result<HelloReply, Failure>> {
     timeout(PROBE_TIMEOUT, handshake(connector, address, secret)).await.ok()?
+}
+
+/// Whether a peer still runs as the process that this node knew before its own start. If none does, the whole ring may
+/// have started from snapshots.
+pub(crate) async fn has_surviving_peer(connector: &Connector) -> bool {
+    let membership = &connector.membership;
+    let (ring, secrets) = (membership.ring_snapshot(), membership.secrets.known());
+    let has_survived = async |address: String| {
+        let Some(Ok(hello)) = probe(connector, &address, &secrets.current).await else { return false };
+        membership.known_peers.process_of(hello.node).is_some_and(|process| process.0 == hello.process)
+    };
+    let known = ring.others().filter(|(_, member)| membership.known_peers.process_of(member.id).is_some());
+    let addresses = known.flat_map(|(_, member)| membership.addresses_of(member));
+    let replies = stream::iter(addresses).map(has_survived).buffer_unordered(SURVIVOR_PROBES_MAX);
+    timeout(SURVIVOR_TIMEOUT, replies.any(future::ready)).await.unwrap_or(false)
 }
 
 async fn handshake(connector: &Connector, address: &str, secret: &Secret) -> Option<Result<HelloReply, Failure>> {

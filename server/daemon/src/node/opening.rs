@@ -23,7 +23,7 @@ use wire::Tls;
 
 use super::{Node, ServeError, StartCancellation, joining, waiting::Reservation};
 use crate::{
-    background::secrets,
+    background::{discovery::has_surviving_peer, secrets},
     identity::{address::choose_own_address, naming::resolve_name},
 };
 
@@ -104,11 +104,19 @@ impl Node {
         membership.warn_if_not_active();
         let membership = Arc::new(membership);
         let access = Arc::new(Access::open(Arc::clone(&store), Arc::clone(&membership), &config)?);
-        let node = Self::compose(config, tls, access, store, clock, membership);
+        let has_regions =
+            membership.regions.role().is_linked && membership.own_versions().cluster >= Feature::Fences.since();
+        let node = Self::compose(config, tls, access, Arc::clone(&store), clock, membership);
         match secrets::rotates_itself(&node.maintenance.config) {
             true => joining::block_on(secrets::resume(&node.maintenance.connector))?,
             false => secrets::save(&node.maintenance.config, &node.maintenance.membership.secrets.known()),
         }
+        // Another region may have updates that this directory lacks, and their dots must not be used again.
+        let may_be_snapshot = has_regions && !joining::block_on(has_surviving_peer(&node.maintenance.connector))?;
+        if may_be_snapshot {
+            tracing::info!(target: LOG, "the whole region may have restarted; counters, sets and maps get new writers");
+        }
+        store.resume_writers(may_be_snapshot.then_some(random))?;
         Ok(node)
     }
 

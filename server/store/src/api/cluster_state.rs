@@ -2,6 +2,8 @@
 //! changes, the nodes that have departed, the users, and the cluster settings. All of it is durable before the node
 //! tells its peers, because decisions rest on what it has promised and reported.
 
+use std::sync::atomic::Ordering;
+
 use dynamo::{layout::Layout, upgrade::ClusterVersion};
 
 use super::store::Store;
@@ -15,6 +17,7 @@ const LAYOUT_PREFIX: &str = "layout/";
 const STAMP_ACCEPTOR: &str = "acceptor";
 const STAMP_ACCESS_PENDING: &str = "access-pending";
 const STAMP_REGION_VOTES: &str = "region-votes";
+const STAMP_WRITER_SALT: &str = "writer-salt";
 
 impl Store {
     /// The newest layout, encoded.
@@ -120,6 +123,18 @@ impl Store {
         self.directory.put_stamp(STAMP_ACCESS_PENDING, &[u8::from(is_pending)])
     }
 
+    /// Continues with the writers of counters, sets and maps, or durably replaces them if given a new salt. To be called
+    /// before the first write.
+    pub fn resume_writers(&self, new_salt: Option<u64>) -> Result<(), OpenError> {
+        if let Some(salt) = new_salt {
+            self.directory.put_stamp(STAMP_WRITER_SALT, &salt.to_le_bytes())?;
+        }
+        let stored = self.directory.stamp_if_any(STAMP_WRITER_SALT)?.unwrap_or_default();
+        let salt = stored.first_chunk().copied().map_or(0, u64::from_le_bytes);
+        self.shards().for_each(|shard| shard.writer_salt.store(salt, Ordering::Release));
+        Ok(())
+    }
+
     /// The cluster version that a program had to support to open the directory, when this one did.
     pub fn prepared_at_open(&self) -> ClusterVersion {
         self.directory.prepared_at_open()
@@ -135,7 +150,7 @@ impl Store {
     pub(super) fn enable_formats(&self, prepared: ClusterVersion) {
         if prepared >= ClusterVersion::FENCES {
             for shard in self.shards() {
-                shard.indexes.is_enabled.store(true, std::sync::atomic::Ordering::Release);
+                shard.indexes.is_enabled.store(true, Ordering::Release);
                 shard.tables.current().mapping.state.compression.selection().is_allowed = true;
                 // The writer may have a feed to start.
                 shard.queue.wake();

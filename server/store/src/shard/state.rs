@@ -83,6 +83,8 @@ pub(crate) struct Shard {
     pub(crate) has_bucket_sizes: AtomicBool,
     /// Whether the shard was closed properly before it was opened.
     pub(crate) was_clean: bool,
+    /// See [`dynamo::replica::Replica::set_writer_salt`].
+    pub(crate) writer_salt: AtomicU64,
 }
 
 /// What a commit has changed.
@@ -186,6 +188,7 @@ impl Shard {
             commits: AtomicU64::new(0),
             has_bucket_sizes: AtomicBool::new(false),
             was_clean: is_clean,
+            writer_salt: AtomicU64::new(0),
         })
     }
 

@@ -177,6 +177,7 @@ impl Writer {
         let mut rows = ShardRows::begin(&shard).map_err(AbortReason::by_engine)?;
         rows.update_trees(self.updates_trees);
         rows.count_up_to(self.counted.last());
+        self.replica.set_writer_salt(shard.writer_salt.load(Ordering::Acquire));
         let mut batch = self.replica.begin();
         rows.prefetch(&admitted.iter().map(|(_, operation)| operation.store_key()).collect::<Vec<_>>());
         for (number, operation) in &admitted {
