@@ -28,7 +28,7 @@ use crate::{
     record,
     replica::{Minted, Pinning, ReplicaAction, ReplicaReply, ReplicaRequest, Write, WriteOperation},
     token,
-    version::Dot,
+    version::{Dot, put::ReadContext},
 };
 
 #[derive(Debug)]
@@ -436,7 +436,8 @@ impl Writing {
         // The version is kept: the local commit may still end, and report another one.
         let outcome = match &mut self.version {
             Some(MintedVersion { dot: _, clock, siblings, context }) => {
-                Outcome::Stored { context: context.take(), siblings: *siblings, clock: *clock }
+                let context = context.take().or_else(|| unsealed_context(self.record.as_ref()?, state, shared));
+                Outcome::Stored { context, siblings: *siblings, clock: *clock }
             }
             None => Outcome::Failed(self.refusal(ErrorCode::Internal, state)),
         };
@@ -483,6 +484,14 @@ impl Writing {
     pub(super) fn maybe_applied(&self) -> bool {
         self.tally.maybe_applied()
     }
+}
+
+/// What a session must see after it has written this record.
+fn unsealed_context(record: &Bytes, state: &OperationState, shared: &Shared) -> Option<Bytes> {
+    let address = &state.operation.address;
+    let context = record::read_versions(address, record).filter(|_| shared.config.has_fences)?.seen().context;
+    let seen = ReadContext { context, ..ReadContext::default() };
+    Some(token::unseal(&token::seal(&shared.config.token_key, &address.store_key, &seen)))
 }
 
 /// Whether a replica may have stored the write all the same. After a reply of a kind that was not asked for, it is
