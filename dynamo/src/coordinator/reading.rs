@@ -260,6 +260,7 @@ impl Reading {
             }
             Purpose::Update(ref write) => {
                 let mut write = write.clone();
+                write.fencing.is_caught_up = self.has_read_majority(state);
                 let read = self.merged.take().map(|merged| merged.object);
                 match &mut write.update {
                     Some(terms) => terms.read = read,
@@ -326,6 +327,11 @@ impl Reading {
             | Transition::Restart
             | Transition::Unmatched => Transition::AwaitLateReplies,
         }
+    }
+
+    fn has_read_majority(&self, state: &OperationState) -> bool {
+        let owners = self.read.tally.read().intersection(state.route.owners());
+        state.route.majorities().is_ok_and(|it| it.verdict(owners, ReplicaSet::NONE) == Verdict::Reached)
     }
 
     /// The update without changes that extends a counter, set or map, if that is what was read.
@@ -433,7 +439,7 @@ impl Reading {
             Some(object) if object.has_state() => MintBasis::Local,
             Some(object) => MintBasis::Context(object.seen()),
         };
-        let fencing = Fencing { read, ..Fencing::default() };
+        let fencing = Fencing { read, is_caught_up: self.has_read_majority(state), ..Fencing::default() };
         Write { fencing, ..state.write(Content::Tombstone, basis, op_id, seen_clock) }
     }
 

@@ -303,6 +303,7 @@ fn a_blind_delete_reads_first_and_replaces_exactly_what_it_saw() {
     desk.answer(reader, ReplicaReply::Record(record_of(&theirs)));
     let (write_call, write) = desk.local_write();
     assert_eq!((write.content, write.basis), (Content::Tombstone, MintBasis::Context(both.seen())));
+    assert!(write.fencing.is_caught_up);
     let deleted = overwritten(&both, 3, Content::Tombstone);
     desk.answer(reader, ReplicaReply::Record(record_of(&theirs)));
     desk.commit(write_call, minted(&deleted, true));
@@ -339,7 +340,7 @@ fn a_blind_delete_ends_by_its_deadline_in_its_second_half_too() {
     desk.delete(Level::One, Basis::Local);
     let read = desk.local_read();
     desk.answer_local(read, ReplicaReply::Absent);
-    desk.local_write();
+    assert!(!desk.local_write().1.fencing.is_caught_up, "one owner of two is no majority");
     desk.pass(BUDGET_MS);
     assert!(desk.failure().maybe_applied);
     assert!(desk.is_done());
