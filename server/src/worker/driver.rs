@@ -622,7 +622,7 @@ impl Driver {
                 self.count(*kind, &reply.outcome, took, client.is_forwarded);
             }
             if let Some(reserved) = client.reserved.iter().position(|(at, _)| *at == ticket.index()) {
-                self.node.record_memory[usize::from(client.is_forwarded)].observe(&reply.outcome);
+                self.node.record_memory[usize::from(client.is_forwarded)].observe(&reply.outcome, took);
                 drop(client.reserved.swap_remove(reserved));
             }
             if !client.is_forwarded {

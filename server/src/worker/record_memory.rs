@@ -4,9 +4,12 @@
 //! The limit is also a congestion window. Nodes that are short of CPU would otherwise share it among so many large
 //! records that every operation timed out, and every retry too.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU32, Ordering::Relaxed},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
+    time::Duration,
 };
 
 use dynamo::{
@@ -28,6 +31,9 @@ const WINDOW_BYTES_MIN: u32 = 1 << 20;
 
 /// What a success adds to the window: a thousand of them restore the default.
 const WINDOW_STEP_BYTES: u32 = 16 << 10;
+
+/// An operation that is unavailable sooner has found its owners down, which says nothing about load.
+const CONGESTION_DELAY_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(super) struct RecordMemory {
@@ -58,9 +64,10 @@ impl RecordMemory {
     }
 
     /// Adjusts the window to the outcome of an operation that had a reservation. A lost update does no harm.
-    pub(super) fn observe(&self, outcome: &Outcome) {
+    pub(super) fn observe(&self, outcome: &Outcome, took: Duration) {
         let window = self.window_bytes.load(Relaxed);
         let next = match outcome {
+            Outcome::Failed(Failure { code: ErrorCode::Unavailable, .. }) if took < CONGESTION_DELAY_MIN => return,
             Outcome::Failed(Failure {
                 code: ErrorCode::QuorumTimeout | ErrorCode::Unavailable,
                 stale_stamp: None,
@@ -100,16 +107,21 @@ fn uses_record(operation: &Command, layout: &Layout) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{ErrorCode, Failure, Outcome, RecordMemory};
+    use super::{CONGESTION_DELAY_MIN, Duration, ErrorCode, Failure, Outcome, RecordMemory};
 
     #[test]
     fn fewer_large_records_are_admitted_after_timeouts_until_operations_succeed() {
         let memory = RecordMemory::new(64 << 20);
         let admitted = || std::iter::from_fn(|| memory.try_reserve(memory.weigh(600_000))).collect::<Vec<_>>();
+        let fail = |code, took| memory.observe(&Outcome::Failed(Failure::new(code, "")), took);
+        fail(ErrorCode::Unavailable, Duration::ZERO);
         assert_eq!(admitted().len(), 27);
-        (0..27).for_each(|_| memory.observe(&Outcome::Failed(Failure::new(ErrorCode::QuorumTimeout, ""))));
+        fail(ErrorCode::Unavailable, CONGESTION_DELAY_MIN);
+        assert_eq!(admitted().len(), 13);
+        (0..27).for_each(|_| fail(ErrorCode::QuorumTimeout, CONGESTION_DELAY_MIN));
         assert_eq!(admitted().len(), 1);
-        (0..1_000).for_each(|_| memory.observe(&Outcome::Stored { context: None, siblings: 1, clock: 1 }));
+        let stored = Outcome::Stored { context: None, siblings: 1, clock: 1 };
+        (0..1_000).for_each(|_| memory.observe(&stored, Duration::ZERO));
         assert_eq!(admitted().len(), 27);
     }
 }
