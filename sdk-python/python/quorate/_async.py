@@ -207,8 +207,8 @@ class _AsyncKeyspace(Generic[T]):
         """Makes a key expire `ttl` from now, or never for `None`. Returns whether the key has a value.
 
         Extending or removing a TTL is a `touch`. Setting or shortening one writes a new version, which is atomic in a
-        strong bucket and merges for a counter, set or map. In a bucket with siblings, a plain value is put again, so it
-        survives a concurrent put or delete until it expires. In a last-writer-wins bucket, those win.
+        strong bucket and merges for a counter, set or map. For other values, a concurrent put or delete wins, from
+        cluster version 4.
 
         >>> stored = await db.put("code", "4711")
         >>> await db.expire("code", 60)

@@ -180,8 +180,8 @@ class _Keyspace(Generic[T]):
         """Makes a key expire `ttl` from now, or never for `None`. Returns whether the key has a value.
 
         Extending or removing a TTL is a `touch`. Setting or shortening one writes a new version, which is atomic in a
-        strong bucket and merges for a counter, set or map. In a bucket with siblings, a plain value is put again, so it
-        survives a concurrent put or delete until it expires. In a last-writer-wins bucket, those win.
+        strong bucket and merges for a counter, set or map. For other values, a concurrent put or delete wins, from
+        cluster version 4.
 
         >>> stored = db.put("code", "4711")
         >>> db.expire("code", 60)
