@@ -433,6 +433,8 @@ def a_node_gets_more_data_than_it_has_space_for(cluster: MonitoredCluster) -> No
     cluster.change_ring("reweight n3 100")
     wait_for("n3 is full", lambda: cluster.query('quorate_store_refuses_writes{instance="n3"} == 1'))
     cluster.load(*large, "--bucket", "more")
+    # The attempts that n3 refused count as failed operations, although their retries succeeded.
+    cluster.forget()
     counted = ["increase(quorate_hints_delivered_total[1m])", "increase(quorate_moved_bytes_total[1m])"]
     progress = " or ".join(f"{each} > 0" for each in [*counted, "changes(quorate_moving_partitions[1m])"])
 

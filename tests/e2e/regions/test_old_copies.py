@@ -84,7 +84,7 @@ def test_nodes_take_new_writers_only_if_their_whole_region_restarts(world: Regio
     for stopped, expected in ((eu.nodes[0], False), (eu, True)):
         stopped.kill()
         eu.revive()
-        assert ["new writers" in node.log.read_text() for node in eu.nodes] == [expected] * 2
+        assert ["new writers" in node.log() for node in eu.nodes] == [expected] * 2
 
 
 @pytest.mark.long
