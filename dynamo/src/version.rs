@@ -25,6 +25,7 @@ pub mod merge;
 pub mod prune;
 pub mod put;
 pub mod register;
+mod revision;
 
 pub use context::CausalContext;
 use guard::Guard;
@@ -147,7 +148,9 @@ impl Version {
     /// Identifies the operation together with its content; `None` without an operation id. Twins have the same
     /// fingerprint. The content is included so that a client that uses one id for two different writes loses neither.
     pub fn fingerprint(&self) -> Option<u64> {
-        if self.is_stripped() { stripped_fingerprint(&self.op_id) } else { fingerprint(&self.op_id, &self.content) }
+        revision::original(&self.op_id).or_else(|| {
+            if self.is_stripped() { stripped_fingerprint(&self.op_id) } else { fingerprint(&self.op_id, &self.content) }
+        })
     }
 
     pub fn is_expired(&self, now: u64) -> bool {

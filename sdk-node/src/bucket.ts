@@ -176,8 +176,8 @@ export abstract class Keyspace<T = Buffer> {
    * Makes a key expire `ttlMs` from now, or never for `null`. Returns `false` if it has no value.
    *
    * Extending or removing a TTL is a `touch`. Setting or shortening one writes a new version, which is atomic in a
-   * strong bucket and merges for a counter, set or map. In a bucket with siblings, a plain value is put again, so it
-   * survives a concurrent put or delete until it expires. In a last-writer-wins bucket, those win.
+   * strong bucket and merges for a counter, set or map. For other values, a concurrent put or delete wins, from
+   * cluster version 4.
    */
   expire(key: Key, ttlMs: number | null, options?: CallOptions): Promise<boolean> {
     const read = (): [Key, number] => [textOf('key', key), ttlMs === null ? 0 : requiredMilliseconds('ttlMs', ttlMs)];

@@ -20,7 +20,7 @@ impl Bucket {
     ///
     /// * In a strong bucket, and for a counter, set or map, concurrent writes keep their effect.
     /// * In a last-writer-wins bucket, it is dated just after the value, so a later put or delete wins.
-    /// * In a bucket with siblings, a plain value survives a put or delete that is still in flight, until it expires. A
+    /// * In a bucket with siblings, a concurrent put or delete still replaces a plain value, from cluster version 4. A
     ///   key with siblings fails with [`Error::Siblings`].
     pub async fn expire(&self, key: impl IntoBytes, ttl: Option<Duration>) -> Result<bool, Error> {
         let (own, client) = (self.defaults().consistency, self.handle().shared.config.level);

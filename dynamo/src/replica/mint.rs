@@ -90,7 +90,7 @@ fn mint_plain(
     limits: &Limits,
     (stored, mut object): (Bytes, Object),
     address: &Address,
-    write: Write,
+    mut write: Write,
 ) -> Result<Minting, Failure> {
     let Minter { partition, floor, .. } = minter;
     let (now, pinning) = (hlc::clock_of(write.wall_ms), write.fencing.pinning);
@@ -104,6 +104,11 @@ fn mint_plain(
         }
         object.raise_fence(seen.fence);
     }
+    let revision = match (write.rule, write.fencing.undeletes) {
+        (ConflictRule::Siblings, Some((Undelete::Current, _))) => object.revision_id(&write.op_id, &write.content, now),
+        _ => None,
+    };
+    write.op_id = revision.unwrap_or(write.op_id);
     let (is_known, mut version) = match object.recognise(&write.op_id, &write.content) {
         DuplicateCheck::New => (false, None),
         DuplicateCheck::Present(version) => (true, Some(version.clone())),
@@ -138,7 +143,8 @@ fn mint_plain(
         };
         minter.actors.detect_lost_state(partition, &object.context, &seen.context);
         let (size, states) = (Size::of(&object), ReplacedStates::take(&mut object, &seen.context, &write.content));
-        object.overwrite(&seen, clock, version::fingerprint(&write.op_id, &write.content));
+        let own = revision.map(|id| id.sequence).or_else(|| version::fingerprint(&write.op_id, &write.content));
+        object.overwrite(&seen, clock, own);
         if !restored.is_empty() {
             object.versions.append(&mut restored);
             object.versions.sort_by_key(|version| version.dot);
@@ -187,7 +193,8 @@ fn undelete_clock(
         step != Undelete::Only && it.clock <= own && !is_repeated && State::decode(&it.value).is_none()
     };
     if step == Undelete::Current {
-        if !matches!(values, [only] if only.clock == written && content.bytes() == Some(&only.value)) {
+        // Concurrent calls leave equal siblings, which clients show as one value.
+        if values.iter().all(|it| it.clock != written) || values.iter().any(|it| content.bytes() != Some(&it.value)) {
             return Err(Failure::new(ErrorCode::Conflict, "the key has changed; nothing was written"));
         }
     } else if !values.iter().all(is_earlier_sibling) {

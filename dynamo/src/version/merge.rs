@@ -88,17 +88,23 @@ impl Object {
     }
 
     /// A fenced twin gives way only to later clocks. Every write that began after its acknowledgement has one, and no
-    /// set of such twins can remove each other.
+    /// set of such twins can remove each other. The same goes for a [revision](super::revision), which also loses ties.
     fn is_spent_twin(&self, version: &Version) -> bool {
-        let entry = version.fingerprint().and_then(|hash| self.spent.iter().find(|known| known.hash == hash));
+        let hash = version.fingerprint();
+        // A twin of the original would restore the old TTL.
+        if !version.is_revision() && hash.is_some_and(|put| self.revisions(put).any(|it| it.clock > version.clock)) {
+            return true;
+        }
+        let entry = hash.and_then(|hash| self.spent.iter().find(|known| known.hash == hash));
         let pin = self.pin_of(version);
-        let is_fenced = pin.map_or(self.has_overflowed(), |pin| pin.is_fenced);
+        let is_fenced = version.is_revision() || pin.map_or(self.has_overflowed(), |pin| pin.is_fenced);
         let clocks = [entry.map(|entry| entry.clock), pin.filter(|pin| pin.is_spent).map(|pin| pin.clock)];
         let Some(overwritten) = clocks.into_iter().flatten().max() else { return false };
-        let is_later = |other: &Version| other.clock > version.clock && other.op_id != version.op_id;
+        let rank = |it: &Version| (it.clock, !it.is_revision());
+        let is_later = |other: &Version| rank(other) > rank(version) && other.op_id != version.op_id;
         !is_fenced
             || bug::is_on(Bug::TwinsCancelEachOther)
-            || overwritten > version.clock && self.versions.iter().any(is_later)
+            || (overwritten, true) > rank(version) && self.versions.iter().any(is_later)
     }
 
     /// Failpoints: mistakes that merging must never make.

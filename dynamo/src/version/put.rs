@@ -50,6 +50,7 @@ impl Object {
             None if is_used => DuplicateCheck::IdReused,
             None if self.is_spent(fingerprint) || self.is_pinned(op_id, content) => DuplicateCheck::Overwritten,
             None if stripped_fingerprint(op_id).is_some_and(|hash| self.is_spent(hash)) => DuplicateCheck::Overwritten,
+            None if self.revisions(fingerprint).next().is_some() => DuplicateCheck::Overwritten,
             None => DuplicateCheck::New,
         }
     }

@@ -4,6 +4,7 @@ mod agreement;
 mod answers;
 mod data_types;
 mod delta;
+mod expiring;
 mod hints;
 mod large_rings;
 mod layout;

@@ -1,0 +1,89 @@
+//! `expire` in a bucket with siblings, against the writes that its coordinator has missed.
+
+use dynamo::{
+    hlc,
+    layout::ConflictRule::Siblings,
+    operation::Address,
+    replica::{MintBasis, Pinning, Write, WriteOperation},
+    token::Undelete,
+    version::{Content, Object},
+};
+use proptest::{collection::vec, prelude::*};
+
+use crate::support::node::{Node, address, delete, key_and_two_nodes, mint, named, put, shown, value, write};
+
+fn attempt(content: Content, is_retry: bool) -> Write {
+    let mut attempt = write(content, MintBasis::Local);
+    if is_retry {
+        attempt.fencing.pinning = Pinning::Fenced { after: hlc::clock_of(1_500) };
+    }
+    attempt
+}
+
+/// Calls with the same expiry are attempts of one operation.
+fn expire(node: &Node, address: &Address, at_ms: u64, is_retry: bool) -> WriteOperation {
+    let mut expire = Write { expires: hlc::clock_of(at_ms), ..attempt(value("old"), is_retry) };
+    expire.fencing.undeletes = Some((Undelete::Current, node.object(address).siblings(Siblings, 0)[0].clock));
+    named(mint(address, expire), at_ms)
+}
+
+fn merged<'n>(nodes: impl IntoIterator<Item = &'n Node>, address: &Address) -> Object {
+    let mut all = Object::new();
+    nodes.into_iter().for_each(|node| all.merge(&node.object(address)));
+    all
+}
+
+#[test]
+fn a_concurrent_write_replaces_the_value_only_if_it_has_seen_it() {
+    for (has_seen, expected) in [(true, &[][..]), (true, &["new"]), (false, &["old"])] {
+        let (address, mut node, mut other) = key_and_two_nodes();
+        let record = node.mint(named(put(&address, "old"), 1)).record;
+        if has_seen {
+            other.merge(&address, &record);
+        } else {
+            other.mint(put(&address, "unrelated"));
+        }
+        other.mint(if expected == ["new"] { put(&address, "new") } else { delete(&address) });
+        let operation = expire(&node, &address, 9_000, false);
+        assert_eq!([operation.clone(), operation].map(|attempt| node.mint(attempt).retried), [false, true]);
+        assert_eq!(shown(&merged([&node, &other], &address)), expected);
+    }
+}
+
+#[test]
+fn neither_a_twin_nor_a_retry_of_the_put_restores_its_ttl() {
+    let (address, mut node, mut other) = key_and_two_nodes();
+    let original = named(put(&address, "old"), 1);
+    node.mint(original.clone());
+    other.mint(original.clone());
+    node.mint(expire(&node, &address, 9_000, false));
+    assert!(node.mint(original).retried);
+    let expiries: Vec<u64> = merged([&other, &node], &address).versions.iter().map(|it| it.expires).collect();
+    assert_eq!(expiries, [hlc::clock_of(9_000)]);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(100) })]
+
+    #[test]
+    fn the_value_survives_any_mix_of_calls_and_retries_but_no_delete(
+        steps in vec((0..3_usize, 0..8_u64, any::<bool>()), 1..16),
+    ) {
+        let (address, mut nodes) = (address("k"), [1, 2, 3].map(Node::new));
+        for (at, step, is_retry) in steps {
+            let next = nodes[(at + 1) % 3].record(&address);
+            let node = &mut nodes[at];
+            match (step, next) {
+                (0..3, _) if node.record(&address).is_some() => {
+                    node.mint(expire(node, &address, 7_000 + step, is_retry));
+                }
+                (4.., Some(record)) => _ = node.merge(&address, &record),
+                _ => _ = node.mint(named(mint(&address, attempt(value("old"), is_retry)), 1)),
+            }
+            prop_assert!(!shown(&merged(&nodes, &address)).is_empty());
+        }
+        let node = nodes.iter_mut().find(|node| node.record(&address).is_some()).unwrap();
+        node.mint(mint(&address, Write { wall_ms: 2_000, ..attempt(Content::Tombstone, false) }));
+        prop_assert!(shown(&merged(&nodes, &address)).is_empty());
+    }
+}
