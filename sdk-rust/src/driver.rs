@@ -38,6 +38,7 @@ use crate::{
     Completer, Error,
     engine::{Effect, Engine, Settings, link::LinkId},
     random::Random,
+    submission::for_application,
     transport::{self, Caller, Connection, Expected},
 };
 use busy_poll::BusyPoll;
@@ -408,7 +409,7 @@ fn deliver(shared: &Shared, effects: &mut Vec<Effect>, mut perform: impl FnMut(E
 
 /// Delivers a result. A completer is the application's code; if it panics, the other operations still end.
 fn complete(completer: &dyn Completer, token: u64, result: Result<Reply, Error>) {
-    let result = if completer.is_session() { result } else { crate::submission::for_application(result) };
+    let result = if completer.is_session() { result } else { for_application(result) };
     if catch_unwind(AssertUnwindSafe(|| completer.complete(token, result))).is_err() {
         tracing::error!(token, "a completer panicked");
     }

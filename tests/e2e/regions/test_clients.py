@@ -47,6 +47,39 @@ def test_a_session_is_behind_in_another_region_until_its_writes_arrive(world: Re
     assert resumed.get_value("cart") == b"new"
 
 
+def test_a_later_write_does_not_pass_for_a_sessions_sibling(world: Regions) -> None:
+    eu, us = world.linked(eu=1, us=1)
+    eu.db.put("cart", "old", level="each_quorum")
+    us.kill()
+    session = quorate.Session()
+    for carts in (eu.db, eu.db.bucket("default", session=session)):
+        assert carts.put("cart", "mine", context=quorate.Context.EMPTY).context is None
+    eu.kill()
+    us.revive()
+    us.db.put("cart", "later")
+    with pytest.raises(quorate.UnavailableError) as failure:
+        us.db.bucket("default", session=session).get("cart", timeout=3)
+    assert failure.value.code == "session_behind"
+
+
+def test_a_delete_wins_over_expire_in_another_region(world: Regions) -> None:
+    eu, us = world.linked(eu=1, us=1)
+    for key in ("deleted", "kept"):
+        eu.db.put(key, "value", level="each_quorum")
+    us.kill()
+    eu.db.delete("deleted")
+    assert eu.db.expire("kept", 900)
+    eu.kill()
+    us.revive()
+    assert all(us.db.expire(key, 800) for key in ("deleted", "kept"))
+    eu.revive()
+    for region in (eu, us):
+        wait_for_replication(region)
+    for region in (eu, us):
+        wait_for(lambda db=region.db: db.get_value("deleted"), lambda value: value is None)
+        assert region.db.expire("kept", 600)
+
+
 def test_a_session_survives_reaped_keys_in_every_region(world: Regions) -> None:
     eu, us = world.linked(eu=3, us=1)
     session = quorate.Session()
