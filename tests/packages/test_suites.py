@@ -1,13 +1,55 @@
-"""Runs the SDKs' test suites against the installed packages, which are linked and assembled unlike a source build."""
+"""Runs the SDKs' test suites against the installed packages, which are linked and assembled unlike a source build.
+
+The suites and documentation examples of the last release run too, unchanged, from Git history.
+"""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
 import sysconfig
 from pathlib import Path
 
+import pytest
 from support import ROOT, TARGET, clean_environment, only, run
+
+from quorate.testing import LocalCluster
+
+RELEASE = "bab6b04b"
+
+
+@pytest.fixture(params=["current", RELEASE])
+def source(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    if request.param == "current":
+        return ROOT
+    directory = tmp_path_factory.mktemp("source")
+    run("git", "archive", "--output", directory / "source.tar", request.param, cwd=ROOT)
+    run("tar", "-xf", "source.tar", cwd=directory)
+    return directory
+
+
+@pytest.fixture(scope="module")
+def python(dist: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    directory = tmp_path_factory.mktemp("venv")
+    python = directory / "bin/python"
+    run(sys.executable, "-m", "venv", directory)
+    run(python, "-m", "pip", "install", "--no-index", "--find-links", dist, "quorate[server]")
+    entry_points = "import importlib.metadata as m; print(m.entry_points(group='pytest11')['quorate'].value)"
+    assert run(python, "-c", entry_points).stdout == "quorate.pytest_plugin\n"
+    # Borrows pytest and the optional dependencies from this environment.
+    (only(directory, "lib/*/site-packages") / "tools.pth").write_text(sysconfig.get_path("platlib"))
+    assert run(python, "-c", "import quorate; print(quorate.__file__)").stdout.startswith(str(directory))
+    return python
+
+
+@pytest.fixture
+def project(dist: Path, tmp_path: Path) -> Path:
+    project = tmp_path / "project"
+    project.mkdir()
+    run("npm", "init", "--yes", cwd=project)
+    run("npm", "install", "--offline", "--no-audit", *dist.glob("*.tgz"), cwd=project)
+    return project
 
 
 def run_suite(*command: str | Path, cwd: Path) -> None:
@@ -20,32 +62,46 @@ def run_suite(*command: str | Path, cwd: Path) -> None:
     subprocess.run(command, cwd=cwd, env=environment, check=True)
 
 
-def test_the_python_suite_passes_with_the_wheels(dist: Path, tmp_path: Path) -> None:
-    python = tmp_path / "bin/python"
-    run(sys.executable, "-m", "venv", tmp_path)
-    run(python, "-m", "pip", "install", "--no-index", "--find-links", dist, "quorate[server]")
-    entry_points = "import importlib.metadata as m; print(m.entry_points(group='pytest11')['quorate'].value)"
-    assert run(python, "-c", entry_points).stdout == "quorate.pytest_plugin\n"
-    # Borrows pytest and the optional dependencies from this environment.
-    (only(tmp_path, "lib/*/site-packages") / "tools.pth").write_text(sysconfig.get_path("platlib"))
-    assert run(python, "-c", "import quorate; print(quorate.__file__)").stdout.startswith(str(tmp_path))
+def test_the_python_suite_passes_with_the_wheels(source: Path, python: Path) -> None:
     # test_package.py checks the sources.
     options = ["-q", "-p", "no:cacheprovider", "-m", "not long", "--ignore", "tests/test_package.py"]
-    run_suite(python, "-m", "pytest", *options, cwd=ROOT / "sdk-python")
+    run_suite(python, "-m", "pytest", *options, cwd=source / "sdk-python")
 
 
-def test_the_node_suite_passes_with_the_npm_packages(dist: Path, tmp_path: Path) -> None:
-    source, project = ROOT / "sdk-node", tmp_path / "project"
-    shutil.copytree(source / "test", project / "test")
-    shutil.copy(source / "tsconfig.json", project)
+def test_the_node_suite_passes_with_the_npm_packages(source: Path, project: Path) -> None:
+    shutil.copytree(source / "sdk-node/test", project / "test")
+    shutil.copy(source / "sdk-node/tsconfig.json", project)
     for name in ("docs", "tests"):
-        (tmp_path / name).symlink_to(ROOT / name)
-    run("npm", "init", "--yes", cwd=project)
-    run("npm", "install", "--offline", "--no-audit", *dist.glob("*.tgz"), cwd=project)
+        (project.parent / name).symlink_to(source / name)
     for name in ("@types", "typescript"):
-        (project / "node_modules" / name).symlink_to(source / "node_modules" / name)
+        (project / "node_modules" / name).symlink_to(ROOT / "sdk-node/node_modules" / name)
     run("node", "node_modules/typescript/bin/tsc", "--project", "test", cwd=project)
     # Without package.test.mjs, which checks the layout of a source build.
     files = sorted(project.glob("test-dist/*.test.js"))
     assert files
     run_suite("node", "--test", "--test-timeout=300000", *files, cwd=project)
+
+
+@pytest.mark.parametrize("source", [RELEASE], indirect=True)
+def test_the_documentation_examples_print_what_they_show(source: Path, python: Path, project: Path) -> None:
+    """Follows the conventions of tests/repo/documents.rs, which runs the current examples."""
+    snippets = source / "tests/repo/snippets"
+    pages = re.findall(r'"(.+\.md)"', (snippets / "src/pages.rs").read_text())
+    text = "".join((source / page).read_text() for page in pages)
+    blocks = re.findall(r"^```(python|js)\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+    assert {language for language, _ in blocks} == {"python", "js"}
+    for language, code in blocks:
+        print(code)
+        with LocalCluster(buckets={"strong": "strong"}, executable=python.with_name("quorate")) as cluster:
+            if language == "python":
+                file, command, prelude = "block.py", [python, snippets / "block.py", "block.py", "0", "run"], ""
+            else:
+                file, command, prelude = "block.mjs", ["node", "block.mjs"], ""
+                if not re.search("const db =|let cluster", code):
+                    prelude = f"const db = await (await import('quorate')).Client.connect('{cluster.endpoints}');\n"
+            (project / file).write_text(prelude + code.replace("127.0.0.1:7601", cluster.endpoints))
+            output = run(*command, cwd=project, env=clean_environment() | {"QUORATE_ENDPOINTS": cluster.endpoints})
+        # Each search consumes the iterator, so this also checks the order.
+        lines = map(str.strip, output.stdout.splitlines())
+        for expected in re.findall(r"(?:print\(.*  #|console\.log\(.* //) (.*)", code):
+            assert expected in lines, output.stdout
