@@ -14,6 +14,18 @@ defaults:
     shell: bash
 
 jobs:
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Install Rust
+        run: rustup toolchain install stable --profile minimal && rustup default stable
+      - name: Check the dependencies against the RustSec database
+        run: tests/repo/deny advisories
+
   build:
     name: ${{ matrix.target }}
     runs-on: ${{ matrix.runner }}
