@@ -34,7 +34,7 @@ const open = (hash) => openView(page, hash);
 
 const button = (name) => page.getByRole('button', { name, exact: true });
 
-/** Where to put pictures of the console, if they are wanted. */
+/** Set this to docs/images and run only this file to retake the manual's screenshots. */
 const PICTURES = process.env.QUORATE_CONSOLE_PICTURES;
 
 async function picture(name) {
@@ -106,7 +106,6 @@ describe('the console', { timeout: 600_000 }, () => {
     assert.deepEqual((await page.locator('mark').allTextContents()).sort(), ['bread', 'cheese']);
     await button('Merge from this').first().click();
     await page.getByRole('textbox', { name: 'Merged value' }).fill('apple\nmilk\nbread\ncheese');
-    await picture('siblings');
     await button('Replace 2 siblings').click();
     await page.getByRole('article', { name: 'Value' }).waitFor();
     assert.equal(String(await bytesOf('carts', 'ann')), 'apple\nmilk\nbread\ncheese');
@@ -236,11 +235,16 @@ describe('the console', { timeout: 600_000 }, () => {
     }
     await open('overview');
     await page.getByRole('heading', { name: 'OK' }).waitFor();
-    await picture('phone');
+    await picture('console-phone');
     // Pictures are as high as what they show, but not lower than this.
     await page.setViewportSize({ width: 1_280, height: 560 });
     await page.emulateMedia({ colorScheme: 'light' });
-    await picture('normal');
+    await picture('console');
+    if (PICTURES) {
+      await open('buckets');
+      await page.getByText('Counted at').waitFor();
+      await picture('console-buckets');
+    }
   });
 
   it('commits a plan, and shows who joined', async () => {
@@ -262,7 +266,7 @@ describe('the console', { timeout: 600_000 }, () => {
         await page.getByText('of replicas are in place').waitFor();
       } while (await page.getByRole('heading', { name: 'Ring at epoch 2' }).count());
       await page.locator('.toast button').evaluateAll((buttons) => buttons.forEach((dismiss) => dismiss.click()));
-      await picture('moving');
+      await picture('console-moving');
     }
   });
 
@@ -275,7 +279,7 @@ describe('the console', { timeout: 600_000 }, () => {
     await cluster.kill('n3');
     await page.getByRole('heading', { name: 'At risk' }).waitFor({ timeout: 15_000 });
     await page.getByRole('row', { name: 'n3' }).getByText('unreachable').waitFor();
-    await picture('node-down');
+    await picture('console-node-down');
   });
 
   it('says since when its own node is silent, and goes on by itself', async () => {
