@@ -136,13 +136,14 @@ fn mint_plain(
                 Undelete::Last => restored.extend(object.versions.extract_if(.., is_plain)),
             }
         }
-        let seen = match basis {
+        let mut seen = match basis {
             MintBasis::Local => object.seen(),
             MintBasis::Beside => ReadContext::default(),
             MintBasis::Context(seen) => seen,
         };
         minter.actors.detect_lost_state(partition, &object.context, &seen.context);
         let (size, states) = (Size::of(&object), ReplacedStates::take(&mut object, &seen.context, &write.content));
+        seen.spent.extend(revision.map(|id| id.client));
         let own = revision.map(|id| id.sequence).or_else(|| version::fingerprint(&write.op_id, &write.content));
         object.overwrite(&seen, clock, own);
         if !restored.is_empty() {

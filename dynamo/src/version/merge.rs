@@ -90,14 +90,14 @@ impl Object {
     /// A fenced twin gives way only to later clocks. Every write that began after its acknowledgement has one, and no
     /// set of such twins can remove each other. The same goes for a [revision](super::revision), which also loses ties.
     fn is_spent_twin(&self, version: &Version) -> bool {
-        let hash = version.fingerprint();
+        let (hash, pin) = (version.fingerprint(), self.pin_of(version));
+        let is_fenced = version.is_revision() || pin.map_or(self.has_overflowed(), |pin| pin.is_fenced);
         // A twin of the original would restore the old TTL.
-        if !version.is_revision() && hash.is_some_and(|put| self.revisions(put).any(|it| it.clock > version.clock)) {
+        let replaces = |revision: &Version| !is_fenced || revision.clock > version.clock;
+        if !version.is_revision() && hash.is_some_and(|put| self.revisions(put).any(replaces)) {
             return true;
         }
         let entry = hash.and_then(|hash| self.spent.iter().find(|known| known.hash == hash));
-        let pin = self.pin_of(version);
-        let is_fenced = version.is_revision() || pin.map_or(self.has_overflowed(), |pin| pin.is_fenced);
         let clocks = [entry.map(|entry| entry.clock), pin.filter(|pin| pin.is_spent).map(|pin| pin.clock)];
         let Some(overwritten) = clocks.into_iter().flatten().max() else { return false };
         let rank = |it: &Version| (it.clock, !it.is_revision());

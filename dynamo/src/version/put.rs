@@ -4,7 +4,7 @@
 use alloc::vec::Vec;
 
 use super::{
-    CausalContext, Content, Dot, Object, OverwrittenOperation, Version, fingerprint, guard::GuardSummary,
+    CausalContext, Content, Dot, Object, OverwrittenOperation, Version, fingerprint, guard::GuardSummary, revision,
     stripped_fingerprint,
 };
 use crate::{
@@ -51,6 +51,7 @@ impl Object {
             None if self.is_spent(fingerprint) || self.is_pinned(op_id, content) => DuplicateCheck::Overwritten,
             None if stripped_fingerprint(op_id).is_some_and(|hash| self.is_spent(hash)) => DuplicateCheck::Overwritten,
             None if self.revisions(fingerprint).next().is_some() => DuplicateCheck::Overwritten,
+            None if revision::original(op_id).is_some() && self.is_spent(op_id.client) => DuplicateCheck::Overwritten,
             None => DuplicateCheck::New,
         }
     }

@@ -3,12 +3,14 @@
 //! It has its own dot and operation id, but the fingerprint of the original put, which does not count as overwritten.
 //! A put or delete that has seen any version of the value marks that fingerprint as overwritten, so merging drops
 //! concurrent revisions as it drops twins. A write that has not seen the value leaves them alone.
+//!
+//! Keeping the put's dot would lose values: two calls could each revise one twin and drop the other.
 
 use super::{Content, Object, Version, fingerprint};
 use crate::{ident::OpId, layout::ConflictRule};
 
 /// The upper half of `client` in a revision's id. The lower half identifies the `expire`, and `sequence` is the
-/// original's fingerprint.
+/// original's fingerprint. `client` is also stored as an overwritten operation, so that a retry spares later values.
 const MARK: u64 = u32::from_be_bytes(*b"\0TTL") as u64;
 
 /// The fingerprint of the original put, if this is the id of a revision.
@@ -28,6 +30,9 @@ impl Object {
         let client = (MARK << 32) | (fingerprint(op_id, content)? >> 32);
         if let Some(earlier_attempt) = self.versions.iter().find(|version| version.op_id.client == client) {
             return Some(earlier_attempt.op_id);
+        }
+        if self.is_spent(client) {
+            return Some(OpId { client, sequence: 0 });
         }
         let mut puts = self.present(ConflictRule::Siblings, now).map(Version::fingerprint);
         let sequence = puts.next()??;

@@ -55,11 +55,22 @@ fn neither_a_twin_nor_a_retry_of_the_put_restores_its_ttl() {
     let (address, mut node, mut other) = key_and_two_nodes();
     let original = named(put(&address, "old"), 1);
     node.mint(original.clone());
-    other.mint(original.clone());
+    other.mint(named(mint(&address, Write { wall_ms: 1_500, ..attempt(value("old"), false) }), 1));
     node.mint(expire(&node, &address, 9_000, false));
     assert!(node.mint(original).retried);
     let expiries: Vec<u64> = merged([&other, &node], &address).versions.iter().map(|it| it.expires).collect();
     assert_eq!(expiries, [hlc::clock_of(9_000)]);
+}
+
+#[test]
+fn a_retry_spares_a_later_value() {
+    let (address, mut node) = (address("k"), Node::new(1));
+    node.mint(named(put(&address, "old"), 1));
+    let [first, retry] = [false, true].map(|is_retry| expire(&node, &address, 9_000, is_retry));
+    node.mint(first);
+    node.mint(named(put(&address, "new"), 2));
+    assert!(node.mint(retry).retried);
+    assert_eq!(shown(&node.object(&address)), ["new"]);
 }
 
 proptest! {
