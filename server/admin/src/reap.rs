@@ -117,13 +117,18 @@ pub fn obstacles(run: &ReapRun) -> Vec<String> {
 /// Whether an audit should run without first locking out the replaced nodes, which is permanent and needs every other
 /// node. Only a ring with custodians can reap anything then. Fails if the regions rule out an audit here.
 pub async fn defers_lock_outs(connection: &ClusterConnection) -> Result<bool, AdminError> {
-    let fallbacks = settings::apply(connection, &SettingsAction::List).await.ok().and_then(|it| it.fallbacks?.count);
-    let has_custodians = Custody { fallbacks }.limits(&connection.layout());
+    let has_custodians = has_custodians(connection).await;
     match check_regions(connection).await {
         Ok(()) => Ok(has_custodians && unresponsive_node(connection).await.is_some()),
         Err(error) if has_custodians && error.kind == ErrorKind::Unavailable => Ok(true),
         Err(error) => Err(error),
     }
+}
+
+/// Whether audits are known to go on without absent nodes.
+pub async fn has_custodians(connection: &ClusterConnection) -> bool {
+    let fallbacks = settings::apply(connection, &SettingsAction::List).await.ok().and_then(|it| it.fallbacks?.count);
+    Custody { fallbacks }.limits(&connection.layout())
 }
 
 async fn unresponsive_node(connection: &ClusterConnection) -> Option<String> {

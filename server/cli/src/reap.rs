@@ -148,7 +148,8 @@ impl Reap {
         if let (Some((name, key)), true) = (self.stored_key(), self.yes) {
             // The check gives better reasons than an audit, and tells an absent key from a removed one.
             let verdicts = keys::check(connection, &name, vec![key]).await;
-            if verdicts.iter().any(|verdict| !verdict.reasons.is_empty()) {
+            let has_custodians = reap::has_custodians(connection).await;
+            if verdicts.iter().any(|it| it.reasons.len() > if has_custodians { it.unresponsive } else { 0 }) {
                 verdicts.iter().try_for_each(|verdict| self.report(&name, verdict, &mut counts))?;
                 return self.conclude(&counts);
             }

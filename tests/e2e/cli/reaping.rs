@@ -181,6 +181,8 @@ fn an_absent_node_blocks_only_the_keys_that_it_may_hold() {
     assert!(free > 0 && blocked > 0, "{free} and {blocked}");
 
     cluster.kill(3);
+    let key = keys("deleted").into_iter().find(|key| !custody.includes(&layout, partition(key), NodeIndex(3))).unwrap();
+    cluster.run(&["reap", &key, "--bucket", BUCKET, "--yes"]).expect(0);
     set(&cluster, "reap.after", "100ms");
     wait_until("the other keys are reaped", || records(&cluster) <= blocked);
     let audits = counter(&cluster, 0, "reap_audits");

@@ -34,6 +34,8 @@ pub struct Verdict {
     pub reasons: Vec<String>,
     /// No owner has a record of it.
     pub is_absent: bool,
+    /// How many of the reasons are unresponsive nodes that don't own it. An audit may not need those.
+    pub unresponsive: usize,
     /// The digest of the record that all owners have.
     digest: Option<u128>,
     /// Operations were in flight on its partition. Only a removal without an audit has to wait for them.
@@ -114,7 +116,7 @@ pub async fn remove_without_audit(connection: &ClusterConnection, bucket: &str, 
 
 impl Verdict {
     fn new(key: Bytes, reasons: Vec<String>) -> Self {
-        Self { key, reasons, is_absent: false, digest: None, is_busy: false }
+        Self { key, reasons, is_absent: false, unresponsive: 0, digest: None, is_busy: false }
     }
 }
 
@@ -146,7 +148,8 @@ async fn inspect(connection: &ClusterConnection, bucket: &str, key: Bytes) -> Ve
         reasons.push("another write to it was started and may be in flight; delete it again, then retry".to_owned());
     }
     let is_absent = inspection.agreement() == Agreement::Nothing;
-    Verdict { key, reasons, is_absent, digest: inspection.digest(), is_busy }
+    let unresponsive = inspection.nodes.iter().filter(|it| !it.is_owner && it.node.answer.is_err()).count();
+    Verdict { key, reasons, is_absent, unresponsive, digest: inspection.digest(), is_busy }
 }
 
 /// Removes a key at each owner, and returns the errors. Nodes of the first release only remove single keys.
