@@ -12,13 +12,14 @@ use std::{
 use dynamo::{
     bug::{self, Bug},
     custody::{Custody, FALLBACKS_DEFAULT},
-    departures::Departure,
+    departures::{Departure, Departures},
     ident::{NodeId, StoreKey},
     layout::{Layout, Member, MemberState, NodeIndex},
     operation::{ErrorCode, Failure},
     quorum::majority,
     reap::{Audit, Policy, participants},
     settings::Settings,
+    staging::{Change, StagedChanges},
     upgrade::Feature,
 };
 use futures_util::{StreamExt, future::ready, stream::FuturesUnordered};
@@ -67,8 +68,9 @@ impl LockOuts {
         policy: Policy,
     ) -> Result<(), Failure> {
         let now = host.uptime();
+        let rejoining = rejoining(&**host, &host.staged()?);
         let is_overdue = |id| {
-            let times = self.silent.get(&id).zip(policy.lock_out_after_ms);
+            let times = self.silent.get(&id).zip(policy.lock_out_after_ms).filter(|_| !rejoining.contains(&id));
             times.is_some_and(|(since, after_ms)| now.saturating_sub(*since) >= Duration::from_millis(after_ms))
         };
         // Most audits change nothing, and need no survey.
@@ -85,14 +87,45 @@ impl LockOuts {
         }
         let mut next = before.clone();
         next.advance_lock_outs(absent, layout, |partition| progress.is_stable(partition), is_overdue);
-        let stored = next.clone();
-        host.blocking(move |host| host.join_departures(&stored)).await?;
+        store(host, layout.epoch, next.clone()).await?;
         for member in layout.members.iter().filter(|it| next.is_locked_out(it.id) && !before.is_locked_out(it.id)) {
             host.observe(Event::LockedOut(member.id));
             tracing::warn!(target: LOG, node = member.name, "locked an unresponsive replaced node out of the partitions whose other custodians respond");
         }
+        // If this node failed now, a plan would not learn of the lock-out.
+        exchange_with_acceptors(host, layout).await;
         Ok(())
     }
+}
+
+/// Locks a replaced node out of all partitions.
+pub(crate) async fn reject(host: &impl Host, epoch: u64, node: NodeId) -> Result<(), Failure> {
+    let mut next = host.departures();
+    if !matches!(next.of(node), Some(Departure::Replaced | Departure::Rejected)) {
+        return Err(Failure::new(ErrorCode::Unavailable, "it has left or rejoined meanwhile"));
+    }
+    next.note(node, Departure::Rejected);
+    store(host, epoch, next).await
+}
+
+/// Stores lock-outs unless they race with a rejoin. A commit's survey stages the join here before it reads the
+/// departures, so one of the two sees the other.
+async fn store(host: &impl Host, epoch: u64, next: Departures) -> Result<(), Failure> {
+    host.blocking(move |host| {
+        let staged = host.state().staged.as_ref().map_err(Failure::clone)?.begin();
+        if rejoining(&**host, &staged.draft).iter().any(|id| next.is_locked_out(*id)) || host.ring().epoch() != epoch {
+            return Err(Failure::new(ErrorCode::Unavailable, "the ring has changed, or the node's join is staged"));
+        }
+        host.join_departures(&next).map(drop)
+    })
+    .await
+}
+
+/// The nodes whose staged joins may be committed.
+fn rejoining(node: &impl ClusterState, staged: &StagedChanges) -> BTreeSet<NodeId> {
+    let joining = |change| if let Change::Join(member) = change { Some(member.id) } else { None };
+    let ids = staged.pending(&node.layout()).into_iter().filter_map(joining);
+    ids.filter(|id| !node.state().departures.get().is_locked_out(*id)).collect()
 }
 
 /// Whether lock-outs let a member write a key here. `layout` is this node's newest one. The index only saves a search.
@@ -164,7 +197,7 @@ pub(crate) fn may_be_missed(node: &impl ClusterState, layout: &Layout) -> bool {
 }
 
 /// Exchanges departures with a majority of a layout's acceptors. Returns whether it did.
-async fn exchange_with_acceptors(host: &impl Host, layout: &Layout) -> bool {
+pub(crate) async fn exchange_with_acceptors(host: &impl Host, layout: &Layout) -> bool {
     let (peers, need) = (host.fork(), majority(layout.electors.len(), 0));
     let acceptors = layout.electors.iter().filter_map(|index| layout.member(*index));
     let exchanges: FuturesUnordered<_> = acceptors.map(|member| exchange_departures(&peers, member)).collect();

@@ -222,6 +222,7 @@ impl Leader<'_> {
 
     async fn run_scheduled(&mut self, host: &impl Host, policy: Policy) {
         self.audited = membership(host);
+        let layout = host.layout();
         let result = self.audit(host, Scope::All, policy.after_ms, false).await;
         self.has_more = result.as_ref().is_ok_and(|tally| tally.has_more && tally.removed > 0);
         self.silent = self.silent.or(self.may_lock_out.map(|id| (id, host.uptime())));
@@ -229,10 +230,11 @@ impl Leader<'_> {
         if host.elapsed(since) >= Duration::from_millis(after_ms) || bug::is_on(Bug::EarlyLockOut) {
             // The next audit tells the other nodes, and proceeds only when all have stored it.
             let name = host.members().name_of(id).to_owned();
-            match host.blocking(move |host| host.lock_out(id)).await {
+            match lock_out::reject(host, layout.epoch, id).await {
                 Ok(()) => {
                     host.observe(Event::LockedOut(id));
-                    tracing::warn!(target: LOG, node = name, "locked out an unresponsive replaced node so that reaping can continue")
+                    tracing::warn!(target: LOG, node = name, "locked out an unresponsive replaced node so that reaping can continue");
+                    lock_out::exchange_with_acceptors(host, &layout).await;
                 }
                 Err(failure) => {
                     tracing::warn!(target: LOG, node = name, why = %failure.message, "a replaced node could not be locked out")

@@ -14,6 +14,7 @@ use dynamo::{
     operation::{Action, Address, Basis, Consistency, Operation, Reply},
     record,
     replica::{MintBasis, Write, WriteOperation},
+    staging::Change,
     version::Content,
 };
 use xxhash_rust::xxh3::xxh3_128;
@@ -164,6 +165,10 @@ impl Simulation {
                 Custody::enforce(settings, self.newest(), |_| true);
             });
         }
+    }
+
+    pub fn stage_at(&mut self, node: usize, change: Change) {
+        self.control(node).stage_changes(vec![change]).expect("the change is valid");
     }
 
     pub fn pause_for(&mut self, node: usize, duration_ms: u64) {

@@ -96,6 +96,19 @@ fn missing_an_operators_audit_does_not_start_the_time_until_a_lock_out() {
 }
 
 #[test]
+fn a_node_is_not_locked_out_while_its_rejoin_is_staged() {
+    let mut world = missed_delete();
+    let rejoin = Change::Join(world.newest().members[2].clone());
+    world.replace(2);
+    world.pass(1_000);
+    for (change, departure) in [(rejoin, Departure::Replaced), (Change::Leave(id(2)), Departure::Rejected)] {
+        world.stage_at(0, change);
+        world.pass(2 * LOCK_OUT_AFTER_MS);
+        assert_eq!(world.departure(0, 2), Some(departure));
+    }
+}
+
+#[test]
 fn a_leader_that_has_missed_a_lock_out_reaps_after_a_survey() {
     let mut world = missed_delete();
     world.switch_off(2);
