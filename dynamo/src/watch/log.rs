@@ -19,7 +19,7 @@ use crate::{
     ident::StoreKey,
     record,
     replica::{MergeReport, Minted, ReplicaReply, WriteOperation},
-    version::{CausalContext, Dot, Object},
+    version::{CausalContext, Dot, Object, Version},
 };
 
 /// Older repairs are not logged, or they would flood the log. The owners that acknowledged the write have logged it.
@@ -221,7 +221,7 @@ impl LoggedWrite {
     }
 
     /// The version, without a position. `None` if the record is damaged, is a copy of a register,
-    /// which is no vote, or has expired and was stripped, which is a delete only if it may have removed other values.
+    /// which is no vote, or has expired and was stripped, and has no [`Self::survivor`].
     pub fn change(&self) -> Option<StoredChange> {
         let record = record::decode(&self.store_key, &self.record).ok()?;
         let is_register = record.object.register.is_some();
@@ -231,9 +231,7 @@ impl LoggedWrite {
         let (object, versions) = (&record.object, &record.object.versions);
         let newest = versions.iter().max_by_key(|version| (version.clock, version.dot))?;
         let version = self.index.map_or(Some(newest), |index| versions.get(usize::from(index)))?;
-        if version.is_stripped() && !self.is_conflict {
-            return None;
-        }
+        let version = if version.is_stripped() { self.survivor(object, version)? } else { version };
         let value = version.content.bytes().filter(|_| !version.is_emptied());
         // Concurrent updates are shown joined, as a read shows them.
         let joined = (versions.len() > 1 && version.is_state()).then(|| Joined::of(object, newest.clock).sibling());
@@ -258,6 +256,15 @@ impl LoggedWrite {
                 is_overwritten: self.is_overwritten,
             }),
         })
+    }
+
+    /// What to show for a stripped version that may have removed other values: the newest value, or else itself as a delete.
+    /// Clients before release 0.3.0 do not verify a delete, so a copy that may lack the replica's values shows none.
+    fn survivor<'o>(&self, object: &'o Object, stripped: &'o Version) -> Option<&'o Version> {
+        let values = object.versions.iter().filter(|it| it.content.bytes().is_some() && !it.is_emptied());
+        let is_partial = self.is_overwritten || self.is_copy && self.has_siblings;
+        let delete = (!is_partial).then_some(stripped);
+        values.max_by_key(|it| (it.clock, it.dot)).or(delete).filter(|_| self.is_conflict)
     }
 
     /// The fields besides the record, as one number. Earlier releases read any but 0 as `is_copy`.

@@ -155,3 +155,18 @@ fn a_write_that_is_imported_after_it_was_stripped_is_a_delete_and_a_repair_is_no
     assert_eq!(writes[0].change(), None);
     assert_eq!(writes[1].change().map(|change| change.value), Some(None));
 }
+
+#[test]
+fn a_stripped_write_is_no_delete_while_a_sibling_survives() {
+    let (address, mut object) = (Address::new("b".into(), "k".into()), Object::new());
+    let (dot, mut writes) = (|actor| Dot { actor: Actor(actor), seq: 1 }, Vec::new());
+    let report =
+        MergeReport { arrived: [dot(1)].into(), is_conflict: true, has_siblings: true, ..MergeReport::default() };
+    object.add(Version { dot: dot(1), op_id: OpId::NONE, clock: 5, expires: 9, content: Content::Tombstone });
+    LoggedWrite::received(address.store_key, &record::encode(&address, &object), true).split(&report, &mut writes);
+    let content = Content::Value { bytes: Bytes::from_static(b"v"), hash: crate::operation::value_hash(b"v") };
+    object.add(Version { dot: dot(2), op_id: OpId::NONE, clock: 4, expires: 0, content });
+    LoggedWrite::new(address.store_key, record::encode(&address, &object).into()).split(&report, &mut writes);
+    assert_eq!(writes[0].change(), None);
+    assert_eq!(writes[1].change().unwrap().value, Some(Bytes::from_static(b"v")));
+}
