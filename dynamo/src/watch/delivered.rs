@@ -19,6 +19,8 @@ pub(super) struct Delivered {
     latest: BTreeMap<u64, Latest>,
     /// Changes up to this clock may have been forgotten, or be older than the watch.
     horizon: u64,
+    /// The same by the fastest clock when the watch began. It only decides which changes are verified.
+    began: u64,
     highest: u64,
     /// See [`Token::recent`].
     recent: [u64; 6],
@@ -57,6 +59,11 @@ impl Latest {
 }
 
 impl Delivered {
+    /// For a new watch, by the slowest and the fastest clock that it has seen.
+    pub(super) fn begin(slowest: u64, fastest: u64) -> Self {
+        Self { horizon: slowest, began: fastest, highest: fastest, ..Self::default() }
+    }
+
     pub(super) fn resume(horizon: u64, recent: [u64; 6]) -> Self {
         Self { horizon, highest: horizon, recent, inherited: recent, ..Self::default() }
     }
@@ -75,6 +82,11 @@ impl Delivered {
 
     pub(super) fn horizon(&self) -> u64 {
         self.horizon
+    }
+
+    /// Whether the successor of a change may have been forgotten, or logged before the watch first read that log.
+    pub(super) fn may_be_outdated(&self, clock: u64) -> bool {
+        clock <= self.horizon.max(self.began)
     }
 
     /// Lets a resumed watch drop the copies of a change without looking at its key.

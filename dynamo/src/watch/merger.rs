@@ -443,10 +443,9 @@ impl Merger {
             && self.cursors.values().all(|cursor| cursor.contact != Contact::New)
             && (self.cursors.keys().all(is_live) || self.partitions().all(is_covered));
         if is_ready && !mem::replace(&mut self.is_running, true) {
-            // Logs are first read at different times, so the successor of any earlier change may have been skipped.
-            let clocks = self.live().map(|cursor| hlc::clock_of(cursor.now_ms));
-            let horizon = clocks.chain(self.held.keys().map(|(clock, _)| *clock)).max().unwrap_or(0);
-            self.delivered = Delivered::resume(horizon, Default::default());
+            let clocks = || self.live().map(|cursor| hlc::clock_of(cursor.now_ms));
+            let fastest = clocks().chain(self.held.keys().map(|(clock, _)| *clock)).max();
+            self.delivered = Delivered::begin(clocks().min().unwrap_or(0), fastest.unwrap_or(0));
         }
         is_ready
     }

@@ -116,7 +116,7 @@ impl Merger {
         match (self.delivered.latest(held.key()), &change.lineage) {
             (Some(latest), Some(_)) => !latest.is_replaced_by(change),
             (Some(latest), None) => change.clock < latest.clock,
-            (None, Some(_)) => change.clock <= self.delivered.horizon() && !self.delivered.is_inherited(change.id),
+            (None, Some(_)) => self.delivered.may_be_outdated(change.clock) && !self.delivered.is_inherited(change.id),
             (None, None) => false,
         }
     }

@@ -172,3 +172,15 @@ fn a_stripped_copy_does_not_hide_the_value_that_other_owners_have_logged() {
     world.answer(&[]);
     assert_eq!(world.shown, [1, 0]);
 }
+
+#[test]
+fn a_fast_clock_at_the_start_does_not_let_a_read_undo_a_write_that_it_missed() {
+    let mut world = starting(&put(1, &[]));
+    world.nodes[2].ahead_ms = 60_000;
+    world.read(2);
+    assert!(world.merger.try_begin());
+    world.log(&[0], &put(10, &[1]));
+    world.poll();
+    world.answer(&[1]);
+    assert_eq!(world.shown, [1, 10]);
+}
