@@ -352,7 +352,7 @@ def test_commands_of_the_page_and_the_alerts_exist() -> None:
 @pytest.mark.long
 def test_no_alert_fires_in_a_healthy_cluster(cluster: MonitoredCluster) -> None:
     # On a busy machine one may fire for a moment, because each waits for a second only.
-    wait_for("no alert fires", lambda: not cluster.firing().keys() - ABOUT_SPEED)
+    wait_for(f"no alert fires (at first: {cluster.firing()})", lambda: not cluster.firing().keys() - ABOUT_SPEED)
 
 
 Cause = Callable[[MonitoredCluster], None]
