@@ -79,10 +79,12 @@ def test_a_snapshot_that_is_too_recent_to_be_detected_loses_no_increment(world: 
 
 
 @pytest.mark.long
-def test_nodes_take_new_writers_only_if_their_whole_region_restarts(world: Regions) -> None:
+def test_nodes_take_new_writers_only_if_their_whole_region_crashes(world: Regions) -> None:
     eu, _ = world.linked(eu=2, us=1)
-    for stopped, expected in ((eu.nodes[0], False), (eu, True)):
-        stopped.kill()
+    first, second = eu.nodes
+    for stops, expected in (([first.kill], False), ([first.stop, second.stop], False), ([eu.kill], True)):
+        for stop in stops:
+            stop()
         eu.revive()
         assert ["new writers" in node.log() for node in eu.nodes] == [expected] * 2
 

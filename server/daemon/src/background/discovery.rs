@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use dynamo::operation::Failure;
+use dynamo::{layout::MemberState, operation::Failure};
 use futures_util::{StreamExt, future, stream};
 use schema::{convert::HelloReply, node_capnp::node};
 use server::{
@@ -95,7 +95,8 @@ pub(crate) async fn has_surviving_peer(connector: &Connector) -> bool {
         let Some(Ok(hello)) = probe(connector, &address, &secrets.current).await else { return false };
         membership.known_peers.process_of(hello.node).is_some_and(|process| process.0 == hello.process)
     };
-    let known = ring.others().filter(|(_, member)| membership.known_peers.process_of(member.id).is_some());
+    let active = ring.others().filter(|(_, member)| member.state == MemberState::Active);
+    let known = active.filter(|(_, member)| membership.known_peers.process_of(member.id).is_some());
     let addresses = known.flat_map(|(_, member)| membership.addresses_of(member));
     let replies = stream::iter(addresses).map(has_survived).buffer_unordered(SURVIVOR_PROBES_MAX);
     timeout(SURVIVOR_TIMEOUT, replies.any(future::ready)).await.unwrap_or(false)
