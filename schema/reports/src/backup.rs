@@ -32,6 +32,9 @@ const DROPS: &str = "backup.drops.";
 /// The length of such a list. Every node stores all of them, at 2 KiB each.
 const DROPS_MAX: usize = 128;
 
+/// Further nodes share the existing lists, because settings are never removed and their total size is limited.
+const DROP_LISTS_MAX: usize = 32;
+
 /// In place of a [`drop_hash`], stands for the drops that no longer fit in their list.
 pub const FORGOTTEN_DROPS: u64 = 0;
 
@@ -216,7 +219,10 @@ pub fn drops(settings: &Settings) -> Option<BTreeMap<u64, u64>> {
 pub fn record_drop(settings: &mut Settings, bucket: &str, wall_ms: u64, node: NodeId) {
     let Some(drops) = drops(settings) else { return };
     let time = drops.values().map(|time| time.saturating_add(1)).fold(wall_ms, u64::max);
-    let (name, hash) = (format!("{DROPS}{:x}", node.0), drop_hash(bucket));
+    let (own, owners) = (format!("{:x}", node.0), Vec::from_iter(settings.under(DROPS).map(|(owner, _)| owner)));
+    let shares = owners.len() >= DROP_LISTS_MAX && !owners.contains(&own.as_str());
+    let owner = if shares { owners[node.0 as usize % owners.len()] } else { own.as_str() };
+    let (name, hash) = (format!("{DROPS}{owner}"), drop_hash(bucket));
     let mut list = vec![[hash, time]];
     list.extend(decode_drops(settings.get(&name).unwrap_or_default()).filter(|[other, _]| *other != hash));
     if list.len() > DROPS_MAX {
@@ -274,6 +280,8 @@ mod tests {
         let expected: BTreeMap<_, _> = kept.chain([(drop_hash("here"), 1), (FORGOTTEN_DROPS, 10)]).collect();
         assert_eq!(expected.len(), DROPS_MAX + 1);
         assert_eq!(drops(&here), Some(expected));
+        (3..99).for_each(|node| record_drop(&mut here, "more", 1, NodeId(node)));
+        assert_eq!(here.under(DROPS).count(), DROP_LISTS_MAX);
     }
 
     #[test]
