@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use dynamo::operation::ErrorCode;
+use dynamo::{layout::MemberState, operation::ErrorCode};
 use futures_util::future::join_all;
 use server::{
     config::{Config, Secret},
@@ -64,13 +64,14 @@ pub(crate) async fn resume(connector: &Connector) {
     save(config, &secrets.known());
 }
 
-/// Whether all members that respond accept a secret; `None` if none responds.
+/// Whether all active members that respond accept a secret; `None` if none responds.
 async fn is_accepted(connector: &Connector, secret: &Secret) -> Option<bool> {
     let ask = async |address: String| match probe(connector, &address, secret).await? {
         Ok(_) => Some(true),
         Err(failure) => (failure.code == ErrorCode::Unauthenticated).then_some(false),
     };
-    join_all(peer_addresses(connector).into_iter().take(WITNESSES_MAX).map(ask)).await.into_iter().flatten().min()
+    let addresses = peer_addresses(connector, &[MemberState::Active]);
+    join_all(addresses.into_iter().take(WITNESSES_MAX).map(ask)).await.into_iter().flatten().min()
 }
 
 /// Never returns.
@@ -141,14 +142,17 @@ impl Rotation {
                 self.next_check = Some(Instant::now() + WITNESS_INTERVAL);
             }
         } else if self.next.as_ref() != Some(&wanted) {
-            self.unconfirmed = peer_addresses(connector);
+            self.unconfirmed = peer_addresses(connector, &[MemberState::Active, MemberState::Leaving]);
             known.others.retain(|other| *other != wanted);
             known.others.push(self.next.insert(wanted).clone());
             tracing::info!(target: LOG, "this node will use the new cluster secret once all reachable members accept it");
         } else {
             while let Some(address) = self.unconfirmed.last() {
                 let reply = probe(connector, address, &wanted).await;
-                if matches!(reply, Some(Err(failure)) if failure.code == ErrorCode::Unauthenticated) {
+                // A member with an outdated file must not keep this node on a secret that others have dropped.
+                if matches!(reply, Some(Err(failure)) if failure.code == ErrorCode::Unauthenticated)
+                    && (self.next_check.is_none() || is_accepted(connector, &known.current).await != Some(false))
+                {
                     return;
                 }
                 self.unconfirmed.pop();
@@ -160,9 +164,10 @@ impl Rotation {
     }
 }
 
-fn peer_addresses(connector: &Connector) -> Vec<String> {
+fn peer_addresses(connector: &Connector, states: &[MemberState]) -> Vec<String> {
     let ring = connector.membership.ring_snapshot();
-    ring.others().flat_map(|(_, member)| connector.membership.addresses_of(member)).collect()
+    let members = ring.others().filter(|(_, member)| states.contains(&member.state));
+    members.flat_map(|(_, member)| connector.membership.addresses_of(member)).collect()
 }
 
 fn is_given(path: &Path) -> bool {
