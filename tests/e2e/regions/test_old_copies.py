@@ -83,6 +83,7 @@ def test_nodes_take_new_writers_only_if_their_whole_region_crashes(world: Region
     eu, _ = world.linked(eu=2, us=1)
     first, second = eu.nodes
     for stops, expected in (([first.kill], False), ([first.stop, second.stop], False), ([eu.kill], True)):
+        eu.db.put("key", "value", level="all")
         for stop in stops:
             stop()
         eu.revive()
