@@ -9,7 +9,7 @@ use std::{
 };
 
 use admin::{
-    AdminError,
+    AdminError, ErrorKind,
     backup::{self, BackupAction, BackupReport, RestoreProgress},
     bucket::create::{set, set_properties},
     client::{ClusterConnection, clock_now, wall_ms},
@@ -334,8 +334,16 @@ impl Restore<'_> {
             self.source.observer.note(&format!("bucket {target}: r and w are capped at N = {}", layout.replicas));
         }
         if layout.bucket(target) != fitted {
-            let set = async || set_properties(self.connection, target, |_| Ok(fitted.clone())).await;
-            self.connection.layout_since(retry(self.options.wait, set).await?.epoch).await;
+            let is_committed = || self.connection.layout().bucket(target) == fitted;
+            let set = async || match set_properties(self.connection, target, |_| Ok(fitted.clone())).await {
+                // An absent node has not confirmed a strong bucket. That does not affect the restore's own writes.
+                Err(error) if error.kind == ErrorKind::MaybeApplied && is_committed() => {
+                    self.source.observer.note(&format!("warning: {}", error.message));
+                    Ok(self.connection.layout().epoch)
+                }
+                result => result.map(|committed| committed.epoch),
+            };
+            self.connection.layout_since(retry(self.options.wait, set).await?).await;
         }
         Ok(())
     }

@@ -16,6 +16,8 @@ def test_buckets_backups_regions_and_users_are_managed_without_a_node(world: Reg
     eu.nodes[0].kill()
     assert eu.db.ensure_bucket("strong", conflict_rule="strong").increment("tickets") == 1
     eu.run("backup create", tmp_path)
+    eu.run("backup restore --bucket strong --as-bucket copy", tmp_path)
+    assert eu.db.bucket("copy").increment("tickets") == 2
     eu.add(us)
     us.nodes[0].kill()
     for name in ("dropped", "restored"):
