@@ -57,7 +57,7 @@ struct Leader<'b> {
     may_lock_out: Option<NodeId>,
     lock_outs: LockOuts,
     has_more: bool,
-    audited: Option<(u64, Vec<NodeIndex>)>,
+    audited: Option<(u64, u64, Vec<NodeIndex>)>,
     /// When the next audit under pressure may start, and the pause before it.
     pressure_due: (Duration, Duration),
 }
@@ -117,10 +117,10 @@ async fn start_audits(host: &impl Host, blocked_by: &RefCell<Vec<String>>) {
     }
 }
 
-/// The epoch and the members that are up; `None` while audits need every node.
-fn membership(host: &impl Host) -> Option<(u64, Vec<NodeIndex>)> {
+/// The custody term, the epoch and the members that are up; `None` while audits need every node.
+fn membership(host: &impl Host) -> Option<(u64, u64, Vec<NodeIndex>)> {
     let layout = host.layout();
-    custody_term(host).map(|_| (layout.epoch, candidates(host, &layout).collect()))
+    custody_term(host).map(|term| (term, layout.epoch, candidates(host, &layout).collect()))
 }
 
 fn take_pressure(host: &impl Host) -> Option<Vec<String>> {
