@@ -158,8 +158,11 @@ impl QuorumFailure<'_> {
             Some(false) => "nothing was written; ",
             Some(true) => "the write may have been stored and may still appear; ",
         };
-        let mut failure =
-            Failure::with_message(code, format!("{what} ({got} of {need} required responses); {applied}{advice}"));
+        let responses = match got < need {
+            true => format!("{got} of {need} required responses"),
+            false => format!("{got} responses, but each set of owners needs a quorum"),
+        };
+        let mut failure = Failure::with_message(code, format!("{what} ({responses}); {applied}{advice}"));
         failure.maybe_applied = self.maybe_applied.unwrap_or(false);
         failure.retryable |= code == ErrorCode::TooLarge && self.maybe_applied.is_none();
         failure.need = need;

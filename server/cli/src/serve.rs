@@ -76,7 +76,7 @@ pub struct Serve {
     #[arg(long, hide = true, requires = "found")]
     pub same_release: bool,
     /// With --join: replace the named node, which is permanently lost.
-    #[arg(long, value_name = "NODE", requires = "join")]
+    #[arg(long, value_name = "NODE")]
     pub replace: Option<String>,
     /// Failure domain of a joining node, such as a rack or an availability zone.
     #[arg(long)]
