@@ -18,6 +18,8 @@ use dynamo::{
     operation::{ErrorCode, Failure},
     quorum::majority,
     reap::{Audit, Policy, participants},
+    replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
+    round::RoundAnswer,
     settings::Settings,
     staging::{Change, StagedChanges},
     upgrade::Feature,
@@ -151,6 +153,19 @@ pub fn admits(
         state.refresh_requested.notify_one();
     }
     is_informed && !state.departures.get().locks_out_key(id, store_key)
+}
+
+/// The answer to a handoff of a key that this node is locked out of, which is not sent. The ring has given up that
+/// record, so it counts as delivered. Its refusals would hold up the other records, and the node's departure, forever.
+pub fn skip_handoff(node: &impl ClusterState, request: &ReplicaRequest) -> Option<RoundAnswer> {
+    let is_given_up = matches!(request.action, ReplicaAction::Merge { .. }) && {
+        let (me, departures) = (node.id(), node.state().departures.get());
+        // Nothing waits for a rejected node, so it keeps its data.
+        departures.of(me) == Some(Departure::Replaced)
+            && departures.locks_out_key(me, &request.store_key)
+            && node.layout().members.iter().any(|it| it.id == me && it.state == MemberState::Leaving)
+    };
+    is_given_up.then_some(RoundAnswer::Peer(ReplicaReply::Stored))
 }
 
 /// Refreshes the departures whenever [`admits`] needs that, forever.

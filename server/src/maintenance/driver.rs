@@ -289,7 +289,9 @@ impl Driver {
                 }
             }
             RoundRequest::Peer { to, operation } => {
-                if !state.links.operation(to, call, operation) {
+                if let Some(answer) = control::lock_out::skip_handoff(&*node.membership, &operation) {
+                    answers.push((call, answer));
+                } else if !state.links.operation(to, call, operation) {
                     answers.push((call, RoundAnswer::NotSent));
                 }
             }

@@ -306,8 +306,9 @@ fn reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<Warning> {
         let why = match known.layout().members.iter().any(|member| member.name == *name && is_replaced(member)) {
             true if status.absent.len() > 1 => format!(
                 "it was replaced, but may still return with writes that no other node has. After \
-                 `reap.lock_out_after`, it is locked out of each partition whose other custodians respond. To give \
-                 it up now, commit `quorate ring stage force-remove {name}`"
+                 `reap.lock_out_after`, it is locked out of each partition whose other custodians respond. If it is \
+                 running, wait until it has left. Otherwise, to give it up now, \
+                 commit `quorate ring stage force-remove {name}`"
             ),
             true => format!(
                 "it was replaced, but may still return with writes that no other node has. {advice} with \

@@ -97,9 +97,8 @@ impl World {
                 self.submit_hint(node, Origin::Maintenance(call), operation);
                 None
             }
-            RoundRequest::Peer { to, operation } => {
-                self.ask_peer(node, to, caller, Body::Ask { call: Some(caller), operation })
-            }
+            RoundRequest::Peer { to, operation } => control::lock_out::skip_handoff(self.control(node), &operation)
+                .or_else(|| self.ask_peer(node, to, caller, Body::Ask { call: Some(caller), operation })),
             RoundRequest::Tree { to, question } => self.ask_peer(node, to, caller, Body::AskTree { call, question }),
         }
     }

@@ -168,7 +168,8 @@ impl Simulation {
     }
 
     pub fn stage_at(&mut self, node: usize, change: Change) {
-        self.control(node).stage_changes(vec![change]).expect("the change is valid");
+        let staged = self.spawn(node, async move |host| host.stage_changes(vec![change]).is_ok());
+        assert_eq!(self.wait_for(staged), Some(true));
     }
 
     pub fn pause_for(&mut self, node: usize, duration_ms: u64) {

@@ -36,8 +36,13 @@ fn a_node_asks_for_missed_lock_outs_even_after_fallbacks_were_raised() {
     assert!(world.trusts(1, REPLACED, 0));
 }
 
-#[test]
-fn a_replaced_node_is_locked_out_of_the_partitions_whose_other_custodians_respond() {
+fn copies(world: &Simulation) -> usize {
+    (0..=FOUNDERS).filter(|node| *node != REPLACED).map(|node| world.records(node)).sum()
+}
+
+/// The replaced node has missed two deletes, and is locked out of the first key. Also returns a custodian of each key.
+/// That of the second is down.
+fn partly_locked_out() -> (Simulation, usize, usize) {
     let mut world = cleared(1);
     // Two keys of the replaced node, each with a custodian that the other lacks.
     let holds = |node: usize, key| CUSTODY.includes(world.newest(), world.partition(key), NodeIndex(node as u16));
@@ -46,14 +51,14 @@ fn a_replaced_node_is_locked_out_of_the_partitions_whose_other_custodians_respon
     let first = owned[0];
     let found = owned.iter().find_map(|key| Some((*key, only(first, *key)?, only(*key, first)?)));
     let (second, of_first, of_second) = found.expect("its partitions have different custodians");
-    let copies = |world: &Simulation| {
-        (0..=FOUNDERS).filter(|node| *node != REPLACED).map(|node| world.records(node)).sum::<usize>()
-    };
 
     for key in [first, second] {
         let owners = world.owners(key);
         world.put_at(&owners, [key], 0);
     }
+    let owner = world.owners(first).into_iter().find(|node| *node != REPLACED).unwrap();
+    world.cut_off(REPLACED, 30_000);
+    world.keep_hint(REPLACED, first, (REPLACED, owner));
     world.stop(REPLACED);
     for key in [first, second] {
         let others: Vec<usize> = world.owners(key).into_iter().filter(|node| *node != REPLACED).collect();
@@ -66,11 +71,21 @@ fn a_replaced_node_is_locked_out_of_the_partitions_whose_other_custodians_respon
     assert_eq!(copies(&world), 6, "it is not overdue");
     world.pass(2 * LOCK_OUT_AFTER_MS);
     assert_eq!((copies(&world), world.departure(0, REPLACED)), (3, Some(Departure::Replaced)));
+    (world, of_first, of_second)
+}
 
+#[test]
+fn a_partly_locked_out_node_that_returns_discards_what_would_be_refused() {
+    let (mut world, ..) = partly_locked_out();
+    assert_eq!((world.hints(REPLACED), world.records(REPLACED)), (1, 2));
     world.start(REPLACED);
-    world.pass(LOCK_OUT_AFTER_MS);
-    assert_eq!((copies(&world), world.records(REPLACED) > 0), (3, true), "its old value is refused");
+    world.pass(2 * LOCK_OUT_AFTER_MS);
+    assert_eq!((copies(&world), world.hints(REPLACED), world.records(REPLACED) < 2), (3, 0, true));
+}
 
+#[test]
+fn a_replaced_node_is_locked_out_of_the_partitions_whose_other_custodians_respond() {
+    let (mut world, of_first, of_second) = partly_locked_out();
     for _ in 0..4 {
         world.start(of_second);
         world.finish_audit();
