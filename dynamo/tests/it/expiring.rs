@@ -85,7 +85,7 @@ proptest! {
             let next = nodes[(at + 1) % 3].record(&address);
             let node = &mut nodes[at];
             match (step, next) {
-                (0..3, _) if node.record(&address).is_some() => {
+                (0..=2, _) if node.record(&address).is_some() => {
                     node.mint(expire(node, &address, 7_000 + step, is_retry));
                 }
                 (4.., Some(record)) => _ = node.merge(&address, &record),
