@@ -213,6 +213,15 @@ impl States {
         self.entries.iter().any(|it| it.applied != Applied::No && one.contains(it.number) && other.contains(it.number))
     }
 
+    /// The versions of touches that include no update besides those `seen`.
+    pub(super) fn touches_of(&self, seen: &Dots) -> Dots {
+        let touches: Dots =
+            self.entries.iter().filter(|it| it.attempt.node == usize::MAX).map(|it| it.number).collect();
+        let repeats =
+            |touch: &usize| self.history(*touch).sure.iter().all(|it| seen.contains(it) || touches.contains(it));
+        touches.iter().filter(repeats).collect()
+    }
+
     /// What the version with this dot includes; nothing if it is no state.
     pub(super) fn history(&self, number: usize) -> History {
         let Ok(at) = self.entries.binary_search_by_key(&number, |entry| entry.number) else {

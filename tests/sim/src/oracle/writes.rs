@@ -162,6 +162,13 @@ impl Oracle {
         let before = known;
         self.check_late_retry(op, minter, write);
         let mut removes = self.removes(op, key, write, &before);
+        if let (Entitled::Context(_), Some(states)) = (&self.ops[op].entitled, &self.keys[key].states) {
+            // A touch outdates no context, although that of a counter, set or map has its own dot.
+            let left = self.object(key, &minted.record).unwrap_or_default().versions;
+            let is_gone = |touch: usize| left.iter().all(|it| it.dot != self.keys[key].minted[touch].dot);
+            let touches = states.touches_of(&removes);
+            removes.unite(&touches.iter().filter(|touch| before.contains(*touch) && is_gone(*touch)).collect());
+        }
         removes.unite(&self.pruned(key, write, &before, minted));
         removes.subtract(&kept);
         self.dots.insert(dot, (key, number));
