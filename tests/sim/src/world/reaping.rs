@@ -244,8 +244,8 @@ impl World {
         let (store_key, bits) = (self.oracle.address(key).store_key, self.newest().partition_bits);
         for node in self.audited() {
             let state = &self.nodes[node];
-            // Peers reject the old copy of a directory, and audits don't wait for a node that had left before.
-            if state.has_lost_directory && state.tables.departures().of(identity(node)) == Some(Departure::Left) {
+            // Peers reject the old copy of a directory, which may have been put back after the node's last audit.
+            if state.has_lost_directory {
                 continue;
             }
             let is_kept = state.disk.row_of(&store_key, bits).is_some_and(|row| !row.is_moved);

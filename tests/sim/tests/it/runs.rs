@@ -470,6 +470,12 @@ fn a_new_watch_does_not_end_on_the_late_copy_of_an_older_sibling() {
     sound(Plan::changing(14_000_299).with_retries().with_caches());
 }
 
+#[test]
+fn a_delayed_removal_revives_nothing_from_a_rejected_directory() {
+    let run = sound(Options { is_extended: true, ..options() }.plan(18_050_188));
+    assert!(run.figures.struck.contains_key(&Fault::Restore));
+}
+
 fn lagging(seed: u64) -> Plan {
     let mut plan = Plan { accepts_loss: true, faults: Faults::NONE, ..Plan::changing(seed) };
     plan.reaping = Reaping { hides_removals: true, lagging: Some(1), ..Reaping::OFF };
