@@ -41,6 +41,8 @@ pub(super) struct Feeds {
     due_us: u64,
     /// When the last check began.
     ending_us: Option<u64>,
+    /// When a node last logged a change.
+    logged_us: u64,
     pub(super) has_lost_region: bool,
 }
 
@@ -102,6 +104,7 @@ impl Feeds {
             consumers,
             due_us: 0,
             ending_us: None,
+            logged_us: 0,
             has_lost_region: false,
         }
     }

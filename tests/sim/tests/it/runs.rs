@@ -495,3 +495,8 @@ fn a_node_may_retire_a_configuration_before_it_learns_of_a_force_removal() {
 fn a_partition_may_pass_through_several_views_in_one_transaction() {
     assert_happens(lagging, |run| run.figures.sometimes.views_skipped > 0);
 }
+
+#[test]
+fn a_feed_delivers_an_expiry_that_is_reaped_during_the_last_check() {
+    sound(Options { has_regions: true, ..options() }.plan(18_000_214));
+}

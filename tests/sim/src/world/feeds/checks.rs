@@ -162,8 +162,10 @@ impl World {
             return true;
         }
         let ending_us = *self.feeds.ending_us.get_or_insert(self.now_us);
+        // Writes have stopped, but expired values are still reaped. A pass covers only the changes before it began.
+        let quiet_since_us = ending_us.max(self.feeds.logged_us);
         if let Some(Consumer { name, feed, .. }) =
-            self.feeds.consumers.iter().find(|it| it.mirror.complete_us < ending_us)
+            self.feeds.consumers.iter().find(|it| it.mirror.complete_us < quiet_since_us)
         {
             if self.now_us > ending_us + CATCH_UP_US {
                 self.trace.line(self.now_us, || format!("{feed:?}"));

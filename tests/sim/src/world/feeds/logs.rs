@@ -52,6 +52,7 @@ impl World {
     /// Adds the entries of a commit that has reached the disk.
     pub(in crate::world) fn log_for_feeds(&mut self, node: usize, entries: Vec<Entry>) {
         for entry in entries {
+            self.feeds.logged_us = self.now_us;
             let log = &mut self.feeds.logs[node][usize::from(entry.shard)];
             log.bounds.last = Position { index: log.bounds.last.index + 1, run: self.incarnations };
             log.entries.push_back((Entry { position: log.bounds.last, ..entry }, self.nodes[node].ring.epoch()));
