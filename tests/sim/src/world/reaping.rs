@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, rc::Rc};
 
 use bytes::Bytes;
-use control::{ClusterState, reaper, ring::commit};
+use control::{ClusterState, reaper, regions::sealed_epoch, ring::commit};
 use dynamo::{
     custody::Custody,
     departures::{Departure, Departures},
@@ -32,6 +32,9 @@ const LAST_AUDITS_MS: u64 = 60_000;
 
 /// Longer than reapers pause after an audit before they outbid abandoned promises.
 const IDLE_MS: u64 = 1_500;
+
+/// An interrupted change of the acceptors may block audits for this long, which allows two attempts to end it.
+const ABANDONED_SEAL_MS: u64 = 35_000;
 
 /// What the simulator tracks of the audits of one process.
 #[derive(Debug, Default)]
@@ -313,6 +316,9 @@ impl Simulation {
     /// At the end of a run, an operator's audits must remove every key that reads don't find, unless a member is away
     /// or has hints. A key with an abandoned promise needs a second audit.
     pub fn reap_at_last(&mut self) {
+        if self.nodes.iter().any(|node| sealed_epoch(&node.tables.settings()) >= self.newest().epoch) {
+            self.run_for(ABANDONED_SEAL_MS);
+        }
         let is_ready = |node: usize| self.nodes[node].process.is_some() && self.nodes[node].hint_store.hints.is_empty();
         let members = self.audited();
         if !self.plan.reaps() || !members.iter().copied().all(is_ready) || !self.is_stable() || !self.is_level() {
