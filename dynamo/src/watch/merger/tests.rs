@@ -289,6 +289,20 @@ fn an_older_version_never_follows_one_that_may_have_taken_effect() {
 }
 
 #[test]
+fn a_minority_vote_that_alone_explains_an_absent_key_is_delivered() {
+    let (delete, expiring) =
+        (StoredChange { value: None, ..version(2, 6) }, StoredChange { expires: clock(9), ..version(2, 6) });
+    for (expires, removal, shown) in [(0, &delete, 2), (0, &expiring, 2), (clock(8), &expiring, 1)] {
+        let mut world = World::new(3);
+        world.log(&[0, 1], &StoredChange { expires, ..version(1, 5) });
+        world.log(&[0], removal);
+        world.wait(SETTLE_AFTER_MS);
+        world.answer(&[]);
+        assert_eq!(world.shown.len(), shown);
+    }
+}
+
+#[test]
 fn only_so_many_probes_are_in_flight() {
     let mut world = World::new(3);
     for id in 1..=PROBES_MAX as u64 + 1 {

@@ -115,7 +115,12 @@ impl Merger {
             Err(verdict) => verdict,
             Ok(Some(current)) if clock == current => DELIVER,
             Ok(Some(current)) if clock < current => by_count,
-            Ok(None) if is_removal(held) || later.any(is_removal) => by_count,
+            Ok(None) if later.any(is_removal) => by_count,
+            // Repair can complete a proposal, and its copies are not logged as votes.
+            Ok(None) if is_removal(held) => match self.delivered.latest(held.key()) {
+                Some(latest) if is_in_order && latest.awaits(&held.change) => Verdict::Deliver { is_certain: false },
+                _ => by_count,
+            },
             Ok(_) => Verdict::Drop,
         }
     }
