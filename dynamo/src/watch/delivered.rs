@@ -35,8 +35,9 @@ pub(super) struct Latest {
     pub(super) clock: u64,
     /// Whether the change with that clock is known to have taken effect.
     pub(super) is_certain: bool,
-    /// The dot of the last change, if it is known.
+    /// The dot of the last change, if it is known, and its clock.
     pub(super) dot: Option<Dot>,
+    pub(super) last_clock: u64,
     /// The id of the last change, and the hash of its value.
     id: u64,
     value: Option<u64>,
@@ -110,7 +111,7 @@ impl Delivered {
             (latest.clock, latest.is_certain) = (change.clock, is_certain);
         }
         (latest.id, latest.value) = (change.id, change.value.as_deref().map(xxh3_64));
-        latest.has_ttl = change.expires > 0;
+        (latest.last_clock, latest.has_ttl) = (change.clock, change.expires > 0);
         latest.dot = change.lineage.as_ref().map(|lineage| lineage.dot);
         change.lineage.iter().for_each(|lineage| latest.replaced.join(&lineage.replaced));
         self.highest = self.highest.max(change.clock);

@@ -147,7 +147,7 @@ impl Merger {
             ..held.change
         };
         // A quorum can miss a write at `one`. Its owners report any conflict when they get it.
-        let is_stale = latest.is_some_and(|it| it.dot.is_some_and(|dot| self.has_missed(&found, dot, it.clock)));
+        let is_stale = latest.is_some_and(|it| it.dot.is_some_and(|dot| self.has_missed(&found, dot, it.last_clock)));
         if is_stale || latest.is_some_and(|latest| latest.has_value_of(&state)) {
             return None;
         }

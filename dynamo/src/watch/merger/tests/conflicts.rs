@@ -105,6 +105,18 @@ fn the_old_log_of_a_former_owner_does_not_revive_a_reaped_key() {
     assert_eq!(world.shown, [0, 0]);
 }
 
+#[test]
+fn a_reaped_sibling_in_a_lagging_log_does_not_come_after_a_new_value() {
+    let mut world = after(&[delete(11, &[10])]);
+    world.resume();
+    world.log(&[0, 1], &put(12, &[]));
+    world.poll();
+    world.log(&[2], &conflicting(put(10, &[])));
+    world.poll();
+    world.answer(&[12]);
+    assert_eq!(world.shown.last(), Some(&12));
+}
+
 /// A new watch has read this change from two nodes, and still waits for the third.
 fn starting(change: &StoredChange) -> World {
     let mut world = World::new(3);
