@@ -108,6 +108,11 @@ pub fn served_log(log: u64, layout: &Layout, bucket: Option<&str>, ballot_base: 
     if has_strong_keys && !bug::is_on(Bug::WatchIgnoresPromotion) { log ^ (ballot_base << 32) } else { log }
 }
 
+/// Whether a node serves a change. A vote that reaches a former primary region late would remain its key's last event.
+pub fn is_served(change: &StoredChange, is_primary: bool) -> bool {
+    is_primary || change.ballot == 0
+}
+
 /// Whether two results of [`served_log`] differ by a promotion. No other log can fill that gap.
 pub fn has_primary_moved(requested: u64, served: u64) -> bool {
     requested != served && requested as u32 == served as u32

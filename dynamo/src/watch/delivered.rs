@@ -41,7 +41,6 @@ pub(super) struct Latest {
     /// The id of the last change, and the hash of its value.
     id: u64,
     value: Option<u64>,
-    has_ttl: bool,
     /// The versions that the changes have overwritten.
     replaced: CausalContext,
 }
@@ -51,10 +50,8 @@ impl Latest {
         self.value == change.value.as_deref().map(xxh3_64)
     }
 
-    /// Whether a consumer needs this removal to learn that the key has no value. A value with a TTL may just have expired,
-    /// so only a delete, which is then true either way, may follow it.
-    pub(super) fn awaits(&self, removal: &StoredChange) -> bool {
-        self.value.is_some() && (removal.value.is_none() || self.is_certain && !self.has_ttl)
+    pub(super) fn has_value(&self) -> bool {
+        self.value.is_some()
     }
 
     pub(super) fn replaces(&self, change: &StoredChange) -> bool {
@@ -111,7 +108,7 @@ impl Delivered {
             (latest.clock, latest.is_certain) = (change.clock, is_certain);
         }
         (latest.id, latest.value) = (change.id, change.value.as_deref().map(xxh3_64));
-        (latest.last_clock, latest.has_ttl) = (change.clock, change.expires > 0);
+        latest.last_clock = change.clock;
         latest.dot = change.lineage.as_ref().map(|lineage| lineage.dot);
         change.lineage.iter().for_each(|lineage| latest.replaced.join(&lineage.replaced));
         self.highest = self.highest.max(change.clock);

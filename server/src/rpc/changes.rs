@@ -38,8 +38,8 @@ pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Resul
     let is_leaving = me.is_some_and(|member| member.state == MemberState::Leaving);
     let wait_ms = if is_leaving { asked.wait_ms.min(LEAVING_WAIT_MS) } else { asked.wait_ms };
     let until = Instant::now() + Duration::from_millis(wait_ms.into());
-    let ballot_base = node.membership.regions.role().ballot_base;
-    let log = watch::served_log(recent.id(), known.layout(), asked.bucket.as_deref(), ballot_base);
+    let role = node.membership.regions.role();
+    let log = watch::served_log(recent.id(), known.layout(), asked.bucket.as_deref(), role.ballot_base);
     let mut from = ReadFrom::of_request(log, asked.log, asked.after, asked.since_ms);
     let is_fenced = is_fenced(node, &known);
     let is_rebalanced = !asked.segment.is_whole() && is_rebalanced(node, &known, asked.segment);
@@ -70,6 +70,7 @@ pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Resul
             ..ChangesPage::default()
         };
         fill(&mut page, &writes, asked)?;
+        page.changes.retain(|change| watch::is_served(change, role.is_primary));
         let is_wanted = !page.changes.is_empty() || asked.log != log || page.from > asked.after;
         (from, reached) = (ReadFrom::After(page.next), page.next);
         if is_wanted || (page.next >= last && !is_appended(&mut newest, &mut rings, until).await) {

@@ -74,7 +74,7 @@ impl Merger {
         for (at, place) in places.iter().enumerate() {
             let held = &self.held[place];
             let verdict = if held.is_decided { Verdict::Drop } else { self.verdict(held, &places[at + 1..]) };
-            if !matches!(verdict, Verdict::Deliver { .. } | Verdict::Drop) {
+            if !matches!(verdict, Verdict::Deliver { .. } | Verdict::Absent | Verdict::Drop) {
                 return self.wait(verdict, &places[at..]);
             }
             let own = held.verify_after.or(self.is_irregular(held).then_some(held.received));
@@ -89,6 +89,10 @@ impl Merger {
                 if held.verify_after.is_none() {
                     self.delivered.add_recent(held.change.id);
                 }
+            } else if verdict == Verdict::Absent {
+                let delete = StoredChange { value: None, expires: 0, ..held.change.clone() };
+                self.delivered.add(held.key(), &delete, false);
+                ready.push(delete);
             }
             match held.verify_after {
                 Some(_) => unverified = Some(*place),
@@ -100,7 +104,7 @@ impl Merger {
 
     fn wait(&mut self, verdict: Verdict, places: &[Place]) {
         match verdict {
-            Verdict::Deliver { .. } | Verdict::Drop | Verdict::Wait => {}
+            Verdict::Deliver { .. } | Verdict::Absent | Verdict::Drop | Verdict::Wait => {}
             Verdict::AwaitWrites => self.quiet_wanted = self.quiet_wanted.max(self.held[&places[0]].received),
             Verdict::Probe => self.start_probe(places),
             Verdict::Stuck => {

@@ -289,16 +289,19 @@ fn an_older_version_never_follows_one_that_may_have_taken_effect() {
 }
 
 #[test]
-fn a_minority_vote_that_alone_explains_an_absent_key_is_delivered() {
-    let (delete, expiring) =
-        (StoredChange { value: None, ..version(2, 6) }, StoredChange { expires: clock(9), ..version(2, 6) });
-    for (expires, removal, shown) in [(0, &delete, 2), (0, &expiring, 2), (clock(8), &expiring, 1)] {
+fn a_minority_vote_that_may_have_removed_a_value_is_shown_as_a_delete() {
+    let delete = StoredChange { value: None, ..version(2, 6) };
+    for (removal, resumes) in [(delete, false), (StoredChange { expires: clock(9), ..version(2, 6) }, true)] {
         let mut world = World::new(3);
-        world.log(&[0, 1], &StoredChange { expires, ..version(1, 5) });
-        world.log(&[0], removal);
+        world.log(&[0, 1], &version(1, 5));
+        world.poll();
+        if resumes {
+            world.resume();
+        }
+        world.log(&[0], &removal);
         world.wait(SETTLE_AFTER_MS);
         world.answer(&[]);
-        assert_eq!(world.shown.len(), shown);
+        assert_eq!(world.shown, [1, 0]);
     }
 }
 

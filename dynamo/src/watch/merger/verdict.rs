@@ -30,6 +30,8 @@ pub(super) enum Verdict {
         /// Whether the change is known to have taken effect.
         is_certain: bool,
     },
+    /// It may have removed its key's value, which is gone either way. A delete is delivered in its place.
+    Absent,
     /// It was delivered before, or no majority has acknowledged it.
     Drop,
     Wait,
@@ -117,10 +119,10 @@ impl Merger {
             Ok(Some(current)) if clock < current => by_count,
             Ok(None) if later.any(is_removal) => by_count,
             // Repair can complete a proposal, and its copies are not logged as votes.
-            Ok(None) if is_removal(held) => match self.delivered.latest(held.key()) {
-                Some(latest) if is_in_order && latest.awaits(&held.change) => Verdict::Deliver { is_certain: false },
-                _ => by_count,
-            },
+            Ok(None) if is_removal(held) => {
+                let may_show_value = self.delivered.latest(held.key()).is_none_or(|latest| latest.has_value());
+                if by_count == Verdict::Drop && is_in_order && may_show_value { Verdict::Absent } else { by_count }
+            }
             Ok(_) => Verdict::Drop,
         }
     }
@@ -171,9 +173,13 @@ impl Merger {
         }
     }
 
-    /// Whether a probe's quorum has missed a write. An old one that it does not know was probably deleted and reaped.
+    /// Whether a probe's quorum has missed a write. An old one that it does not know was probably deleted and reaped,
+    /// unless the key still has an older value, and an earlier dot of the same actor.
     pub(super) fn has_missed(&self, found: &ProbeResult, dot: Dot, clock: u64) -> bool {
-        !found.context.covers(dot) && clock > self.delivered.horizon()
+        let is_unreaped = || {
+            found.context.covers(Dot { seq: 1, ..dot }) && found.siblings.iter().any(|sibling| sibling.clock < clock)
+        };
+        !found.context.covers(dot) && (clock > self.delivered.horizon() || is_unreaped())
     }
 
     /// What a probe found, once the logs were read after it; until then, what to do.

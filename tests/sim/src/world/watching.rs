@@ -379,6 +379,7 @@ impl World {
         let excerpt = log.read(None, ReadFrom::of_request(self.served_log(node), request.log, request.after, 0));
         let change =
             |(position, write): &(u64, LoggedWrite)| Some(StoredChange { position: *position, ..write.change()? });
+        let is_served = |change: &StoredChange| watch::is_served(change, self.role(node).is_primary);
         let fence = |view: &View| state.disk.row_of(&view.first_key(), view.bits).map(|row| row.view);
         Page {
             epoch: state.ring.epoch(),
@@ -397,7 +398,7 @@ impl World {
             departed: self.departed_at(node),
             has_primary_moved: watch::has_primary_moved(request.log, self.served_log(node)),
             replicated_since: watch::replicated_since(&state.ring),
-            changes: excerpt.writes.iter().filter_map(change).collect(),
+            changes: excerpt.writes.iter().filter_map(change).filter(is_served).collect(),
         }
     }
 

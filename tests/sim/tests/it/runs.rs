@@ -500,3 +500,9 @@ fn a_partition_may_pass_through_several_views_in_one_transaction() {
 fn a_feed_delivers_an_expiry_that_is_reaped_during_the_last_check() {
     sound(Options { has_regions: true, ..options() }.plan(18_000_214));
 }
+
+#[test]
+fn a_watch_ends_on_neither_a_late_vote_in_a_secondary_nor_a_read_that_missed_a_slow_clocks_write() {
+    sound(Options { has_regions: true, ..options() }.plan(18_001_347));
+    sound(Options { is_extended: true, ..options() }.plan(18_050_690));
+}
