@@ -340,6 +340,8 @@ impl World {
             }
             for probe in watcher.merger.take_probes() {
                 let found = self.probe_owners(&probe);
+                let store_key = StoreKey::of(&probe.bucket, &probe.key);
+                watcher.observed.probed.extend(found.as_ref().map(|found| (store_key, found.context.clone())));
                 watcher.merger.probed(&probe, found);
             }
         }

@@ -11,7 +11,7 @@ use dynamo::{
     ident::StoreKey,
     layout::MemberState,
     operation::Sibling,
-    version::{CausalContext, Object},
+    version::{CausalContext, Dot, Object},
     watch::{Merger, Page, Request, StoredChange, log::LATE_MS},
 };
 
@@ -35,6 +35,8 @@ pub(super) struct Observed {
     first_epoch: u64,
     delivered: BTreeSet<Version>,
     mirror: BTreeMap<KeyNumber, StoredChange>,
+    /// What the last probe of each key has found.
+    pub(super) probed: BTreeMap<StoreKey, CausalContext>,
     /// Since the watch was last resumed: the highest clock of each key, and what its changes have overwritten.
     latest: BTreeMap<KeyNumber, (u64, CausalContext)>,
     /// Since then, by node: the changes that were read.
@@ -204,7 +206,11 @@ impl World {
         let has_expired =
             last.expires > 0 && (stored.versions.is_empty() || stored.versions.iter().any(|it| it.is_stripped()));
         let is_known = |dot| stored.context.covers(dot) || self.reaped(key).covers(dot);
-        let is_lost = last.lineage.as_ref().is_some_and(|lineage| !is_known(lineage.dot));
+        let mut probed = observed.probed.get(&store_key).into_iter().flat_map(CausalContext::iter);
+        let is_lost = match &last.lineage {
+            Some(lineage) => !is_known(lineage.dot),
+            None => last.ballot == 0 && probed.any(|(actor, seq)| !is_known(Dot { actor, seq })),
+        };
         has_expired
             || Exemption::WatchUnchosenVersion.excuses(last.ballot != 0 && !is_acknowledged(last.clock))
             || Exemption::WatchMinorityWrite.excuses(is_lost || stored.versions.iter().any(|it| is_unseen(it.clock)))
