@@ -139,6 +139,19 @@ impl Merger {
                 return None;
             }
         };
+        // A quorum can miss a write at `one`. Its owners report any conflict when they get it.
+        let last = self.delivered.latest(held.key()).and_then(|it| Some((it.dot?, it.last_clock)));
+        let missed =
+            last.filter(|(dot, clock)| !held.is_reread && self.has_missed(&found, *dot, *clock)).map(|it| it.0);
+        let is_stale = missed.is_some();
+        let is_own = is_stale && missed == held.change.lineage.as_ref().map(|lineage| lineage.dot);
+        if is_own && !found.siblings.is_empty() && self.is_removal_on_majority(held) {
+            // The key may have been reaped, and then written by a slower clock.
+            let held = self.held.get_mut(&place)?;
+            (held.is_reread, held.probe) = (true, ProbeState::Idle { not_before_ms: 0 });
+            self.start_probe(&[place]);
+            return None;
+        }
         let held = self.release(&place)?;
         let (key, newest) = (held.key(), found.siblings.iter().max_by_key(|sibling| sibling.clock));
         let latest = self.delivered.latest(key);
@@ -150,8 +163,6 @@ impl Merger {
             lineage: None,
             ..held.change
         };
-        // A quorum can miss a write at `one`. Its owners report any conflict when they get it.
-        let is_stale = latest.is_some_and(|it| it.dot.is_some_and(|dot| self.has_missed(&found, dot, it.last_clock)));
         if is_stale || latest.is_some_and(|latest| latest.has_value_of(&state)) {
             return None;
         }

@@ -116,7 +116,12 @@ impl Merger {
         match self.probe_result(held).map(newest_clock) {
             Err(verdict) => verdict,
             Ok(Some(current)) if clock == current => DELIVER,
-            Ok(Some(current)) if clock < current => by_count,
+            Ok(Some(current)) if clock < current => {
+                // The current version may have been delivered before the watch was resumed, and would not follow again.
+                let is_last =
+                    is_old && self.delivered.latest(held.key()).is_none() && later.all(|it| it.change.clock < current);
+                if is_last && by_count != Verdict::Drop { Verdict::Incomplete } else { by_count }
+            }
             Ok(None) if later.any(is_removal) => by_count,
             // Repair can complete a proposal, and its copies are not logged as votes.
             Ok(None) if is_removal(held) => {
@@ -180,6 +185,14 @@ impl Merger {
             found.context.covers(Dot { seq: 1, ..dot }) && found.siblings.iter().any(|sibling| sibling.clock < clock)
         };
         !found.context.covers(dot) && (clock > self.delivered.horizon() || is_unreaped())
+    }
+
+    /// Whether a read that begins now can miss a change only because its key was reaped.
+    pub(super) fn is_removal_on_majority(&self, held: &Held) -> bool {
+        let partition = self.layout.partition(&held.store_key.id());
+        let owners = self.owners(partition);
+        let holders = owners.iter().filter(|owner| held.holders.iter().any(|holder| holder.node == **owner));
+        is_removal(held) && holders.count() > owners.len() / 2 && self.voters(partition).are_owners
     }
 
     /// What a probe found, once the logs were read after it; until then, what to do.

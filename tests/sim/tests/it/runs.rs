@@ -506,3 +506,10 @@ fn a_watch_ends_on_neither_a_late_vote_in_a_secondary_nor_a_read_that_missed_a_s
     sound(Options { has_regions: true, ..options() }.plan(18_001_347));
     sound(Options { is_extended: true, ..options() }.plan(18_050_690));
 }
+
+#[test]
+fn a_watch_ends_on_neither_a_reaped_delete_nor_the_votes_of_a_former_owner() {
+    for seed in [19_000_118, 19_001_093] {
+        sound(Options { has_regions: true, ..options() }.plan(seed));
+    }
+}
