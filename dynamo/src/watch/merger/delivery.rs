@@ -70,11 +70,13 @@ impl Merger {
 
     /// Decides on the changes of one key, up to the first that has to wait.
     fn decide(&mut self, places: &[Place], ready: &mut Vec<StoredChange>) {
-        let mut unverified = None;
+        let (mut unverified, mut newest_vote) = (None, 0);
         for (at, place) in places.iter().enumerate() {
+            self.forget_probes(&[*place], newest_vote);
             let held = &self.held[place];
             let verdict = if held.is_decided { Verdict::Drop } else { self.verdict(held, &places[at + 1..]) };
             if !matches!(verdict, Verdict::Deliver { .. } | Verdict::Absent | Verdict::Drop) {
+                self.forget_probes(&places[at..], newest_vote);
                 return self.wait(verdict, &places[at..]);
             }
             let own = held.verify_after.or(self.is_irregular(held).then_some(held.received));
@@ -94,12 +96,26 @@ impl Merger {
                 self.delivered.add(held.key(), &delete, false);
                 ready.push(delete);
             }
+            if held.is_vote() && matches!(verdict, Verdict::Deliver { .. }) {
+                newest_vote = newest_vote.max(held.received);
+            }
             match held.verify_after {
                 Some(_) => unverified = Some(*place),
                 None => drop(self.release(place)),
             }
         }
         ready.extend(unverified.and_then(|place| self.verify(place)));
+    }
+
+    /// Repeats the probes that began before a vote was received in this turn. They may not have seen its value.
+    fn forget_probes(&mut self, places: &[Place], turn: u64) {
+        for place in places.iter().filter(|_| turn > 0) {
+            if let Some(held) = self.held.get_mut(place)
+                && matches!(held.probe, ProbeState::InFlight { began } | ProbeState::Done { began, .. } if began <= turn)
+            {
+                held.probe = ProbeState::Idle { not_before_ms: 0 };
+            }
+        }
     }
 
     fn wait(&mut self, verdict: Verdict, places: &[Place]) {

@@ -306,6 +306,17 @@ fn a_minority_vote_that_may_have_removed_a_value_is_shown_as_a_delete() {
 }
 
 #[test]
+fn a_failed_delete_is_not_shown_after_a_value_that_its_probe_missed() {
+    let mut world = World::new(3);
+    world.log(&[0], &StoredChange { value: None, ..version(3, 6) });
+    world.wait(SETTLE_AFTER_MS);
+    world.log(&[1, 2], &version(2, 7));
+    world.answer(&[]);
+    world.answer(&[2]);
+    assert!(world.shown == [2] && world.merger.is_idle());
+}
+
+#[test]
 fn only_so_many_probes_are_in_flight() {
     let mut world = World::new(3);
     for id in 1..=PROBES_MAX as u64 + 1 {
