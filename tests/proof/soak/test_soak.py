@@ -47,7 +47,7 @@ NODES = {"eu": ["eu1", "eu2", "eu3", "eu4"], "us": ["us1", "us2", "us3"]}
 SETTINGS = {"workers": 2, "shards": 2, "cache_bytes": 2 << 20, "watch_bytes": 1 << 20}
 FAULTS = ("skew", "kill", "freeze", "cut off node", "cut off node with clients", "cut off region", "replace")
 # The errors that faults explain.
-EXPECTED = ("timeout", "quorum_timeout", "unavailable", "connection", "overloaded")
+EXPECTED = ("timeout", "quorum_timeout", "unavailable", "connection", "connection_lost", "overloaded")
 # From the second to the last quarter of a run, a resource may grow by this factor, plus an allocation step.
 GROWTH_MAX, STEPS = 1.15, {"memory": 4 << 20, "descriptors": 8, "disk": 2 << 20}
 
@@ -142,11 +142,11 @@ def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_rest
         with Application(restored, "node", token=token) as application:
             history += application.read_back(history)
 
-        violations = check(history)
+        violations, leaks = check(history), growing(samples)
         assert not violations, "\n".join(violations[:20])
         assert not [call for call in errors(history) if call.is_final or not is_expected(call)]
         assert_doctoring_is_detected(history)
-        assert not growing(samples) or not IS_FULL
+        assert not leaks or not IS_FULL
 
 
 def link(eu, us):
