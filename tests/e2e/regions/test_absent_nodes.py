@@ -31,7 +31,7 @@ def test_buckets_backups_regions_and_users_are_managed_without_a_node(world: Reg
     for tickets, region in enumerate((eu, us), 3):
         region.credentials["token"] = token
         region.revive()
-        region.nodes[0].wait_for_peers(2)
+        wait_for(lambda region=region: region.run("status", code=None).count(" 2 up") == 3)
         region.nodes[1].kill()
         db = region.connect(level="each_quorum")
         assert db.bucket("strong").increment("tickets") == tickets
