@@ -21,12 +21,11 @@ use dynamo::{
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
     round::RoundAnswer,
     settings::Settings,
-    staging::{Change, StagedChanges},
     upgrade::Feature,
 };
 use futures_util::{StreamExt, future::ready, stream::FuturesUnordered};
 
-use crate::{ClusterState, Event, Host, regions::sealed_epoch, survey::collect_reports_from};
+use crate::{ClusterState, Event, Host, regions::sealed_epoch, state::rejoining, survey::collect_reports_from};
 
 const LOG: &str = "server::reaper::leading";
 
@@ -102,6 +101,11 @@ impl LockOuts {
 
 /// Locks a replaced node out of all partitions.
 pub(crate) async fn reject(host: &impl Host, epoch: u64, node: NodeId) -> Result<(), Failure> {
+    // This node may have missed a rejoin whose commit is still undecided. Audits do not carry staged changes.
+    let survey = collect_reports_from(&host.fork(), |id| id != node).await?;
+    if !survey.away.is_empty() || survey.epoch() > epoch {
+        return Err(Failure::new(ErrorCode::Unavailable, "another node is not responding, or the ring has changed"));
+    }
     let mut next = host.departures();
     if !matches!(next.of(node), Some(Departure::Replaced | Departure::Rejected)) {
         return Err(Failure::new(ErrorCode::Unavailable, "it has left or rejoined meanwhile"));
@@ -123,13 +127,6 @@ async fn store(host: &impl Host, epoch: u64, next: Departures) -> Result<(), Fai
     .await
 }
 
-/// The nodes whose staged joins may be committed.
-fn rejoining(node: &impl ClusterState, staged: &StagedChanges) -> BTreeSet<NodeId> {
-    let joining = |change| if let Change::Join(member) = change { Some(member.id) } else { None };
-    let ids = staged.pending(&node.layout()).into_iter().filter_map(joining);
-    ids.filter(|id| !node.state().departures.get().is_locked_out(*id)).collect()
-}
-
 /// Whether lock-outs let a member write a key here. `layout` is this node's newest one. The index only saves a search.
 pub fn admits(
     node: &impl ClusterState,
@@ -148,11 +145,17 @@ pub fn admits(
     // No audit under an earlier layout can have locked out a node that has just begun to leave.
     let is_informed = state.refreshed_epoch.load(Ordering::Acquire) >= layout.epoch
         || node.ring().layout(layout.epoch - 1).is_some_and(|before| !is_leaving(before))
-        || !may_be_missed(node, layout);
+        || !(may_be_missed(node, layout) || lacks_settings(node));
     if !is_informed {
         state.refresh_requested.notify_one();
     }
     is_informed && !state.departures.get().locks_out_key(id, store_key)
+}
+
+/// Whether this may be a new node that can't tell yet if its ring has had custodians.
+fn lacks_settings(node: &impl ClusterState) -> bool {
+    node.own_versions().prepared >= Feature::Custodians.since()
+        && node.state().settings.get().under("").next().is_none()
 }
 
 /// The answer to a handoff of a key that this node is locked out of, which is not sent. The ring has given up that

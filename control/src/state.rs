@@ -3,6 +3,7 @@
 pub mod reaping;
 
 use std::{
+    collections::BTreeSet,
     fmt,
     sync::{
         Arc, Mutex, OnceLock, Weak,
@@ -259,6 +260,13 @@ pub trait ClusterState: TableStore + Sized {
                 format!("this node has no record that node {node} was replaced; nothing was done"),
             ));
         }
+        // Held until the lock-out is stored, so that a commit's survey either finds it or prevents it.
+        let staged = self.state().staged.as_ref().map_err(Failure::clone)?.begin();
+        let is_active = |member: &Member| member.id == node && member.state == MemberState::Active;
+        if rejoining(self, &staged.draft).contains(&node) || self.layout().members.iter().any(is_active) {
+            let message = "the replaced node is rejoining the ring; see `quorate ring plan`";
+            return Err(Failure::new(ErrorCode::InvalidRequest, message));
+        }
         self.note_departure(node, Departure::Rejected)
     }
 
@@ -326,6 +334,13 @@ pub trait ClusterState: TableStore + Sized {
             (0..layout.partitions()).any(|partition| layout.owners(partition).any(|owner| Some(owner) == known.me));
         !is_owner && self.partition_statuses().iter().all(|row| row.is_moved) && !self.has_hints()
     }
+}
+
+/// The nodes whose staged joins may be committed.
+pub(crate) fn rejoining(node: &impl ClusterState, staged: &StagedChanges) -> BTreeSet<NodeId> {
+    let joining = |change| if let Change::Join(member) = change { Some(member.id) } else { None };
+    let ids = staged.pending(&node.layout()).into_iter().filter_map(joining);
+    ids.filter(|id| !node.state().departures.get().is_locked_out(*id)).collect()
 }
 
 /// A hash of encoded staged changes and departures; never 0. It skips the epoch that the departures begin with, or every node would

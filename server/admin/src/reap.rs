@@ -169,7 +169,7 @@ pub async fn replaced_nodes(connection: &ClusterConnection, locks_out: bool) -> 
         let name = layout.index_of(node).and_then(|at| layout.member(at)).map_or("?", |member| &member.name);
         names.push(name.to_owned());
         if locks_out && let Some(other) = connection.lock_out(node).await.first() {
-            let reason = other.answer.as_ref().err().map_or("", |error| error.code());
+            let reason = other.answer.as_ref().err().map(ToString::to_string).unwrap_or_default();
             let message = format!(
                 "{} may be locked out now, but {} did not confirm it ({reason}); no key was removed",
                 list(&names),

@@ -9,8 +9,16 @@ use dynamo::{
     watch::log::LoggedWrite,
 };
 
-use super::{World, hint_store::HintStore, node::Process, queue::Event, regions::Notice, ring::number, store::Origin};
-use crate::{invariant::Invariant, oracle::Minter, plan::Fault};
+use super::{
+    World,
+    hint_store::HintStore,
+    node::Process,
+    queue::Event,
+    regions::Notice,
+    ring::{identity, number},
+    store::Origin,
+};
+use crate::{exemption::Exemption, invariant::Invariant, oracle::Minter, plan::Fault};
 
 /// A transaction of hints whose commit has not returned.
 #[derive(Debug)]
@@ -151,7 +159,12 @@ impl World {
             let key = self.oracle.number(&name.store_key);
             self.figures.sometimes.hints_delivered += 1;
             let target = self.index_of(name.target);
-            self.oracle.dropped(key, &hint, target);
+            // A node discards what it is locked out of. The owners must still have every acknowledged write at the end.
+            let is_given_up = self.locked_out.contains(&node)
+                && self.nodes[node].tables.departures().locks_out_key(identity(node), &name.store_key);
+            if !Exemption::ForcedRemoval.excuses(is_given_up) {
+                self.oracle.dropped(key, &hint, target);
+            }
             self.part(key, self.nodes[node].ring.epoch());
         }
     }

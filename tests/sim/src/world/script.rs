@@ -141,11 +141,17 @@ impl Simulation {
         self.pass(WRITE_MS);
     }
 
-    /// Stores a lock-out at one node only, as a former leader has it.
-    pub fn lock_out(&mut self, at: usize, node: usize) {
+    /// Stores a lock-out at one node only, as a former leader has it. Returns whether that node has accepted it.
+    pub fn lock_out(&mut self, at: usize, node: usize) -> bool {
         let stored = self.spawn(at, async move |host| host.lock_out(identity(node)).is_ok());
-        assert_eq!(self.wait_for(stored), Some(true));
-        self.locked_out.insert(node);
+        let is_stored = self.wait_for(stored).expect("the node runs");
+        self.locked_out.extend(is_stored.then_some(node));
+        is_stored
+    }
+
+    /// Leaves a stopped node without settings, like a real one that has just joined.
+    pub fn clear_settings(&mut self, node: usize) {
+        self.edit_settings(node, |settings| *settings = Default::default());
     }
 
     /// Runs until the moment at which an audit ends.

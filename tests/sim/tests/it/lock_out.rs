@@ -21,7 +21,7 @@ fn cleared(spares: usize) -> Simulation {
 }
 
 #[test]
-fn a_node_asks_for_missed_lock_outs_even_after_fallbacks_were_raised() {
+fn a_node_asks_for_missed_lock_outs_even_after_fallbacks_were_raised_or_without_settings() {
     let mut world = cleared(2);
     world.stop(REPLACED);
     for node in [REPLACED, REPLACED - 1] {
@@ -29,11 +29,16 @@ fn a_node_asks_for_missed_lock_outs_even_after_fallbacks_were_raised() {
         world.pass(3_000);
     }
     world.enforce_fallbacks("14");
-    world.stop(1);
-    world.start(1);
-    assert!(!world.trusts(1, REPLACED, 0));
-    world.pass(2_000);
-    assert!(world.trusts(1, REPLACED, 0));
+    for is_new in [false, true] {
+        world.stop(1);
+        if is_new {
+            world.clear_settings(1);
+        }
+        world.start(1);
+        assert!(!world.trusts(1, REPLACED, 0));
+        world.pass(2_000);
+        assert!(world.trusts(1, REPLACED, 0));
+    }
 }
 
 fn copies(world: &Simulation) -> usize {
@@ -57,7 +62,9 @@ fn partly_locked_out() -> (Simulation, usize, usize) {
         world.put_at(&owners, [key], 0);
     }
     let owner = world.owners(first).into_iter().find(|node| *node != REPLACED).unwrap();
-    world.cut_off(REPLACED, 30_000);
+    world.cut_off(REPLACED, 70_000);
+    // No other node ever gets this write.
+    world.put_at(&[REPLACED], [first], 0);
     world.keep_hint(REPLACED, first, (REPLACED, owner));
     world.stop(REPLACED);
     for key in [first, second] {

@@ -102,9 +102,11 @@ fn a_node_is_not_locked_out_while_its_rejoin_is_staged() {
     world.replace(2);
     world.pass(1_000);
     for (change, departure) in [(rejoin, Departure::Replaced), (Change::Leave(id(2)), Departure::Rejected)] {
-        world.stage_at(0, change);
+        // Node 0, which leads the audits, has to ask for it.
+        world.stage_at(1, change);
         world.pass(2 * LOCK_OUT_AFTER_MS);
         assert_eq!(world.departure(0, 2), Some(departure));
+        assert_eq!(world.lock_out(1, 2), departure == Departure::Rejected, "the same holds for an operator");
     }
 }
 
@@ -115,7 +117,7 @@ fn a_leader_that_has_missed_a_lock_out_reaps_after_a_survey() {
     world.set_reap_after(None);
     world.replace(2);
     world.pass(15_000);
-    world.lock_out(1, 2);
+    assert!(world.lock_out(1, 2));
     assert_eq!((world.departure(0, 2), world.records(0)), (Some(Departure::Replaced), 1));
     world.reap_at_last();
     world.pass(1);
@@ -129,7 +131,7 @@ fn a_lock_out_that_is_lost_with_its_node_can_be_repeated() {
     world.set_reap_after(None);
     world.replace(2);
     world.pass(15_000);
-    world.lock_out(1, 2);
+    assert!(world.lock_out(1, 2));
     world.switch_off(1);
     assert_eq!(world.change_ring(0, &[Change::Lost(id(1))]), Outcome::Committed);
     world.pass(15_000);
