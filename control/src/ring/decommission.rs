@@ -43,12 +43,21 @@ pub async fn run(host: &impl Host) {
             host.sleep(POLL_INTERVAL).await;
         }
         if is_leaving(me, &host.layout()) {
-            tracing::info!(target: LOG, "this node has left the ring: all its data is on other nodes, and it may be stopped");
+            tracing::info!(target: LOG, "{}", describe_departure(me, &host.departures()));
         }
         host.wait_for_layout(|layout| !is_leaving(me, layout)).await;
         state.refuses_hints.store(false, Ordering::Relaxed);
         state.is_departure_confirmed.store(false, Ordering::Relaxed);
     }
+}
+
+/// What a node tells its operator once its departure is confirmed.
+pub fn describe_departure(node: NodeId, departures: &Departures) -> String {
+    let data = match departures.is_locked_out(node) {
+        true => "it did not hand over the partitions that it was locked out of",
+        false => "all its data is on other nodes",
+    };
+    format!("this node has left the ring and may be stopped; {data}")
 }
 
 fn is_leaving(node: NodeId, layout: &Layout) -> bool {
@@ -84,7 +93,21 @@ async fn report_departure(host: &impl Host, departure: Departures) -> Result<(),
 
 #[cfg(test)]
 mod tests {
-    use super::{Departure, Departures, Layout, MemberState, departure_under};
+    use super::{Departure, Departures, Layout, MemberState, departure_under, describe_departure};
+
+    #[test]
+    fn a_partly_locked_out_node_does_not_claim_to_have_handed_over_everything() {
+        let mut layout = Layout::round_robin(3, 1, 1);
+        layout.members[0].state = MemberState::Leaving;
+        let node = layout.members[0].id;
+        for is_overdue in [false, true] {
+            let mut departures = Departures::default();
+            departures.note(node, Departure::Replaced);
+            departures.advance_lock_outs(&[(node, [0, 1].into())].into(), &layout, |at| at == 0, |_| is_overdue);
+            departures.note(node, Departure::Left);
+            assert_eq!(describe_departure(node, &departures).contains("all its data"), !is_overdue);
+        }
+    }
 
     #[test]
     fn a_departure_does_not_count_once_an_abort_has_made_the_node_active() {

@@ -213,7 +213,7 @@ impl Membership {
                  new node on an empty directory"
             ),
             Some(MemberState::Gone) => {
-                tracing::warn!("this node has left the ring: all its data is on other nodes, and it may be stopped");
+                tracing::warn!("this node has left the ring and may be stopped");
             }
             None if self.was_member() => tracing::warn!(
                 "this node is no longer a member of the ring: it may be stopped. To join again, run `quorate node join`, or \

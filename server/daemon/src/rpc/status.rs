@@ -186,7 +186,8 @@ fn membership_warnings(node: &NodeParts, known: &RingSnapshot) -> Vec<String> {
     match mine.map(|member| member.state) {
         Some(MemberState::Active) => {}
         Some(MemberState::Leaving) if node.membership.state.is_departure_confirmed() => {
-            warnings.push("this node has left the ring and may be stopped; all its data is on other nodes".to_owned());
+            let departures = node.membership.departures();
+            warnings.push(control::ring::decommission::describe_departure(node.membership.id, &departures));
         }
         Some(MemberState::Leaving) => {
             warnings.push("this node is leaving the ring: its data is moving to the new owners".to_owned())
