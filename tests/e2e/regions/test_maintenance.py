@@ -48,6 +48,20 @@ def test_with_custodians_an_absent_node_of_a_region_blocks_only_its_partitions(w
     wait_for(lambda: eu.metric("store_records") == us.metric("store_records") == 0)
 
 
+def test_linking_a_ring_with_custodians_starts_an_audit_that_clears_its_nodes_again(world: Regions) -> None:
+    eu, us = world.start("eu", 6), world.start("us")
+    eu.run("settings set ring.fallbacks 1 --force")
+    # The next periodic audit is ten minutes away.
+    audits = wait_for(lambda: eu.metric("reap_audits_total"), lambda count: count >= len(eu.nodes))
+    eu.add(us)
+    wait_for(lambda: eu.metric("reap_audits_total") >= audits + len(eu.nodes))
+    eu.db.delete_many(list(fill(eu, 200, level="all")), level="all")
+    wait_for_replication(eu)
+    eu.nodes[-1].kill()
+    eu.run("reap --yes", code=EXIT_INCOMPLETE)
+    assert eu.metric("reap_removed_keys_total") > 0
+
+
 def test_a_strong_key_is_reaped_after_a_rebuild_in_a_secondary(world: Regions) -> None:
     eu, us = world.linked(STRONG, eu=1, us=2)
     value, node = os.urandom(1_000), us.nodes[0]

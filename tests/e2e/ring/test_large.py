@@ -197,7 +197,8 @@ def test_status_names_a_replaced_node_until_it_is_locked_out() -> None:
     with Cluster(3) as cluster:
         node = cluster.nodes[0]
         cluster.nodes[2].kill()
-        cluster.add_node("--join", node.address, "--replace", "n3").wait_for_log("staged to join")
+        # Its seed comes from `join.through`.
+        cluster.add_node("--replace", "n3").wait_for_log("staged to join")
         commit(node)
         assert command(node, "status", "--summary")["replaced"] == ["n3"]
         command(node, "reap", "--yes")
