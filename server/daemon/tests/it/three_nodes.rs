@@ -42,9 +42,19 @@ fn any_node_takes_a_write_and_any_other_reads_it() {
                 }
             }
         }
-        let batches = clients[0].counter("peer_batches_out").await;
-        let operations = clients[0].counter("peer_operations_out").await;
-        assert!(operations >= 100 * batches, "{operations} operations travelled in {batches} calls");
+    });
+}
+
+#[test]
+fn a_batch_of_reads_travels_to_each_peer_in_one_call() {
+    let cluster = Cluster::start(3);
+    local(async {
+        let clients = clients(&cluster).await;
+        // Absent keys at `all` need no hedge or repair. Writes leave in as many calls as scheduling splits them into.
+        let gets: Vec<Operation> = (0..300).map(|key| at(Level::All, get(&format!("k{key}")))).collect();
+        clients[0].execute(&gets).await;
+        assert_eq!(clients[0].counter("peer_operations_out").await, 600);
+        assert_eq!(clients[0].counter("peer_batches_out").await, 2);
     });
 }
 
