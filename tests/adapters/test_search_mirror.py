@@ -38,15 +38,16 @@ def expect(path, **wanted):
 
 def test_the_index_follows_puts_and_deletes_made_while_it_was_down(tmp_path):
     path = tmp_path / "search.db"
-    with Cluster(1) as cluster, quorate.connect(cluster.endpoints, level="quorum") as db:
+    with Cluster(1) as cluster, quorate.connect(cluster.endpoints, level="quorum", timeout=30) as db:
+        url = f"quorate://{cluster.endpoints}?timeout=30s"
         articles = db.ensure_bucket("articles", feed="1h")
         articles.put("a", "green tea")
         articles.put("b", "black tea")
-        with mirroring(cluster.endpoints, "articles", path):
+        with mirroring(url, "articles", path):
             expect(path, tea=[b"a", b"b"])
             articles.group("drafts").put("a", "white tea")
             expect(path, tea=[b"a", b"a", b"b"])
         articles.delete("a")
         articles.put("b", "black coffee")
-        with mirroring(cluster.endpoints, "articles", path):
+        with mirroring(url, "articles", path):
             expect(path, tea=[b"a"], green=[], coffee=[b"b"])

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use quorate::{Client, Level};
-use quorate_tests::{cluster::Cluster, preload, skip};
+use quorate_tests::{cluster::Cluster, preload, skip, wait_until};
 use serde_json::Value;
 
 /// The duration of a flush on the slow disk: ten times that of the slowest healthy disk.
@@ -94,11 +94,13 @@ fn writes_go_round_a_slow_disk_and_status_names_it() {
             // One key in three usually has the slow node as its coordinator; a busy machine makes some others slow.
             assert!(slow <= 50, "{slow} of 300 puts at {level:?} took as long as a flush of the slow disk");
         }
-        let status = cluster.ask(&["status"]);
-        let nodes = status.as_array().expect("a list of nodes");
-        let named: Vec<&Value> = nodes.iter().filter(|node| names_its_disk(node)).map(|node| &node["name"]).collect();
-        assert_eq!(named, ["n1"], "{nodes:#?}");
-        let avoided: u64 = nodes.iter().filter_map(|node| node["counters"]["slow_disk_avoided"].as_u64()).sum();
+        let nodes = || cluster.ask(&["status"]).as_array().expect("a list of nodes").clone();
+        // A stall during a commit makes a healthy disk look slow until further commits have lowered its average.
+        wait_until("status names only the slow disk", || {
+            cluster.run(&["kv", "put", "key-0", "v"]).expect(0);
+            nodes().iter().filter(|node| names_its_disk(node)).map(|node| &node["name"]).eq(["n1"])
+        });
+        let avoided: u64 = nodes().iter().filter_map(|node| node["counters"]["slow_disk_avoided"].as_u64()).sum();
         assert!(avoided > 0, "no write was handed on");
     });
 }

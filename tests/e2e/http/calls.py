@@ -44,7 +44,7 @@ def bearer(token: str) -> dict[str, str]:
 
 
 def command(node: Node, *arguments: str, token: str = "") -> str:
-    environment = {**os.environ, "QUORATE_ENDPOINTS": node.address, "QUORATE_TOKEN": token}
+    environment = {**os.environ, "QUORATE_URL": f"quorate://{node.address}?timeout=30s", "QUORATE_TOKEN": token}
     ended = subprocess.run(
         [binary(), *arguments], env=environment, capture_output=True, text=True, timeout=TIMEOUT_SECONDS
     )

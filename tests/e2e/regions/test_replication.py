@@ -47,7 +47,8 @@ def test_each_quorum_fails_while_a_region_is_away_and_applies_once(world: Region
     assert missing(us, fill(eu, 20, level="each_quorum")) == 0
     us.kill()
     with pytest.raises(quorate.QuorateError) as failure:
-        eu.db.counter("sold").add(1, level="each_quorum", timeout=1)
+        # The timeout must not expire before this region has applied the write.
+        eu.db.counter("sold").add(1, level="each_quorum", timeout=5)
     assert failure.value.maybe_applied
     eu.db.counter("sold").add(10)
     us.revive()

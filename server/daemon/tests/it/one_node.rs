@@ -281,9 +281,10 @@ fn a_caller_that_hangs_up_does_not_tear_its_writes() {
         let client = cluster.client(0).await;
         let puts: Vec<Operation> = (0..1_024).map(|at| put(&format!("k{at}"), b"v", Basis::Local)).collect();
         let gone = cluster.client(0).await;
-        {
-            let call = gone.try_execute(&puts, 0);
-            let _ = tokio::time::timeout(Duration::from_millis(2), call).await;
+        // Until the node has begun the call, having nothing in flight does not mean that it has ended.
+        tokio::select! {
+            _ = gone.try_execute(&puts, 0) => {}
+            () = async { while client.counter("batches").await == 0 {} } => {}
         }
         drop(gone);
         until(async || client.counter("operations_in_flight").await == 0).await;
@@ -393,7 +394,7 @@ fn a_data_directory_of_format_2_opens_whole_and_serves() {
     let source =
         Source::defaults().set("name", "n1").set("listen", listen.to_string()).set("data", data.to_str().unwrap());
     for start in 0..2 {
-        let node = RunningNode::start(source.clone().load().unwrap()).unwrap();
+        let node = RunningNode::start(source.clone().set("deadlines.default_ms", "30000").load().unwrap()).unwrap();
         local(async {
             let client = Client::connect(listen).await;
             let found = async |bucket: &'static str, key: &str| {

@@ -1,7 +1,7 @@
 //! Users and their rights over a node's port: every method refuses a caller who may not call it, rights hold at every node, and limits, tokens
 //! and connections can be changed while clients work.
 
-use std::{cell::Cell, net::SocketAddr};
+use std::{cell::Cell, net::SocketAddr, time::Instant};
 
 use bytes::Bytes;
 use capnp::{any_pointer, capability::FromClientHook, traits::HasTypeId};
@@ -241,13 +241,16 @@ fn who_has_used_its_limits_is_told_how_long_to_wait() {
     local(async {
         let root = connect(cluster.addresses[0], TOKENS[0]).await;
         let ann = connect(cluster.addresses[0], TOKENS[1]).await;
-        let limits = Limits { operations: 100, bytes: 0, stored_bytes: 0 };
+        let limits = Limits { operations: 2, bytes: 0, stored_bytes: 0 };
         change(&root, UserChange { name: "ann".to_owned(), limits: Some(limits), ..UserChange::default() }).await;
         let batch = vec![within("carts", get("k")); 300];
+        let began = Instant::now();
         assert_eq!(ann.execute(&batch).await.len(), 300);
         let Outcome::Failed(failure) = ann.one(within("carts", get("k"))).await.outcome else { panic!("no limit") };
         assert_eq!(failure.code, ErrorCode::Overloaded);
-        assert!((1_000..=2_000).contains(&failure.retry_after_ms) && failure.retryable, "{failure:?}");
+        // The 298 operations beyond the limit take 149 s to earn, and some of that time has passed.
+        let wait_ms = 149_000 - began.elapsed().as_millis() as u32..=149_000;
+        assert!(wait_ms.contains(&failure.retry_after_ms) && failure.retryable, "{failure:?}");
         // Others do not wait, unless the bucket has a limit, too.
         assert!(code(&root.one(within("carts", get("k"))).await).is_none());
         let limits = Limits { operations: 0, bytes: 1, stored_bytes: 0 };
