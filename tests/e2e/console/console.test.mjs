@@ -280,6 +280,8 @@ describe('the console', { timeout: 600_000 }, () => {
     await page.getByRole('heading', { name: 'At risk' }).waitFor({ timeout: 15_000 });
     await page.getByRole('row', { name: 'n3' }).getByText('unreachable').waitFor();
     await picture('console-node-down');
+    // The table is at its widest now. It must still fit a laptop's screen.
+    assert.equal(await page.locator('.table').evaluate((table) => table.scrollWidth - table.clientWidth), 0);
   });
 
   it('says since when its own node is silent, and goes on by itself', async () => {
