@@ -104,8 +104,8 @@ fn mint_plain(
         }
         object.raise_fence(seen.fence);
     }
-    let revision = match (write.rule, write.fencing.undeletes) {
-        (ConflictRule::Siblings, Some((Undelete::Current, _))) => object.revision_id(&write.op_id, &write.content, now),
+    let revision = match write.fencing.undeletes {
+        Some((Undelete::Current, _)) => object.revision_id(&write.op_id, &write.content, write.rule, now),
         _ => None,
     };
     write.op_id = revision.unwrap_or(write.op_id);

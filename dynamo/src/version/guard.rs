@@ -109,6 +109,12 @@ impl Object {
         pins.get(pins.partition_point(|pin| pin.hash < hash & !ignored)).filter(|pin| pin.hash ^ hash <= ignored)
     }
 
+    /// Whether the write with this fingerprint may have a fenced pin. A pin has only some bits of the fingerprint.
+    pub(super) fn may_be_fenced(&self, fingerprint: u64) -> bool {
+        let mut pins = self.guard.iter().flat_map(|guard| &guard.pins);
+        self.has_overflowed() || pins.any(|pin| pin.is_fenced && (pin.hash ^ fingerprint) & CONTENT_BITS == 0)
+    }
+
     /// Marks the pins that have no version left.
     pub(super) fn spend_pins(&mut self) {
         let live: Vec<u64> = self.versions.iter().filter_map(|version| Some(self.pin_of(version)?.hash)).collect();

@@ -88,7 +88,7 @@ impl Object {
     }
 
     /// A fenced twin gives way only to later clocks. Every write that began after its acknowledgement has one, and no
-    /// set of such twins can remove each other. The same goes for a [revision](super::revision), which also loses ties.
+    /// set of such twins can remove each other. The same goes for its [revision](super::revision), which also loses ties.
     fn is_spent_twin(&self, version: &Version) -> bool {
         let (hash, pin) = (version.fingerprint(), self.pin_of(version));
         let is_fenced = version.is_revision() || pin.map_or(self.has_overflowed(), |pin| pin.is_fenced);
@@ -98,6 +98,10 @@ impl Object {
             return true;
         }
         let entry = hash.and_then(|hash| self.spent.iter().find(|known| known.hash == hash));
+        // The original would be dropped whatever the clocks, so its revision is too.
+        if version.is_revision() && entry.is_some_and(|put| !self.may_be_fenced(put.hash)) {
+            return true;
+        }
         let clocks = [entry.map(|entry| entry.clock), pin.filter(|pin| pin.is_spent).map(|pin| pin.clock)];
         let Some(overwritten) = clocks.into_iter().flatten().max() else { return false };
         let rank = |it: &Version| (it.clock, !it.is_revision());

@@ -1,4 +1,4 @@
-//! A *revision* is the version that `expire` writes to set or shorten the TTL of a plain value in a bucket with siblings.
+//! A *revision* is the version that `expire` writes to set or shorten the TTL of a plain value outside strong buckets.
 //!
 //! It has its own dot and operation id, but the fingerprint of the original put, which does not count as overwritten.
 //! A put or delete that has seen any version of the value marks that fingerprint as overwritten, so merging drops
@@ -26,7 +26,7 @@ impl Version {
 
 impl Object {
     /// The id under which an `expire` is stored. `None` unless all values stem from one put that had an id.
-    pub(crate) fn revision_id(&self, op_id: &OpId, content: &Content, now: u64) -> Option<OpId> {
+    pub(crate) fn revision_id(&self, op_id: &OpId, content: &Content, rule: ConflictRule, now: u64) -> Option<OpId> {
         let client = (MARK << 32) | (fingerprint(op_id, content)? >> 32);
         if let Some(earlier_attempt) = self.versions.iter().find(|version| version.op_id.client == client) {
             return Some(earlier_attempt.op_id);
@@ -34,7 +34,7 @@ impl Object {
         if self.is_spent(client) {
             return Some(OpId { client, sequence: 0 });
         }
-        let mut puts = self.present(ConflictRule::Siblings, now).map(Version::fingerprint);
+        let mut puts = self.present(rule, now).map(Version::fingerprint);
         let sequence = puts.next()??;
         puts.all(|other| other == Some(sequence)).then_some(OpId { client, sequence })
     }

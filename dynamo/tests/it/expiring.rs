@@ -1,8 +1,8 @@
-//! `expire` in a bucket with siblings, against the writes that its coordinator has missed.
+//! `expire` of a plain value, against the writes that its coordinator has missed.
 
 use dynamo::{
     hlc,
-    layout::ConflictRule::Siblings,
+    layout::ConflictRule::{LastWriterWins, Siblings},
     operation::Address,
     replica::{MintBasis, Pinning, Write, WriteOperation},
     token::Undelete,
@@ -48,6 +48,35 @@ fn a_concurrent_write_replaces_the_value_only_if_it_has_seen_it() {
         assert_eq!([operation.clone(), operation].map(|attempt| node.mint(attempt).retried), [false, true]);
         assert_eq!(shown(&merged([&node, &other], &address)), expected);
     }
+}
+
+#[test]
+fn a_concurrent_delete_wins_even_if_its_clock_is_behind() {
+    // At 0 the delete's clock is below the value's. At 1,000 it ties with that of the first call.
+    for (rule, wall_ms) in [(Siblings, 0), (Siblings, 1_000), (LastWriterWins, 0), (LastWriterWins, 1_000)] {
+        let (address, mut node, mut other) = key_and_two_nodes();
+        other.merge(&address, &node.mint(named(put(&address, "old"), 1)).record);
+        other.mint(mint(&address, Write { rule, wall_ms, ..attempt(Content::Tombstone, false) }));
+        for (at_ms, is_retry) in [(9_000, false), (8_000, true)] {
+            let mut operation = expire(&node, &address, at_ms, is_retry);
+            let WriteOperation::Mint { write, .. } = &mut operation else { unreachable!() };
+            write.rule = rule;
+            node.mint(operation);
+            assert_eq!(node.object(&address).siblings(rule, 0)[0].expires, hlc::clock_of(at_ms));
+            assert_eq!(merged([&node, &other], &address).siblings(rule, 0), [], "{rule:?} at {wall_ms}");
+        }
+    }
+}
+
+#[test]
+fn a_retried_put_still_survives_an_earlier_delete_of_its_first_attempt() {
+    let (address, mut node, mut other) = key_and_two_nodes();
+    other.mint(named(put(&address, "old"), 1));
+    other.mint(delete(&address));
+    node.mint(named(mint(&address, attempt(value("old"), true)), 1));
+    assert_eq!(shown(&merged([&node, &other], &address)), ["old"]);
+    node.mint(expire(&node, &address, 9_000, false));
+    assert_eq!(shown(&merged([&node, &other], &address)), ["old"]);
 }
 
 #[test]
