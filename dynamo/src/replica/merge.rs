@@ -21,7 +21,7 @@ use crate::{
 /// What watches need to know of a merge. It is the default when one version simply replaces an older one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MergeReport {
-    /// The incoming versions that the replica did not hold. Only filled in for imports and for several versions.
+    /// The incoming versions that the replica did not hold. Only filled in for imports, rebuilds and several versions.
     pub arrived: Vec<Dot>,
     /// The incoming versions that the replica does not hold afterwards.
     pub overwritten: Vec<Dot>,
@@ -153,6 +153,9 @@ impl<R: Rows> Work<'_, R> {
         is_acceptor: bool,
     ) -> Result<ReplicaReply, R::Error> {
         let received = bytes.map(|bytes| receive(&self.store_key, None, bytes)).transpose();
+        if let Ok(Some(Received { object, .. })) = &received {
+            self.replica.report.arrived = object.versions.iter().map(|version| version.dot).collect();
+        }
         let mut safe = None;
         if let Ok(Some(Received { address, object })) = &received
             && object.register.is_some()

@@ -127,6 +127,10 @@ impl LoggedWrite {
             (WriteOperation::Merge { store_key, record, is_write, .. }, ReplicaReply::Stored) => {
                 Self::received(*store_key, record, !is_write).split(report, writes);
             }
+            // An import that is retried afterwards finds nothing new, yet counts this replica toward its quorum.
+            (WriteOperation::Rebuild { store_key, record: Some(record), .. }, ReplicaReply::Stored) => {
+                Self::received(*store_key, record, true).split(report, writes);
+            }
             // At any age, because regions can be apart for long.
             (WriteOperation::Import { store_key, .. }, ReplicaReply::Record(merged)) => {
                 Self::new(*store_key, merged.clone()).split(report, writes);

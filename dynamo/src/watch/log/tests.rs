@@ -111,6 +111,15 @@ fn a_write_that_reaches_a_replica_late_is_logged_and_a_repair_is_not() {
 }
 
 #[test]
+fn a_rebuild_is_logged_like_a_repair() {
+    let (copy, mut writes) = (write("b", "k"), Vec::new());
+    let (view, record) = (View { bits: 0, prefix: 0, lo: 1, hi: 1 }, Some(copy.record.clone()));
+    let rebuild = WriteOperation::Rebuild { view, store_key: copy.store_key, record, ballot_base: 0 };
+    LoggedWrite::of_record(&rebuild, &ReplicaReply::Stored, &MergeReport::default(), &mut writes);
+    assert_eq!(writes, [copy]);
+}
+
+#[test]
 fn a_log_survives_its_encoding() {
     let (log, mut bytes) = (log_of(&["qa", "xb", "xc", "xd", "xe"]), Vec::new());
     log.encode(&mut bytes);

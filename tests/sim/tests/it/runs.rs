@@ -508,6 +508,11 @@ fn a_watch_ends_on_neither_a_late_vote_in_a_secondary_nor_a_read_that_missed_a_s
 }
 
 #[test]
+fn a_watch_delivers_an_imported_sibling_that_an_owner_got_from_a_rebuild() {
+    sound(Options { has_regions: true, ..options() }.plan(20_001_085));
+}
+
+#[test]
 fn a_watch_ends_on_neither_a_reaped_delete_nor_the_votes_of_a_former_owner() {
     for seed in [19_000_118, 19_001_093] {
         sound(Options { has_regions: true, ..options() }.plan(seed));
