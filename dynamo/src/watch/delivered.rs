@@ -39,7 +39,7 @@ pub(super) struct Latest {
     pub(super) dot: Option<Dot>,
     pub(super) last_clock: u64,
     /// The id of the last change, and the hash of its value.
-    id: u64,
+    pub(super) id: u64,
     value: Option<u64>,
     /// The versions that the changes have overwritten.
     replaced: CausalContext,
@@ -48,10 +48,6 @@ pub(super) struct Latest {
 impl Latest {
     pub(super) fn has_value_of(&self, change: &StoredChange) -> bool {
         self.value == change.value.as_deref().map(xxh3_64)
-    }
-
-    pub(super) fn has_value(&self) -> bool {
-        self.value.is_some()
     }
 
     pub(super) fn replaces(&self, change: &StoredChange) -> bool {
@@ -120,6 +116,16 @@ impl Delivered {
             if self.latest(key).is_some_and(|latest| latest.id == id) {
                 self.latest.remove(&key);
             }
+        }
+    }
+
+    /// Adds the result of a read. An absent strong key has no clock that its next version must exceed.
+    pub(super) fn add_read(&mut self, key: u64, state: &StoredChange) {
+        if state.ballot != 0 && state.value.is_none() {
+            let (clock, is_certain) = self.latest(key).map_or((0, false), |it| (it.clock, it.is_certain));
+            self.add(key, &StoredChange { clock, ..state.clone() }, is_certain);
+        } else {
+            self.add(key, state, true);
         }
     }
 

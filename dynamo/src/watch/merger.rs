@@ -132,7 +132,7 @@ pub struct Probe {
     turn: u64,
 }
 
-/// What a [`Probe`] has read. A settling one needs no values.
+/// What a [`Probe`] has read.
 #[derive(Clone, Debug, Default)]
 pub struct ProbeResult {
     pub siblings: Vec<Sibling>,
@@ -357,12 +357,14 @@ impl Merger {
                 let latest = self.delivered.latest(xxh3_64(&StoreKey::of(&change.bucket, &change.key).0));
                 change.lineage.is_some() && latest.is_some_and(|it| it.dot.is_none() && !it.replaces(&change))
             };
-            let is_known = is_decided && !is_conflict && !is_overwritten && !is_corrected();
+            let place = (change.clock, change.id);
+            // Further holders can spare a change its verification, and let a resumed watch find it in any log.
+            let is_held = self.held.contains_key(&place);
+            let is_known = is_decided && !is_conflict && !is_overwritten && !is_held && !is_corrected();
             // Nodes before release 0.2.0 ignore the segment.
             if is_known || !self.segment.contains_key(&change.bucket, &change.key) {
                 continue;
             }
-            let place = (change.clock, change.id);
             let holder = Holder { node, ballot: change.ballot, position: change.position };
             cursor.open.insert(change.position, place);
             // An owner that got the write only after it had expired has logged a delete.

@@ -374,7 +374,7 @@ impl Watching {
 async fn read(bucket: Bucket, probe: Probe) -> Probed {
     let get = |consistency: Consistency| {
         let address = Address::new(probe.bucket.clone(), probe.key.clone());
-        let operation = Operation { address, consistency, action: Action::Get { without_values: probe.is_settling } };
+        let operation = Operation { address, consistency, action: Action::Get { without_values: false } };
         bucket.batch(iter::once(Ok(operation)), Lookup::from_reply)
     };
     let quorum = Consistency { level: Some(Level::Quorum), ..Consistency::default() };

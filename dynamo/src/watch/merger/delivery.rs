@@ -1,8 +1,9 @@
 //! Orders the changes of each key, and makes sure that the last one is what a read returns.
 //!
-//! A change that overwrites the one before it needs nothing more. After any other, the key is *verified*: it is read,
-//! and its newest value, or a delete, is delivered unless that came last anyway. Until then one of its changes stays
-//! held, so that no token passes it.
+//! A change that overwrites the one before it needs nothing more, nor does a vote that every later round must adopt. After
+//! any other, the key is *verified*: it is read, and its newest value, or a delete, is delivered unless that came last
+//! anyway. The read begins after the change was received, and the logs are read again after it. Until then one of the
+//! key's changes stays held, so that no token passes it.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -75,33 +76,27 @@ impl Merger {
             self.forget_probes(&[*place], newest_vote);
             let held = &self.held[place];
             let verdict = if held.is_decided { Verdict::Drop } else { self.verdict(held, &places[at + 1..]) };
-            if !matches!(verdict, Verdict::Deliver { .. } | Verdict::Absent | Verdict::Drop) {
+            if !matches!(verdict, Verdict::Deliver { .. } | Verdict::Drop) {
                 self.forget_probes(&places[at..], newest_vote);
                 return self.wait(verdict, &places[at..]);
             }
-            let own = held.verify_after.or(self.is_irregular(held).then_some(held.received));
+            let own = held.verify_after.or(self.is_irregular(held, verdict).then_some(held.received));
             // A busy key is verified once, after its last change.
             let verify_after = own.max(unverified.take().and_then(|earlier| self.release(&earlier)?.verify_after));
-            let Some(held) = self.held.get_mut(place) else { return };
-            held.is_decided = true;
-            held.verify_after = verify_after.filter(|_| !held.is_vote() && !bug::is_on(Bug::WatchSkipsVerification));
+            let held = &self.held[place];
             if let Verdict::Deliver { is_certain } = verdict {
                 self.delivered.add(held.key(), &held.change, is_certain);
                 ready.push(held.change.clone());
-                if held.verify_after.is_none() {
+                newest_vote = newest_vote.max(if held.is_vote() { held.received } else { 0 });
+            }
+            let is_final = self.is_final_vote(held);
+            if is_final || verify_after.is_none() || bug::is_on(Bug::WatchSkipsVerification) {
+                if is_final || verdict != Verdict::Drop {
                     self.delivered.add_recent(held.change.id);
                 }
-            } else if verdict == Verdict::Absent {
-                let delete = StoredChange { value: None, expires: 0, ..held.change.clone() };
-                self.delivered.add(held.key(), &delete, false);
-                ready.push(delete);
-            }
-            if held.is_vote() && matches!(verdict, Verdict::Deliver { .. }) {
-                newest_vote = newest_vote.max(held.received);
-            }
-            match held.verify_after {
-                Some(_) => unverified = Some(*place),
-                None => drop(self.release(place)),
+                self.release(place);
+            } else if let Some(held) = self.held.get_mut(place) {
+                (held.is_decided, held.verify_after, unverified) = (true, verify_after, Some(*place));
             }
         }
         ready.extend(unverified.and_then(|place| self.verify(place)));
@@ -120,7 +115,7 @@ impl Merger {
 
     fn wait(&mut self, verdict: Verdict, places: &[Place]) {
         match verdict {
-            Verdict::Deliver { .. } | Verdict::Absent | Verdict::Drop | Verdict::Wait => {}
+            Verdict::Deliver { .. } | Verdict::Drop | Verdict::Wait => {}
             Verdict::AwaitWrites => self.quiet_wanted = self.quiet_wanted.max(self.held[&places[0]].received),
             Verdict::Probe => self.start_probe(places),
             Verdict::Stuck => {
@@ -131,7 +126,11 @@ impl Merger {
     }
 
     /// Whether a change may not be the successor of the one that was delivered last.
-    fn is_irregular(&self, held: &Held) -> bool {
+    fn is_irregular(&self, held: &Held, verdict: Verdict) -> bool {
+        if held.is_vote() {
+            // A dropped vote may have been completed by repair, which logs no votes, or delivered before a resume.
+            return verdict != Verdict::Drop || matches!(held.probe, ProbeState::Done { .. });
+        }
         let change = &held.change;
         match (self.delivered.latest(held.key()), &change.lineage) {
             (Some(latest), Some(_)) => !latest.is_replaced_by(change),
@@ -148,6 +147,9 @@ impl Merger {
             held.probe = ProbeState::Idle { not_before_ms: 0 };
         }
         let held = &self.held[&place];
+        if self.awaits_votes(held) {
+            return None;
+        }
         let found = match if self.is_quiet(held) { self.probe_result(held) } else { Err(Verdict::AwaitWrites) } {
             Ok(found) => found.clone(),
             Err(verdict) => {
@@ -182,7 +184,7 @@ impl Merger {
         if is_stale || latest.is_some_and(|latest| latest.has_value_of(&state)) {
             return None;
         }
-        self.delivered.add(key, &state, true);
+        self.delivered.add_read(key, &state);
         Some(state)
     }
 }

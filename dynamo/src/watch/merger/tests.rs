@@ -15,7 +15,10 @@ use crate::{
     bug::{Bug, assert_noticed},
     hlc,
     ident::NodeId,
-    layout::{Layout, Member, MemberState, NodeIndex},
+    layout::{
+        Layout, Member, MemberState, NodeIndex,
+        spans::{Span, Spans},
+    },
     operation::Sibling,
     version::{Actor, Dot},
 };
@@ -281,6 +284,7 @@ fn an_older_version_never_follows_one_that_may_have_taken_effect() {
     world.nodes[2].is_cut = true;
     world.log(&[0], &version(2, 7));
     world.wait(SETTLE_AFTER_MS);
+    world.log(&[0], &version(3, 8));
     world.answer(&[3]);
     world.nodes[2].is_cut = false;
     world.log(&[1, 2], &version(1, 6));
@@ -302,6 +306,39 @@ fn a_minority_vote_that_may_have_removed_a_value_is_shown_as_a_delete() {
         world.wait(SETTLE_AFTER_MS);
         world.answer(&[]);
         assert_eq!(world.shown, [1, 0]);
+    }
+}
+
+#[test]
+fn a_failed_delete_from_a_fast_clock_does_not_make_the_next_version_late() {
+    let mut world = World::new(3);
+    world.log(&[0], &StoredChange { value: None, ..version(9, 6) });
+    world.wait(SETTLE_AFTER_MS);
+    world.answer(&[]);
+    world.log(&[1, 2], &version(2, 7));
+    world.poll();
+    assert_eq!(world.shown, [0, 2]);
+}
+
+#[test]
+fn a_vote_on_a_moving_partition_is_verified_unless_most_new_owners_have_it() {
+    for resumes in [false, true] {
+        let mut world = World::new(4);
+        world.change_layout(1, |layout| layout.spans = Spans::uniform(Span { since: layout.epoch, oldest: 1 }));
+        world.log(&[0, 3], &version(1, 5));
+        world.poll();
+        world.log(&[1], &version(1, 5));
+        world.poll();
+        assert!(world.merger.is_idle());
+        world.log(&[0, 3], &version(2, 6));
+        world.poll();
+        if resumes {
+            world.crash(3);
+            world.resume();
+        }
+        world.wait(SETTLE_AFTER_MS);
+        world.answer(&[1]);
+        assert_eq!(world.shown, [1, 2, 1]);
     }
 }
 

@@ -30,8 +30,6 @@ pub(super) enum Verdict {
         /// Whether the change is known to have taken effect.
         is_certain: bool,
     },
-    /// It may have removed its key's value, which is gone either way. A delete is delivered in its place.
-    Absent,
     /// It was delivered before, or no majority has acknowledged it.
     Drop,
     Wait,
@@ -106,30 +104,43 @@ impl Merger {
         if let Some(chosen) = later.clone().find(|other| other.change.clock > clock && voters.have_majority(other)) {
             return if self.is_confirmed(chosen) { by_count } else { Verdict::Wait };
         }
-        let is_old = clock <= self.delivered.horizon();
-        if !is_old && !self.has_waited(held, SETTLE_AFTER_MS) {
+        if self.awaits_votes(held) {
             return Verdict::Wait;
         }
-        if !is_old && bug::is_on(Bug::VoteVoidByTimeout) {
+        if clock > self.delivered.horizon() && bug::is_on(Bug::VoteVoidByTimeout) {
             return by_count;
         }
         match self.probe_result(held).map(newest_clock) {
             Err(verdict) => verdict,
             Ok(Some(current)) if clock == current => DELIVER,
-            Ok(Some(current)) if clock < current => {
-                // The current version may have been delivered before the watch was resumed, and would not follow again.
-                let is_last =
-                    is_old && self.delivered.latest(held.key()).is_none() && later.all(|it| it.change.clock < current);
-                if is_last && by_count != Verdict::Drop { Verdict::Incomplete } else { by_count }
-            }
-            Ok(None) if later.any(is_removal) => by_count,
-            // Repair can complete a proposal, and its copies are not logged as votes.
-            Ok(None) if is_removal(held) => {
-                let may_show_value = self.delivered.latest(held.key()).is_none_or(|latest| latest.has_value());
-                if by_count == Verdict::Drop && is_in_order && may_show_value { Verdict::Absent } else { by_count }
-            }
+            Ok(Some(current)) if clock < current => by_count,
+            Ok(None) if is_removal(held) || later.any(is_removal) => by_count,
             Ok(_) => Verdict::Drop,
         }
+    }
+
+    /// Whether it is too early to settle a proposal.
+    pub(super) fn awaits_votes(&self, held: &Held) -> bool {
+        held.is_vote() && held.change.clock > self.delivered.horizon() && !self.has_waited(held, SETTLE_AFTER_MS)
+    }
+
+    /// Whether a vote was delivered last, and only a vote that is yet to be decided can replace it.
+    pub(super) fn is_final_vote(&self, held: &Held) -> bool {
+        let is_adopted = || self.is_on_majority(held) && !self.delivered.may_be_outdated(held.change.clock);
+        held.is_vote()
+            && self
+                .delivered
+                .latest(held.key())
+                .is_some_and(|it| it.id == held.change.id && (it.is_certain || is_adopted()))
+    }
+
+    /// Whether a majority of the present owners has logged a change, so that every later quorum includes one of them.
+    fn is_on_majority(&self, held: &Held) -> bool {
+        let owners = self.owners(self.layout.partition(&held.store_key.id()));
+        held.holders.iter().any(|first| {
+            let holds = |owner: &&u64| held.holders.iter().any(|it| it.node == **owner && it.ballot == first.ballot);
+            owners.iter().filter(holds).count() > owners.len() / 2
+        })
     }
 
     /// A write to an ordinary bucket has taken effect. The question is whether it would take its key back in time.
@@ -190,9 +201,7 @@ impl Merger {
     /// Whether a read that begins now can miss a change only because its key was reaped.
     pub(super) fn is_removal_on_majority(&self, held: &Held) -> bool {
         let partition = self.layout.partition(&held.store_key.id());
-        let owners = self.owners(partition);
-        let holders = owners.iter().filter(|owner| held.holders.iter().any(|holder| holder.node == **owner));
-        is_removal(held) && holders.count() > owners.len() / 2 && self.voters(partition).are_owners
+        is_removal(held) && self.is_on_majority(held) && self.voters(partition).are_owners
     }
 
     /// What a probe found, once the logs were read after it; until then, what to do.
