@@ -37,6 +37,8 @@ pub(super) struct Observed {
     mirror: BTreeMap<KeyNumber, StoredChange>,
     /// What the last probe of each key has found.
     pub(super) probed: BTreeMap<StoreKey, CausalContext>,
+    /// The same when each key's last event was delivered.
+    sources: BTreeMap<KeyNumber, CausalContext>,
     /// Since the watch was last resumed: the highest clock of each key, and what its changes have overwritten.
     latest: BTreeMap<KeyNumber, (u64, CausalContext)>,
     /// Since then, by node: the changes that were read.
@@ -88,6 +90,7 @@ impl World {
         *highest = change.clock.max(*highest);
         change.lineage.iter().for_each(|lineage| replaced.join(&lineage.replaced));
         observed.delivered.insert((store_key, change.clock));
+        observed.sources.insert(key, observed.probed.get(&store_key).cloned().unwrap_or_default());
         observed.mirror.insert(key, change.clone());
     }
 
@@ -206,13 +209,17 @@ impl World {
         let has_expired =
             last.expires > 0 && (stored.versions.is_empty() || stored.versions.iter().any(|it| it.is_stripped()));
         let is_known = |dot| stored.context.covers(dot) || self.reaped(key).covers(dot);
-        let mut probed = observed.probed.get(&store_key).into_iter().flat_map(CausalContext::iter);
+        let mut probed = observed.sources[&key].iter();
         let is_lost = match &last.lineage {
             Some(lineage) => !is_known(lineage.dot),
             None => last.ballot == 0 && probed.any(|(actor, seq)| !is_known(Dot { actor, seq })),
         };
+        // A token has no keys, so a resumed watch can verify only those that it finds in a log again.
+        let is_forgotten = !observed.latest.contains_key(&key)
+            && observed.read.values().flatten().all(|change| change.id != last.id)
+            && (!observed.losses.is_empty() || self.newest().epoch > observed.first_epoch);
         has_expired
-            || Exemption::WatchUnchosenVersion.excuses(last.ballot != 0 && !is_acknowledged(last.clock))
+            || Exemption::WatchUnchosenVersion.excuses(last.ballot != 0 && !is_acknowledged(last.clock) && is_forgotten)
             || Exemption::WatchMinorityWrite.excuses(is_lost || stored.versions.iter().any(|it| is_unseen(it.clock)))
             || self.has_lost_data()
     }
