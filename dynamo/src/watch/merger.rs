@@ -244,6 +244,10 @@ impl Merger {
         } else {
             self.delivered = Delivered::resume(token.horizon, token.recent);
             (self.stable_epoch, self.majority) = (token.stable_epoch, token.majority as usize);
+            if token.majority == 0 {
+                (self.majority, self.unseen) =
+                    (UNSEEN_MAJORITY, Some((token.stable_epoch.saturating_add(1), self.turn)));
+            }
         }
         (self.epoch, self.reported_epoch) = (token.epoch, token.epoch);
         self.newcomers.extend(&token.newcomers);
@@ -614,7 +618,7 @@ impl Merger {
             gaps: self.gaps.iter().copied().collect(),
             epoch: self.epoch,
             stable_epoch: self.stable_epoch,
-            majority: if self.unseen.is_some() { 1 } else { self.majority as u64 },
+            majority: if self.unseen.is_some() && self.majority > 1 { 0 } else { self.majority as u64 },
             segment: self.segment,
             newcomers: self.newcomers.iter().copied().filter(|_| is_moving).collect(),
             ..self.delivered.token()

@@ -17,7 +17,8 @@ pub struct Token {
     pub epoch: u64,
     /// Undelivered writes were acknowledged by the owners as of this epoch or a later one.
     pub stable_epoch: u64,
-    /// The smallest majority that may have acknowledged an undelivered write.
+    /// The smallest majority that may have acknowledged an undelivered write; 0 until the nodes have reported whether
+    /// the layouts that the watch skipped had several replicas.
     pub majority: u64,
     /// No delivered change has a higher clock.
     pub horizon: u64,

@@ -496,6 +496,8 @@ fn an_unseen_layout_may_have_had_a_smaller_majority() {
         world.nodes.iter_mut().for_each(|node| node.replicated_since = 3);
         world.nodes[2].replicated_since = replicated_since;
         world.resume();
+        // This token is taken before any node has answered.
+        world.resume();
         world.poll();
         assert_eq!(world.merger.is_incomplete(), is_incomplete);
     }

@@ -195,7 +195,7 @@ impl World {
                 layout.spans.of(*partition).since > token.stable_epoch
                     || layout.owners(*partition).filter_map(|it| layout.member(it)).any(|it| it.id.0 as u64 == *node)
             };
-            down.iter().copied().filter(may_own).count() >= token.majority as usize
+            down.iter().copied().filter(may_own).count() >= token.majority.max(1) as usize
         };
         token.segment.partitions(layout.partition_bits).filter(is_blocked).collect()
     }
