@@ -181,7 +181,9 @@ impl Merger {
             lineage: None,
             ..held.change
         };
-        if is_stale || latest.is_some_and(|latest| latest.has_value_of(&state)) {
+        // A failed change of a strong key's TTL has the same value.
+        let is_same_version = |clock| state.ballot == 0 || state.value.is_none() || clock == state.clock;
+        if is_stale || latest.is_some_and(|it| it.has_value_of(&state) && is_same_version(it.last_clock)) {
             return None;
         }
         self.delivered.add_read(key, &state);

@@ -322,7 +322,7 @@ fn a_failed_delete_from_a_fast_clock_does_not_make_the_next_version_late() {
 
 #[test]
 fn a_vote_on_a_moving_partition_is_verified_unless_most_new_owners_have_it() {
-    for resumes in [false, true] {
+    for (resumes, value) in [(false, 2), (true, 2), (false, 1)] {
         let mut world = World::new(4);
         world.change_layout(1, |layout| layout.spans = Spans::uniform(Span { since: layout.epoch, oldest: 1 }));
         world.log(&[0, 3], &version(1, 5));
@@ -330,7 +330,7 @@ fn a_vote_on_a_moving_partition_is_verified_unless_most_new_owners_have_it() {
         world.log(&[1], &version(1, 5));
         world.poll();
         assert!(world.merger.is_idle());
-        world.log(&[0, 3], &version(2, 6));
+        world.log(&[0, 3], &StoredChange { value: version(value, 6).value, ..version(2, 6) });
         world.poll();
         if resumes {
             world.crash(3);
@@ -338,7 +338,7 @@ fn a_vote_on_a_moving_partition_is_verified_unless_most_new_owners_have_it() {
         }
         world.wait(SETTLE_AFTER_MS);
         world.answer(&[1]);
-        assert_eq!(world.shown, [1, 2, 1]);
+        assert_eq!(world.shown, [1, value, 1]);
     }
 }
 
