@@ -4,6 +4,7 @@ The faults last for QUORATE_SOAK_SECONDS, and until each kind has occurred. Ever
 a network namespace of their own, so this needs root.
 """
 
+import json
 import os
 import random
 import re
@@ -11,7 +12,7 @@ import shutil
 import signal
 import subprocess
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -50,6 +51,9 @@ FAULTS = ("skew", "kill", "freeze", "cut off node", "cut off node with clients",
 EXPECTED = ("timeout", "quorum_timeout", "unavailable", "connection", "connection_lost", "overloaded")
 # From the second to the last quarter of a run, a resource may grow by this factor, plus an allocation step.
 GROWTH_MAX, STEPS = 1.15, {"memory": 4 << 20, "descriptors": 8, "disk": 2 << 20}
+# These are only printed, to explain any growth.
+GAUGES = ("store_records", "store_used_bytes", "feed_log_bytes", "hint_bytes", "cache_bytes", "ranking_bytes")
+GAUGES += ("region_queue_bytes", "reap_audit_age_seconds")
 
 
 class SecureRegion(Region):
@@ -120,6 +124,7 @@ def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_rest
                 load(history, regions, KINDS, query="timeout=4s", token=token) as applications,
                 repeating([mirror.catch_up for mirror in mirrors], 2),
                 repeating([lambda: sample(samples, regions, applications)], 5),
+                repeating([lambda each=each: sample_gauges(samples, each) for each in regions], 5),
             ):
                 deadline = time.monotonic() + SECONDS
                 while time.monotonic() < deadline:
@@ -170,6 +175,9 @@ def inject(fault, region):
     # The last node is never restarted, which would hide its leaks.
     node = random.choice(region.nodes[:-1] if fault in ("skew", "kill", "replace") else region.nodes)
     seconds = random.choice([1, 3, 8, 30 if IS_FULL else 12])
+    if fault == "replace":
+        # Two replaced nodes may have the only copies of a write, so they block reaping until an operator steps in.
+        wait_for(lambda: time.sleep(1) or leaving(region), lambda names: not names)
     print(f"{time.strftime('%X')} ({time.monotonic():.1f}): {fault}, {node.name}, {seconds} s", flush=True)
     assert node.is_running(), node.log()
     if fault == "skew":
@@ -193,6 +201,10 @@ def inject(fault, region):
     time.sleep(random.uniform(1, 12))
 
 
+def leaving(region):
+    return [node["name"] for node in json.loads(region.run("ring show --output json"))["nodes"] if node["leaving"]]
+
+
 def is_expected(call):
     """Besides, a holder can fail to release its lock, and tombstones can fill a cache while a node is away."""
     code = call.error.partition(":")[0]
@@ -201,14 +213,17 @@ def is_expected(call):
 
 @contextmanager
 def backing_up(region, location):
-    command = [binary(), "backup", "create", location, "--every", "1m" if IS_FULL else "10s"]
+    command = [binary(), "backup", "create", location]
+    # `--every` extends the change log's retention to six hours, so the log would grow throughout a full run.
+    command = ["sh", "-c", 'while :; do "$@"; sleep 60; done', "sh", *command] if IS_FULL else [*command, "--every=10s"]
     with region.network(), (region.cluster.folder / "backup.log").open("w") as log:
-        process = subprocess.Popen(command, env=region.environment(), stdout=log, stderr=log)
+        process = subprocess.Popen(command, env=region.environment(), stdout=log, stderr=log, start_new_session=True)
     try:
         yield
         assert process.poll() is None, "the backups have stopped"
     finally:
-        process.kill()
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
         process.wait()
 
 
@@ -246,15 +261,32 @@ def sample(samples, regions, applications):
         samples[each.name, "descriptors"].append(len(list((process / "fd").iterdir())))
     for node in survivors:
         with suppress(FileNotFoundError):
-            samples[node.name, "disk"].append(sum(file.stat().st_blocks * 512 for file in node.data.rglob("*")))
+            folders = Counter()
+            for file in node.data.rglob("*"):
+                folders[file.parent.relative_to(node.data)] += file.stat().st_blocks * 512
+            samples[node.name, "disk"].append(folders.total())
+            for folder, size in folders.items():
+                samples[node.name, f"disk in {folder}/"].append(size)
+
+
+def sample_gauges(samples, region):
+    node = region.nodes[-1]
+    # A freeze can outlast the connection.
+    with suppress(OSError):
+        metrics = node.fetch("/metrics", region.credentials["token"])
+        for name in GAUGES:
+            values = re.findall(rf"^quorate_{name}(?:\{{.*\}})? (\S+)", metrics, re.MULTILINE)
+            samples[node.name, name].append(sum(map(float, values)))
 
 
 def growing(samples):
     """Prints the median of each resource in each quarter of the run. Returns those that do not level off."""
     found = []
-    for (name, resource), values in samples.items():
+    for (name, resource), values in sorted(samples.items()):
+        if resource not in STEPS and len(values) < 4:
+            continue
         quarters = [round(median(values[len(values) * at // 4 : len(values) * (at + 1) // 4])) for at in range(4)]
         print(f"{resource} of {name}: {quarters}")
-        if quarters[3] > GROWTH_MAX * quarters[1] + STEPS[resource]:
+        if resource in STEPS and quarters[3] > GROWTH_MAX * quarters[1] + STEPS[resource]:
             found.append((name, resource, quarters))
     return found
