@@ -25,7 +25,8 @@ pub struct MergeReport {
     pub arrived: Vec<Dot>,
     /// The incoming versions that the replica does not hold afterwards.
     pub overwritten: Vec<Dot>,
-    /// Whether the merge found concurrent writes, took the key back to a lower clock, or only removed siblings.
+    /// Whether the merge found concurrent writes, took the key back to a lower clock, or only removed versions, even
+    /// ones that the replica never held.
     pub is_conflict: bool,
     /// Whether the replica holds several versions afterwards. A late copy of one of them does not show the others.
     pub has_siblings: bool,
@@ -64,10 +65,12 @@ impl<R: Rows> Work<'_, R> {
         let (clock, held) = (newest(&object), object.versions.len());
         let has_news = incoming.versions.iter().any(|version| !object.context.covers(version.dot));
         let arrived = missing_from(&object, &incoming).filter(|_| is_import || incoming.versions.len() > 1).collect();
+        let extends_context = !object.context.includes(&incoming.context);
         object.merge(&incoming);
         let overwritten: Vec<Dot> = missing_from(&object, &incoming).collect();
         let is_replaced = overwritten.is_empty() && object.versions.len() == incoming.versions.len();
-        let is_conflict = newest(&object) < clock || if has_news { !is_replaced } else { object.versions.len() < held };
+        let has_removed = extends_context && incoming.register.is_none() || object.versions.len() < held;
+        let is_conflict = newest(&object) < clock || if has_news { !is_replaced } else { has_removed };
         self.replica.report =
             MergeReport { arrived, overwritten, is_conflict, has_siblings: object.versions.len() > 1 };
         object.forget(self.replica.limits.memory);

@@ -42,7 +42,7 @@ pub(super) struct Latest {
     pub(super) id: u64,
     value: Option<u64>,
     /// The versions that the changes have overwritten.
-    replaced: CausalContext,
+    pub(super) replaced: CausalContext,
 }
 
 impl Latest {

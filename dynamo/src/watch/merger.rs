@@ -356,15 +356,17 @@ impl Merger {
             let is_decided = self.delivered.contains(change.id);
             let (is_conflict, is_overwritten) =
                 change.lineage.as_ref().map_or((false, false), |it| (it.is_conflict, it.is_overwritten));
+            let latest = (is_decided && change.lineage.is_some())
+                .then(|| self.delivered.latest(xxh3_64(&StoreKey::of(&change.bucket, &change.key).0)))
+                .flatten();
             // A read that has corrected the key may have missed this write.
-            let is_corrected = || {
-                let latest = self.delivered.latest(xxh3_64(&StoreKey::of(&change.bucket, &change.key).0));
-                change.lineage.is_some() && latest.is_some_and(|it| it.dot.is_none() && !it.replaces(&change))
-            };
+            let is_corrected = latest.is_some_and(|it| it.dot.is_none() && !it.replaces(&change));
+            // It has outlived a concurrent write that was delivered after it.
+            let is_conflict = is_conflict || latest.is_some_and(|it| it.is_replaced_by(&change));
             let place = (change.clock, change.id);
             // Further holders can spare a change its verification, and let a resumed watch find it in any log.
             let is_held = self.held.contains_key(&place);
-            let is_known = is_decided && !is_conflict && !is_overwritten && !is_held && !is_corrected();
+            let is_known = is_decided && !is_conflict && !is_overwritten && !is_held && !is_corrected;
             // Nodes before release 0.2.0 ignore the segment.
             if is_known || !self.segment.contains_key(&change.bucket, &change.key) {
                 continue;

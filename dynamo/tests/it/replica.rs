@@ -41,19 +41,25 @@ fn stamped(address: &Address, clock: u64) -> Bytes {
 
 #[test]
 fn an_import_that_only_removes_a_sibling_is_logged_for_watches() {
-    let (key, mut node) = key_and_node();
-    node.mint(put(&key, "twin"));
-    node.mint(put_beside(&key, "kept"));
-    let mut object = node.object(&key);
-    object.versions.remove(0);
-    let record = record::encode(&key, &object).into();
-    let import = WriteOperation::Import { view: view(&key), store_key: key.store_key, record };
-    let (mut transaction, mut batch, mut logged) = (node.disk.begin(), node.replica.begin(), Vec::new());
-    let Ok(_) = batch.apply(&mut transaction, import.clone());
-    let Ok(staged) = batch.stage(&mut transaction);
-    let (outcome, report) = staged.committed_with_reports().remove(0);
-    dynamo::watch::log::LoggedWrite::of_record(&import, &outcome, &report, &mut logged);
-    assert!(logged[0].change().unwrap().lineage.unwrap().is_conflict);
+    for is_held in [true, false] {
+        let (key, mut node) = key_and_node();
+        node.mint(put(&key, "twin"));
+        node.mint(put_beside(&key, "kept"));
+        let mut object = node.object(&key);
+        if is_held {
+            object.versions.remove(0);
+        } else {
+            object.context.add(Dot { actor: Actor(3), seq: 1 });
+        }
+        let record = record::encode(&key, &object).into();
+        let import = WriteOperation::Import { view: view(&key), store_key: key.store_key, record };
+        let (mut transaction, mut batch, mut logged) = (node.disk.begin(), node.replica.begin(), Vec::new());
+        let Ok(_) = batch.apply(&mut transaction, import.clone());
+        let Ok(staged) = batch.stage(&mut transaction);
+        let (outcome, report) = staged.committed_with_reports().remove(0);
+        dynamo::watch::log::LoggedWrite::of_record(&import, &outcome, &report, &mut logged);
+        assert!(logged[0].change().unwrap().lineage.unwrap().is_conflict);
+    }
 }
 
 fn under(view: View, operation: WriteOperation) -> WriteOperation {

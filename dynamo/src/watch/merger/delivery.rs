@@ -158,9 +158,9 @@ impl Merger {
             }
         };
         // A quorum can miss a write at `one`. Its owners report any conflict when they get it.
-        let last = self.delivered.latest(held.key()).and_then(|it| Some((it.dot?, it.last_clock)));
+        let last = self.delivered.latest(held.key()).filter(|_| !held.is_reread);
         let missed =
-            last.filter(|(dot, clock)| !held.is_reread && self.has_missed(&found, *dot, *clock)).map(|it| it.0);
+            last.and_then(|it| it.dot.filter(|dot| self.has_missed(&found, *dot, it.last_clock, &it.replaced)));
         let is_stale = missed.is_some();
         let is_own = is_stale && missed == held.change.lineage.as_ref().map(|lineage| lineage.dot);
         if is_own && !found.siblings.is_empty() && self.is_removal_on_majority(held) {

@@ -150,6 +150,10 @@ impl World {
 
     /// Answers the one probe with the versions that are live. It has seen the versions up to 9.
     fn answer(&mut self, live: &[u64]) {
+        self.answer_having_seen(9, live);
+    }
+
+    fn answer_having_seen(&mut self, last: u64, live: &[u64]) {
         let probes = self.merger.take_probes();
         assert_eq!(probes.len(), 1);
         let sibling = |id: &u64| Sibling {
@@ -159,7 +163,8 @@ impl World {
             hash: 0,
             expires: 0,
         };
-        let found = ProbeResult { siblings: live.iter().map(sibling).collect(), context: (1..=9).map(dot).collect() };
+        let found =
+            ProbeResult { siblings: live.iter().map(sibling).collect(), context: (1..=last).map(dot).collect() };
         self.merger.probed(&probes[0], Some(found));
         self.poll();
     }
@@ -266,6 +271,18 @@ fn a_minority_vote_ends_with_a_later_version_or_a_settling_read() {
     world.answer(&[2]);
     assert_eq!(world.shown, [2]);
     assert!(world.merger.is_idle());
+}
+
+#[test]
+fn a_failed_rival_with_the_same_clock_is_not_shown() {
+    for (value, expires) in [(version(2, 6).value, 0), (None, 0), (version(1, 5).value, clock(9))] {
+        let mut world = World::new(3);
+        world.log(&[0, 1], &version(1, 5));
+        world.log(&[2], &StoredChange { clock: clock(1), value, expires, ..version(2, 6) });
+        world.wait(SETTLE_AFTER_MS);
+        world.answer(&[1]);
+        assert!(world.shown == [1] && world.merger.is_idle());
+    }
 }
 
 #[test]

@@ -6,7 +6,7 @@ use alloc::{collections::BTreeSet, vec::Vec};
 use super::{Contact, Held, Merger, Place, ProbeResult, ProbeState};
 use crate::{
     bug::{self, Bug},
-    version::Dot,
+    version::{CausalContext, Dot},
 };
 
 /// How long a change waits for writes in flight, which may have lower clocks. Nearly all writes take less.
@@ -110,9 +110,15 @@ impl Merger {
         if clock > self.delivered.horizon() && bug::is_on(Bug::VoteVoidByTimeout) {
             return by_count;
         }
-        match self.probe_result(held).map(newest_clock) {
+        // Rival proposals that follow one version can have the same clock.
+        let is_read = |found: &ProbeResult| {
+            let change = &held.change;
+            found.siblings.iter().any(|it| Some(&it.value) == change.value.as_ref() && it.expires == change.expires)
+        };
+        let found = self.probe_result(held);
+        match found.map(newest_clock) {
             Err(verdict) => verdict,
-            Ok(Some(current)) if clock == current => DELIVER,
+            Ok(Some(current)) if clock == current && found.is_ok_and(is_read) => DELIVER,
             Ok(Some(current)) if clock < current => by_count,
             Ok(None) if is_removal(held) || later.any(is_removal) => by_count,
             Ok(_) => Verdict::Drop,
@@ -173,7 +179,8 @@ impl Merger {
         let is_live = found.siblings.iter().any(|sibling| sibling.clock == clock);
         // A read does not show a concurrent delete, the loser in an `lww` bucket, or a write that its quorum has missed.
         let is_concurrent = held.change.lineage.as_ref().is_some_and(|lineage| {
-            !lineage.is_overwritten && (lineage.is_conflict || self.has_missed(found, lineage.dot, clock))
+            !lineage.is_overwritten
+                && (lineage.is_conflict || self.has_missed(found, lineage.dot, clock, &lineage.replaced))
         });
         if !is_replaced && (is_live || is_concurrent) || (latest.is_none() && leads_to_current()) {
             DELIVER
@@ -190,12 +197,14 @@ impl Merger {
     }
 
     /// Whether a probe's quorum has missed a write. An old one that it does not know was probably deleted and reaped,
-    /// unless the key still has an older value, and an earlier dot of the same actor.
-    pub(super) fn has_missed(&self, found: &ProbeResult, dot: Dot, clock: u64) -> bool {
+    /// unless the key still has an older value, and an earlier dot of the same actor, or the quorum knows only
+    /// versions that were `replaced`.
+    pub(super) fn has_missed(&self, found: &ProbeResult, dot: Dot, clock: u64, replaced: &CausalContext) -> bool {
+        let is_behind = || !found.context.is_empty() && replaced.includes(&found.context);
         let is_unreaped = || {
             found.context.covers(Dot { seq: 1, ..dot }) && found.siblings.iter().any(|sibling| sibling.clock < clock)
         };
-        !found.context.covers(dot) && (clock > self.delivered.horizon() || is_unreaped())
+        !found.context.covers(dot) && (clock > self.delivered.horizon() || is_unreaped() || is_behind())
     }
 
     /// Whether a read that begins now can miss a change only because its key was reaped.

@@ -196,3 +196,25 @@ fn a_fast_clock_at_the_start_does_not_let_a_read_undo_a_write_that_it_missed() {
     world.answer(&[1]);
     assert_eq!(world.shown, [1, 10]);
 }
+
+#[test]
+fn a_read_that_knows_only_replaced_versions_has_missed_a_write_from_a_slow_clock() {
+    let mut world = after(&[delete(9, &[])]);
+    world.resume();
+    world.log(&[2], &StoredChange { clock: clock(1), ..put(10, &[1, 2, 3, 4, 5, 6, 7, 8, 9]) });
+    world.poll();
+    world.answer(&[]);
+    assert_eq!(world.shown, [0, 10]);
+}
+
+#[test]
+fn a_value_comes_last_again_when_its_copy_has_replaced_a_write_that_a_read_missed() {
+    let mut world = after(&[put(2, &[])]);
+    world.log(&[2], &StoredChange { clock: clock(1), ..put(10, &[]) });
+    world.poll();
+    world.answer(&[2]);
+    world.log(&[0], &put(2, &[10]));
+    world.poll();
+    world.answer_having_seen(10, &[2]);
+    assert_eq!(world.shown, [2, 10, 2]);
+}
