@@ -12,7 +12,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use control::regions::{Call, Codec, Host, LocalState, Membership, RegionId, Replicator, Response, Sender, Target};
+use control::regions::{
+    Call, Codec, Host, LocalState, Membership, Origin, RegionId, Replicator, Response, Sender, Target,
+};
 use dynamo::{
     coordinator::RequestId,
     departures::Departures,
@@ -38,7 +40,7 @@ use crate::{
         queue::Connection,
         ring::{identity, number},
         serving::Asker,
-        store::Origin,
+        store,
     },
 };
 
@@ -123,7 +125,7 @@ impl SimHost {
 
     fn submit(&self, operation: WriteOperation) -> Promise<ReplicaReply> {
         let reply = Promise::new();
-        self.world().submit(self.place.node, Origin::Task(reply.clone()), operation);
+        self.world().submit(self.place.node, store::Origin::Task(reply.clone()), operation);
         reply
     }
 
@@ -164,7 +166,12 @@ impl Host for SimHost {
                 *self.gateways.borrow_mut().entry(region.id).or_insert_with(|| self.globe.any_member(ring_of(region)))
             }
         };
-        self.globe.call(self.place, callee, call, timeout_ms).await.inspect_err(|_| self.change_gateway(call.to))
+        // As in the server, the connection's role decides, even if a region's endpoint leads to the caller's own ring.
+        let origin = if matches!(to, Target::Node(_)) { Origin::OwnRing } else { Origin::OtherRing };
+        self.globe
+            .call(self.place, callee, origin, call, timeout_ms)
+            .await
+            .inspect_err(|_| self.change_gateway(call.to))
     }
 
     fn change_gateway(&self, region: RegionId) {

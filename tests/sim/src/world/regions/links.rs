@@ -80,6 +80,7 @@ impl Globe {
         self: &Rc<Self>,
         from: Place,
         to: Place,
+        origin: Origin,
         call: &Call,
         timeout_ms: u64,
     ) -> Result<Response, Failure> {
@@ -101,7 +102,7 @@ impl Globe {
             if globe.travel(from, to).await && globe.replicator(to).is_some_and(|it| Rc::ptr_eq(&it, &callee)) {
                 let starved_ms =
                     if is_import(&call) { globe.hold_ms(Fault::SlowGateway, (from, to), &caller) } else { 0 };
-                let response = globe.serve(from, to, call, starved_ms).await;
+                let response = globe.serve(from, to, origin, call, starved_ms).await;
                 if globe.travel(to, from).await {
                     return caller.set(response.map(|response| globe.transmit(response)));
                 }
@@ -116,8 +117,7 @@ impl Globe {
     }
 
     /// With `starved_ms`, the callee's task gets no CPU for so long after it has begun.
-    fn serve(&self, from: Place, to: Place, call: Call, starved_ms: u64) -> Promise<Option<Response>> {
-        let origin = if from.ring == to.ring { Origin::OwnRing } else { Origin::OtherRing };
+    fn serve(&self, from: Place, to: Place, origin: Origin, call: Call, starved_ms: u64) -> Promise<Option<Response>> {
         self.log(|| format!("{to} serves {from} with list {:x}: {}", call.version, outline(&call.request)));
         self.run_on(to, async move |replicator| {
             let newer = replicator.host().membership().filter(|known| known.list.version > call.version);
