@@ -132,6 +132,11 @@ impl RegionOracle {
         self.list().and_then(|list| list.region(list.primary)).map_or(0, ring_of)
     }
 
+    /// The primary of each list so far.
+    pub fn primaries(&self) -> Vec<usize> {
+        self.lists.values().filter_map(|list| list.region(list.primary)).map(ring_of).collect()
+    }
+
     pub fn term(&self) -> u64 {
         self.list().map_or(0, |list| list.term)
     }

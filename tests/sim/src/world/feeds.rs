@@ -44,6 +44,8 @@ pub(super) struct Feeds {
     /// When a node last logged a change.
     logged_us: u64,
     pub(super) has_lost_region: bool,
+    /// The latest time that any clock has shown in a region that is or was the primary.
+    pub(super) primary_fastest_ms: u64,
 }
 
 #[derive(Debug)]
@@ -106,6 +108,7 @@ impl Feeds {
             ending_us: None,
             logged_us: 0,
             has_lost_region: false,
+            primary_fastest_ms: 0,
         }
     }
 }

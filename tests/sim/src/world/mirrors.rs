@@ -44,7 +44,9 @@ impl World {
         is_excused: impl FnOnce(&Self, &Object) -> bool,
     ) {
         let object = self.owners_left(key).first().and_then(|owner| self.object_at(*owner, key)).unwrap_or_default();
-        let reached = EARLY..=hlc::clock_of(self.watches.fastest_ms + 1_000);
+        // The primary region serves the reads of strong keys, by its own clocks.
+        let primary_ms = if self.rule_of(key) == ConflictRule::Strong { self.feeds.primary_fastest_ms } else { 0 };
+        let reached = EARLY..=hlc::clock_of(self.watches.fastest_ms.max(primary_ms) + 1_000);
         let expiries = object.versions.iter().map(|version| version.expires).filter(|clock| reached.contains(clock));
         let is_equal = expiries.chain([EARLY]).any(|now| shows(&object.siblings(self.rule_of(key), now)));
         if !is_equal && !is_excused(self, &object) {

@@ -1,6 +1,6 @@
 //! The checks that look at the state of the rings: after passes, at each new list, and once the faults have ended.
 
-use std::{collections::BTreeSet, rc::Rc};
+use std::{cell::RefMut, collections::BTreeSet, rc::Rc};
 
 use bytes::Bytes;
 use control::regions::{Host, RegionList};
@@ -18,6 +18,7 @@ use crate::{
     oracle::{KeyNumber, numbers::Intent, regions::ring_of},
     plan::KeyKind,
     world::{
+        World,
         autopilot::liveness::{PROPOSAL_TIMEOUT_MS, RESUME_MS},
         reaping,
     },
@@ -114,7 +115,7 @@ impl Globe {
         let listed = self.oracle().listed();
         for ring in listed {
             self.await_level(ring).await;
-            self.ring(ring).judge_watches();
+            self.with_primary_clock(ring).judge_watches();
             self.collect_violation(ring);
         }
         if self.plan.reaps() {
@@ -126,11 +127,20 @@ impl Globe {
         let listed = self.oracle().listed();
         for ring in listed {
             self.await_level(ring).await;
-            while !self.ring(ring).judge_feeds() {
+            while !self.with_primary_clock(ring).judge_feeds() {
                 self.sleep(200).await;
             }
             self.collect_violation(ring);
         }
+    }
+
+    /// A ring that knows how far the clocks of the primaries have run.
+    fn with_primary_clock(&self, ring: usize) -> RefMut<'_, World> {
+        let primaries = self.oracle().primaries();
+        let fastest_ms = primaries.into_iter().map(|primary| self.ring(primary).watches.fastest_ms).max();
+        let mut world = self.ring(ring);
+        world.feeds.primary_fastest_ms = fastest_ms.unwrap_or(0);
+        world
     }
 
     async fn finish_autopilots(&self) {
