@@ -4,7 +4,6 @@ The faults last for QUORATE_SOAK_SECONDS, and until each kind has occurred. Ever
 a network namespace of their own, so this needs root.
 """
 
-import json
 import os
 import random
 import re
@@ -177,7 +176,9 @@ def inject(fault, region):
     seconds = random.choice([1, 3, 8, 30 if IS_FULL else 12])
     if fault == "replace":
         # Two replaced nodes may have the only copies of a write, so they block reaping until an operator steps in.
-        wait_for(lambda: time.sleep(1) or leaving(region), lambda names: not names)
+        # A completed audit shows that the previous one has been locked out.
+        audits = region.metric("reap_audits_total")
+        wait_for(lambda: time.sleep(1) or region.metric("reap_audits_total") > audits)
     print(f"{time.strftime('%X')} ({time.monotonic():.1f}): {fault}, {node.name}, {seconds} s", flush=True)
     assert node.is_running(), node.log()
     if fault == "skew":
@@ -199,10 +200,6 @@ def inject(fault, region):
         region.sites.heal()
     node.wait()
     time.sleep(random.uniform(1, 12))
-
-
-def leaving(region):
-    return [node["name"] for node in json.loads(region.run("ring show --output json"))["nodes"] if node["leaving"]]
 
 
 def is_expected(call):
