@@ -148,6 +148,11 @@ impl World {
         if self.watches.watchers.iter().any(|watcher| !watcher.merger.token().gaps.is_empty()) {
             let later_us = self.now_us + LAST_STEPS * STEP_US + GAP_REPORTED_US;
             (1..=LAST_STEPS).for_each(|step| self.step_watchers_at(later_us + step * STEP_US, false));
+            // A watch that has just reported its gap starts again.
+            if self.watches.watchers.iter().any(|watcher| !watcher.has_begun) {
+                let later_us = later_us + LAST_STEPS * STEP_US;
+                (1..=LAST_STEPS).for_each(|step| self.step_watchers_at(later_us + step * STEP_US, false));
+            }
         }
         for watcher in mem::take(&mut self.watches.watchers) {
             let Watcher { name, merger, observed, segment, .. } = &watcher;
