@@ -298,6 +298,10 @@ fn reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<Warning> {
         );
     }
     let advice = match node.reaping.progress().policy.and_then(|policy| policy.lock_out_after_ms) {
+        Some(_) if status.waiting_for.iter().filter(|name| !name.starts_with("region ")).count() > 1 => {
+            "It is not locked out automatically while another node is absent. Once all active nodes are up, lock it out"
+                .to_owned()
+        }
         Some(ms) => format!("It will be locked out after {} without a response. Lock it out now", duration(ms)),
         None => "Lock it out".to_owned(),
     };
