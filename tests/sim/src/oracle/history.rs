@@ -279,12 +279,20 @@ impl History {
     }
 
     fn excuse_loss(&self, lost: &Write, survivors: &[&Write]) -> Option<Exemption> {
+        // Neither a repeat under the same id nor a released client's retry names its earlier attempts.
+        let looks_new = |write: &Write| write.is_repeated || write.is_released && !self.remembers(write);
+        // Such a second version is dropped as a duplicate if the first one was overwritten before it.
+        let has_replaced_first =
+            |by: &Write| by.op_id != lost.op_id && by.began_us <= lost.last_minted_us && self.may_replace(by, lost);
+        if looks_new(lost) && lost.mints > 1 && !survivors.is_empty() && self.writes.iter().any(has_replaced_first) {
+            return lost.lacks_fence();
+        }
         // Replacing one version of a write drops its twins, which may have replaced newer values than it has.
         let mut reach_us = survivors.iter().map(|write| self.reach_us(write)).max()?;
         let mut suspects = survivors.to_vec();
         for twin in self.writes.iter().filter(|write| write.mints > 1 && !std::ptr::eq(*write, lost)) {
-            // A repeat under the same id names no earlier attempt, so a write that it has replaced can drop it too.
-            if twin.began_us <= reach_us || twin.is_repeated {
+            // A write that it has replaced can drop it too.
+            if twin.began_us <= reach_us || looks_new(twin) {
                 reach_us = reach_us.max(self.reach_us(twin));
                 suspects.push(twin);
             }
