@@ -115,7 +115,7 @@ impl Globe {
         let listed = self.oracle().listed();
         for ring in listed {
             self.await_level(ring).await;
-            self.with_primary_clock(ring).judge_watches();
+            self.ring(ring).judge_watches();
             self.collect_violation(ring);
         }
         if self.plan.reaps() {
