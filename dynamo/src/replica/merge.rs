@@ -69,7 +69,8 @@ impl<R: Rows> Work<'_, R> {
         object.merge(&incoming);
         let overwritten: Vec<Dot> = missing_from(&object, &incoming).collect();
         let is_replaced = overwritten.is_empty() && object.versions.len() == incoming.versions.len();
-        let has_removed = extends_context && incoming.register.is_none() || object.versions.len() < held;
+        let has_removed =
+            extends_context && overwritten.is_empty() && incoming.register.is_none() || object.versions.len() < held;
         let is_conflict = newest(&object) < clock || if has_news { !is_replaced } else { has_removed };
         self.replica.report =
             MergeReport { arrived, overwritten, is_conflict, has_siblings: object.versions.len() > 1 };

@@ -41,7 +41,7 @@ fn stamped(address: &Address, clock: u64) -> Bytes {
 
 #[test]
 fn an_import_that_only_removes_a_sibling_is_logged_for_watches() {
-    for is_held in [true, false] {
+    for (is_held, is_overwritten) in [(true, false), (false, false), (false, true)] {
         let (key, mut node) = key_and_node();
         node.mint(put(&key, "twin"));
         node.mint(put_beside(&key, "kept"));
@@ -51,6 +51,9 @@ fn an_import_that_only_removes_a_sibling_is_logged_for_watches() {
         } else {
             object.context.add(Dot { actor: Actor(3), seq: 1 });
         }
+        if is_overwritten {
+            node.mint(put(&key, "later"));
+        }
         let record = record::encode(&key, &object).into();
         let import = WriteOperation::Import { view: view(&key), store_key: key.store_key, record };
         let (mut transaction, mut batch, mut logged) = (node.disk.begin(), node.replica.begin(), Vec::new());
@@ -58,7 +61,8 @@ fn an_import_that_only_removes_a_sibling_is_logged_for_watches() {
         let Ok(staged) = batch.stage(&mut transaction);
         let (outcome, report) = staged.committed_with_reports().remove(0);
         dynamo::watch::log::LoggedWrite::of_record(&import, &outcome, &report, &mut logged);
-        assert!(logged[0].change().unwrap().lineage.unwrap().is_conflict);
+        let is_conflict = logged.first().map(|write| write.change().unwrap().lineage.unwrap().is_conflict);
+        assert_eq!(is_conflict, (!is_overwritten).then_some(true));
     }
 }
 
