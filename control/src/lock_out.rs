@@ -17,7 +17,7 @@ use dynamo::{
     layout::{Layout, Member, MemberState, NodeIndex},
     operation::{ErrorCode, Failure},
     quorum::majority,
-    reap::{Audit, Policy, participants},
+    reap::{Audit, Policy, participants, refusal},
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
     round::RoundAnswer,
     settings::Settings,
@@ -158,17 +158,28 @@ fn lacks_settings(node: &impl ClusterState) -> bool {
         && node.state().settings.get().under("").next().is_none()
 }
 
-/// The answer to a handoff of a key that this node is locked out of, which is not sent. The ring has given up that
-/// record, so it counts as delivered. Its refusals would hold up the other records, and the node's departure, forever.
+/// The answer to a handoff that this node must not send.
 pub fn skip_handoff(node: &impl ClusterState, request: &ReplicaRequest) -> Option<RoundAnswer> {
-    let is_given_up = matches!(request.action, ReplicaAction::Merge { .. }) && {
-        let (me, departures) = (node.id(), node.state().departures.get());
-        // Nothing waits for a rejected node, so it keeps its data.
-        departures.of(me) == Some(Departure::Replaced)
-            && departures.locks_out_key(me, &request.store_key)
-            && node.layout().members.iter().any(|it| it.id == me && it.state == MemberState::Leaving)
-    };
-    is_given_up.then_some(RoundAnswer::Peer(ReplicaReply::Stored))
+    if !matches!(request.action, ReplicaAction::Merge { .. } | ReplicaAction::Hint { .. }) {
+        return None;
+    }
+    let me = node.id();
+    let state = node.layout().members.iter().find(|member| member.id == me).map(|member| member.state);
+    match state {
+        Some(MemberState::Active) => None,
+        // The ring has given up the keys that this node is locked out of, so they count as delivered. Their refusals would
+        // hold up the other records, and the departure, forever. Nothing waits for a rejected node, so it keeps its data.
+        Some(MemberState::Leaving) => {
+            let departures = node.state().departures.get();
+            let is_given_up =
+                departures.of(me) == Some(Departure::Replaced) && departures.locks_out_key(me, &request.store_key);
+            is_given_up.then_some(RoundAnswer::Peer(ReplicaReply::Stored))
+        }
+        // A peer with an older layout that does not list this node would take it for a new one, and store its old records.
+        Some(MemberState::Lost | MemberState::Gone) | None => {
+            (!bug::is_on(Bug::RemovedNodeHeard)).then(|| RoundAnswer::Peer(ReplicaReply::Failed(refusal())))
+        }
+    }
 }
 
 /// Refreshes the departures whenever [`admits`] needs that, forever.

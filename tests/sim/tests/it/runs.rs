@@ -508,6 +508,11 @@ fn a_watch_ends_on_neither_a_late_vote_in_a_secondary_nor_a_read_that_missed_a_s
 }
 
 #[test]
+fn a_removed_node_hands_nothing_to_a_peer_whose_layout_is_behind() {
+    sound(Options { is_ring: true, has_autopilot: true, ..options() }.plan(23_041_315));
+}
+
+#[test]
 fn a_watch_delivers_an_imported_sibling_that_an_owner_got_from_a_rebuild() {
     sound(Options { has_regions: true, ..options() }.plan(20_001_085));
 }
