@@ -144,15 +144,18 @@ impl World {
             return;
         }
         self.watches.is_ending = true;
-        (1..=LAST_STEPS).for_each(|step| self.step_watchers_at(self.now_us + step * STEP_US, false));
+        let step_from = |world: &mut Self, from_us: u64| {
+            (1..=LAST_STEPS).for_each(|step| world.step_watchers_at(from_us + step * STEP_US, false));
+            from_us + LAST_STEPS * STEP_US
+        };
+        let mut at_us = self.now_us;
+        at_us = step_from(self, at_us);
         if self.watches.watchers.iter().any(|watcher| !watcher.merger.token().gaps.is_empty()) {
-            let later_us = self.now_us + LAST_STEPS * STEP_US + GAP_REPORTED_US;
-            (1..=LAST_STEPS).for_each(|step| self.step_watchers_at(later_us + step * STEP_US, false));
-            // A watch that has just reported its gap starts again.
-            if self.watches.watchers.iter().any(|watcher| !watcher.has_begun) {
-                let later_us = later_us + LAST_STEPS * STEP_US;
-                (1..=LAST_STEPS).for_each(|step| self.step_watchers_at(later_us + step * STEP_US, false));
-            }
+            at_us = step_from(self, at_us + GAP_REPORTED_US);
+        }
+        // A watch that has just reported its gap starts again.
+        if self.watches.watchers.iter().any(|watcher| !watcher.has_begun) {
+            step_from(self, at_us);
         }
         for watcher in mem::take(&mut self.watches.watchers) {
             let Watcher { name, merger, observed, segment, .. } = &watcher;
