@@ -90,15 +90,15 @@ impl<H: Host> Replicator<H> {
         ids: &[NodeId],
         next: RegionList,
     ) -> Result<(), Failure> {
-        let ((acceptors, need), version) = (self.acceptors(ids), next.version);
+        let (quorums, version) = (self.quorums(ids), next.version);
         let (mut round, mut maybe_applied) = (0, false);
         for attempt in 1..=ROUNDS_MAX {
             round += 1;
             let ballot = (round, self.host.random());
-            if let Some(accepted) = self.collect((&acceptors, need), (version, ballot, None), &mut round).await {
+            if let Some(accepted) = self.collect(&quorums, (version, ballot, None), &mut round).await {
                 let list = accepted.into_iter().max_by_key(|it| it.0).map_or_else(|| next.clone(), |it| it.1);
                 maybe_applied |= list == next;
-                if self.collect((&acceptors, need), (version, ballot, Some(&list)), &mut round).await.is_some() {
+                if self.collect(&quorums, (version, ballot, Some(&list)), &mut round).await.is_some() {
                     self.announce(Membership { me, list }).map_err(Failure::after_another)?;
                 }
             }
@@ -112,37 +112,41 @@ impl<H: Host> Replicator<H> {
         Err(Failure { maybe_applied, ..unavailable(message) })
     }
 
-    /// The acceptors that are still members, and how many must agree. If none is left, the ring's own take their place.
-    fn acceptors(&self, ids: &[NodeId]) -> (Vec<NodeIndex>, usize) {
+    /// The listed acceptors that are still members and the ring's own, each with how many must agree. The ring's own
+    /// decide alone once no listed one is left, so they must also take part before that.
+    fn quorums(&self, ids: &[NodeId]) -> Vec<(Vec<NodeIndex>, usize)> {
         let ring = self.host.ring();
         let layout = ring.newest();
         let is_present = |node: &NodeIndex| {
             layout.member(*node).is_some_and(|it| matches!(it.state, MemberState::Active | MemberState::Leaving))
         };
         let present: Vec<NodeIndex> = ids.iter().filter_map(|id| layout.index_of(*id)).filter(is_present).collect();
-        match present.len() {
-            0 => (layout.electors.clone(), majority(layout.electors.len(), 0)),
-            count => (present, majority(count, ids.len() - count)),
-        }
+        let need = majority(present.len(), ids.len() - present.len());
+        let mut quorums = vec![(present, need), (layout.electors.clone(), majority(layout.electors.len(), 0))];
+        quorums.dedup();
+        quorums
     }
 
-    /// Runs one phase, and raises `round` to the highest that it sees. Returns what a majority has accepted, if one agrees.
+    /// Runs one phase, and raises `round` to the highest that it sees. Returns what the quorums have accepted, if all agree.
     async fn collect(
         self: &Rc<Self>,
-        (acceptors, mut need): (&[NodeIndex], usize),
+        quorums: &[(Vec<NodeIndex>, usize)],
         (version, ballot, value): (u64, Ballot, Option<&RegionList>),
         round: &mut u64,
     ) -> Option<Vec<(Ballot, RegionList)>> {
         let ask = |node: &NodeIndex| self.ask_node(*node, Request::Vote { version, ballot, value: value.cloned() });
-        let (mut calls, mut values) = (Pending::new(acceptors.iter().map(ask)), Vec::new());
-        while need > 0 {
-            if let Ok(Reply::Voted { promised, accepted }) = calls.next().await? {
-                *round = promised.0.max(*round);
-                if promised != ballot {
-                    return None;
+        let mut values = Vec::new();
+        for (acceptors, need) in quorums {
+            let (mut calls, mut need) = (Pending::new(acceptors.iter().map(ask)), *need);
+            while need > 0 {
+                if let Ok(Reply::Voted { promised, accepted }) = calls.next().await? {
+                    *round = promised.0.max(*round);
+                    if promised != ballot {
+                        return None;
+                    }
+                    need -= 1;
+                    values.extend(accepted);
                 }
-                need -= 1;
-                values.extend(accepted);
             }
         }
         Some(values)

@@ -523,3 +523,8 @@ fn a_watch_ends_on_neither_a_reaped_delete_nor_the_votes_of_a_former_owner() {
         sound(Options { has_regions: true, ..options() }.plan(seed));
     }
 }
+
+#[test]
+fn a_leaving_acceptor_does_not_decide_a_list_of_regions_alone() {
+    sound(Options { has_regions: true, ..options() }.plan(24_000_126));
+}
