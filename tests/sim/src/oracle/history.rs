@@ -282,8 +282,9 @@ impl History {
         // Neither a repeat under the same id nor a released client's retry names its earlier attempts.
         let looks_new = |write: &Write| write.is_repeated || write.is_released && !self.remembers(write);
         // Such a second version is dropped as a duplicate if the first one was overwritten before it.
-        let has_replaced_first =
-            |by: &Write| by.op_id != lost.op_id && by.began_us <= lost.last_minted_us && self.may_replace(by, lost);
+        let has_replaced_first = |by: &Write| {
+            by.mints > 0 && by.op_id != lost.op_id && by.began_us <= lost.last_minted_us && self.may_replace(by, lost)
+        };
         if looks_new(lost) && lost.mints > 1 && !survivors.is_empty() && self.writes.iter().any(has_replaced_first) {
             return lost.lacks_fence();
         }
