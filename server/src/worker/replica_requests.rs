@@ -87,6 +87,10 @@ impl ReplicaRequests {
     ) {
         let (merges, ring) = (&driver.replica_requests, Arc::clone(&driver.ring_snapshot().ring));
         let needs_layout = |operation: &ReplicaRequest| {
+            // Only the newer layout tells a new node from a removed one, whose records could undo a delete.
+            if sender.index.is_none() && matches!(operation.action, ReplicaAction::Merge { .. }) {
+                return true;
+            }
             // Even an owner's hint waits, because this node may be a custodian only in the newer layout.
             let caller = sender.index.filter(|_| !matches!(operation.action, ReplicaAction::Hint { .. }));
             merges.node.membership.custody().needs_layout(ring.newest(), caller, sender.epoch, &operation.store_key)
