@@ -7,6 +7,7 @@
 //! [`scope`] which nodes the watch of a segment reads.
 
 mod delivery;
+mod probes;
 mod scope;
 mod verdict;
 
@@ -20,6 +21,7 @@ use core::mem;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
+pub use self::probes::{Probe, ProbeResult};
 use super::{
     Page, StoredChange, Token,
     cursor::{Contact, Cursor, JOINED, Place, UNREAD},
@@ -31,9 +33,7 @@ use crate::{
     hlc,
     ident::{NodeId, StoreKey},
     layout::{Layout, Member, MemberState},
-    operation::Sibling,
     segment::Segment,
-    version::CausalContext,
 };
 
 /// Bytes that are held back at most before nodes that are ahead of the others are no longer read.
@@ -119,24 +119,6 @@ pub struct Request {
     /// 0 to begin at the end of the log. A node with another log begins at its start.
     pub log: u64,
     pub after: u64,
-}
-
-/// A read of a key at `quorum`, which the watch needs to decide on changes of that key.
-#[derive(Debug)]
-pub struct Probe {
-    pub bucket: Bytes,
-    pub key: Bytes,
-    /// Whether it has to be a settling read: one that runs a round, after which no earlier proposal can be chosen.
-    pub is_settling: bool,
-    places: Vec<Place>,
-    turn: u64,
-}
-
-/// What a [`Probe`] has read.
-#[derive(Clone, Debug, Default)]
-pub struct ProbeResult {
-    pub siblings: Vec<Sibling>,
-    pub context: CausalContext,
 }
 
 /// A change that is held back.
@@ -564,48 +546,6 @@ impl Merger {
             }
         }
         Some(held)
-    }
-
-    /// Asks for a probe for the first of these changes of a key, and for the others that it can serve.
-    fn start_probe(&mut self, places: &[Place]) {
-        if self.probes_in_flight == PROBES_MAX {
-            return;
-        }
-        let first = &self.held[&places[0]];
-        let (bucket, key, is_settling) = (first.change.bucket.clone(), first.change.key.clone(), first.is_vote());
-        let is_served = |held: &Held| {
-            matches!(held.probe, ProbeState::Idle { .. })
-                && held.is_vote() == is_settling
-                && (is_settling || self.is_quiet(held))
-        };
-        let places: Vec<Place> = places.iter().copied().filter(|place| is_served(&self.held[place])).collect();
-        self.turn += 1;
-        for place in &places {
-            self.held.entry(*place).and_modify(|held| held.probe = ProbeState::InFlight { began: self.turn });
-        }
-        self.probes_in_flight += 1;
-        self.probes.push(Probe { bucket, key, is_settling, places, turn: self.turn });
-    }
-
-    /// The reads that the driver has to start. Each must be answered with [`Self::probed`].
-    pub fn take_probes(&mut self) -> Vec<Probe> {
-        mem::take(&mut self.probes)
-    }
-
-    /// Takes in what a probe found, or `None` if it failed.
-    pub fn probed(&mut self, probe: &Probe, found: Option<ProbeResult>) {
-        self.probes_in_flight -= 1;
-        let state = match found {
-            Some(found) => ProbeState::Done { began: probe.turn, turn: self.read_again(), found },
-            None => ProbeState::Idle { not_before_ms: self.time_ms + PROBE_RETRY_MS },
-        };
-        for place in &probe.places {
-            if let Some(held) = self.held.get_mut(place)
-                && matches!(held.probe, ProbeState::InFlight { began } if began == probe.turn)
-            {
-                held.probe = state.clone();
-            }
-        }
     }
 
     /// Where another watch can continue after everything that was delivered.

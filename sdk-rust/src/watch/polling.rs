@@ -383,10 +383,14 @@ async fn read(bucket: Bucket, probe: Probe) -> Probed {
     if probe.is_settling && matches!(result, Some(Err(Error::InvalidRequest(_)))) {
         result = get(quorum).await.pop();
     }
-    let found = result.and_then(Result::ok).map(|found| ProbeResult {
+    let convert = |found: Lookup| ProbeResult {
         siblings: found.siblings().to_vec(),
         context: token::covered(found.context().as_bytes()).unwrap_or_default(),
-    });
+    };
+    let mut found = result.and_then(Result::ok).map(convert);
+    if let Some(owners) = found.as_ref().and_then(|found| probe.owners_to_reread(found)) {
+        found = get(Consistency { r: owners.into(), ..quorum }).await.pop().and_then(Result::ok).map(convert).or(found);
+    }
     (probe, found)
 }
 

@@ -411,18 +411,26 @@ impl World {
         let mut owners = self.oracle.active_owners(key);
         owners.retain(|owner| !self.nodes[*owner].is_out && !self.oracle.is_force_removed(*owner));
         let fewer = &owners - &BTreeSet::from([self.watches.random.index(self.plan.nodes)]);
-        if !probe.is_settling && self.oracle.is_joint_majority(key, &fewer) {
-            owners = fewer;
+        if probe.is_settling || !self.oracle.is_joint_majority(key, &fewer) {
+            return self.read_owners(probe, key, &owners);
         }
+        let found = self.read_owners(probe, key, &fewer)?;
+        // While a partition moves, the count applies to each set of owners.
+        let replicas = self.newest().owners(0).count();
+        let needs_all = probe.owners_to_reread(&found).is_some_and(|count| usize::from(count) >= replicas);
+        needs_all.then(|| self.read_owners(probe, key, &owners)).flatten().or(Some(found))
+    }
+
+    fn read_owners(&self, probe: &Probe, key: KeyNumber, owners: &BTreeSet<usize>) -> Option<ProbeResult> {
         let (mut merged, mut ballots) = (Object::new(), BTreeSet::new());
-        for owner in &owners {
+        for owner in owners {
             let object = self.object_at(*owner, key)?;
             let is_accepted = object.register.as_ref().is_some_and(|register| register.is_accepted);
             ballots.insert(is_accepted.then(|| object.ballot()));
             merged.merge(&object);
         }
         let is_settled = ballots.len() == 1 && !ballots.contains(&None) || self.watches.is_ending;
-        let succeeds = self.oracle.is_joint_majority(key, &owners) && (is_settled || !probe.is_settling);
+        let succeeds = self.oracle.is_joint_majority(key, owners) && (is_settled || !probe.is_settling);
         succeeds.then(|| ProbeResult { siblings: merged.siblings(self.rule_of(key), EARLY), context: merged.context })
     }
 }

@@ -1,6 +1,6 @@
 //! Changes whose clocks do not give their order. The last event of a key must still be what a read returns.
 
-use super::{Bug, Merger, Page, StoredChange, World, assert_noticed, clock, dot, id, version};
+use super::{Bug, Merger, Page, ProbeResult, StoredChange, World, assert_noticed, clock, dot, id, version};
 use crate::watch::Lineage;
 
 fn put(id: u64, replaced: &[u64]) -> StoredChange {
@@ -217,4 +217,16 @@ fn a_value_comes_last_again_when_its_copy_has_replaced_a_write_that_a_read_misse
     world.poll();
     world.answer_having_seen(10, &[2]);
     assert_eq!(world.shown, [2, 10, 2]);
+}
+
+#[test]
+fn a_quorum_that_lacks_a_logged_write_is_not_trusted_while_more_owners_respond() {
+    for (is_cut, seen, owners) in [(false, 2, Some(3)), (false, 1, None), (true, 2, None)] {
+        let mut world = after(&[put(2, &[])]);
+        world.nodes[0].is_cut = is_cut;
+        world.log(&[2], &put(1, &[]));
+        world.wait(super::UNSEEN_WAIT_MS);
+        let found = ProbeResult { context: (seen..=2).map(dot).collect(), ..ProbeResult::default() };
+        assert_eq!(world.merger.take_probes()[0].owners_to_reread(&found), owners);
+    }
 }

@@ -1,0 +1,91 @@
+//! The reads with which a watch settles what the logs leave open.
+
+use alloc::vec::Vec;
+use core::mem;
+
+use bytes::Bytes;
+
+use super::{Contact, Held, Merger, PROBE_RETRY_MS, PROBES_MAX, Place, ProbeState};
+use crate::{
+    operation::Sibling,
+    version::{CausalContext, Dot},
+};
+
+/// A read of a key at `quorum`, which the watch needs to decide on changes of that key.
+#[derive(Debug)]
+pub struct Probe {
+    pub bucket: Bytes,
+    pub key: Bytes,
+    /// Whether it has to be a settling read: one that runs a round, after which no earlier proposal can be chosen.
+    pub is_settling: bool,
+    places: Vec<Place>,
+    turn: u64,
+    /// The writes that it has to decide on, and the one that was delivered last.
+    known: Vec<Dot>,
+    /// How many owners respond, if they are more than a quorum.
+    live_owners: Option<u8>,
+}
+
+/// What a [`Probe`] has read.
+#[derive(Clone, Debug, Default)]
+pub struct ProbeResult {
+    pub siblings: Vec<Sibling>,
+    pub context: CausalContext,
+}
+
+impl Probe {
+    /// How many owners to read again, if the quorum lacks a write that the watch knows. That write is either on a
+    /// minority or reaped, and only the other owners can tell. If that read fails, the quorum's result stands.
+    pub fn owners_to_reread(&self, found: &ProbeResult) -> Option<u8> {
+        self.live_owners.filter(|_| self.known.iter().any(|dot| !found.context.covers(*dot)))
+    }
+}
+
+impl Merger {
+    /// Asks for a probe for the first of these changes of a key, and for the others that it can serve.
+    pub(super) fn start_probe(&mut self, places: &[Place]) {
+        if self.probes_in_flight == PROBES_MAX {
+            return;
+        }
+        let first = &self.held[&places[0]];
+        let (bucket, key, is_settling) = (first.change.bucket.clone(), first.change.key.clone(), first.is_vote());
+        let is_served = |held: &Held| {
+            matches!(held.probe, ProbeState::Idle { .. })
+                && held.is_vote() == is_settling
+                && (is_settling || self.is_quiet(held))
+        };
+        let places: Vec<Place> = places.iter().copied().filter(|place| is_served(&self.held[place])).collect();
+        let dots = places.iter().filter_map(|place| Some(self.held[place].change.lineage.as_ref()?.dot));
+        let known = dots.chain(self.delivered.latest(first.key()).and_then(|latest| latest.dot)).collect();
+        let owners = self.owners(self.layout.partition(&first.store_key.id()));
+        let live = owners.iter().filter(|owner| self.cursors[*owner].contact == Contact::Live).count();
+        let live_owners = (!is_settling && live > super::majority(&self.layout)).then_some(live as u8);
+        self.turn += 1;
+        for place in &places {
+            self.held.entry(*place).and_modify(|held| held.probe = ProbeState::InFlight { began: self.turn });
+        }
+        self.probes_in_flight += 1;
+        self.probes.push(Probe { bucket, key, is_settling, places, turn: self.turn, known, live_owners });
+    }
+
+    /// The reads that the driver has to start. Each must be answered with [`Self::probed`].
+    pub fn take_probes(&mut self) -> Vec<Probe> {
+        mem::take(&mut self.probes)
+    }
+
+    /// Takes in what a probe found, or `None` if it failed.
+    pub fn probed(&mut self, probe: &Probe, found: Option<ProbeResult>) {
+        self.probes_in_flight -= 1;
+        let state = match found {
+            Some(found) => ProbeState::Done { began: probe.turn, turn: self.read_again(), found },
+            None => ProbeState::Idle { not_before_ms: self.time_ms + PROBE_RETRY_MS },
+        };
+        for place in &probe.places {
+            if let Some(held) = self.held.get_mut(place)
+                && matches!(held.probe, ProbeState::InFlight { began } if began == probe.turn)
+            {
+                held.probe = state.clone();
+            }
+        }
+    }
+}
