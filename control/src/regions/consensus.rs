@@ -1,23 +1,31 @@
 //! Decides each version of the list by single-decree Paxos among the acceptors that the previous version names. They are
 //! nodes of the primary region, so a change needs no majority of the regions.
+//!
+//! A ring change can replace all of them during a proposal. They therefore also store the accepted list in the settings,
+//! which the ring hands over to its next acceptors, and refuse the ballots of a sealed epoch. Promises need no handover,
+//! because the ballots of a later epoch are higher.
 
 use std::rc::Rc;
 
 use dynamo::{
     ident::NodeId,
-    layout::{MemberState, NodeIndex},
+    layout::{Layout, MemberState, NodeIndex},
     operation::{ErrorCode, Failure},
     quorum::majority,
+    settings::Settings,
 };
 
 use super::{
     Codec, Host, Membership, RegionId, RegionList, Replicator, Reply, Request, codec::structure, message::Ballot,
-    tasks::Pending, unavailable,
+    sealed_epoch, tasks::Pending, unavailable,
 };
 
 /// From its highest bits, a version has the number of takeovers, 8 bits for the region that decided the last one, and 32
 /// for the lists since.
 pub(super) const TAKEOVER_SHIFT: u32 = 40;
+
+/// A round has its proposer's epoch above this many bits. Releases before 0.3.0 start at 0 there.
+const EPOCH_SHIFT: u32 = 32;
 
 const ROUNDS_MAX: u64 = 5;
 
@@ -35,21 +43,44 @@ struct Vote {
 structure!(Vote { version, promised, accepted });
 
 impl<H: Host> Replicator<H> {
-    pub(super) fn vote(&self, version: u64, ballot: Ballot, value: Option<RegionList>) -> Result<Reply, Failure> {
+    pub(super) async fn vote(&self, version: u64, ballot: Ballot, value: Option<RegionList>) -> Result<Reply, Failure> {
         let decided = self.decided_version();
         // A primary is replaced only once.
         let is_second_takeover = version as u32 == 0 && version >> TAKEOVER_SHIFT == decided >> TAKEOVER_SHIFT;
-        if version <= decided || is_second_takeover {
+        let inherited = self.inherited_vote(version);
+        // A vote on a later version shows that this one is decided.
+        if version <= decided || is_second_takeover || inherited.as_ref().is_some_and(|it| it.1.version > version) {
             return Err(conflict());
         }
+        self.check_unsealed(ballot)?;
         let mut votes = self.open_votes()?;
         let mut vote = votes.extract_if(.., |vote| vote.version == version).next().unwrap_or_default();
         if ballot >= vote.promised {
             vote = Vote { version, promised: ballot, accepted: value.map(|list| (ballot, list)).or(vote.accepted) };
         }
-        let reply = Reply::Voted { promised: vote.promised, accepted: vote.accepted.clone() };
+        let (promised, own) = (vote.promised, vote.accepted.clone());
         votes.push(vote);
-        self.host.save_votes(&votes.encode()).map(|()| reply)
+        self.host.save_votes(&votes.encode())?;
+        if let Some(accepted) = own.as_ref().filter(|it| it.0 == ballot && self.has_generations()) {
+            let mut settings = Settings::default();
+            // Within a version, the highest bytes win, and they begin with the ballot.
+            settings.set_versioned(&vote_setting(version), accepted.encode(), version);
+            self.host.merge_settings(settings).await?;
+            // A handover that has overtaken the write lacks the vote.
+            self.check_unsealed(ballot)?;
+        }
+        Ok(Reply::Voted { promised, accepted: own.into_iter().chain(inherited).max_by_key(|it| it.0) })
+    }
+
+    fn check_unsealed(&self, (round, _): Ballot) -> Result<(), Failure> {
+        let is_sealed = (1..=sealed_epoch(&self.host.settings())).contains(&(round >> EPOCH_SHIFT));
+        if is_sealed { Err(unavailable("the acceptors are changing")) } else { Ok(()) }
+    }
+
+    /// The latest vote of any acceptor in the settings, if it is on this version or a later one.
+    fn inherited_vote(&self, version: u64) -> Option<(Ballot, RegionList)> {
+        let stored = self.host.settings().get(&vote_setting(version))?.to_vec();
+        <(Ballot, RegionList)>::decode(&stored.into()).filter(|(_, list)| list.version >= version)
     }
 
     /// This acceptor's votes on versions that are not decided.
@@ -61,10 +92,11 @@ impl<H: Host> Replicator<H> {
         Ok(votes)
     }
 
-    /// Settles a proposal that this acceptor has accepted, so that a failed command can't take effect days later.
+    /// Settles a proposal that an acceptor has accepted, so that a failed command can't take effect days later.
     pub(super) async fn settle(self: &Rc<Self>, known: &Membership) -> Result<(), Failure> {
         let version = known.list.version + 1;
-        if self.open_votes()?.iter().any(|vote| vote.version == version && vote.accepted.is_some()) {
+        let has_accepted = self.open_votes()?.iter().any(|vote| vote.version == version && vote.accepted.is_some());
+        if has_accepted || self.is_leader() && self.inherited_vote(version).is_some() {
             self.pause(self.config.tick_ms).await;
             self.decide(known, RegionList { version, ..known.list.clone() }).await?;
         }
@@ -90,10 +122,11 @@ impl<H: Host> Replicator<H> {
         ids: &[NodeId],
         next: RegionList,
     ) -> Result<(), Failure> {
-        let (quorums, version) = (self.quorums(ids), next.version);
-        let (mut round, mut maybe_applied) = (0, false);
+        let (version, mut round, mut maybe_applied) = (next.version, 0, false);
         for attempt in 1..=ROUNDS_MAX {
-            round += 1;
+            let ring = self.host.ring();
+            let quorums = Self::quorums(ring.newest(), ids);
+            round = (ring.epoch() << EPOCH_SHIFT).max(round) + 1;
             let ballot = (round, self.host.random());
             if let Some(accepted) = self.collect(&quorums, (version, ballot, None), &mut round).await {
                 let list = accepted.into_iter().max_by_key(|it| it.0).map_or_else(|| next.clone(), |it| it.1);
@@ -108,15 +141,14 @@ impl<H: Host> Replicator<H> {
                 Some(_) | None => self.host.sleep(self.host.random() % (attempt * BACKOFF_MS)).await,
             }
         }
-        let message = "a majority of the primary region's acceptors did not respond; see `quorate status` there";
+        let message =
+            "the primary region's acceptors are changing, or no majority responded; see `quorate status` there";
         Err(Failure { maybe_applied, ..unavailable(message) })
     }
 
     /// The listed acceptors that are still members and the ring's own, each with how many must agree. The ring's own
     /// decide alone once no listed one is left, so they must also take part before that.
-    fn quorums(&self, ids: &[NodeId]) -> Vec<(Vec<NodeIndex>, usize)> {
-        let ring = self.host.ring();
-        let layout = ring.newest();
+    fn quorums(layout: &Layout, ids: &[NodeId]) -> Vec<(Vec<NodeIndex>, usize)> {
         let is_present = |node: &NodeIndex| {
             layout.member(*node).is_some_and(|it| matches!(it.state, MemberState::Active | MemberState::Leaving))
         };
@@ -127,7 +159,7 @@ impl<H: Host> Replicator<H> {
         quorums
     }
 
-    /// Runs one phase, and raises `round` to the highest that it sees. Returns what the quorums have accepted, if all agree.
+    /// Runs one phase, and raises `round` to the highest of its epoch. Returns what the quorums have accepted, if all agree.
     async fn collect(
         self: &Rc<Self>,
         quorums: &[(Vec<NodeIndex>, usize)],
@@ -140,6 +172,10 @@ impl<H: Host> Replicator<H> {
             let (mut calls, mut need) = (Pending::new(acceptors.iter().map(ask)), *need);
             while need > 0 {
                 if let Ok(Reply::Voted { promised, accepted }) = calls.next().await? {
+                    if promised.0 >> EPOCH_SHIFT > *round >> EPOCH_SHIFT {
+                        self.host.fetch_layout(promised.0 >> EPOCH_SHIFT);
+                        return None;
+                    }
                     *round = promised.0.max(*round);
                     if promised != ballot {
                         return None;
@@ -159,6 +195,11 @@ impl<H: Host> Replicator<H> {
         self.spawn(async move { drop(this.survey(&regions).await) });
         Ok(())
     }
+}
+
+/// A takeover has an entry for its deciding region's rank, because lower versions remain open if it fails.
+fn vote_setting(version: u64) -> String {
+    if version as u32 == 0 { format!("regions.takeover.{}", (version >> 32) as u8) } else { "regions.vote".into() }
 }
 
 pub(super) fn conflict() -> Failure {

@@ -73,7 +73,7 @@ impl Series {
     }
 }
 
-/// Makes a node refuse generations under this epoch and earlier ones, because their acceptors are being replaced.
+/// Makes a node refuse generations and votes up to this epoch, because their acceptors are being replaced.
 pub fn seal(settings: &mut Settings, epoch: u64) {
     settings.set_versioned(SEAL_SETTING, epoch.to_le_bytes().to_vec(), epoch);
 }
@@ -92,7 +92,7 @@ impl<H: Host> Replicator<H> {
             || bug::is_on(Bug::OldRegionReplicates)
     }
 
-    fn has_generations(&self) -> bool {
+    pub(super) fn has_generations(&self) -> bool {
         self.host.versions().cluster >= Feature::Fences.since()
     }
 

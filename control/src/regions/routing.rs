@@ -173,7 +173,7 @@ impl<H: Host> Replicator<H> {
             Request::Vouch(node) => Box::pin(async move { self.vouch(node) }),
             Request::Command(command) => Box::pin(async { self.command(command).await.map(|()| Reply::Done) }),
             Request::TakeOver(list) => Box::pin(async { self.take_over(list).await.map(|()| Reply::Done) }),
-            Request::Vote { version, ballot, value } => Box::pin(async move { self.vote(version, ballot, value) }),
+            Request::Vote { version, ballot, value } => Box::pin(self.vote(version, ballot, value)),
         }
     }
 

@@ -1,5 +1,5 @@
 //! Gives a region's generations to its next acceptors before the layout that names them is proposed (decision 71).
-//! Lock-outs that absent nodes may have missed are handed over in the same way.
+//! Votes on the list of regions, and lock-outs that absent nodes may have missed, are handed over in the same way.
 //!
 //! The proposer *seals* the epoch on a majority of its acceptors, so no generation is stored under it afterward. Their
 //! replies have all earlier ones. Only the next layout ends a seal, because a failed proposal may still be decided.
@@ -24,7 +24,7 @@ use crate::{
 
 const LOG: &str = "server::membership::handover";
 
-/// Only reaping and the replication of restarted nodes wait for an abandoned seal.
+/// Only reaping, changes of the regions and the replication of restarted nodes wait for an abandoned seal.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Twice as long as a proposal may take.
@@ -54,9 +54,10 @@ pub async fn run(host: &impl Host) {
 
 /// Must succeed before `new` is proposed.
 pub(super) async fn hand_over(host: &impl Host, old: &Layout, new: &Layout) -> Result<(), Failure> {
-    let has_generations = host.region_role().is_linked && host.own_versions().prepared >= Feature::Fences.since();
+    // The last remaining region still decides lists.
+    let is_region = host.region_role().term > 0 && host.own_versions().prepared >= Feature::Fences.since();
     let has_lock_outs = lock_out::may_be_missed(&**host, old);
-    if !(has_generations || has_lock_outs) || old.electors == new.electors || bug::is_on(Bug::LeavesWithGeneration) {
+    if !(is_region || has_lock_outs) || old.electors == new.electors || bug::is_on(Bug::LeavesWithGeneration) {
         return Ok(());
     }
     // Avoids a seal for a change that can't succeed.

@@ -58,6 +58,7 @@ pub enum Script {
     LoseReplacedAcceptor,
     AbsentAcceptor,
     AbandonSeal,
+    HandOverVote,
     LoseGenerations,
     OnlyAcceptorLeaves,
 }

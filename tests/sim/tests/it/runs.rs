@@ -426,6 +426,13 @@ fn a_region_keeps_its_acceptors_unless_a_majority_of_the_new_ones_responds() {
 }
 
 #[test]
+fn a_list_of_regions_stays_decided_when_all_of_its_acceptors_are_replaced() {
+    let mut plan = scripted(0, Script::HandOverVote, &[2, 1]);
+    plan.regions.as_mut().expect("the plan has regions").rings[0].replicas = 1;
+    sound(plan);
+}
+
+#[test]
 fn a_seal_stops_generations_until_an_acceptor_ends_it() {
     sound(scripted(0, Script::AbandonSeal, &[1, 1]));
 }

@@ -1,9 +1,9 @@
-//! Scripts in which the second region could lose its generations. It has a single acceptor.
+//! Scripts in which a region with a single acceptor could lose its generations or votes.
 
-use control::regions::{seal, sealed_epoch};
+use control::regions::{Call, Command, Origin, RegionList, Reply, Request, seal, sealed_epoch};
 use dynamo::{
     ident::OpId,
-    operation::{Action, Basis, Consistency},
+    operation::{Action, Basis, Consistency, ErrorCode},
     settings::Settings,
     staging::Change,
 };
@@ -45,6 +45,43 @@ impl Globe {
         assert_eq!(self.ring(1).newest().epoch, epoch);
         assert_eq!(sealed_epoch(&self.settings_of(acceptor)), 0);
         self.ring(1).start(successor);
+    }
+
+    /// The primary's acceptor accepts a list, which decides it, and is replaced before any other node hears of that.
+    pub(super) async fn hand_over_vote(&self) {
+        self.link_and_put(0).await;
+        let acceptor = usize::from(self.ring(0).newest().electors[0].0);
+        let (successor, epoch) = (Place { ring: 0, node: 1 - acceptor }, self.ring(0).newest().epoch);
+        let latest = || RegionList::clone(self.oracle().list().expect("the regions are linked"));
+        let mut list = latest();
+        let RegionList { primary, lineage, version, .. } = list;
+        (list.version, list.regions[0].endpoints) = (version + 1, vec!["moved".into()]);
+        let vote = async |node, ballot, value| {
+            let request = Request::Vote { version: version + 1, ballot, value };
+            let call = Call { from: primary, to: primary, lineage, version, list: None, token: 0, request };
+            let voter = self.replicator(Place { ring: 0, node }).expect("the node runs");
+            voter.receive(Origin::OwnRing, call).await.reply.map_err(|failure| failure.code)
+        };
+        self.cut_replicator(successor);
+        let (old, new) = ((epoch << 32, 0), ((epoch + 1) << 32, 0));
+        vote(acceptor, old, Some(list.clone())).await.expect("the epoch is open");
+        let commit = self.ring(0).operate(successor.node, vec![Change::Leave(identity(acceptor))], Intent::Commit);
+        assert_eq!(commit.await, Some(Outcome::Committed));
+        let inherited = Reply::Voted { promised: new, accepted: Some((old, list.clone())) };
+        assert_eq!(vote(successor.node, new, None).await, Ok(inherited));
+        assert_eq!(vote(acceptor, old, Some(list.clone())).await, Err(ErrorCode::Unavailable));
+        self.links.borrow_mut().episodes.clear();
+        self.sleep(2 * GENERATION_MS).await;
+        assert_eq!(latest().regions[0].endpoints, ["moved"]);
+
+        // A command fails during a seal, and works again after it.
+        let (before, epoch) = (latest(), self.ring(0).newest().epoch);
+        self.ring(0).edit_settings(successor.node, |settings| seal(settings, epoch));
+        for is_sealed in [true, false] {
+            self.send(successor, Command::Promote { name: list.regions[1].name.clone() }).await;
+            self.sleep(5 * GENERATION_MS).await;
+            assert_eq!(latest() == before, is_sealed);
+        }
     }
 
     /// A proposer seals the epoch and gives up.

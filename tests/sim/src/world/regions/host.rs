@@ -13,7 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use control::regions::{
-    Call, Codec, Host, LocalState, Membership, Origin, RegionId, Replicator, Response, Sender, Target,
+    Call, Codec, Host, LocalState, Membership, Origin, RegionId, Replicator, Response, Sender, Target, sealed_epoch,
 };
 use dynamo::{
     coordinator::RequestId,
@@ -65,6 +65,11 @@ pub(super) async fn gossip(replicator: Rc<Replicator<SimHost>>) {
     let host @ SimHost { globe, place, .. } = replicator.host();
     loop {
         globe.sleep(globe.below(GOSSIP_MS_MAX)).await;
+        // A handover may have brought a list that no remaining member has stored.
+        let own = host.settings();
+        if sealed_epoch(&own) > 0 && Membership::of(&own).is_some_and(|known| host.store(&known)) {
+            replicator.on_list_changed();
+        }
         let peer = globe.any_member(place.ring);
         if globe.replicator(peer).is_none() || globe.is_cut(peer, *place) {
             continue;
@@ -111,6 +116,7 @@ impl SimHost {
             self.globe.log(|| format!("{} stores list {:x}", self.place, membership.list.version));
             let before = self.stored().membership.replace(Arc::new(membership.clone()));
             self.globe.seen().region_rejoins += u64::from(before.is_some_and(|before| before.me != membership.me));
+            self.world().edit_settings(self.place.node, |settings| membership.store(settings));
             self.world().apply_role(self.place.node);
             self.note_links();
         }
