@@ -60,9 +60,14 @@ def test_an_old_secondary_revives_nothing_and_its_latest_directories_still_work(
 
 
 @pytest.mark.long
-def test_a_snapshot_that_is_too_recent_to_be_detected_loses_no_increment(world: Regions, tmp_path: Path) -> None:
+@pytest.mark.parametrize("copy_of", ["running", "stopped"])
+def test_a_copy_that_is_too_recent_to_be_detected_loses_no_increment(
+    world: Regions, tmp_path: Path, copy_of: str
+) -> None:
     eu, us = world.linked(eu=1, us=1)
     eu.connect(level="each_quorum").counter("sold").add(1)
+    if copy_of == "stopped":
+        eu.nodes[0].stop()
     copy_directories(eu, tmp_path)
     eu.connect(level="each_quorum").counter("sold").add(10)
     us.kill()
@@ -79,10 +84,10 @@ def test_a_snapshot_that_is_too_recent_to_be_detected_loses_no_increment(world: 
 
 
 @pytest.mark.long
-def test_nodes_take_new_writers_only_if_their_whole_region_crashes(world: Regions) -> None:
+def test_nodes_take_new_writers_only_if_their_whole_region_restarts(world: Regions) -> None:
     eu, _ = world.linked(eu=2, us=1)
     first, second = eu.nodes
-    for stops, expected in (([first.kill], False), ([first.stop, second.stop], False), ([eu.kill], True)):
+    for stops, expected in (([first.kill], False), ([second.stop], False), ([first.stop, second.stop], True)):
         eu.db.put("key", "value", level="all")
         for stop in stops:
             stop()

@@ -112,10 +112,9 @@ impl Node {
             false => secrets::save(&node.maintenance.config, &node.maintenance.membership.secrets.known()),
         }
         // Another region may have updates that this directory lacks, and their dots must not be used again.
-        let may_be_snapshot =
-            has_regions && store.was_unclean() && !joining::block_on(has_surviving_peer(&node.maintenance.connector))?;
+        let may_be_snapshot = has_regions && !joining::block_on(has_surviving_peer(&node.maintenance.connector))?;
         if may_be_snapshot {
-            tracing::info!(target: LOG, "the whole region may have crashed; counters, sets and maps get new writers");
+            tracing::info!(target: LOG, "the whole region may have restarted; counters, sets and maps get new writers");
         }
         store.resume_writers(may_be_snapshot.then_some(random))?;
         Ok(node)
