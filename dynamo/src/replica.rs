@@ -234,6 +234,10 @@ pub struct Fencing {
     pub may_catch_up: bool,
     /// Whether the replica has what a majority of the owners had, and so every acknowledged touch.
     pub is_caught_up: bool,
+    /// Whether a put that the replica recognizes is minted again, to replace the versions that it had missed.
+    pub may_mint_again: bool,
+    /// The version that this attempt has already minted.
+    pub minted: Option<Dot>,
     /// The arguments of a [`crate::token::undelete`].
     pub undeletes: Option<(crate::token::Undelete, u64)>,
 }
@@ -390,6 +394,7 @@ pub enum ReplicaAction {
     /// Return only the record's digest.
     Digest,
     /// Merge a whole object, given as a record, into the replica's. `is_write` tells a client's write from a repair.
+    /// A write is confirmed by `Digest` instead of `Stored` if the merge leaves versions of several actors.
     Merge { record: Bytes, is_write: bool },
     /// Vote on a proposal for the register of a strong bucket. The reply is `Stored` if its value was accepted, else the
     /// replica's record with what it has promised.

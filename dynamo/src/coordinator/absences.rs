@@ -1,5 +1,6 @@
 //! Tracks whether this node may have missed writes because it was stopped, stalled or cut off. Until it has synced with
 //! the other owners, a put without a context reads from them first, or the old value would remain as a sibling.
+//! If this node does not know of its absence, the owners' replies to the put reveal it, and the put is minted again.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -13,8 +14,8 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
-    layout::NodeIndex,
-    operation::Address,
+    layout::{ConflictRule, NodeIndex},
+    operation::{Action, Address, Basis},
     quorum::ReplicaSet,
     tick::Tick,
 };
@@ -119,6 +120,17 @@ impl Absences {
     }
 }
 
+impl OperationState {
+    /// Whether it is a put without a context that need not read first, and may replace what it has missed afterward.
+    /// Without a limit, a late attempt could replace later writes that way.
+    pub(super) fn may_mint_again(&self) -> bool {
+        matches!(self.operation.action, Action::Put { basis: Basis::Local, .. })
+            && self.attempt.has_limit()
+            && self.consistency.rule == ConflictRule::Siblings
+            && !self.route.writes_to_majority(&self.consistency)
+    }
+}
+
 impl Shared {
     pub(super) fn set_time(&mut self, now: Tick) {
         self.now = now;
@@ -143,6 +155,12 @@ impl Shared {
             || !self.absences.behind.is_empty()
                 && state.route.owners().iter().any(|at| is_behind(state.route.node(at)));
         is_stand_in || was_away && !bug::is_on(Bug::ReturnedOwnerTrustsItself) || self.disks.was_avoided(self.now)
+    }
+
+    /// Failpoints: a put does not catch up afterward either.
+    pub(super) fn trusts_itself(&self, state: &OperationState) -> bool {
+        bug::is_on(Bug::ReturnedOwnerTrustsItself)
+            || bug::is_on(Bug::StandInTrustsItself) && self.usual_coordinator(state).is_some()
     }
 
     /// Whether a write whose client does not say so may be a retry.

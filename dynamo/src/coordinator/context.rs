@@ -29,6 +29,7 @@ use crate::{
     replica::Write,
     ring::{LookupError, Ring},
     tick::Tick,
+    version::Dot,
 };
 
 /// Partitions whose fallbacks are cached, at a little more than 28 bytes each: all partitions of a layout of some dozen
@@ -98,6 +99,10 @@ pub(super) struct OperationState {
     pub(super) attempt: Attempt,
     /// Whether this node's replica lacked the guard of the write's context.
     pub(super) lacks_guard: bool,
+    /// Whether it is a put that was minted without catching up, and does so later if an owner has more.
+    pub(super) may_catch_up_later: bool,
+    /// The version that it had minted before it caught up.
+    pub(super) minted: Option<Dot>,
     /// How many nodes have forwarded it already.
     pub(super) hops: u8,
     /// Its client chose this node without knowing the ring.

@@ -144,6 +144,10 @@ impl Witnessing {
         if !self.is_in(&object, &state.operation.action) && !bug::is_on(Bug::WitnessHasAnyRecord) {
             return Transition::Wait;
         }
+        // The coordinator has replied before it could learn that it had missed a write.
+        if state.may_mint_again() && object.has_several_actors() {
+            return Transition::Restart;
+        }
         shared.counters.witnessed += 1;
         self.reply.receipt.answered.push(state.route.node(self.witness));
         self.reply.receipt.durable += 1;

@@ -43,6 +43,8 @@ pub(super) struct Writing {
     failure_reason: FailureReason,
     /// Whether it continues with a version that was minted under an earlier view.
     is_resumed: bool,
+    /// Whether an owner has stored the version beside one from another coordinator.
+    has_siblings: bool,
 }
 
 /// What the reply says of the minted version.
@@ -99,6 +101,7 @@ impl Writing {
             fallbacks: FallbackAssignments::new(),
             failure_reason: FailureReason::default(),
             is_resumed: false,
+            has_siblings: false,
         }
     }
 
@@ -161,7 +164,10 @@ impl Writing {
                 self.replicate(minted, state, shared);
                 None
             }
-            ReplicaReply::Stored if self.is_resumed => None,
+            ReplicaReply::Stored | ReplicaReply::Digest(_) if self.is_resumed => {
+                self.has_siblings |= reply != ReplicaReply::Stored;
+                None
+            }
             ReplicaReply::Absent if self.record.is_none() && !state.lacks_guard => {
                 state.lacks_guard = true;
                 state.route.remove_fallbacks();
@@ -208,6 +214,10 @@ impl Writing {
         let is_fallback = state.route.fallbacks().contains(replica);
         let answer = match result {
             PeerCallResult::Answered(ReplicaReply::Stored) => WriteAnswer::Durable,
+            PeerCallResult::Answered(ReplicaReply::Digest(_)) if !is_fallback => {
+                self.has_siblings = true;
+                WriteAnswer::Durable
+            }
             PeerCallResult::Answered(_) if is_fallback && bug::is_on(Bug::CountRefusedHint) => WriteAnswer::Durable,
             PeerCallResult::Answered(ReplicaReply::Stale(_)) if bug::is_on(Bug::CountOtherView) => WriteAnswer::Durable,
             PeerCallResult::Answered(ReplicaReply::Stale(view)) if self.may_restart(replica, &view, state, shared) => {
@@ -306,7 +316,7 @@ impl Writing {
     /// A store may apply a write again after its transaction failed, and then mints a second version. Both are one
     /// operation (twins), so the second only has to reach all owners eventually, like a repair. Its context would not
     /// cover the first, so the client gets none.
-    fn replicate(&mut self, minted: Minted, state: &OperationState, shared: &mut Shared) {
+    fn replicate(&mut self, minted: Minted, state: &mut OperationState, shared: &mut Shared) {
         if let Some(first) = &mut self.version {
             if first.dot != minted.dot {
                 first.context = None;
@@ -318,6 +328,8 @@ impl Writing {
             }
             return;
         }
+        // This may be a duplicate of an attempt that was acknowledged.
+        state.may_catch_up_later &= !minted.retried;
         if record::has_overflowed(&minted.record) {
             shared.counters.pin_overflows += 1;
             shared.overflowed = Some(state.operation.address.clone());
@@ -415,8 +427,13 @@ impl Writing {
         }
     }
 
-    /// Sends the reply, and waits for the owners that have not answered.
+    /// Sends the reply, and waits for the owners that have not answered. A put that has missed a write starts over, once.
     fn succeed(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+        if self.has_siblings && core::mem::take(&mut state.may_catch_up_later) {
+            (state.minted, state.maybe_applied) = (self.version.as_ref().and_then(|version| version.dot), true);
+            state.route.remove_fallbacks();
+            return Transition::Coordinate;
+        }
         self.acknowledge(state, shared);
         self.assign_fallbacks(state, shared);
         if self.pending.is_empty() {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::{
     PartitionId, PartitionRow, Refusal, Replica, ReplicaReply, Rows, WriteOperation,
-    merge::StoredRecord,
+    merge::{Source, StoredRecord},
     read::{check_bits, check_place, check_view, is_behind, other_bits, unknown},
 };
 use crate::{
@@ -67,10 +67,11 @@ impl Replica {
             return work.apply_to_unreadable(&operation);
         };
         match operation {
+            WriteOperation::Merge { record, is_write: true, .. } => work.merge(stored, &record, Source::Write),
             WriteOperation::Merge { record, .. } | WriteOperation::Rebuild { record: Some(record), .. } => {
-                work.merge(stored, &record, false)
+                work.merge(stored, &record, Source::Repair)
             }
-            WriteOperation::Import { record, .. } => work.merge(stored, &record, true),
+            WriteOperation::Import { record, .. } => work.merge(stored, &record, Source::Import),
             WriteOperation::Vote { record, .. } => work.vote(stored, &record),
             WriteOperation::Mint { address, write, .. } => work.mint(stored, &address, write),
             // The record is readable, so it needs no rebuilding, and the other owners have nothing to merge.
@@ -173,7 +174,7 @@ impl<R: Rows> Work<'_, R> {
                 return self.rebuild(&view, record.as_ref(), base.is_some());
             }
             WriteOperation::Merge { record, .. } if bug::is_on(Bug::CorruptOverwrittenByMerge) => {
-                return self.merge(None, record, false);
+                return self.merge(None, record, Source::Repair);
             }
             WriteOperation::Merge { .. }
             | WriteOperation::Import { .. }

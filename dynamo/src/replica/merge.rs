@@ -32,6 +32,14 @@ pub struct MergeReport {
     pub has_siblings: bool,
 }
 
+/// Where a record to merge comes from, which determines the reply.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    Write,
+    Repair,
+    Import,
+}
+
 /// The versions of `object` that `other` does not hold.
 fn missing_from<'o>(other: &'o Object, object: &'o Object) -> impl Iterator<Item = Dot> + 'o {
     let dots = object.versions.iter().map(|version| version.dot);
@@ -43,8 +51,9 @@ impl<R: Rows> Work<'_, R> {
         mut self,
         stored: Option<StoredRecord>,
         bytes: &Bytes,
-        is_import: bool,
+        source: Source,
     ) -> Result<ReplicaReply, R::Error> {
+        let is_import = source == Source::Import;
         if stored.as_ref().is_some_and(|stored| stored.bytes == bytes) {
             return Ok(ReplicaReply::Stored);
         }
@@ -85,7 +94,13 @@ impl<R: Rows> Work<'_, R> {
             self.replica.actors.last(self.partition).into_iter().for_each(|last| object.context.add(last));
         }
         let merged = Bytes::from(record::encode(&address, &object));
-        let reply = new.map_or(ReplicaReply::Stored, |_| ReplicaReply::Record(merged.clone()));
+        let reply = match new {
+            Some(_) => ReplicaReply::Record(merged.clone()),
+            None if source == Source::Write && object.has_several_actors() => {
+                ReplicaReply::Digest(record::digest(&merged))
+            }
+            None => ReplicaReply::Stored,
+        };
         self.store(before, &object, merged)?;
         Ok(reply)
     }

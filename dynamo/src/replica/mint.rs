@@ -110,7 +110,8 @@ fn mint_plain(
     };
     write.op_id = revision.unwrap_or(write.op_id);
     let (is_known, mut version) = match object.recognise(&write.op_id, &write.content) {
-        DuplicateCheck::New => (false, None),
+        DuplicateCheck::New => (write.fencing.minted.is_some_and(|dot| object.context.covers(dot)), None),
+        DuplicateCheck::Present(version) if must_mint_again(&object, version, &write) => (false, None),
         DuplicateCheck::Present(version) => (true, Some(version.clone())),
         DuplicateCheck::Overwritten => (true, None),
         DuplicateCheck::IdReused => return Err(id_reused()),
@@ -178,6 +179,16 @@ fn mint_plain(
         true => Minting::Ended(ReplicaReply::Minted(minted)),
         false => Minting::New { object, minted },
     })
+}
+
+/// Whether a put replaces its own `version`, together with the writes of other coordinators that it had missed. Only a
+/// replica that has caught up knows the fence that stops a late attempt from doing so.
+fn must_mint_again(object: &Object, version: &Version, write: &Write) -> bool {
+    let is_missed = |other: &Version| other.dot.actor != version.dot.actor && other.op_id != version.op_id;
+    write.fencing.may_mint_again
+        && write.fencing.is_caught_up
+        && !version.is_state()
+        && object.versions.iter().any(is_missed)
 }
 
 /// The clock of a value that was first `written` then, unless it conflicts with one of the key's `values`.

@@ -128,6 +128,11 @@ impl Object {
         }
     }
 
+    /// Whether different actors have minted its versions. A put without a context has then missed a write, or met one.
+    pub(crate) fn has_several_actors(&self) -> bool {
+        self.versions.first().map(|it| it.dot.actor) != self.versions.last().map(|it| it.dot.actor)
+    }
+
     /// Whether the operation with this fingerprint is remembered as overwritten.
     pub fn is_spent(&self, fingerprint: u64) -> bool {
         self.spent.iter().any(|known| known.hash == fingerprint)

@@ -124,7 +124,10 @@ impl LoggedWrite {
             (WriteOperation::Mint { address, .. }, ReplicaReply::Minted(minted)) => {
                 writes.push(Self::minted(address.store_key, minted));
             }
-            (WriteOperation::Merge { store_key, record, is_write, .. }, ReplicaReply::Stored) => {
+            (
+                WriteOperation::Merge { store_key, record, is_write, .. },
+                ReplicaReply::Stored | ReplicaReply::Digest(_),
+            ) => {
                 Self::received(*store_key, record, !is_write).split(report, writes);
             }
             // An import that is retried afterwards finds nothing new, yet counts this replica toward its quorum.

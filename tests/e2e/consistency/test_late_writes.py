@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from cluster import Cluster
-from region_clusters import wait_for
 
 import quorate
 from quorate.testing import LocalCluster
@@ -82,12 +81,8 @@ def test_sequential_puts_leave_no_sibling_after_an_absence(cluster, absence):
     }[absence]
     with cluster.client(timeout=60) as db:
         leave(0)
-        logged = len(cluster.log(0))
         for value in ("older", "old"):
             db.put_many(dict.fromkeys(keys, value))
-    if absence == "cut":
-        # The puts take less time than a node needs to notice a cut.
-        wait_for(lambda: "disconnected" in cluster.log(0)[logged:])
     come_back(0)
     # A new client does not avoid the node, and knows nothing of its absence.
     with cluster.client(timeout=60, attempt_timeout=10) as db:

@@ -64,7 +64,7 @@ pub enum Invariant {
     I27,
     /// Once a client has overwritten a value, no attempt of its put brings it back.
     I28,
-    /// One client's sequential puts at `available` leave no siblings while one node at a time is noticeably away.
+    /// One client's sequential puts at `available` leave no siblings while one node at a time is away.
     I29,
     /// A replaced node is locked out only after it has missed audits for the configured time, and no audit proceeds
     /// without it until every participant has stored that.

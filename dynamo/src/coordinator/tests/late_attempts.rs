@@ -97,9 +97,12 @@ impl Owners {
     fn serve(&mut self, node: usize, action: ReplicaAction) -> ReplicaReply {
         let object = &mut self.nodes[node].2;
         match action {
-            ReplicaAction::Merge { record, .. } => {
+            ReplicaAction::Merge { record, is_write } => {
                 object.merge(&record::decode_of(&address(), &record).unwrap());
-                ReplicaReply::Stored
+                match is_write && object.has_several_actors() {
+                    true => ReplicaReply::Digest(digest_of(object)),
+                    false => ReplicaReply::Stored,
+                }
             }
             ReplicaAction::Digest => ReplicaReply::Digest(digest_of(object)),
             _ => ReplicaReply::Record(record_of(object)),
@@ -421,6 +424,40 @@ fn an_owner_that_may_have_missed_a_put_replaces_it() {
     }
     assert_noticed(Bug::ReturnedOwnerTrustsItself, rule);
     assert_noticed(Bug::StandInTrustsItself, rule);
+}
+
+#[test]
+fn an_owner_that_is_unaware_of_its_absence_replaces_the_put_that_it_missed() {
+    // Node 2 has nothing to report, and the retry's clock is ahead of the new put's.
+    for peer in [1, 2] {
+        let mut owners = Owners::new(Level::Available);
+        owners.retry("old");
+        let put = owners.call("new", Basis::Local).0;
+        let outcome = owners.run(&[0, peer], (put, Attempts::default().next(WALL_MS, 2 * MARGIN_MS)));
+        assert!(matches!(outcome, Outcome::Stored { siblings: 1, .. }), "{outcome:?}");
+        assert_eq!(owners.nodes[peer].2.versions.len(), 1);
+        assert_eq!(owners.values(), ["new"]);
+    }
+}
+
+#[test]
+fn a_retry_replaces_the_put_that_its_first_attempt_missed() {
+    let mut owners = Owners::new(Level::Available);
+    owners.put(&[1, 2], "old");
+    let mut call = owners.call("new", Basis::Local);
+    owners.strand(0, call.doubtful());
+    owners.finish(&[0, 1], call);
+    assert_eq!(owners.values(), ["new"]);
+}
+
+#[test]
+fn a_late_attempt_does_not_replace_a_later_sibling_that_an_owner_reports() {
+    let mut owners = Owners::new(Level::Available);
+    let (late, later) = (owners.retry("old"), owners.call("later", Basis::Beside));
+    owners.finish(&[2, 1], later);
+    let outcome = owners.run(&[0, 1], late);
+    assert!(matches!(outcome, Outcome::Failed(Failure { maybe_applied: true, .. })), "{outcome:?}");
+    assert!(owners.values().contains(&"later".into()));
 }
 
 #[test]

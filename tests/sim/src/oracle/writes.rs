@@ -150,12 +150,7 @@ impl Oracle {
                 return self.broken(Invariant::I15, || format!("an update of key {key} has made no state"));
             };
             (value, expires, kept) = (version.content.bytes().cloned(), version.expires, left);
-        } else if self
-            .expected(key, &known)
-            .must
-            .iter()
-            .any(|it| self.ops[op].dots.contains(it) && !self.keys[key].collapsed.contains(it))
-        {
+        } else if self.is_needless_twin(key, op, write, &known) {
             let text = self.text(op);
             self.broken(Invariant::I4, || format!("{text} was minted again, although it stands where its retry came"));
         }
@@ -186,6 +181,13 @@ impl Oracle {
         let earlier = truth.forgotten.iter().filter(|other| truth.minted[*other].dot.actor == dot.actor);
         expected.unite(&earlier.collect());
         self.check_knowledge(key, &minted.record, &expected, "a mint");
+    }
+
+    /// Whether a write already has a version among `known`. A put may replace that along with another write.
+    fn is_needless_twin(&self, key: KeyNumber, op: usize, write: &Write, known: &Dots) -> bool {
+        let (expected, own) = (self.expected(key, known), &self.ops[op].dots);
+        expected.must.iter().any(|it| own.contains(it) && !self.keys[key].collapsed.contains(it))
+            && !(write.fencing.may_mint_again && expected.may.iter().any(|it| !own.contains(it)))
     }
 
     pub fn merged(&mut self, key: KeyNumber, before: Option<&Bytes>, incoming: &Bytes, after: Option<&Bytes>) {

@@ -109,7 +109,7 @@ pub enum Fault {
     FreezeInWrite,
     /// A coordinator dies while it commits a version that it has not sent to anyone.
     CrashAfterMint,
-    /// One node at a time restarts, or is paused or cut off for long enough to notice.
+    /// One node at a time restarts, is paused, or is cut off, which it need not notice.
     Outage,
     /// A node is down or cut off for several audits.
     Absence,

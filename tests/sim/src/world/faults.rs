@@ -118,18 +118,25 @@ impl World {
         if self.now_us < self.next_outage_us {
             return false;
         }
-        let until_us = self.now_us + 1_000 * self.random.between(1_000, 4_000);
+        let kind = self.random.below(5);
+        let until_us = self.now_us + 1_000 * self.random.between(if kind < 3 { 1_000 } else { 100 }, 4_000);
         self.next_outage_us = until_us + RECONNECT_US;
-        match self.random.below(3) {
+        match kind {
             0 => {
                 self.stop(node);
                 self.queue.push(until_us, Event::Start(node));
             }
             1 => (self.nodes[node].paused_until_us, self.nodes[node].resumed_us) = (until_us, until_us),
-            _ => {
+            2 => {
                 self.cut_off(node, until_us - self.now_us);
                 // The server's pings would notice, but are not simulated.
                 (0..self.plan.nodes).filter(|peer| *peer != node).for_each(|peer| self.set_away(node, peer));
+            }
+            // In these cuts, the node notices only what its own calls show.
+            3 => self.cut_off(node, until_us - self.now_us),
+            _ => {
+                let others = (0..self.plan.nodes + self.plan.clients).filter(|other| *other != node);
+                others.for_each(|other| self.cut_until(node, other, true, until_us));
             }
         }
         true

@@ -213,7 +213,9 @@ impl World {
                 let before: Vec<Bytes> = before.iter().cloned().collect();
                 self.oracle.minted(key, Minter { node, is_fallback: false }, write, &before, minted);
             }
-            (WriteOperation::Merge { record, .. }, ReplicaReply::Stored) if before != after => {
+            (WriteOperation::Merge { record, .. }, ReplicaReply::Stored | ReplicaReply::Digest(_))
+                if before != after =>
+            {
                 if is_unreadable {
                     self.oracle.broken(Invariant::I10, || format!("n{node} merges into a record it can't read"));
                 }
@@ -366,7 +368,7 @@ impl World {
             Origin::Maintenance(call) => self.maintenance_wrote(node, call, outcome),
             Origin::Peer { node: to, incarnation, call: Some(call), doubled } => {
                 // The refusal of one copy says nothing about the other.
-                let is_unclear = doubled && outcome != ReplicaReply::Stored;
+                let is_unclear = doubled && !matches!(outcome, ReplicaReply::Stored | ReplicaReply::Digest(_));
                 let result = if is_unclear { PeerCallResult::Unanswered } else { PeerCallResult::Answered(outcome) };
                 self.answer(node, (to, incarnation, call), result);
             }
