@@ -187,7 +187,8 @@ impl Oracle {
     fn is_needless_twin(&self, key: KeyNumber, op: usize, write: &Write, known: &Dots) -> bool {
         let (expected, own) = (self.expected(key, known), &self.ops[op].dots);
         expected.must.iter().any(|it| own.contains(it) && !self.keys[key].collapsed.contains(it))
-            && !(write.fencing.may_mint_again && expected.may.iter().any(|it| !own.contains(it)))
+            && !(write.fencing.may_mint_again
+                && known.iter().any(|it| !own.contains(it) && !expected.gone.contains(it)))
     }
 
     pub fn merged(&mut self, key: KeyNumber, before: Option<&Bytes>, incoming: &Bytes, after: Option<&Bytes>) {
