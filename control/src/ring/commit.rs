@@ -18,7 +18,7 @@ use schema::convert::{CommitRequest, CommitResult};
 
 use super::{
     descriptions,
-    handover::hand_over,
+    handover::{hand_over, seal_for_rejoins},
     plan::{no_plan, plan_with, planned},
     proposal::propose,
 };
@@ -163,6 +163,7 @@ pub(crate) async fn decide(host: &impl Host, layout: Arc<Layout>, next: &Layout)
         upgrade::require(host, Feature::StrongBuckets, layout.has_strong_bucket()).await?;
     }
     hand_over(host, &layout, next).await?;
+    seal_for_rejoins(host, &layout, next).await?;
     match propose(host, Arc::clone(&layout), next).await? {
         ProposalOutcome::Decided(decided) => Ok(conclude(host, &decided, false).await),
         // The same plan may have been decided with other bytes, because another node knew of more or fewer partitions that have become

@@ -8,14 +8,17 @@ use std::time::Duration;
 
 use dynamo::{
     bug::{self, Bug},
-    layout::Layout,
+    layout::{
+        Layout,
+        MemberState::{Active, Leaving},
+    },
     operation::{ErrorCode, Failure},
     quorum::majority,
     upgrade::Feature,
 };
 use futures_util::{StreamExt, future::ready, stream::FuturesUnordered};
 
-use super::commit::decide;
+use super::commit::{decide, refused};
 use crate::{
     ClusterState, Host, lock_out,
     regions::{seal, sealed_epoch},
@@ -68,6 +71,22 @@ pub(super) async fn hand_over(host: &impl Host, old: &Layout, new: &Layout) -> R
     exchange_with_majority(host, new, "new", has_lock_outs).await
 }
 
+/// Must succeed before `new` is proposed. An audit stores its lock-outs on a majority of unsealed acceptors, so either this
+/// finds a lock-out, or no audit relies on it however late `new` is decided.
+pub(super) async fn seal_for_rejoins(host: &impl Host, old: &Layout, new: &Layout) -> Result<(), Failure> {
+    let pairs = old.members.iter().zip(&new.members);
+    let mut rejoining = pairs.filter(|(old, new)| (old.state, new.state) == (Leaving, Active)).peekable();
+    if rejoining.peek().is_none() || host.own_versions().prepared < Feature::Custodians.since() {
+        return Ok(());
+    }
+    let epoch = old.epoch;
+    host.blocking(move |host| host.edit_settings(None, |settings| seal(settings, epoch))).await?;
+    exchange_with_majority(host, old, "current", true).await?;
+    let departures = host.departures();
+    let Some((member, _)) = rejoining.find(|(member, _)| departures.is_locked_out(member.id)) else { return Ok(()) };
+    Err(refused(format!("{} is locked out and can't rejoin; nothing was committed. Run plan again", member.name)))
+}
+
 async fn exchange_with_majority(
     host: &impl Host,
     layout: &Layout,
@@ -86,7 +105,7 @@ async fn exchange_with_majority(
         return Ok(());
     }
     let message = format!(
-        "the ring can change its acceptors only while a majority of the {which} ones responds; nothing was committed. \
+        "this change is possible only while a majority of the {which} acceptors responds; nothing was committed. \
          Check that they are running and reachable, then plan again"
     );
     Err(Failure::with_message(ErrorCode::Unavailable, message))
