@@ -79,6 +79,7 @@ pub(super) async fn seal_for_rejoins(host: &impl Host, old: &Layout, new: &Layou
     if rejoining.peek().is_none() || host.own_versions().prepared < Feature::Custodians.since() {
         return Ok(());
     }
+    exchange_with_majority(host, old, "current", false).await?;
     let epoch = old.epoch;
     host.blocking(move |host| host.edit_settings(None, |settings| seal(settings, epoch))).await?;
     exchange_with_majority(host, old, "current", true).await?;
