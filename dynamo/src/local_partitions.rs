@@ -8,7 +8,6 @@ use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 
 use crate::{
     bug::{Bug, is_on},
-    ident::NodeId,
     layout::{Layout, MemberState, NodeIndex, View},
     peer::PartitionStatus,
     ring::{OwnerSet, Ring},
@@ -18,7 +17,6 @@ use crate::{
 pub struct LocalPartitions {
     me: Option<NodeIndex>,
     ring: Arc<Ring>,
-    is_force_removed: bool,
     /// This node's rows, by partition under the newest layout.
     rows: BTreeMap<u32, PartitionStatus>,
     /// Views of partitions without a row here, as peers reported them.
@@ -36,9 +34,8 @@ impl LocalPartitions {
     /// out.
     pub fn new(me: Option<NodeIndex>, ring: Arc<Ring>, rows: Vec<PartitionStatus>) -> Self {
         let bits = ring.newest().partition_bits;
-        let is_force_removed = is_force_removed(me, &ring, &rows);
         let rows = rows.into_iter().filter(|row| row.view.bits == bits).map(|row| (row.view.prefix, row)).collect();
-        Self { me, ring, is_force_removed, rows, reported_views: BTreeMap::new() }
+        Self { me, ring, rows, reported_views: BTreeMap::new() }
     }
 
     /// This node; `None` while it is not in the ring.
@@ -140,10 +137,10 @@ impl LocalPartitions {
         self.layout().member(node).is_none_or(|member| matches!(member.state, MemberState::Lost | MemberState::Gone))
     }
 
-    /// Whether this node was force-removed. Tombstones may have been reaped without waiting for it, so it hands nothing
-    /// over: deleted data would return.
+    /// Whether this node may have been force-removed: a layout that calls it gone, or does not list it, does not say how
+    /// it went. Audits do not wait for it, so it hands nothing over, or deleted data would return.
     pub fn is_force_removed(&self) -> bool {
-        self.is_force_removed && !is_on(Bug::ForceRemovedHandsOver)
+        self.me.is_none_or(|me| self.is_removed(me)) && !is_on(Bug::ForceRemovedHandsOver)
     }
 
     /// The layout that is missing to understand a view.
@@ -151,23 +148,5 @@ impl LocalPartitions {
         let oldest = self.ring.layouts().next().map_or(self.ring.epoch(), |layout| layout.epoch);
         let newer = view.hi > self.ring.epoch();
         MissingLayout { epoch: if newer { self.ring.epoch() + 1 } else { oldest.saturating_sub(1).max(1) } }
-    }
-}
-
-/// Whether a node was force-removed. A layout that calls it gone, or does not list it, does not say how it went; but a
-/// node that left in order had handed over all its records before.
-fn is_force_removed(me: Option<NodeIndex>, ring: &Ring, rows: &[PartitionStatus]) -> bool {
-    let was_lost = |me: NodeIndex, id: NodeId| {
-        let mut known = ring.layouts().filter_map(|layout| layout.member(me));
-        known.any(|member| member.id == id && member.state == MemberState::Lost)
-    };
-    let holds_something = || rows.iter().any(|row| !row.is_moved);
-    match me.and_then(|me| Some((me, ring.newest().member(me)?))) {
-        Some((me, member)) => match member.state {
-            MemberState::Active | MemberState::Leaving => false,
-            MemberState::Lost => true,
-            MemberState::Gone => holds_something() || was_lost(me, member.id),
-        },
-        None => holds_something(),
     }
 }

@@ -116,7 +116,7 @@ fn a_force_removed_node_hands_nothing_over_when_it_is_gone_either() {
         };
         assert!(holding(false).is_force_removed(), "a node that leaves hands over before it is gone");
         assert_eq!(next_step(&holding(false), 0), RebalanceStep::Nothing);
-        assert!(!holding(true).is_force_removed(), "hints that it keeps since it left are delivered");
+        assert!(holding(true).is_force_removed(), "no peer would take its hints");
     }
 }
 
