@@ -202,9 +202,9 @@ pub(crate) fn check_participant(host: &impl Host) -> Result<(), Failure> {
     let message = if !is_active && host.state().departures.get().is_locked_out(host.id()) {
         // It would note the records that it can't hand over, and so keep their tombstones forever.
         "the node was replaced and is locked out"
-    } else if is_sealed && may_be_missed(&**host, &layout) {
-        // The next acceptors may not get these departures.
-        "the acceptors are changing"
+    } else if is_sealed && has_leaving(&layout) && host.members().is_acceptor(host.id()) {
+        // The proposer may have missed these departures. It would not hand them over, or would let a locked-out node rejoin.
+        "a ring change is being decided"
     } else {
         return Ok(());
     };
@@ -222,7 +222,11 @@ pub(crate) fn may_be_missed(node: &impl ClusterState, layout: &Layout) -> bool {
     let fallbacks = Custody::of(&settings).fallbacks.unwrap_or(FALLBACKS_DEFAULT);
     (settings.get(SETTING_HAD_CUSTODIANS).is_some() || layout.members.len() > usize::from(layout.replicas + fallbacks))
         && node.own_versions().prepared >= Feature::Custodians.since()
-        && layout.members.iter().any(|member| member.state == MemberState::Leaving)
+        && has_leaving(layout)
+}
+
+fn has_leaving(layout: &Layout) -> bool {
+    layout.members.iter().any(|member| member.state == MemberState::Leaving)
 }
 
 /// Exchanges departures with a majority of a layout's acceptors. Returns whether it did.

@@ -50,7 +50,7 @@ impl World {
         if self.plan.changes_ring() {
             self.spawn(node, async |host| decommission::run(&host).await);
         }
-        if self.is_region() || self.plan.custody != Custody::OFF {
+        if self.plan.changes_ring() || self.is_region() || self.plan.custody != Custody::OFF {
             self.spawn(node, async |host| control::ring::handover::run(&host).await);
         }
         if self.plan.custody != Custody::OFF {

@@ -4,9 +4,11 @@ use std::{rc::Rc, sync::Arc};
 
 use control::{
     ClusterState,
+    regions::sealed_epoch,
     ring::{buckets, commit, custodians, plan, rollout},
 };
 use dynamo::{
+    acceptor::{Acceptor, AcceptorReply, Ballot},
     custody::SETTING_FALLBACKS,
     layout::{BucketProperties, ConflictRule, Layout, Member, MemberState},
     operation::{ErrorCode, Failure},
@@ -16,7 +18,7 @@ use dynamo::{
 use schema::convert::{CommitRequest, CommitResult, PlanReport, SetBucket, StagedPlan};
 
 use super::{
-    World,
+    Simulation, World,
     executor::Promise,
     host::NodeHost,
     ring::{identity, number},
@@ -46,7 +48,29 @@ pub enum Outcome {
     Interrupted,
 }
 
+impl Simulation {
+    /// Runs an operator's session up to the moment at which a condition holds.
+    pub fn change_ring_until(&mut self, office: usize, change: Change, holds: impl Fn(&Self) -> bool) {
+        let session = self.operate(office, vec![change], Intent::Commit);
+        while !holds(self) {
+            assert!(!session.is_set(), "the session has ended first");
+            self.step();
+        }
+    }
+}
+
 impl World {
+    pub fn is_sealed(&self, node: usize) -> bool {
+        sealed_epoch(&self.nodes[node].tables.settings()) == self.newest().epoch
+    }
+
+    /// Whether a node has accepted a layout that no node knows to be decided.
+    pub fn has_accepted(&self, node: usize) -> bool {
+        let (layout, ballot) = (self.newest(), Ballot { round: u64::MAX, ..Ballot::NONE });
+        let mut copy = Acceptor::restore(layout.epoch, self.nodes[node].promises.as_deref());
+        matches!(copy.prepare(identity(node), layout, layout.epoch + 1, ballot), AcceptorReply::Promised(Some(_)))
+    }
+
     pub(super) fn administrate(&mut self, fault: Fault) -> bool {
         if fault == Fault::ForceRemove {
             return self.force_remove();

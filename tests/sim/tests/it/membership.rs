@@ -110,6 +110,43 @@ fn a_node_is_not_locked_out_while_its_rejoin_is_staged() {
     }
 }
 
+/// Node 2 was replaced, and node 1 has committed its rejoin up to a point.
+fn rejoin_until(holds: impl Fn(&Simulation) -> bool) -> Simulation {
+    let mut world = missed_delete();
+    let rejoin = Change::Join(world.newest().members[2].clone());
+    world.replace(2);
+    world.pass(10_000);
+    world.change_ring_until(1, rejoin, holds);
+    world
+}
+
+fn unstage_and_lock_out(world: &mut Simulation) {
+    for node in [0, 3] {
+        world.stage_at(node, Change::Leave(id(2)));
+        assert!(world.lock_out(node, 2));
+    }
+}
+
+#[test]
+fn no_audit_relies_on_a_lock_out_while_a_rejoin_is_in_doubt() {
+    let mut world = rejoin_until(|world| (0..4).filter(|node| world.has_accepted(*node)).count() >= 2);
+    world.stop(1);
+    world.start(1);
+    unstage_and_lock_out(&mut world);
+    world.pass(30_000);
+    assert_eq!((world.records(0), state(&world, 2)), (1, MemberState::Active));
+}
+
+#[test]
+fn a_stalled_rejoin_fails_after_a_lock_out() {
+    let mut world = rejoin_until(|world| world.is_sealed(1) || world.has_accepted(1));
+    world.pause_for(1, 500);
+    unstage_and_lock_out(&mut world);
+    world.pass(30_000);
+    assert_eq!(state(&world, 2), MemberState::Leaving);
+    assert_stays_reaped(&mut world);
+}
+
 #[test]
 fn a_leader_that_has_missed_a_lock_out_reaps_after_a_survey() {
     let mut world = missed_delete();
