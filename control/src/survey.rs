@@ -160,6 +160,9 @@ pub(crate) async fn collect_reports_from(
         clocks: BTreeMap::new(),
     };
     survey.answers.extend(known.me.map(|_| (host.id(), host.stage_reply(&survey.staged))));
+    if let Some((_, own)) = survey.answers.first() {
+        survey.departures.join(&own.departures);
+    }
     let mut has_changed = false;
     for (list, member) in lists {
         let theirs = StagedChanges::decode(&list).map_err(|error| staging_failure(&member.name, &error))?;

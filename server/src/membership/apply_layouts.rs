@@ -2,15 +2,21 @@
 //! threads that route by the ring receive it. How acceptors decide a layout is not part of this file; the caller vouches that it was
 //! decided.
 
-use std::sync::{Arc, PoisonError};
+use std::{
+    cell::LazyCell,
+    collections::BTreeSet,
+    sync::{Arc, PoisonError},
+};
 
 use control::ClusterState;
 use dynamo::{
+    ident::NodeId,
     layout::{Layout, MemberState},
     operation::{ErrorCode, Failure},
     peer::PartitionStatus,
     reap::Clearances,
     ring::{LayoutMismatch, Ring},
+    staging::Change,
 };
 use store::{OpenError, Store};
 
@@ -140,9 +146,16 @@ impl Membership {
         if known.ring.layouts().next().is_none_or(|oldest| oldest.epoch >= before) {
             return Ok(());
         }
-        self.store.forget_layouts_before(before).map_err(|error| unsaved(&error))?;
         let mut ring = (*known.ring).clone();
         ring.forget_before(before);
+        let mut forgotten = &gone(&known.ring) - &gone(&ring);
+        // Earlier releases let such a node join again.
+        forgotten.retain(|id| known.index_of(*id).is_none());
+        if !forgotten.is_empty() {
+            forgotten.into_iter().for_each(|id| self.known_peers.note_removed(id));
+            self.known_peers.flush(|bytes| self.store.put_known_peers(bytes)).map_err(|error| unsaved(&error))?;
+        }
+        self.store.forget_layouts_before(before).map_err(|error| unsaved(&error))?;
         self.publish(known.next(Arc::new(ring), self.id));
         Ok(())
     }
@@ -192,6 +205,16 @@ impl Membership {
         layouts.any(|layout| layout.index_of(self.id).is_some()) || !self.partition_statuses().is_empty()
     }
 
+    /// The former members among the nodes that these changes add. The planner would take them for new nodes, because the
+    /// layout no longer lists them, and their old records would undo deletes.
+    pub fn former_members(&self, changes: &[Change]) -> Vec<NodeId> {
+        let known = self.ring_snapshot();
+        let joining = |change: &Change| if let Change::Join(member) = change { Some(member.id) } else { None };
+        let gone = LazyCell::new(|| gone(&known.ring));
+        let is_former = |id: &NodeId| gone.contains(id) || self.known_peers.is_removed(*id);
+        changes.iter().filter_map(joining).filter(|id| is_former(id) && known.index_of(*id).is_none()).collect()
+    }
+
     fn publish(&self, known: RingSnapshot) {
         let record_bytes_max = record_bytes_max(&self.config, &known);
         self.record_bytes_max.store(record_bytes_max, std::sync::atomic::Ordering::Relaxed);
@@ -235,6 +258,12 @@ pub fn recall(store: &Store) -> Result<Ring, String> {
         }
     }
     ring.ok_or_else(|| "there is none".to_owned())
+}
+
+/// The nodes that are gone in any layout. Every member is, before its entry is dropped.
+fn gone(ring: &Ring) -> BTreeSet<NodeId> {
+    let members = ring.layouts().flat_map(|layout| &layout.members);
+    members.filter(|member| member.state == MemberState::Gone).map(|member| member.id).collect()
 }
 
 /// Checks that a layout equals the one that was decided earlier for its epoch.

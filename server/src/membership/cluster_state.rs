@@ -10,6 +10,7 @@ use control::{
     tables::{ClusterTable, TableKind, TableStore},
 };
 use dynamo::{
+    departures::Departure,
     ident::NodeId,
     operation::{ErrorCode, Failure},
     peer::PartitionStatus,
@@ -92,13 +93,18 @@ impl ClusterState for Membership {
     fn stage_reply(&self, staged: &StagedChanges) -> StageReply {
         let store = self.store.status();
         let disk = self.store.disk_usage();
+        // The node that plans may have joined too late to remember them.
+        let mut departures = self.departures();
+        for node in self.former_members(&staged.pending(&self.layout())) {
+            departures.note(node, Departure::Rejected);
+        }
         StageReply {
             changes: Bytes::from(staged.encode()),
             rebalance_report: self.rebalance_report(),
             unstable: self.moving_partitions(),
             records: store.records(),
             bytes: self.store.record_bytes(),
-            departures: self.departures(),
+            departures,
             wall_ms: wall_ms(),
             used_bytes: disk.used_bytes,
             capacity_bytes: disk.capacity_bytes,

@@ -26,6 +26,9 @@ const MAGIC: &[u8; 8] = b"quorate2";
 /// saved once in as many periods as the table has multiples of this number of peers (about 32 KB).
 const PEERS_PER_SAVE: usize = 400;
 
+/// Replaces the directory of a former member. No real one matches it, so the node is rejected if a layout lists it again.
+const DIRECTORY_REMOVED: u128 = u128::MAX;
+
 /// Identifies a process of a node: the number of the start of its data directory, and a random number, because a copy of the directory
 /// counts its starts by itself. Zero if the peer does not report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -148,6 +151,16 @@ impl KnownPeers {
         Ok(())
     }
 
+    /// Remembers a former member forever, from the next flush on.
+    pub(super) fn note_removed(&self, node: NodeId) {
+        let record = PeerRecord { directory: DIRECTORY_REMOVED, process: ProcessId::default(), positions: Vec::new() };
+        self.memory().known.insert(node, record);
+    }
+
+    pub(super) fn is_removed(&self, node: NodeId) -> bool {
+        self.memory().known.get(&node).is_some_and(|known| known.directory == DIRECTORY_REMOVED)
+    }
+
     pub(super) fn is_durable(&self, node: NodeId) -> bool {
         !self.memory().unflushed.contains_key(&node)
     }
@@ -159,7 +172,9 @@ impl KnownPeers {
 
     /// Whether this is the latest process of a node; also true when the node does not report its process.
     pub fn is_latest(&self, node: NodeId, process: ProcessId) -> bool {
-        process.is_unsaid() || self.memory().known.get(&node).is_none_or(|known| known.process == process)
+        process.is_unsaid()
+            || self.is_removed(node)
+            || self.memory().known.get(&node).is_none_or(|known| known.process == process)
     }
 
     /// A peer reported how many changes its store has made durable.
@@ -284,6 +299,10 @@ impl fmt::Display for PeerRejection {
              old owner. Leave this directory untouched, and start a replacement node with an empty directory and a \
              different name: quorate serve --name NEW --join HOST:PORT --replace NAME";
         match self {
+            Self::OtherDirectory { known: DIRECTORY_REMOVED } => formatter.write_str(
+                "it was removed from the ring, so it may hold deleted values. Start it on an empty directory with \
+                 --join HOST:PORT",
+            ),
             Self::OtherDirectory { known } => write!(
                 formatter,
                 "it ran on data directory {known:032x} before, so it has lost its data or another node is using its \

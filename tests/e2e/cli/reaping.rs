@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use dynamo::{custody::Custody, ident::Id, layout::NodeIndex};
+use dynamo::{custody::Custody, ident::Id, layout::NodeIndex, staging::Change};
 use quorate::Level;
 use quorate_tests::{
     cluster::{Cluster, Options},
@@ -313,6 +313,42 @@ fn a_force_removed_node_brings_nothing_back() {
 
 #[test]
 #[ignore = "long"]
+fn a_removed_node_is_not_added_again_after_the_layout_has_dropped_it() {
+    let mut cluster = Cluster::start(3);
+    let removed = run(async { cluster.client().await.ring().members[2].clone() });
+    let (id, address) = (removed.id.to_string(), cluster.node(2).address.clone());
+    let join = ["ring", "stage", "join", "n3", "--id", &id, "--address", &address];
+    cluster.kill(2);
+    cluster.join(0, "");
+    cluster.run(&["ring", "stage", "force-remove", "n3"]).expect(0);
+    commit(&cluster.running(), &["n3", "n4"]);
+    // Nodes keep 32 layouts.
+    for epoch in 3..40 {
+        cluster.run(&["ring", "stage", "bucket", &format!("b{epoch}"), "--level", "quorum"]).expect(0);
+        cluster.change_ring();
+        if epoch == 5 {
+            assert!(cluster.run(&join).expect(8).err.contains("permanently removed"));
+        }
+    }
+    for node in [0, 1, 3] {
+        cluster.kill(node);
+        cluster.restart(node);
+    }
+    assert!(cluster.run(&join).expect(8).err.contains("permanently removed"));
+
+    cluster.join(0, "");
+    commit(&cluster.running(), &["n5"]);
+    let staged = run(async {
+        let client = cluster.client().await;
+        let at = client.ring().members.iter().position(|member| member.name == "n5").unwrap();
+        let newcomer = client.node(NodeIndex(at as u16)).timeout(Duration::from_secs(60));
+        newcomer.stage(vec![Change::Join(removed)]).await.unwrap()
+    });
+    assert!(staged.problem.contains("permanently removed"), "the older nodes veto it: {staged:?}");
+}
+
+#[test]
+#[ignore = "long"]
 fn a_replaced_node_is_announced_and_then_locked_out() {
     let mut cluster = Cluster::start(3);
     put(&cluster, "deleted", None, Level::All);
@@ -325,6 +361,13 @@ fn a_replaced_node_is_announced_and_then_locked_out() {
     wait_until("status announces it", || cluster.run(&["status"]).text().contains(announcement));
     cluster.run(&["status"]).expect(0);
     wait_for_records(&cluster, &[0, 1, 3], KEYS);
+
+    cluster.kill(1);
+    wait_until("status says what prevents it", || {
+        let status = cluster.run(&["status"]);
+        status.text().contains("while another node is absent") && !status.text().contains(announcement)
+    });
+    cluster.restart(1);
 
     set(&cluster, "reap.lock_out_after", "500ms");
     wait_for_records(&cluster, &[0, 1, 3], 0);

@@ -24,6 +24,13 @@ use crate::host::NodeHost;
 pub(super) async fn stage(node: &Arc<NodeParts>, changes: Vec<Change>) -> Result<StagedPlan, Failure> {
     let layout = node.membership.layout();
     changes.iter().try_for_each(|change| check(node, &layout, change))?;
+    if let Some(id) = node.membership.former_members(&changes).first() {
+        let message = format!(
+            "node {id} was permanently removed and may hold deleted values; nothing was staged. Start it on an empty \
+             directory to give it a new identity"
+        );
+        return Err(Failure::with_message(ErrorCode::InvalidRequest, message));
+    }
     // Not only at the commit: a member that does not know the conflict rule could not read the staged changes.
     let is_strong = |change: &Change| matches!(change, Change::Bucket { properties, .. } if properties.conflict_rule == ConflictRule::Strong);
     if changes.iter().any(is_strong) {
