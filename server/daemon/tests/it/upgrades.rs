@@ -175,6 +175,23 @@ fn a_fallback_serves_only_under_its_callers_layout_and_custodians() {
 }
 
 #[test]
+#[ignore = "long"]
+fn an_unlisted_peers_record_waits_for_the_layout_that_shows_whether_it_was_removed() {
+    local(async {
+        let cluster = Cluster::start(1);
+        let client = cluster.client(0).await;
+        let layout = first_layout(&cluster.source(0).load().unwrap(), client.hello.node).unwrap();
+        let peer = Peer::connect(&cluster, 0, STRANGER, Release::Reporting(NEWEST)).await.unwrap();
+        let (store_key, record) = (address("k").store_key, record::encode(&address("k"), &Object::new()).into());
+        let action = ReplicaAction::Merge { record, is_write: false };
+        let merge = ReplicaRequest { view: layout.view(layout.partition(&store_key.id())), store_key, action };
+        assert_eq!(peer.execute(&merge, 2, 0).await, Some(ErrorCode::StaleView), "no node has that layout");
+        assert_eq!(make_strong(&client).await.unwrap().epoch, 2);
+        assert_eq!(peer.execute(&merge, 2, 0).await, Some(ErrorCode::Unavailable));
+    });
+}
+
+#[test]
 fn unknown_settings_are_stored_and_passed_on_and_lower_no_version() {
     local(async {
         let mut cluster = Cluster::start(2);
