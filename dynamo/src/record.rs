@@ -14,6 +14,7 @@
 //! spent       for each overwritten operation: clock u64 | fingerprint u64; in a register, operation ids
 //! guard       only with its flag: fence u64 | released u64 | overflow u64 | pins u16
 //!             | for each pin: hash u64 | clock u64 | is fenced + 2 × is spent u8
+//! revisions   only if the top bit of `pins` is set: count u32 | for each: version's dot 2 × u64 | clock u64 | dot 2 × u64
 //! versions    for each: index of its actor u32 | seq u64 | operation id 2 × u64 | clock u64 | kind u8
 //!             | expiry u64, if it has one | length u32, hash u128 and value, unless it is a tombstone
 //! names       bucket | key
@@ -51,6 +52,9 @@ const FLAGS_REGISTER: u8 = 1;
 const FLAGS_GUARD: u8 = 2;
 const GUARD_HEAD_BYTES: usize = 26;
 const PIN_BYTES: usize = 17;
+/// A flag in the number of pins.
+const HAS_REVISIONS: u16 = 1 << 15;
+const REVISION_BYTES: usize = 40;
 const CHECKSUM_AT: usize = 2;
 const COUNTS_AT: usize = 18;
 const BODY_AT: usize = 30;
@@ -173,7 +177,9 @@ fn room(object: &Object) -> usize {
         .iter()
         .map(|version| VERSION_BYTES + EXPIRES_BYTES + VALUE_HEAD_BYTES + version.content.len() as usize)
         .sum();
-    let guard = object.guard.as_ref().map_or(0, |guard| GUARD_HEAD_BYTES + PIN_BYTES * guard.pins.len());
+    let guard = object.guard.as_ref().map_or(0, |guard| {
+        GUARD_HEAD_BYTES + PIN_BYTES * guard.pins.len() + size_of::<u32>() + REVISION_BYTES * guard.revisions.len()
+    });
     BODY_AT + guard + ENTRY_BYTES * object.context.len() + SPENT_BYTES * object.spent.len() + versions
 }
 

@@ -25,7 +25,7 @@ pub mod merge;
 pub mod prune;
 pub mod put;
 pub mod register;
-mod revision;
+pub mod revision;
 
 pub use context::CausalContext;
 use guard::Guard;
@@ -116,7 +116,7 @@ pub struct Object {
     pub spent: Vec<OverwrittenOperation>,
     /// In a strong bucket: what the key's owners decide its one value by ([`register`]).
     pub register: Option<Register>,
-    /// `None` until a write of the key is retried, and in a register.
+    /// `None` until a write of the key is retried or a TTL is revised, and in a register.
     pub guard: Option<Box<Guard>>,
 }
 
@@ -148,9 +148,7 @@ impl Version {
     /// Identifies the operation together with its content; `None` without an operation id. Twins have the same
     /// fingerprint. The content is included so that a client that uses one id for two different writes loses neither.
     pub fn fingerprint(&self) -> Option<u64> {
-        revision::original(&self.op_id).or_else(|| {
-            if self.is_stripped() { stripped_fingerprint(&self.op_id) } else { fingerprint(&self.op_id, &self.content) }
-        })
+        if self.is_stripped() { stripped_fingerprint(&self.op_id) } else { fingerprint(&self.op_id, &self.content) }
     }
 
     pub fn is_expired(&self, now: u64) -> bool {

@@ -175,9 +175,9 @@ export abstract class Keyspace<T = Buffer> {
   /**
    * Makes a key expire `ttlMs` from now, or never for `null`. Returns `false` if it has no value.
    *
-   * Extending or removing a TTL is a `touch`. Setting or shortening one writes a new version, which is atomic in a
-   * strong bucket and merges for a counter, set or map. For other values, a concurrent put or delete wins, from
-   * cluster version 4.
+   * Extending or removing a TTL is a `touch`. Setting or shortening one is a write, which is atomic in a
+   * strong bucket and merges for a counter, set or map. For other values, it needs cluster version 4, and a
+   * concurrent put or delete wins.
    */
   expire(key: Key, ttlMs: number | null, options?: CallOptions): Promise<boolean> {
     const read = (): [Key, number] => [textOf('key', key), ttlMs === null ? 0 : requiredMilliseconds('ttlMs', ttlMs)];

@@ -1,5 +1,5 @@
 //! Sets, shortens or removes a TTL. Replicas keep the later of two expiries of a version, so only a later expiry can be
-//! a touch. An earlier one needs a new version.
+//! a touch. An earlier one needs a write.
 
 use std::time::{Duration, Instant};
 
@@ -16,12 +16,11 @@ impl Bucket {
     /// Makes a key expire `ttl` from now, or never for `None`, and returns whether the key has a value. It needs a
     /// majority of the key's owners at every consistency level.
     ///
-    /// Extending or removing a TTL is a [`touch`](Bucket::touch). Setting or shortening one writes a new version:
+    /// Extending or removing a TTL is a [`touch`](Bucket::touch). Setting or shortening one is a write:
     ///
     /// * In a strong bucket, and for a counter, set or map, concurrent writes keep their effect.
-    /// * In a last-writer-wins bucket, it is dated just after the value, so a later put or delete wins.
-    /// * In a bucket with siblings, a concurrent put or delete still replaces a plain value, from cluster version 4. A
-    ///   key with siblings fails with [`Error::Siblings`].
+    /// * For other values, it needs cluster version 4, and a concurrent put or delete still replaces the value. A key
+    ///   with siblings fails with [`Error::Siblings`].
     pub async fn expire(&self, key: impl IntoBytes, ttl: Option<Duration>) -> Result<bool, Error> {
         let (own, client) = (self.defaults().consistency, self.handle().shared.config.level);
         let is_each_quorum = own.is_each_quorum() || own.level.is_none() && client.is_each_quorum();
@@ -55,7 +54,7 @@ impl Bucket {
         }
         let mut conflicts = 0;
         loop {
-            match self.rewrite(&key, ttl, rule, until).await {
+            match self.rewrite(&key, ttl, until).await {
                 Err(Error::Conflict(_)) if Instant::now() < until => conflicts += 1,
                 outcome => return outcome,
             }
@@ -76,7 +75,7 @@ impl Bucket {
     }
 
     /// Conflicts if a plain value has changed since it was read.
-    async fn rewrite(&self, key: &Bytes, ttl: Duration, rule: ConflictRule, until: Instant) -> Result<bool, Error> {
+    async fn rewrite(&self, key: &Bytes, ttl: Duration, until: Instant) -> Result<bool, Error> {
         let Some(found) = self.find(key, Action::Get { without_values: false }, until).await? else {
             return Ok(false);
         };
@@ -84,20 +83,16 @@ impl Bucket {
             let update = types::action(content.kind(), [], Some(ttl))?;
             return self.write_ttl(key, update, until).await;
         }
-        let value = found.value()?;
-        let put = |context: Bytes| Action::put(value.clone(), Basis::Context(context), request::ttl_ms(ttl));
         let condition = token::undelete(Undelete::Current, found.siblings()[0].clock);
-        match self.write_ttl(key, put(condition), until).await {
+        let put = Action::put(found.value()?.clone(), Basis::Context(condition), request::ttl_ms(ttl));
+        match self.write_ttl(key, put, until).await {
             // Before cluster version 4, nodes take the condition for a foreign context.
-            Err(ref error @ Error::InvalidRequest(_)) if !error.maybe_applied() => {}
-            outcome => return outcome,
+            Err(ref error @ Error::InvalidRequest(_)) if !error.maybe_applied() => Err(Error::invalid(
+                "setting or shortening the TTL of a plain value needs cluster version 4; nothing was written. Finalize \
+                 the upgrade, or put the value with a TTL",
+            )),
+            outcome => outcome,
         }
-        if rule == ConflictRule::LastWriterWins {
-            return Err(Error::invalid(
-                "setting or shortening a TTL in a last-writer-wins bucket needs cluster version 4; nothing was written",
-            ));
-        }
-        self.write_ttl(key, put(found.context().clone().into_bytes()), until).await
     }
 
     async fn write_ttl(&self, key: &Bytes, action: Action, until: Instant) -> Result<bool, Error> {

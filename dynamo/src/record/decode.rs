@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::{
     ACCEPTOR_BYTES, BODY_AT, CHECKSUM_AT, COUNTS_AT, ENTRY_BYTES, EXPIRES_BYTES, FLAGS, FLAGS_GUARD, FLAGS_REGISTER,
-    FORMAT, GUARD_HEAD_BYTES, KIND_EXPIRES, KIND_VALUE, PIN_BYTES, Record, RecordError, SPENT_BYTES, Summary,
-    VALUE_HEAD_BYTES, VERSION_BYTES, acceptor_checksum, checksum,
+    FORMAT, GUARD_HEAD_BYTES, HAS_REVISIONS, KIND_EXPIRES, KIND_VALUE, PIN_BYTES, REVISION_BYTES, Record, RecordError,
+    SPENT_BYTES, Summary, VALUE_HEAD_BYTES, VERSION_BYTES, acceptor_checksum, checksum,
 };
 use crate::{
     ident::{OpId, StoreKey},
@@ -18,6 +18,7 @@ use crate::{
         applied,
         guard::{Guard, PINS_MAX, Pin},
         register::{Ballot, Register},
+        revision::Revision,
     },
 };
 
@@ -202,24 +203,39 @@ struct RawGuard<'r> {
     released: u64,
     overflow: u64,
     pins: &'r [[u8; PIN_BYTES]],
+    revisions: &'r [[u8; REVISION_BYTES]],
 }
 
 impl<'r> RawGuard<'r> {
     fn take(rest: &mut &'r [u8]) -> Option<Self> {
         let head: &[u8; GUARD_HEAD_BYTES] = take(rest)?;
         let [fence, released, overflow] = [0, 8, 16].map(|at| u64::from_le_bytes(chunk(&head[at..at + 8])));
-        let count = Some(usize::from(u16::from_le_bytes(chunk(&head[24..])))).filter(|count| *count <= 2 * PINS_MAX)?;
-        Some(Self { fence, released, overflow, pins: rest.split_off(..count * PIN_BYTES)?.as_chunks().0 })
+        let flagged = u16::from_le_bytes(chunk(&head[24..]));
+        let count = Some(usize::from(flagged & !HAS_REVISIONS)).filter(|count| *count <= 2 * PINS_MAX)?;
+        let pins = rest.split_off(..count * PIN_BYTES)?.as_chunks().0;
+        let count = match flagged & HAS_REVISIONS {
+            0 => 0,
+            _ => Some(u32::from_le_bytes(*take(rest)?) as usize).filter(|count| *count > 0)?,
+        };
+        let revisions = rest.split_off(..count.checked_mul(REVISION_BYTES)?)?.as_chunks().0;
+        Some(Self { fence, released, overflow, pins, revisions })
     }
 
     fn read(self) -> Option<Box<Guard>> {
-        let Self { fence, released, overflow, pins } = self;
+        let Self { fence, released, overflow, pins, revisions } = self;
         let pin = |[words @ .., flags]: &[u8; PIN_BYTES]| {
             let (hash, clock) = pair(words);
             Pin { hash, clock, is_fenced: flags & 1 != 0, is_spent: flags & 2 != 0 }
         };
-        let guard = Guard { fence, released, overflow, pins: pins.iter().map(pin).collect() };
-        (guard.is_valid() && pins.iter().all(|[.., flags]| *flags < 4)).then(|| Box::new(guard))
+        let revisions = revisions.iter().map(|bytes| {
+            let word = |at: usize| u64::from_le_bytes(chunk(&bytes[at..at + 8]));
+            let dot = |at: usize| Dot { actor: Actor(word(at)), seq: word(at + 8) };
+            (dot(0), Revision { clock: word(16), dot: dot(24) })
+        });
+        let ascends = revisions.clone().is_sorted_by(|left, right| left.0 < right.0);
+        let guard =
+            Guard { fence, released, overflow, pins: pins.iter().map(pin).collect(), revisions: revisions.collect() };
+        (ascends && guard.is_valid() && pins.iter().all(|[.., flags]| *flags < 4)).then(|| Box::new(guard))
     }
 }
 
@@ -277,6 +293,10 @@ fn read_object(parts: &Parts<'_>, record: &Bytes) -> Option<Object> {
     }
     if parts.acceptor.is_empty() {
         let guard = if let Some(guard) = parts.guard { Some(guard.read()?) } else { None };
+        let mut revisions = guard.iter().flat_map(|guard| guard.revisions.values());
+        if revisions.any(|revision| revision.dot.seq == 0 || !context.covers(revision.dot)) {
+            return None;
+        }
         return Some(Object { versions, context, spent: read_spent(parts.spent)?, register: None, guard });
     }
     let register = read_register(parts)?;

@@ -3,8 +3,8 @@
 use alloc::vec::Vec;
 
 use super::{
-    BODY_AT, CHECKSUM_AT, COUNTS_AT, FLAGS, FLAGS_GUARD, FLAGS_REGISTER, FORMAT, KIND_EXPIRES, KIND_VALUE, SPENT_BYTES,
-    VERSION_BYTES, acceptor_checksum, checksum, room,
+    BODY_AT, CHECKSUM_AT, COUNTS_AT, FLAGS, FLAGS_GUARD, FLAGS_REGISTER, FORMAT, HAS_REVISIONS, KIND_EXPIRES,
+    KIND_VALUE, SPENT_BYTES, VERSION_BYTES, acceptor_checksum, checksum, room,
 };
 use crate::{
     operation::Address,
@@ -35,10 +35,18 @@ pub fn encode(address: &Address, object: &Object) -> Vec<u8> {
     if let Some(guard) = object.guard.as_ref().filter(|_| object.register.is_none()) {
         bytes[1] = FLAGS_GUARD;
         bytes.extend([guard.fence, guard.released, guard.overflow].map(u64::to_le_bytes).as_flattened());
-        bytes.extend(u16::try_from(guard.pins.len()).expect("pins are bounded").to_le_bytes());
+        let flag = if guard.revisions.is_empty() { 0 } else { HAS_REVISIONS };
+        bytes.extend((u16::try_from(guard.pins.len()).expect("pins are bounded") | flag).to_le_bytes());
         for pin in &guard.pins {
             bytes.extend_from_slice(&pair(pin.hash, pin.clock));
             bytes.push(u8::from(pin.is_fenced) | u8::from(pin.is_spent) << 1);
+        }
+        if flag != 0 {
+            bytes.extend(u32::try_from(guard.revisions.len()).expect("an object fits into memory").to_le_bytes());
+        }
+        for (version, revision) in &guard.revisions {
+            let words = [version.actor.0, version.seq, revision.clock, revision.dot.actor.0, revision.dot.seq];
+            bytes.extend(words.map(u64::to_le_bytes).as_flattened());
         }
     }
     for version in &object.versions {

@@ -40,10 +40,13 @@ pub(super) enum Source {
     Import,
 }
 
-/// The versions of `object` that `other` does not hold.
+/// The versions of `object` that `other` does not hold, or holds with another revision.
 fn missing_from<'o>(other: &'o Object, object: &'o Object) -> impl Iterator<Item = Dot> + 'o {
-    let dots = object.versions.iter().map(|version| version.dot);
-    dots.filter(|dot| other.versions.binary_search_by_key(dot, |version| version.dot).is_err())
+    let is_missing = move |version: &&Version| {
+        other.versions.binary_search_by_key(&version.dot, |it| it.dot).is_err()
+            || other.change_dot(version) != object.change_dot(version)
+    };
+    object.versions.iter().filter(is_missing).map(|version| version.dot)
 }
 
 impl<R: Rows> Work<'_, R> {
@@ -67,12 +70,13 @@ impl<R: Rows> Work<'_, R> {
         if is_import && bug::is_on(Bug::SkipEqualContext) && before.is_some() && object.context == incoming.context {
             return Ok(ReplicaReply::Stored);
         }
-        let is_new =
-            |version: &&Version| is_import && incoming.register.is_none() && !object.context.covers(version.dot);
+        let is_new = |version: &&Version| {
+            is_import && incoming.register.is_none() && !object.context.covers(incoming.change_dot(version))
+        };
         let new = incoming.versions.iter().find(is_new);
         let newest = |object: &Object| object.versions.iter().map(|version| version.clock).max();
         let (clock, held) = (newest(&object), object.versions.len());
-        let has_news = incoming.versions.iter().any(|version| !object.context.covers(version.dot));
+        let has_news = incoming.versions.iter().any(|version| !object.context.covers(incoming.change_dot(version)));
         let arrived = missing_from(&object, &incoming).filter(|_| is_import || incoming.versions.len() > 1).collect();
         let extends_context = !object.context.includes(&incoming.context);
         object.merge(&incoming);

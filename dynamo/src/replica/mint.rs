@@ -22,6 +22,7 @@ use crate::{
         self, Content, Dot, Object, Version,
         prune::NewVersion,
         put::{DuplicateCheck, ReadContext},
+        revision::Revision,
     },
 };
 
@@ -90,7 +91,7 @@ fn mint_plain(
     limits: &Limits,
     (stored, mut object): (Bytes, Object),
     address: &Address,
-    mut write: Write,
+    write: Write,
 ) -> Result<Minting, Failure> {
     let Minter { partition, floor, .. } = minter;
     let (now, pinning) = (hlc::clock_of(write.wall_ms), write.fencing.pinning);
@@ -104,11 +105,6 @@ fn mint_plain(
         }
         object.raise_fence(seen.fence);
     }
-    let revision = match write.fencing.undeletes {
-        Some((Undelete::Current, _)) => object.revision_id(&write.op_id, &write.content, write.rule, now),
-        _ => None,
-    };
-    write.op_id = revision.unwrap_or(write.op_id);
     let (is_known, mut version) = match object.recognise(&write.op_id, &write.content) {
         DuplicateCheck::New => (write.fencing.minted.is_some_and(|dot| object.context.covers(dot)), None),
         DuplicateCheck::Present(version) if must_mint_again(&object, version, &write) => (false, None),
@@ -122,7 +118,17 @@ fn mint_plain(
         Pinning::Fenced { after } => Some(fence(&mut object, after, &write)?),
         Pinning::Unfenced { may_be_retry } => (is_known || may_be_retry).then(|| object.next_pin_clock(now)),
     };
-    if !is_known {
+    let mut retried = is_known;
+    if let Some((Undelete::Current, written)) = write.fencing.undeletes {
+        // Even a recognized retry revises again, so that it outranks the attempts that this replica has missed.
+        if !is_known || matches!(pinning, Pinning::Fenced { .. }) {
+            version = revise(&mut minter, &mut object, &write, written)?;
+            retried = version.is_none();
+        }
+        if !is_known && version.is_none() {
+            return Err(Failure::new(ErrorCode::Conflict, "the key has changed; nothing was written"));
+        }
+    } else if !is_known {
         let mut clock = clock_within_limit(&object, floor, &write)?;
         let (mut basis, mut restored) = (write.basis, Vec::<Version>::new());
         if let Some((step, written)) = write.fencing.undeletes {
@@ -137,16 +143,14 @@ fn mint_plain(
                 Undelete::Last => restored.extend(object.versions.extract_if(.., is_plain)),
             }
         }
-        let mut seen = match basis {
+        let seen = match basis {
             MintBasis::Local => object.seen(),
             MintBasis::Beside => ReadContext::default(),
             MintBasis::Context(seen) => seen,
         };
         minter.actors.detect_lost_state(partition, &object.context, &seen.context);
         let (size, states) = (Size::of(&object), ReplacedStates::take(&mut object, &seen.context, &write.content));
-        seen.spent.extend(revision.map(|id| id.client));
-        let own = revision.map(|id| id.sequence).or_else(|| version::fingerprint(&write.op_id, &write.content));
-        object.overwrite(&seen, clock, own);
+        object.overwrite(&seen, clock, version::fingerprint(&write.op_id, &write.content));
         if !restored.is_empty() {
             object.versions.append(&mut restored);
             object.versions.sort_by_key(|version| version.dot);
@@ -174,7 +178,7 @@ fn mint_plain(
     object.settle();
     object.forget(limits.memory);
     let record = Bytes::from(record::encode(address, &object));
-    let minted = Minted { retried: is_known, ..Minted::of(&object, version.as_ref(), record, now) };
+    let minted = Minted { retried, ..Minted::of(&object, version.as_ref(), record, now) };
     Ok(match is_known && minted.record == stored {
         true => Minting::Ended(ReplicaReply::Minted(minted)),
         false => Minting::New { object, minted },
@@ -191,6 +195,29 @@ fn must_mint_again(object: &Object, version: &Version, write: &Write) -> bool {
         && object.versions.iter().any(is_missed)
 }
 
+/// Changes the TTL of the value that was `written` then, and returns its newest version; `None` if the key has changed.
+fn revise(
+    minter: &mut Minter<'_>,
+    object: &mut Object,
+    write: &Write,
+    written: u64,
+) -> Result<Option<Version>, Failure> {
+    let values: Vec<Version> = object.present(write.rule, hlc::clock_of(write.wall_ms)).cloned().collect();
+    // Clients show equal siblings as one value.
+    let plain = write.content.bytes().filter(|bytes| State::decode(bytes).is_none());
+    if values.iter().all(|it| it.clock != written) || values.iter().any(|it| it.content.bytes() != plain) {
+        return Ok(None);
+    }
+    let latest = object.revised_at();
+    let clock = clock_within_limit(object, minter.floor.max(latest), write)?;
+    let revision = Revision { clock: clock.max(latest.saturating_add(1)), dot: minter.actors.mint(minter.partition) };
+    object.revise(revision, write.expires, |version| values.iter().any(|it| it.dot == version.dot));
+    // A retry that finds a later value must not report a conflict, or the client would change that value's TTL too.
+    let own = version::fingerprint(&write.op_id, &write.content);
+    object.overwrite(&ReadContext { spent: own.into_iter().collect(), ..ReadContext::default() }, clock, None);
+    Ok(values.into_iter().max_by_key(|version| version.clock))
+}
+
 /// The clock of a value that was first `written` then, unless it conflicts with one of the key's `values`.
 fn undelete_clock(
     object: &Object,
@@ -204,12 +231,7 @@ fn undelete_clock(
         let is_repeated = it.clock == own && content.bytes() == Some(&it.value);
         step != Undelete::Only && it.clock <= own && !is_repeated && State::decode(&it.value).is_none()
     };
-    if step == Undelete::Current {
-        // Concurrent calls leave equal siblings, which clients show as one value.
-        if values.iter().all(|it| it.clock != written) || values.iter().any(|it| content.bytes() != Some(&it.value)) {
-            return Err(Failure::new(ErrorCode::Conflict, "the key has changed; nothing was written"));
-        }
-    } else if !values.iter().all(is_earlier_sibling) {
+    if !values.iter().all(is_earlier_sibling) {
         return Err(Failure::new(ErrorCode::Conflict, "the key has a value; nothing was written"));
     }
     let next = object.versions.iter().map(|version| version.clock.saturating_add(1)).max().unwrap_or(own);
@@ -272,7 +294,7 @@ impl Minted {
         let highest = object.versions.iter().map(|version| version.clock).max().unwrap_or(0);
         Self {
             record,
-            dot: version.map(|version| version.dot),
+            dot: version.map(|version| object.change_dot(version)),
             retried: false,
             clock: version.map_or(highest, |version| version.clock),
             siblings: u16::try_from(shown.count()).unwrap_or(u16::MAX),

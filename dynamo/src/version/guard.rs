@@ -4,11 +4,11 @@
 //! that such attempts have already minted somewhere. Unlike overwritten operations, they stay until an audit has shown
 //! that no twin is left. If they overflow, a twin can return as a sibling, but replaces nothing.
 
-use alloc::vec::Vec;
+use alloc::{collections::BTreeMap, vec::Vec};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Content, Object, SPENT_RECENT_MAX, Version, fingerprint, stripped_fingerprint};
+use super::{Content, Dot, Object, SPENT_RECENT_MAX, Version, fingerprint, revision::Revision, stripped_fingerprint};
 use crate::{
     bug::{self, Bug},
     hlc,
@@ -38,6 +38,8 @@ pub struct Guard {
     /// The highest clock of a fenced pin that did not fit; 0 if all did.
     pub overflow: u64,
     pub pins: Vec<Pin>,
+    /// By the dot of the version whose TTL they have changed.
+    pub revisions: BTreeMap<Dot, Revision>,
 }
 
 /// A write that may have twins. Of two pins with the same hash, a merge keeps the greater.
@@ -109,12 +111,6 @@ impl Object {
         pins.get(pins.partition_point(|pin| pin.hash < hash & !ignored)).filter(|pin| pin.hash ^ hash <= ignored)
     }
 
-    /// Whether the write with this fingerprint may have a fenced pin. A pin has only some bits of the fingerprint.
-    pub(super) fn may_be_fenced(&self, fingerprint: u64) -> bool {
-        let mut pins = self.guard.iter().flat_map(|guard| &guard.pins);
-        self.has_overflowed() || pins.any(|pin| pin.is_fenced && (pin.hash ^ fingerprint) & CONTENT_BITS == 0)
-    }
-
     /// Marks the pins that have no version left.
     pub(super) fn spend_pins(&mut self) {
         let live: Vec<u64> = self.versions.iter().filter_map(|version| Some(self.pin_of(version)?.hash)).collect();
@@ -132,6 +128,9 @@ impl Object {
         ours.overflow = ours.overflow.max(theirs.overflow);
         theirs.pins.iter().for_each(|pin| ours.insert(*pin));
         ours.release(theirs.released);
+        for (&dot, &revision) in &theirs.revisions {
+            ours.revisions.entry(dot).and_modify(|known| *known = revision.max(*known)).or_insert(revision);
+        }
     }
 
     /// Applies bounds. The oldest pins stay: a twin usually dates from the start of an outage. Each kind has its own
@@ -139,6 +138,7 @@ impl Object {
     /// mere guesses, so half of that room goes to the newest ones.
     pub fn forget(&mut self, memory: Memory) {
         self.spent.truncate(memory.spent_max);
+        self.forget_revisions();
         let Some(guard) = self.guard.as_mut().filter(|guard| guard.pins.len() > memory.pins_max) else { return };
         for is_fenced in [false, true] {
             let of_kind = guard.pins.iter().filter(|pin| pin.is_fenced == is_fenced);

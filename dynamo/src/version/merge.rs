@@ -52,7 +52,13 @@ impl Object {
                     joined.extend(theirs.next().filter(|version| !self.context.covers(version.dot)).cloned());
                 }
                 Ordering::Equal => {
-                    joined.extend(ours.next().zip(theirs.next()).map(|(our, their)| same_dot(our, their)))
+                    joined.extend(ours.next().zip(theirs.next()).map(|(our, their)| {
+                        match self.revision(our.dot).cmp(&other.revision(our.dot)) {
+                            Ordering::Less => their.clone(),
+                            Ordering::Equal => same_dot(our, their),
+                            Ordering::Greater => our,
+                        }
+                    }));
                 }
             }
         }
@@ -69,6 +75,7 @@ impl Object {
     /// Two retried writes can overwrite each other at different replicas, so if all are twins, the newest stays.
     pub fn settle(&mut self) {
         if self.guard.is_some() {
+            self.revise_twins();
             self.spend_pins();
         }
         let keeps_last = !bug::is_on(Bug::TwinsCancelEachOther);
@@ -88,27 +95,17 @@ impl Object {
     }
 
     /// A fenced twin gives way only to later clocks. Every write that began after its acknowledgement has one, and no
-    /// set of such twins can remove each other. The same goes for its [revision](super::revision), which also loses ties.
+    /// set of such twins can remove each other.
     fn is_spent_twin(&self, version: &Version) -> bool {
-        let (hash, pin) = (version.fingerprint(), self.pin_of(version));
-        let is_fenced = version.is_revision() || pin.map_or(self.has_overflowed(), |pin| pin.is_fenced);
-        // A twin of the original would restore the old TTL.
-        let replaces = |revision: &Version| !is_fenced || revision.clock > version.clock;
-        if !version.is_revision() && hash.is_some_and(|put| self.revisions(put).any(replaces)) {
-            return true;
-        }
-        let entry = hash.and_then(|hash| self.spent.iter().find(|known| known.hash == hash));
-        // The original would be dropped whatever the clocks, so its revision is too.
-        if version.is_revision() && entry.is_some_and(|put| !self.may_be_fenced(put.hash)) {
-            return true;
-        }
+        let entry = version.fingerprint().and_then(|hash| self.spent.iter().find(|known| known.hash == hash));
+        let pin = self.pin_of(version);
+        let is_fenced = pin.map_or(self.has_overflowed(), |pin| pin.is_fenced);
         let clocks = [entry.map(|entry| entry.clock), pin.filter(|pin| pin.is_spent).map(|pin| pin.clock)];
         let Some(overwritten) = clocks.into_iter().flatten().max() else { return false };
-        let rank = |it: &Version| (it.clock, !it.is_revision());
-        let is_later = |other: &Version| rank(other) > rank(version) && other.op_id != version.op_id;
+        let is_later = |other: &Version| other.clock > version.clock && other.op_id != version.op_id;
         !is_fenced
             || bug::is_on(Bug::TwinsCancelEachOther)
-            || (overwritten, true) > rank(version) && self.versions.iter().any(is_later)
+            || overwritten > version.clock && self.versions.iter().any(is_later)
     }
 
     /// Failpoints: mistakes that merging must never make.

@@ -4,7 +4,7 @@
 use alloc::vec::Vec;
 
 use super::{
-    CausalContext, Content, Dot, Object, OverwrittenOperation, Version, fingerprint, guard::GuardSummary, revision,
+    CausalContext, Content, Dot, Object, OverwrittenOperation, Version, fingerprint, guard::GuardSummary,
     stripped_fingerprint,
 };
 use crate::{
@@ -50,8 +50,6 @@ impl Object {
             None if is_used => DuplicateCheck::IdReused,
             None if self.is_spent(fingerprint) || self.is_pinned(op_id, content) => DuplicateCheck::Overwritten,
             None if stripped_fingerprint(op_id).is_some_and(|hash| self.is_spent(hash)) => DuplicateCheck::Overwritten,
-            None if self.revisions(fingerprint).next().is_some() => DuplicateCheck::Overwritten,
-            None if revision::original(op_id).is_some() && self.is_spent(op_id.client) => DuplicateCheck::Overwritten,
             None => DuplicateCheck::New,
         }
     }

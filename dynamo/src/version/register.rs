@@ -68,14 +68,16 @@ impl Ballot {
     }
 
     /// The ballot of a value that was written before its bucket became strong: the last one has the highest, whichever
-    /// replica has it.
-    fn initial(version: &Version) -> Self {
+    /// replica has it. A revision raises it above the copies that have an earlier TTL.
+    fn initial(object: &Object, version: &Version) -> Self {
         let mut dot = [0; 16];
         dot[..8].copy_from_slice(&version.dot.actor.0.to_le_bytes());
         dot[8..].copy_from_slice(&version.dot.seq.to_le_bytes());
         // The time, then the rest of the clock, and a number of its own for each version.
         let counter = Self::INITIAL + hlc::wall_ms_of(version.clock).min(Self::INITIAL - 1);
-        Self { counter, proposer: (version.clock << 48) | (xxh3_64(&dot) >> 16) }
+        let revised = object.revision(version.dot).map(|revision| revision.clock.saturating_sub(version.clock));
+        let own = xxh3_64(&dot).saturating_add(revised.map_or(0, |after| after.saturating_add(1 << 16)));
+        Self { counter, proposer: (version.clock << 48) | (own >> 16) }
     }
 
     /// The next ballot of a proposer that has seen this one.
@@ -182,9 +184,9 @@ impl Object {
     #[must_use]
     pub fn into_register(mut self) -> Self {
         if self.register.is_none() {
-            let last = self.versions.iter().max_by_key(|version| Ballot::initial(version));
+            let last = self.versions.iter().max_by_key(|version| Ballot::initial(&self, version));
             let last = last.map(|last| self.joined_version(last).unwrap_or_else(|| last.clone()));
-            let ballot = last.as_ref().map(Ballot::initial);
+            let ballot = last.as_ref().map(|last| Ballot::initial(&self, last));
             let applied = last.iter().map(|version| version.op_id).filter(|op_id| !op_id.is_none()).collect();
             self = Self::register_of(last, Register { applied, ..Register::default() });
             ballot.into_iter().for_each(|ballot| self.context.add(ballot.dot()));

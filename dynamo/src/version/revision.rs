@@ -1,46 +1,67 @@
-//! A *revision* is the version that `expire` writes to set or shorten the TTL of a plain value outside strong buckets.
+//! A *revision* records that `expire` has set or shortened the TTL of a plain value outside strong buckets.
 //!
-//! It has its own dot and operation id, but the fingerprint of the original put, which does not count as overwritten.
-//! A put or delete that has seen any version of the value marks that fingerprint as overwritten, so merging drops
-//! concurrent revisions as it drops twins. A write that has not seen the value leaves them alone.
-//!
-//! Keeping the put's dot would lose values: two calls could each revise one twin and drop the other.
+//! As with a touch, the version keeps its dot, clock and operation id, and no version is added or removed. So every
+//! write replaces or hides exactly what it would have without the call. Revisions only decide which expiry a merge keeps.
 
-use super::{Content, Object, Version, fingerprint};
-use crate::{ident::OpId, layout::ConflictRule};
+use alloc::vec::Vec;
 
-/// The upper half of `client` in a revision's id. The lower half identifies the `expire`, and `sequence` is the
-/// original's fingerprint. `client` is also stored as an overwritten operation, so that a retry spares later values.
-const MARK: u64 = u32::from_be_bytes(*b"\0TTL") as u64;
+use super::{Dot, Object, Version, guard::Guard};
 
-/// The fingerprint of the original put, if this is the id of a revision.
-pub(super) fn original(op_id: &OpId) -> Option<u64> {
-    (op_id.client >> 32 == MARK).then_some(op_id.sequence)
-}
-
-impl Version {
-    pub(super) fn is_revision(&self) -> bool {
-        original(&self.op_id).is_some()
-    }
+/// Of two revisions of a version, a merge keeps the greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Revision {
+    /// Above the revisions that the call has seen, and above its own earlier attempts.
+    pub clock: u64,
+    /// It belongs to no version. Watches and sessions recognize the change by it.
+    pub dot: Dot,
 }
 
 impl Object {
-    /// The id under which an `expire` is stored. `None` unless all values stem from one put that had an id.
-    pub(crate) fn revision_id(&self, op_id: &OpId, content: &Content, rule: ConflictRule, now: u64) -> Option<OpId> {
-        let client = (MARK << 32) | (fingerprint(op_id, content)? >> 32);
-        if let Some(earlier_attempt) = self.versions.iter().find(|version| version.op_id.client == client) {
-            return Some(earlier_attempt.op_id);
-        }
-        if self.is_spent(client) {
-            return Some(OpId { client, sequence: 0 });
-        }
-        let mut puts = self.present(rule, now).map(Version::fingerprint);
-        let sequence = puts.next()??;
-        puts.all(|other| other == Some(sequence)).then_some(OpId { client, sequence })
+    pub(super) fn revision(&self, version: Dot) -> Option<Revision> {
+        self.guard.as_ref()?.revisions.get(&version).copied()
     }
 
-    /// The revisions of the put with this fingerprint.
-    pub(super) fn revisions(&self, put: u64) -> impl Iterator<Item = &Version> {
-        self.versions.iter().filter(move |version| original(&version.op_id) == Some(put))
+    /// The dot of a version's revision, or else its own.
+    pub(crate) fn change_dot(&self, version: &Version) -> Dot {
+        self.revision(version.dot).map_or(version.dot, |revision| revision.dot)
+    }
+
+    /// The clock of the latest revision; 0 if there is none.
+    pub(crate) fn revised_at(&self) -> u64 {
+        self.guard.iter().flat_map(|guard| guard.revisions.values()).map(|it| it.clock).max().unwrap_or(0)
+    }
+
+    /// Gives a new expiry to the selected versions that have only earlier revisions.
+    pub(crate) fn revise(&mut self, revision: Revision, expires: u64, is_selected: impl Fn(&Version) -> bool) {
+        self.context.add(revision.dot);
+        let revisions = &mut self.guard.get_or_insert_default().revisions;
+        for version in self.versions.iter_mut().filter(|version| is_selected(version)) {
+            if revisions.get(&version.dot) < Some(&revision) {
+                revisions.insert(version.dot, revision);
+                version.expires = expires;
+            }
+        }
+    }
+
+    /// Applies each revision to the twins of its version, which would otherwise restore the old TTL.
+    pub(super) fn revise_twins(&mut self) {
+        let named = self.versions.iter().filter(|version| !version.op_id.is_none());
+        let revised: Vec<_> = named.filter_map(|it| Some((self.revision(it.dot)?, it.clone()))).collect();
+        for (revision, version) in revised {
+            self.revise(revision, version.expires, |twin| {
+                twin.op_id == version.op_id
+                    && twin.content.bytes().is_some()
+                    && (version.is_stripped() || twin.content.digest() == version.content.digest())
+            });
+        }
+    }
+
+    /// Drops the revisions whose versions are gone.
+    pub(super) fn forget_revisions(&mut self) {
+        let Some(guard) = self.guard.as_mut().filter(|guard| !guard.revisions.is_empty()) else { return };
+        guard.revisions.retain(|dot, _| self.versions.iter().any(|version| version.dot == *dot));
+        if **guard == Guard::default() {
+            self.guard = None;
+        }
     }
 }

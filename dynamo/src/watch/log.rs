@@ -179,7 +179,8 @@ impl LoggedWrite {
         if (minted.retried || record::newest_clock(&minted.record) != Some(minted.clock))
             && let Ok(record) = record::decode(&store_key, &minted.record)
         {
-            write.index = (0..).zip(&record.object.versions).find(|(_, it)| Some(it.dot) == minted.dot).map(|it| it.0);
+            let is_minted = |it: &Version| Some(record.object.change_dot(it)) == minted.dot;
+            write.index = (0..).zip(&record.object.versions).find(|(_, it)| is_minted(it)).map(|it| it.0);
         }
         write
     }
@@ -253,11 +254,11 @@ impl LoggedWrite {
             value,
             clock: version.clock,
             expires,
-            id: hash_of(version.dot) ^ xxh3_64(&self.store_key.0),
+            id: hash_of(object.change_dot(version)) ^ xxh3_64(&self.store_key.0),
             ballot: if is_register { hash_of(object.ballot().dot()) } else { 0 },
             position: 0,
             lineage: (!is_register).then(|| Lineage {
-                dot: version.dot,
+                dot: object.change_dot(version),
                 replaced: replaced(object),
                 is_conflict: self.is_conflict || self.has_siblings || versions.len() > 1,
                 is_overwritten: self.is_overwritten,
@@ -475,8 +476,8 @@ impl<T> BucketLog<T> {
 /// The part of an object's context that covers none of its versions.
 fn replaced(object: &Object) -> CausalContext {
     let below_versions = |(actor, seq)| {
-        let first = object.versions.iter().find(|version| version.dot.actor == actor);
-        Dot { actor, seq: first.map_or(seq, |version| version.dot.seq - 1) }
+        let first = object.versions.iter().map(|it| object.change_dot(it)).filter(|dot| dot.actor == actor).min();
+        Dot { actor, seq: first.map_or(seq, |dot| dot.seq - 1) }
     };
     object.context.iter().map(below_versions).filter(|dot| dot.seq > 0).collect()
 }

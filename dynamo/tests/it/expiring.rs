@@ -2,11 +2,12 @@
 
 use dynamo::{
     hlc,
+    ident::OpId,
     layout::ConflictRule::{LastWriterWins, Siblings},
     operation::Address,
     replica::{MintBasis, Pinning, Write, WriteOperation},
     token::Undelete,
-    version::{Content, Object},
+    version::{Content, Object, SPENT_RECENT_MAX},
 };
 use proptest::{collection::vec, prelude::*};
 
@@ -33,6 +34,10 @@ fn merged<'n>(nodes: impl IntoIterator<Item = &'n Node>, address: &Address) -> O
     all
 }
 
+fn expiries_ms(object: &Object) -> Vec<u64> {
+    object.live().map(|version| hlc::wall_ms_of(version.expires)).collect()
+}
+
 #[test]
 fn a_concurrent_write_replaces_the_value_only_if_it_has_seen_it() {
     for (has_seen, expected) in [(true, &[][..]), (true, &["new"]), (false, &["old"])] {
@@ -51,21 +56,56 @@ fn a_concurrent_write_replaces_the_value_only_if_it_has_seen_it() {
 }
 
 #[test]
-fn a_concurrent_delete_wins_even_if_its_clock_is_behind() {
-    // At 0 the delete's clock is below the value's. At 1,000 it ties with that of the first call.
-    for (rule, wall_ms) in [(Siblings, 0), (Siblings, 1_000), (LastWriterWins, 0), (LastWriterWins, 1_000)] {
+fn a_concurrent_delete_wins_whatever_its_clock_and_the_history_of_the_key() {
+    // The ids of the puts, whether they are retries, and the number of deletes.
+    let histories = [
+        (&[Some(1)][..], false, SPENT_RECENT_MAX as u64 + 2),
+        (&[Some(1)], true, 1),
+        (&[Some(1), Some(2)], false, 1),
+        (&[None], false, 1),
+    ];
+    for (ids, is_retry, deletes) in histories {
         let (address, mut node, mut other) = key_and_two_nodes();
-        other.merge(&address, &node.mint(named(put(&address, "old"), 1)).record);
-        other.mint(mint(&address, Write { rule, wall_ms, ..attempt(Content::Tombstone, false) }));
-        for (at_ms, is_retry) in [(9_000, false), (8_000, true)] {
-            let mut operation = expire(&node, &address, at_ms, is_retry);
-            let WriteOperation::Mint { write, .. } = &mut operation else { unreachable!() };
-            write.rule = rule;
-            node.mint(operation);
-            assert_eq!(node.object(&address).siblings(rule, 0)[0].expires, hlc::clock_of(at_ms));
-            assert_eq!(merged([&node, &other], &address).siblings(rule, 0), [], "{rule:?} at {wall_ms}");
+        for id in ids {
+            let op_id = id.map_or(OpId::NONE, |sequence| OpId { client: 1, sequence });
+            let put = Write { op_id, basis: MintBasis::Beside, wall_ms: 3_000, ..attempt(value("old"), is_retry) };
+            other.merge(&address, &node.mint(mint(&address, put)).record);
+        }
+        (0..deletes).for_each(|number| _ = other.mint(named(delete(&address), 10 + number)));
+        node.mint(expire(&node, &address, 9_000, false));
+        assert_eq!(expiries_ms(&node.object(&address)), [9_000].repeat(ids.len()));
+        assert_eq!(merged([&node, &other], &address).live().count(), 0, "{ids:?}, {is_retry}");
+    }
+}
+
+#[test]
+fn a_replica_that_missed_a_call_restores_no_ttl_even_if_the_bucket_becomes_strong() {
+    let (address, mut node) = (address("k"), Node::new(1));
+    node.mint(put(&address, "old"));
+    for (at_ms, is_retry) in [(9_000, false), (8_000, true)] {
+        let before = node.object(&address);
+        node.mint(expire(&node, &address, at_ms, is_retry));
+        for mut stale in [before.clone(), before.into_register()] {
+            stale.merge(&node.object(&address));
+            assert_eq!(expiries_ms(&stale), [at_ms]);
         }
     }
+}
+
+#[test]
+fn an_attempt_that_the_retry_has_missed_does_not_undo_a_later_touch() {
+    let (address, mut node, mut other) = key_and_two_nodes();
+    other.merge(&address, &node.mint(put(&address, "old")).record);
+    node.mint(expire(&node, &address, 9_000, false));
+    let mut missed = expire(&other, &address, 9_000, false);
+    let WriteOperation::Mint { write, .. } = &mut missed else { unreachable!() };
+    write.wall_ms = 1_400;
+    other.mint(missed);
+    node.mint(expire(&node, &address, 9_000, true));
+    let mut touched = node.object(&address);
+    touched.versions[0].expires = hlc::clock_of(20_000);
+    touched.merge(&other.object(&address));
+    assert_eq!(expiries_ms(&touched), [20_000]);
 }
 
 #[test]
@@ -87,8 +127,7 @@ fn neither_a_twin_nor_a_retry_of_the_put_restores_its_ttl() {
     other.mint(named(mint(&address, Write { wall_ms: 1_500, ..attempt(value("old"), false) }), 1));
     node.mint(expire(&node, &address, 9_000, false));
     assert!(node.mint(original).retried);
-    let expiries: Vec<u64> = merged([&other, &node], &address).versions.iter().map(|it| it.expires).collect();
-    assert_eq!(expiries, [hlc::clock_of(9_000)]);
+    assert_eq!(expiries_ms(&merged([&other, &node], &address)), [9_000; 2]);
 }
 
 #[test]
@@ -104,6 +143,34 @@ fn a_retry_spares_a_later_value() {
 
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(100) })]
+
+    #[test]
+    fn a_history_leaves_the_same_values_with_and_without_its_calls(
+        steps in vec((0..3_usize, 0..10_u64, 0..4_u64, any::<bool>()), 1..30),
+    ) {
+        let [with, without] = [true, false].map(|has_calls| {
+            let (address, mut nodes) = (address("k"), [1, 2, 3].map(Node::new));
+            for &(at, step, second, is_retry) in &steps {
+                let next = nodes[(at + 1) % 3].record(&address);
+                let node = &mut nodes[at];
+                let content = if step == 0 { Content::Tombstone } else { value("old") };
+                let write = Write { wall_ms: 1_000 * second + 1, ..attempt(content, is_retry) };
+                match (step, next, node.object(&address).siblings(Siblings, 0).first()) {
+                    (0..=2, ..) => _ = node.mint(named(mint(&address, write), step + 1)),
+                    (3..=5, _, Some(read)) if has_calls => {
+                        let mut call = Write { expires: hlc::clock_of(9_000 + step), fencing: Default::default(), ..write };
+                        call.fencing.undeletes = Some((Undelete::Current, read.clock));
+                        node.mint(mint(&address, call));
+                    }
+                    (6.., Some(record), _) => _ = node.merge(&address, &record),
+                    _ => {}
+                }
+            }
+            let all = merged(&nodes, &address);
+            [Siblings, LastWriterWins].map(|rule| all.present(rule, 0).map(|it| (it.op_id, it.clock)).collect::<Vec<_>>())
+        });
+        prop_assert_eq!(with, without);
+    }
 
     #[test]
     fn the_value_survives_any_mix_of_calls_and_retries_but_no_delete(

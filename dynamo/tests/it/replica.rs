@@ -134,7 +134,7 @@ fn a_new_ttl_conflicts_with_a_later_write_and_loses_to_one_that_it_missed() {
         other.merge(&address, &read.record);
         let newer = other.mint(mint(&address, Write { wall_ms: 2_000, ..write(later, MintBasis::Local) }));
         assert_eq!(refused(other.apply(mint(&address, expire.clone()))), ErrorCode::Conflict);
-        assert_eq!(node.mint(mint(&address, expire)).clock, read.clock + 1);
+        assert_eq!(node.mint(mint(&address, expire)).clock, read.clock);
         node.merge(&address, &newer.record);
         let winner = |node: &Node| node.object(&address).siblings(ConflictRule::LastWriterWins, 0);
         assert_eq!(winner(&node), winner(&other));

@@ -179,9 +179,9 @@ class _Keyspace(Generic[T]):
     def expire(self, key: Data, ttl: Duration | None, *, timeout: Duration | None = None) -> bool:
         """Makes a key expire `ttl` from now, or never for `None`. Returns whether the key has a value.
 
-        Extending or removing a TTL is a `touch`. Setting or shortening one writes a new version, which is atomic in a
-        strong bucket and merges for a counter, set or map. For other values, a concurrent put or delete wins, from
-        cluster version 4.
+        Extending or removing a TTL is a `touch`. Setting or shortening one is a write, which is atomic in a
+        strong bucket and merges for a counter, set or map. For other values, it needs cluster version 4, and a
+        concurrent put or delete wins.
 
         >>> stored = db.put("code", "4711")
         >>> db.expire("code", 60)

@@ -78,6 +78,13 @@ def test_a_delete_wins_over_expire_in_another_region(world: Regions) -> None:
     for region in (eu, us):
         wait_for(lambda db=region.db: db.get_value("deleted"), lambda value: value is None)
         assert region.db.expire("kept", 600)
+    with eu.db.watch() as local, us.db.watch() as remote:
+        eu.db.put("watched", "value", level="each_quorum")
+        for ttl in (900, 600):
+            assert eu.db.expire("watched", ttl)
+            expires_at = eu.db.get("watched").expires_at
+            for watch in (local, remote):
+                assert next(change for change in watch if change.expires_at == expires_at).value == b"value"
 
 
 def test_a_session_survives_reaped_keys_in_every_region(world: Regions) -> None:

@@ -246,8 +246,10 @@ pub fn records() -> Seeds {
         vec![OverwrittenOperation { clock: 9, hash: 8 }],
     );
     let pins = [1, 2].map(|hash| Pin { hash, clock: 7, is_fenced: hash == 1, is_spent: hash == 2 }).to_vec();
-    let guarded =
-        Object { guard: Some(Box::new(Guard { fence: 9, released: 3, overflow: 8, pins })), ..single.clone() };
+    let guarded = Object {
+        guard: Some(Box::new(Guard { fence: 9, released: 3, overflow: 8, pins, ..Guard::default() })),
+        ..single.clone()
+    };
     [("value", single), ("siblings", siblings), ("guarded", guarded)]
         .map(|(name, object)| (name, record::encode(&address(), &object)))
         .to_vec()
