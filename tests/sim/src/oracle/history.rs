@@ -4,7 +4,7 @@
 //! Of the replicas, it knows only when a write was minted, pinned or forgotten, and whether the key has overflowed.
 //! That narrows the exemptions: a write that failed explains a missing value only if it was minted after it.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
 use dynamo::{
@@ -69,6 +69,11 @@ struct Write {
     is_forgotten: bool,
     /// The application has submitted it again after a failure.
     is_repeated: bool,
+    /// A record has remembered it as overwritten. Tracked only while it can be minted as if it were new.
+    is_spent: bool,
+    /// It was minted after that, as a repeat or as a forgotten retry. Neither names its earlier attempts, so such a
+    /// record drops the new version as a duplicate.
+    is_revived: bool,
     acknowledged: Option<Call>,
     mints: u32,
     last_minted_us: u64,
@@ -86,6 +91,8 @@ pub struct History {
     spent_max: usize,
     /// The versions of released clients that are not forgotten yet, each with its write.
     remembered: Vec<(usize, Version)>,
+    /// A version of each write that may yet become spent.
+    unspent: BTreeMap<usize, Version>,
     /// No audit releases pins, and they all fit.
     keeps_pins: bool,
     pins_overflowed: bool,
@@ -133,6 +140,8 @@ impl History {
             op_id: *op_id,
             is_pinned: None,
             is_forgotten: false,
+            is_spent: false,
+            is_revived: false,
             value,
             replaces,
             began_us,
@@ -147,6 +156,8 @@ impl History {
 
     pub fn minted(&mut self, op_id: &OpId, now_us: u64) {
         if let Some(&write) = self.by_op_id.get(op_id) {
+            let looks_new = self.writes[write].is_repeated || !self.remembers(&self.writes[write]);
+            self.writes[write].is_revived |= looks_new && self.writes[write].is_spent;
             self.writes[write].mints += 1;
             self.writes[write].last_minted_us = now_us;
         }
@@ -169,7 +180,13 @@ impl History {
             if self.writes[at].is_released && remembered.iter().all(|(_, known)| known.dot != version.dot) {
                 remembered.push((at, version.clone()));
             }
+            self.unspent.entry(at).or_insert_with(|| version.clone());
         }
+        self.unspent.retain(|at, version| {
+            let write = &mut self.writes[*at];
+            write.is_spent |= object.recognise(&version.op_id, &version.content) == DuplicateCheck::Overwritten;
+            !write.is_spent && (write.is_released || write.is_repeated || write.acknowledged.is_none())
+        });
         remembered.retain(|(at, version)| {
             self.writes[*at].is_forgotten |= object.context.covers(version.dot)
                 && self.may_forget(object, *at, version)
@@ -279,13 +296,7 @@ impl History {
     }
 
     fn excuse_loss(&self, lost: &Write, survivors: &[&Write]) -> Option<Exemption> {
-        // Neither a repeat under the same id nor a released client's retry names its earlier attempts.
-        let looks_new = |write: &Write| write.is_repeated || write.is_released && !self.remembers(write);
-        // Such a second version is dropped as a duplicate if the first one was overwritten before it.
-        let has_replaced_first = |by: &Write| {
-            by.mints > 0 && by.op_id != lost.op_id && by.began_us <= lost.last_minted_us && self.may_replace(by, lost)
-        };
-        if looks_new(lost) && lost.mints > 1 && !survivors.is_empty() && self.writes.iter().any(has_replaced_first) {
+        if lost.is_revived && !survivors.is_empty() {
             return lost.lacks_fence();
         }
         // Replacing one version of a write drops its twins, which may have replaced newer values than it has.
@@ -293,7 +304,7 @@ impl History {
         let mut suspects = survivors.to_vec();
         for twin in self.writes.iter().filter(|write| write.mints > 1 && !std::ptr::eq(*write, lost)) {
             // A write that it has replaced can drop it too.
-            if twin.began_us <= reach_us || looks_new(twin) {
+            if twin.began_us <= reach_us || twin.is_repeated || twin.is_revived {
                 reach_us = reach_us.max(self.reach_us(twin));
                 suspects.push(twin);
             }
@@ -399,5 +410,34 @@ impl Write {
             self.mints,
             self.last_minted_us / 1_000
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dynamo::version::{Actor, Content, Dot};
+
+    use super::{Action, Basis, History, Object, OpId, Version};
+
+    #[test]
+    fn a_lost_retry_is_excused_only_if_its_write_was_forgotten_before_it() {
+        for (retried_after, is_excused) in [(1, false), (2, false), (3, true)] {
+            let (mut history, mut object) = (History { spent_max: 1, ..History::default() }, Object::new());
+            let id = |sequence| OpId { client: 1, sequence };
+            for seq in 1..=3 {
+                // The survivor does not explain the loss.
+                let basis = if seq == 3 { Basis::Beside } else { Basis::Local };
+                history.begin(&Action::Delete { op_id: id(seq), basis, seen_clock: 0 }, seq, true);
+                history.minted(&id(seq), seq);
+                let (dot, content) = (Dot { actor: Actor(1), seq }, Content::Tombstone);
+                object.put(&object.seen(), Version { dot, op_id: id(seq), clock: seq, expires: 0, content });
+                object.spent.truncate(1);
+                history.observe(&object);
+                if seq == retried_after {
+                    history.minted(&id(1), seq);
+                }
+            }
+            assert_eq!(history.excuse_loss(&history.writes[0], &[&history.writes[2]]).is_some(), is_excused);
+        }
     }
 }
