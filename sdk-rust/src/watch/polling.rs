@@ -389,7 +389,7 @@ async fn read(bucket: Bucket, probe: Probe) -> Probed {
     };
     let mut found = result.and_then(Result::ok).map(convert);
     if let Some(owners) = found.as_ref().and_then(|found| probe.owners_to_reread(found)) {
-        found = get(Consistency { r: owners.into(), ..quorum }).await.pop().and_then(Result::ok).map(convert).or(found);
+        found = get(Consistency { r: owners.into(), ..quorum }).await.pop().and_then(Result::ok).map(convert);
     }
     (probe, found)
 }

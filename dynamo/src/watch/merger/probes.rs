@@ -11,6 +11,9 @@ use crate::{
     version::{CausalContext, Dot},
 };
 
+/// How long a failing probe keeps asking for more than a quorum. An owner may respond to the watch and still be unreadable.
+const REREAD_MS: u64 = 3_000;
+
 /// A read of a key at `quorum`, which the watch needs to decide on changes of that key.
 #[derive(Debug)]
 pub struct Probe {
@@ -35,7 +38,7 @@ pub struct ProbeResult {
 
 impl Probe {
     /// How many owners to read again, if the quorum lacks a write that the watch knows. That write is either on a
-    /// minority or reaped, and only the other owners can tell. If that read fails, the quorum's result stands.
+    /// minority or reaped, and only the other owners can tell. If that read fails, so has the probe.
     pub fn owners_to_reread(&self, found: &ProbeResult) -> Option<u8> {
         self.live_owners.filter(|_| self.known.iter().any(|dot| !found.context.covers(*dot)))
     }
@@ -59,7 +62,9 @@ impl Merger {
         let known = dots.chain(self.delivered.latest(first.key()).and_then(|latest| latest.dot)).collect();
         let owners = self.owners(self.layout.partition(&first.store_key.id()));
         let live = owners.iter().filter(|owner| self.cursors[*owner].contact == Contact::Live).count();
-        let live_owners = (!is_settling && live > super::majority(&self.layout)).then_some(live as u8);
+        let has_given_up =
+            matches!(first.probe, ProbeState::Idle { not_before_ms } if not_before_ms > first.received_ms + REREAD_MS);
+        let live_owners = (!is_settling && !has_given_up && live > super::majority(&self.layout)).then_some(live as u8);
         self.turn += 1;
         for place in &places {
             self.held.entry(*place).and_modify(|held| held.probe = ProbeState::InFlight { began: self.turn });

@@ -418,7 +418,7 @@ impl World {
         // While a partition moves, the count applies to each set of owners.
         let replicas = self.newest().owners(0).count();
         let needs_all = probe.owners_to_reread(&found).is_some_and(|count| usize::from(count) >= replicas);
-        needs_all.then(|| self.read_owners(probe, key, &owners)).flatten().or(Some(found))
+        if needs_all { self.read_owners(probe, key, &owners) } else { Some(found) }
     }
 
     fn read_owners(&self, probe: &Probe, key: KeyNumber, owners: &BTreeSet<usize>) -> Option<ProbeResult> {

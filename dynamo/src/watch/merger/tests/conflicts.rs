@@ -230,3 +230,14 @@ fn a_quorum_that_lacks_a_logged_write_is_not_trusted_while_more_owners_respond()
         assert_eq!(world.merger.take_probes()[0].owners_to_reread(&found), owners);
     }
 }
+
+#[test]
+fn a_probe_that_keeps_failing_settles_for_a_quorum() {
+    let mut world = after(&[put(2, &[]), put(1, &[])]);
+    for owners in [Some(3), Some(3), Some(3), Some(3), None] {
+        let probe = world.merger.take_probes().remove(0);
+        assert_eq!(probe.owners_to_reread(&ProbeResult::default()), owners);
+        world.merger.probed(&probe, None);
+        world.wait(super::PROBE_RETRY_MS);
+    }
+}
