@@ -159,14 +159,15 @@ pub(crate) async fn collect_reports_from(
         departures: departures.clone(),
         clocks: BTreeMap::new(),
     };
-    survey.answers.extend(known.me.map(|_| (host.id(), host.stage_reply(&survey.staged))));
-    if let Some((_, own)) = survey.answers.first() {
-        survey.departures.join(&own.departures);
-    }
     let mut has_changed = false;
     for (list, member) in lists {
         let theirs = StagedChanges::decode(&list).map_err(|error| staging_failure(&member.name, &error))?;
         has_changed |= survey.staged.join(&theirs);
+    }
+    // After the merge, so that this node can veto a join that only its peers had staged.
+    survey.answers.extend(known.me.map(|_| (host.id(), host.stage_reply(&survey.staged))));
+    if let Some((_, own)) = survey.answers.first() {
+        survey.departures.join(&own.departures);
     }
     for (member, answer, asked_ms, took) in answers {
         match answer {
