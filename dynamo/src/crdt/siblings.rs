@@ -100,6 +100,7 @@ impl Object {
             }
             version.content.bytes().is_none() || version.is_expired(now)
         });
+        self.forget_revisions();
     }
 
     /// Whether it holds a counter, set or map of which some version expires before `expires`.

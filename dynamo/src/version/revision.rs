@@ -6,6 +6,7 @@
 use alloc::vec::Vec;
 
 use super::{Dot, Object, Version, guard::Guard};
+use crate::hlc;
 
 /// Of two revisions of a version, a merge keeps the greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,9 +27,10 @@ impl Object {
         self.revision(version.dot).map_or(version.dot, |revision| revision.dot)
     }
 
-    /// The clock of the latest revision; 0 if there is none.
+    /// The clock that a new revision must exceed. Revisions are a millisecond apart, the precision of initial ballots.
     pub(crate) fn revised_at(&self) -> u64 {
-        self.guard.iter().flat_map(|guard| guard.revisions.values()).map(|it| it.clock).max().unwrap_or(0)
+        let revisions = self.guard.iter().flat_map(|guard| guard.revisions.values());
+        revisions.map(|it| it.clock.saturating_add(hlc::clock_of(1))).max().unwrap_or(0)
     }
 
     /// Gives a new expiry to the selected versions that have only earlier revisions.
@@ -57,7 +59,7 @@ impl Object {
     }
 
     /// Drops the revisions whose versions are gone.
-    pub(super) fn forget_revisions(&mut self) {
+    pub(crate) fn forget_revisions(&mut self) {
         let Some(guard) = self.guard.as_mut().filter(|guard| !guard.revisions.is_empty()) else { return };
         guard.revisions.retain(|dot, _| self.versions.iter().any(|version| version.dot == *dot));
         if **guard == Guard::default() {

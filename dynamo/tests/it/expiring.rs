@@ -82,7 +82,7 @@ fn a_concurrent_delete_wins_whatever_its_clock_and_the_history_of_the_key() {
 fn a_replica_that_missed_a_call_restores_no_ttl_even_if_the_bucket_becomes_strong() {
     let (address, mut node) = (address("k"), Node::new(1));
     node.mint(put(&address, "old"));
-    for (at_ms, is_retry) in [(9_000, false), (8_000, true)] {
+    for (at_ms, is_retry) in [(9_000, false), (8_500, false), (8_000, true)] {
         let before = node.object(&address);
         node.mint(expire(&node, &address, at_ms, is_retry));
         for mut stale in [before.clone(), before.into_register()] {
