@@ -48,7 +48,7 @@ impl<H: Host> Replicator<H> {
         // A primary is replaced only once.
         let is_second_takeover = version as u32 == 0 && version >> TAKEOVER_SHIFT == decided >> TAKEOVER_SHIFT;
         let inherited = self.inherited_vote(version);
-        // A vote on a later version shows that this one is decided.
+        // A vote on a later version shows that this one is decided. The same settings have its list.
         if version <= decided || is_second_takeover || inherited.as_ref().is_some_and(|it| it.1.version > version) {
             return Err(conflict());
         }

@@ -64,18 +64,22 @@ def test_an_old_secondary_revives_nothing_and_its_latest_directories_still_work(
 def test_a_copy_that_is_too_recent_to_be_detected_loses_no_increment(
     world: Regions, tmp_path: Path, copy_of: str
 ) -> None:
-    eu, us = world.linked(eu=1, us=1)
+    eu, us = world.linked(eu=2 if copy_of == "stopped" else 1, us=1)
     eu.connect(level="each_quorum").counter("sold").add(1)
+    us.kill()
+    shutil.copytree(us.nodes[0].data, tmp_path / "us" / us.nodes[0].name)
     if copy_of == "stopped":
-        eu.nodes[0].stop()
+        for node in eu.nodes:
+            node.stop()
+    us.revive()
     copy_directories(eu, tmp_path)
     eu.connect(level="each_quorum").counter("sold").add(10)
-    us.kill()
-    eu.kill()
-    # Only the records go back, as if no generation had followed the copy.
-    for shard in list(eu.nodes[0].data.glob("data/shard-*")):
+    swap_directories(eu, tmp_path)
+    # The witness keeps only its records, as if no generation had followed the copy.
+    swap_directories(us, tmp_path / "us")
+    for shard in list(us.nodes[0].data.glob("data/shard-*")):
         shutil.rmtree(shard)
-        shutil.move(tmp_path / eu.nodes[0].name / "data" / shard.name, shard)
+        shutil.move(tmp_path / "us" / us.nodes[0].name / "data" / shard.name, shard)
     eu.revive()
     eu.db.counter("sold").add(100)
     assert eu.db.counter("sold").get() == 101
@@ -85,7 +89,10 @@ def test_a_copy_that_is_too_recent_to_be_detected_loses_no_increment(
 
 @pytest.mark.long
 def test_nodes_take_new_writers_only_if_their_whole_region_restarts(world: Regions) -> None:
-    eu, _ = world.linked(eu=2, us=1)
+    eu, us = world.linked(eu=2, us=1)
+    us.nodes[0].stop()
+    us.revive()
+    assert "new writers" not in us.nodes[0].log(), "a sole node keeps them"
     first, second = eu.nodes
     for stops, expected in (([first.kill], False), ([second.stop], False), ([first.stop, second.stop], True)):
         eu.db.put("key", "value", level="all")

@@ -3,7 +3,13 @@
 use std::{io, sync::Arc, time::Duration};
 
 use control::{ClusterState, state::reaping::ReapState};
-use dynamo::{custody::Custody, ident::NodeId, layout::Layout, operation::Failure, upgrade::Feature};
+use dynamo::{
+    custody::Custody,
+    ident::NodeId,
+    layout::{Layout, MemberState},
+    operation::Failure,
+    upgrade::Feature,
+};
 use server::{
     access::Access,
     config::{Config, MemoryLimit},
@@ -112,7 +118,12 @@ impl Node {
             false => secrets::save(&node.maintenance.config, &node.maintenance.membership.secrets.known()),
         }
         // Another region may have updates that this directory lacks, and their dots must not be used again.
-        let may_be_snapshot = has_regions && !joining::block_on(has_surviving_peer(&node.maintenance.connector))?;
+        // A sole node has no rolling restarts, so it keeps its writers after a graceful stop: new ones grow states.
+        let members = &node.maintenance.membership.layout().members;
+        let has_peers = members.iter().any(|member| member.id != id && member.state == MemberState::Active);
+        let may_be_snapshot = has_regions
+            && (has_peers || store.was_unclean())
+            && !joining::block_on(has_surviving_peer(&node.maintenance.connector))?;
         if may_be_snapshot {
             tracing::info!(target: LOG, "the whole region may have restarted; counters, sets and maps get new writers");
         }
