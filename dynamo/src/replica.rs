@@ -394,7 +394,7 @@ pub enum ReplicaAction {
     /// Return only the record's digest.
     Digest,
     /// Merge a whole object, given as a record, into the replica's. `is_write` tells a client's write from a repair.
-    /// A write is confirmed by `Digest` instead of `Stored` if the merge leaves versions of several actors.
+    /// A write is confirmed by `Digest` instead of `Stored` if the merge reveals that it has missed another.
     Merge { record: Bytes, is_write: bool },
     /// Vote on a proposal for the register of a strong bucket. The reply is `Stored` if its value was accepted, else the
     /// replica's record with what it has promised.

@@ -101,8 +101,8 @@ pub(super) struct OperationState {
     pub(super) lacks_guard: bool,
     /// Whether it is a put that was minted without catching up, and does so later if an owner has more.
     pub(super) may_catch_up_later: bool,
-    /// The version that it had minted before it caught up.
-    pub(super) minted: Option<Dot>,
+    /// The version that it had minted before it caught up, and its clock.
+    pub(super) minted: Option<(Dot, u64)>,
     /// How many nodes have forwarded it already.
     pub(super) hops: u8,
     /// Its client chose this node without knowing the ring.

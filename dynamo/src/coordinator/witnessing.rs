@@ -145,7 +145,7 @@ impl Witnessing {
             return Transition::Wait;
         }
         // The coordinator has replied before it could learn that it had missed a write.
-        if state.may_mint_again() && object.has_several_actors() {
+        if state.may_mint_again(shared) && object.reveals_missed_write() {
             return Transition::Restart;
         }
         shared.counters.witnessed += 1;

@@ -72,7 +72,10 @@ impl Writing {
         write.fencing.pinning = match state.attempt {
             _ if !shared.config.has_fences => Pinning::Never,
             attempt if attempt.is_retry() => Pinning::Fenced { after: attempt.after },
-            attempt if attempt.has_limit() => Pinning::Never,
+            // Without a pin, a write that has replaced only the first version would also drop the second.
+            attempt if attempt.has_limit() => {
+                state.minted.map_or(Pinning::Never, |(_, after)| Pinning::Fenced { after })
+            }
             _ => Pinning::Unfenced { may_be_retry: shared.may_be_retry(state) },
         };
         if !write.fencing.may_catch_up && !write.fencing.is_caught_up && !state.route.is_fallback() {
@@ -300,7 +303,8 @@ impl Writing {
             self.leave_hints(state, shared);
             return Transition::End;
         }
-        if (self.tally.is_durable() || bug::is_on(Bug::SucceedAtDeadline)) && self.version.is_some() {
+        let is_complete = self.version.is_some() && !(self.has_siblings && state.may_catch_up_later);
+        if (self.tally.is_durable() || bug::is_on(Bug::SucceedAtDeadline)) && is_complete {
             self.acknowledge(state, shared);
             self.leave_hints(state, shared);
             return Transition::End;
@@ -430,7 +434,8 @@ impl Writing {
     /// Sends the reply, and waits for the owners that have not answered. A put that has missed a write starts over, once.
     fn succeed(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
         if self.has_siblings && core::mem::take(&mut state.may_catch_up_later) {
-            (state.minted, state.maybe_applied) = (self.version.as_ref().and_then(|version| version.dot), true);
+            (state.minted, state.maybe_applied) =
+                (self.version.as_ref().and_then(|it| Some((it.dot?, it.clock))), true);
             state.route.remove_fallbacks();
             return Transition::Coordinate;
         }

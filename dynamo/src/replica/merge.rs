@@ -100,7 +100,7 @@ impl<R: Rows> Work<'_, R> {
         let merged = Bytes::from(record::encode(&address, &object));
         let reply = match new {
             Some(_) => ReplicaReply::Record(merged.clone()),
-            None if source == Source::Write && object.has_several_actors() => {
+            None if source == Source::Write && object.reveals_missed_write() => {
                 ReplicaReply::Digest(record::digest(&merged))
             }
             None => ReplicaReply::Stored,

@@ -114,6 +114,7 @@ fn mint_plain(
     };
     let pin_clock = match pinning {
         _ if is_known && bug::is_on(Bug::RecognizedRetrySetsNoFence) => None,
+        _ if is_known && write.fencing.minted.is_some() => None,
         Pinning::Never => None,
         Pinning::Fenced { after } => Some(fence(&mut object, after, &write)?),
         Pinning::Unfenced { may_be_retry } => (is_known || may_be_retry).then(|| object.next_pin_clock(now)),
@@ -188,7 +189,9 @@ fn mint_plain(
 /// Whether a put replaces its own `version`, together with the writes of other coordinators that it had missed. Only a
 /// replica that has caught up knows the fence that stops a late attempt from doing so.
 fn must_mint_again(object: &Object, version: &Version, write: &Write) -> bool {
-    let is_missed = |other: &Version| other.dot.actor != version.dot.actor && other.op_id != version.op_id;
+    let is_missed = |other: &Version| {
+        other.dot.actor != version.dot.actor && other.op_id != version.op_id && other.content.bytes().is_some()
+    };
     write.fencing.may_mint_again
         && write.fencing.is_caught_up
         && !version.is_state()

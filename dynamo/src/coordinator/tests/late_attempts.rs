@@ -99,7 +99,7 @@ impl Owners {
         match action {
             ReplicaAction::Merge { record, is_write } => {
                 object.merge(&record::decode_of(&address(), &record).unwrap());
-                match is_write && object.has_several_actors() {
+                match is_write && object.reveals_missed_write() {
                     true => ReplicaReply::Digest(digest_of(object)),
                     false => ReplicaReply::Stored,
                 }
@@ -437,6 +437,18 @@ fn an_owner_that_is_unaware_of_its_absence_replaces_the_put_that_it_missed() {
         assert!(matches!(outcome, Outcome::Stored { siblings: 1, .. }), "{outcome:?}");
         assert_eq!(owners.nodes[peer].2.versions.len(), 1);
         assert_eq!(owners.values(), ["new"]);
+    }
+}
+
+#[test]
+fn a_second_mint_is_pinned_but_leaves_room_for_the_pins_of_retries() {
+    for (before, after, values) in [(0, 1, 1), (PINS_MAX / 2, PINS_MAX / 2, 2)] {
+        let mut owners = Owners::new(Level::Available);
+        owners.fill_pins(before);
+        owners.put(&[1, 2], "old");
+        owners.put(&[0, 1], "new");
+        assert_eq!(owners.nodes[0].2.guard.as_ref().map(|guard| guard.pins.len()), Some(after));
+        assert_eq!(owners.values().len(), values);
     }
 }
 

@@ -186,9 +186,15 @@ impl Oracle {
     /// Whether a write already has a version among `known`. A put may replace that along with another write.
     fn is_needless_twin(&self, key: KeyNumber, op: usize, write: &Write, known: &Dots) -> bool {
         let (expected, own) = (self.expected(key, known), &self.ops[op].dots);
+        let actor = |number: usize| self.keys[key].minted[number].dot.actor;
+        let is_missed = |it: usize| {
+            !own.contains(it) && !expected.gone.contains(it) && own.iter().any(|ours| actor(ours) != actor(it))
+        };
         expected.must.iter().any(|it| own.contains(it) && !self.keys[key].collapsed.contains(it))
-            && !(write.fencing.may_mint_again
-                && known.iter().any(|it| !own.contains(it) && !expected.gone.contains(it)))
+            && !(write.basis == MintBasis::Local
+                && write.fencing.limit != 0
+                && write.fencing.is_caught_up
+                && known.iter().any(is_missed))
     }
 
     pub fn merged(&mut self, key: KeyNumber, before: Option<&Bytes>, incoming: &Bytes, after: Option<&Bytes>) {
