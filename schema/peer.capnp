@@ -287,7 +287,7 @@ struct PeerOperation @0xd91e3f70b2a8c654 {
   }
   isWrite @8 :Bool;
   # With `merge`: it replicates a client's write and is no repair, so the replica logs it for watches at any age.
-  # It is confirmed by `digest` instead of `stored` if the merge leaves versions of several actors.
+  # It is confirmed by `digest` instead of `stored` if the merge reveals that it has missed another write.
 }
 
 struct Hint @0xb7d0e93c52f8a416 {
