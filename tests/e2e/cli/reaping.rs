@@ -314,27 +314,26 @@ fn a_force_removed_node_brings_nothing_back() {
 #[test]
 #[ignore = "long"]
 fn a_removed_node_is_not_added_again_after_the_layout_has_dropped_it() {
-    let mut cluster = Cluster::start(3);
-    let removed = run(async { cluster.client().await.ring().members[2].clone() });
-    let (id, address) = (removed.id.to_string(), cluster.node(2).address.clone());
-    let join = ["ring", "stage", "join", "n3", "--id", &id, "--address", &address];
-    cluster.kill(2);
-    cluster.join(0, "");
-    cluster.run(&["ring", "stage", "force-remove", "n3"]).expect(0);
-    commit(&cluster.running(), &["n3", "n4"]);
+    let mut cluster = Cluster::start(4);
+    let removed = run(async { cluster.client().await.ring().members[3].clone() });
+    let (id, address) = (removed.id.to_string(), cluster.node(3).address.clone());
+    let join = ["ring", "stage", "join", "n4", "--id", &id, "--address", &address];
+    cluster.kill(3);
+    cluster.run(&["ring", "stage", "force-remove", "n4"]).expect(0);
+    cluster.change_ring();
     // Nodes keep 32 layouts.
     for epoch in 3..40 {
         cluster.run(&["ring", "stage", "bucket", &format!("b{epoch}"), "--level", "quorum"]).expect(0);
         cluster.change_ring();
         if epoch == 5 {
-            assert!(cluster.run(&join).expect(8).err.contains("permanently removed"));
+            assert!(cluster.run(&join).expect(8).err.contains("may hold deleted values"));
         }
     }
-    for node in [0, 1, 3] {
+    for node in 0..3 {
         cluster.kill(node);
         cluster.restart(node);
     }
-    assert!(cluster.run(&join).expect(8).err.contains("permanently removed"));
+    assert!(cluster.run(&join).expect(8).err.contains("may hold deleted values"));
 
     cluster.join(0, "");
     commit(&cluster.running(), &["n5"]);
