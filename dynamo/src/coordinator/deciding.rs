@@ -383,7 +383,7 @@ impl Deciding {
         self.is_divided |= is_granted && !is_first && ballot != self.current.ballot();
         self.is_divided |= is_granted && ballot != Ballot::default() && !is_accepted;
         self.highest = self.highest.max(promised).max(ballot);
-        let is_higher = ballot > self.current.ballot() && !bug::is_on(Bug::RegisterChangesFirstAnswer);
+        let is_higher = object.outranks(&self.current) && !bug::is_on(Bug::RegisterChangesFirstAnswer);
         if is_granted && !is_first && object.is_initial_state() && self.current.is_initial_state() {
             self.current.merge(&object);
         } else if is_granted && (is_higher || is_first) {

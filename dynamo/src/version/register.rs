@@ -161,6 +161,13 @@ impl Object {
         self.ballot().counter >= Ballot::FIRST
     }
 
+    /// Whether its value is the newer one. A touch from before the bucket was strong did not raise the ballot.
+    pub(crate) fn outranks(&self, other: &Self) -> bool {
+        let expires = |it: &Self| it.versions.first().map(|version| version.expires);
+        let order = self.ballot().cmp(&other.ballot());
+        order.is_gt() || order.is_eq() && !self.was_proposed() && expires(self) > expires(other)
+    }
+
     /// Whether it is a counter, set or map from before its bucket was strong. Each replica may have only a part of that.
     pub(crate) fn is_initial_state(&self) -> bool {
         self.versions.iter().any(Version::is_state) && !self.was_proposed()
@@ -215,7 +222,7 @@ impl Object {
             let versions = ours.versions.iter().chain(&theirs.versions).cloned().collect();
             theirs = Self { versions, ..Self::new() }.into_register();
         }
-        if theirs.ballot() > ours.ballot() {
+        if theirs.outranks(&ours) {
             let promised = ours.register.map_or_else(Ballot::default, |register| register.promised);
             let applied = theirs.register.map_or_else(Vec::new, |register| register.applied);
             let is_accepted = bug::is_on(Bug::CopyCountsAsAccepted);
