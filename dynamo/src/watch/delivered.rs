@@ -5,7 +5,10 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{StoredChange, Token};
-use crate::version::{CausalContext, Dot};
+use crate::{
+    hlc,
+    version::{CausalContext, Dot},
+};
 
 /// How many changes are remembered: some seconds of the fastest writers, in about 40 MB.
 const DELIVERED_MAX: usize = 200_000;
@@ -38,9 +41,10 @@ pub(super) struct Latest {
     /// The dot of the last change, if it is known, and its clock.
     pub(super) dot: Option<Dot>,
     pub(super) last_clock: u64,
-    /// The id of the last change, and the hash of its value.
+    /// The id of the last change, the hash of its value, and its expiry.
     pub(super) id: u64,
     value: Option<u64>,
+    expires: u64,
     /// The versions that the changes have overwritten.
     pub(super) replaced: CausalContext,
 }
@@ -48,6 +52,12 @@ pub(super) struct Latest {
 impl Latest {
     pub(super) fn has_value_of(&self, change: &StoredChange) -> bool {
         self.value == change.value.as_deref().map(xxh3_64)
+    }
+
+    /// `expire` keeps a version's value and clock.
+    pub(super) fn has_expiry_of(&self, change: &StoredChange) -> bool {
+        let shown = |expires: u64| if expires < hlc::NEVER_FROM { expires } else { 0 };
+        shown(self.expires) == shown(change.expires)
     }
 
     pub(super) fn replaces(&self, change: &StoredChange) -> bool {
@@ -104,7 +114,7 @@ impl Delivered {
             (latest.clock, latest.is_certain) = (change.clock, is_certain);
         }
         (latest.id, latest.value) = (change.id, change.value.as_deref().map(xxh3_64));
-        latest.last_clock = change.clock;
+        (latest.last_clock, latest.expires) = (change.clock, change.expires);
         latest.dot = change.lineage.as_ref().map(|lineage| lineage.dot);
         change.lineage.iter().for_each(|lineage| latest.replaced.join(&lineage.replaced));
         self.highest = self.highest.max(change.clock);

@@ -15,6 +15,7 @@ use crate::{
     bug::{self, Bug},
     ident::StoreKey,
     version::Dot,
+    watch::delivered::Latest,
 };
 
 impl Merger {
@@ -182,8 +183,12 @@ impl Merger {
             ..held.change
         };
         // A failed change of a strong key's TTL has the same value.
-        let is_same_version = |clock| state.ballot == 0 || state.value.is_none() || clock == state.clock;
-        if is_stale || latest.is_some_and(|it| it.has_value_of(&state) && is_same_version(it.last_clock)) {
+        let is_same_version = |last: &Latest| match last.last_clock == state.clock {
+            true => last.has_expiry_of(&state),
+            false => state.ballot == 0,
+        };
+        let is_shown = |last: &Latest| last.has_value_of(&state) && (state.value.is_none() || is_same_version(last));
+        if is_stale || latest.is_some_and(is_shown) {
             return None;
         }
         self.delivered.add_read(key, &state);

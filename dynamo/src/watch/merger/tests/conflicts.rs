@@ -241,3 +241,13 @@ fn a_probe_that_keeps_failing_settles_for_a_quorum() {
         world.wait(super::PROBE_RETRY_MS);
     }
 }
+
+#[test]
+fn of_concurrent_changes_of_a_ttl_the_winner_comes_last() {
+    for (expires, events) in [(clock(9), 3), (crate::hlc::NEVER_FROM, 2)] {
+        let mut world =
+            after(&[put(1, &[]), StoredChange { id: 2, expires, lineage: put(2, &[]).lineage, ..version(1, 0) }]);
+        world.answer(&[1]);
+        assert_eq!(world.shown, [1].repeat(events));
+    }
+}
