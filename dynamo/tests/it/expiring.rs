@@ -201,7 +201,7 @@ fn a_replica_that_missed_a_touch_does_not_undo_it_when_the_bucket_becomes_strong
     node.mint(put(&address, "old"));
     let [stale, touched] = [8_000, 9_000].map(|at_ms| {
         let mut object = node.object(&address);
-        object.versions[0].expires = dynamo::hlc::clock_of(at_ms);
+        object.versions[0].expires = hlc::clock_of(at_ms);
         object.into_register()
     });
     for (mut ours, theirs) in [(stale.clone(), &touched), (touched.clone(), &stale)] {
