@@ -1,6 +1,6 @@
 //! Orders the changes of each key, and makes sure that the last one is what a read returns.
 //!
-//! A change that overwrites the one before it needs nothing more, nor does a vote that every later round must adopt. After
+//! A new change that overwrites the one before it needs nothing more, nor does a vote that every later round must adopt. After
 //! any other, the key is *verified*: it is read, and its newest value, or a delete, is delivered unless that came last
 //! anyway. The read begins after the change was received, and the logs are read again after it. Until then one of the
 //! key's changes stays held, so that no token passes it.
@@ -134,7 +134,8 @@ impl Merger {
         }
         let change = &held.change;
         match (self.delivered.latest(held.key()), &change.lineage) {
-            (Some(latest), Some(_)) => !latest.is_replaced_by(change),
+            // Both may be late copies of changes whose successor was delivered before a resume.
+            (Some(latest), Some(_)) => !latest.is_replaced_by(change) || self.delivered.may_be_outdated(change.clock),
             (Some(latest), None) => change.clock < latest.clock,
             (None, Some(_)) => self.delivered.may_be_outdated(change.clock) && !self.delivered.is_inherited(change.id),
             (None, None) => false,

@@ -251,3 +251,15 @@ fn of_concurrent_changes_of_a_ttl_the_winner_comes_last() {
         assert_eq!(world.shown, [1].repeat(events));
     }
 }
+
+#[test]
+fn a_late_copy_is_verified_even_if_it_overwrites_the_late_copy_before_it() {
+    let mut world = after(&[delete(3, &[1, 2])]);
+    world.resume();
+    for change in [delete(1, &[]), put(2, &[1])] {
+        world.log(&[2], &change);
+        world.poll();
+        world.answer(&[]);
+    }
+    assert_eq!(world.shown.last(), Some(&0));
+}
