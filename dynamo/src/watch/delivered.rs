@@ -54,6 +54,11 @@ impl Latest {
         self.value == change.value.as_deref().map(xxh3_64)
     }
 
+    /// Whether the last change can leave its key without a value.
+    pub(super) fn is_removal(&self) -> bool {
+        self.value.is_none() || self.expires > 0
+    }
+
     /// `expire` keeps a version's value and clock.
     pub(super) fn has_expiry_of(&self, change: &StoredChange) -> bool {
         let shown = |expires: u64| if expires < hlc::NEVER_FROM { expires } else { 0 };

@@ -129,8 +129,6 @@ struct Held {
     received: u64,
     received_ms: u64,
     holders: Vec<Holder>,
-    /// Whether its probe began after a majority of the owners had it.
-    is_reread: bool,
     probe: ProbeState,
     /// Whether it was delivered or dropped, and only waits for its key to be verified.
     is_decided: bool,
@@ -369,7 +367,6 @@ impl Merger {
                     received: self.turn,
                     received_ms: self.time_ms,
                     holders: Vec::new(),
-                    is_reread: false,
                     probe: ProbeState::Idle { not_before_ms: 0 },
                     is_decided,
                     verify_after: None,

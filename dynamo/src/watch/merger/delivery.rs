@@ -159,19 +159,13 @@ impl Merger {
                 return None;
             }
         };
-        // A quorum can miss a write at `one`. Its owners report any conflict when they get it.
-        let last = self.delivered.latest(held.key()).filter(|_| !held.is_reread);
-        let missed =
-            last.and_then(|it| it.dot.filter(|dot| self.has_missed(&found, *dot, it.last_clock, &it.replaced)));
-        let is_stale = missed.is_some();
-        let is_own = is_stale && missed == held.change.lineage.as_ref().map(|lineage| lineage.dot);
-        if is_own && !found.siblings.is_empty() && self.is_removal_on_majority(held) {
-            // The key may have been reaped, and then written by a slower clock.
-            let held = self.held.get_mut(&place)?;
-            (held.is_reread, held.probe) = (true, ProbeState::Idle { not_before_ms: 0 });
-            self.start_probe(&[place]);
-            return None;
-        }
+        let is_stale = self.delivered.latest(held.key()).is_some_and(|last| {
+            // A removal may have been reaped before these values were written. If the read has only missed it, the
+            // owners log a conflict when they get it, and the key is verified again.
+            let is_outlived =
+                last.is_removal() && !found.siblings.is_empty() && !last.replaced.includes(&found.context);
+            !is_outlived && last.dot.is_some_and(|dot| self.has_missed(&found, dot, last.last_clock, &last.replaced))
+        });
         let held = self.release(&place)?;
         let (key, newest) = (held.key(), found.siblings.iter().max_by_key(|sibling| sibling.clock));
         let latest = self.delivered.latest(key);

@@ -207,12 +207,6 @@ impl Merger {
         !found.context.covers(dot) && (clock > self.delivered.horizon() || is_unreaped() || is_behind())
     }
 
-    /// Whether a read that begins now can miss a change only because its key was reaped.
-    pub(super) fn is_removal_on_majority(&self, held: &Held) -> bool {
-        let partition = self.layout.partition(&held.store_key.id());
-        is_removal(held) && self.is_on_majority(held) && self.voters(partition).are_owners
-    }
-
     /// What a probe found, once the logs were read after it; until then, what to do.
     pub(super) fn probe_result<'h>(&self, held: &'h Held) -> Result<&'h ProbeResult, Verdict> {
         match &held.probe {

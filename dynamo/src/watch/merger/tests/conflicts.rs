@@ -263,3 +263,13 @@ fn a_late_copy_is_verified_even_if_it_overwrites_the_late_copy_before_it() {
     }
     assert_eq!(world.shown.last(), Some(&0));
 }
+
+#[test]
+fn a_value_from_a_slow_clock_comes_after_a_reaped_delete_that_only_former_owners_have_logged() {
+    let mut world = World::new(5);
+    world.log(&[3, 4], &delete(10, &[]));
+    world.log(&[0, 1], &put(1, &[]));
+    world.poll();
+    world.answer(&[1]);
+    assert_eq!(world.shown, [1, 0, 1]);
+}
