@@ -347,7 +347,8 @@ impl History {
             }
             excused = match old.lacks_fence() {
                 _ if old.mints < 2 => None,
-                Some(Exemption::ReleasedClient) if has_read && self.remembers(old) => None,
+                // After an overflow, a twin without a pin may be a fenced retry, which only a later clock removes.
+                Some(Exemption::ReleasedClient) if has_read && self.remembers(old) && !self.pins_overflowed => None,
                 None if old.acknowledged.is_some_and(|call| call.ended_us >= new.began_us) => {
                     Some(Exemption::AppliedTwice)
                 }
