@@ -232,6 +232,8 @@ pub struct Fencing {
     /// Whether a replica replies [`ReplicaReply::Absent`] and mints nothing if it lacks the guard of the write's context,
     /// or must catch up before it prunes.
     pub may_catch_up: bool,
+    /// Whether the put would be minted again if it had missed a write. A key with many pins replies `Absent` instead.
+    pub may_catch_up_later: bool,
     /// Whether the replica has what a majority of the owners had, and so every acknowledged touch.
     pub is_caught_up: bool,
     /// Whether a put that the replica recognizes is minted again, to replace the versions that it had missed.

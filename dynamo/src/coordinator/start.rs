@@ -311,6 +311,7 @@ fn catch_up_and_write(mut write: Write, state: &mut OperationState, shared: &mut
     let lacks_history = state.lacks_guard || state.attempt.is_retry() || state.minted.is_some();
     write.fencing.may_mint_again = lacks_history && state.may_mint_again(shared);
     write.fencing.minted = state.minted.map(|(dot, _)| dot);
+    state.may_catch_up_later = false;
     // A new sibling has no context that would bring the fence, and a late attempt here could replace it.
     let needs_fence = write.basis == MintBasis::Beside && state.attempt.has_limit();
     if (lacks_history || needs_fence || write.basis == MintBasis::Local)
@@ -322,6 +323,7 @@ fn catch_up_and_write(mut write: Write, state: &mut OperationState, shared: &mut
     write.fencing.may_catch_up = !lacks_history && !state.route.is_fallback();
     state.may_catch_up_later =
         write.fencing.may_catch_up && state.may_mint_again(shared) && !shared.trusts_itself(state);
+    write.fencing.may_catch_up_later = state.may_catch_up_later;
     Writing::begin(write, state, shared).map(Stage::Writing)
 }
 

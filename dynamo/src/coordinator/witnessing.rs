@@ -18,7 +18,7 @@ use crate::{
     replica::ReplicaReply,
     tick::Tick,
     token,
-    version::{Content, Object, put::DuplicateCheck},
+    version::{Content, Object, guard::CONTENDED_PINS, put::DuplicateCheck},
 };
 
 /// The coordinator's copy and the witness's.
@@ -144,8 +144,9 @@ impl Witnessing {
         if !self.is_in(&object, &state.operation.action) && !bug::is_on(Bug::WitnessHasAnyRecord) {
             return Transition::Wait;
         }
-        // The coordinator has replied before it could learn that it had missed a write.
-        if state.may_mint_again(shared) && object.reveals_missed_write() {
+        // The coordinator has replied before it could learn that it had missed a write. With half as many pins as
+        // this, it has read first.
+        if state.may_mint_again(shared) && object.reveals_missed_write() && object.fenced_pins() < 2 * CONTENDED_PINS {
             return Transition::Restart;
         }
         shared.counters.witnessed += 1;

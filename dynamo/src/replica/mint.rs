@@ -20,6 +20,7 @@ use crate::{
     token::Undelete,
     version::{
         self, Content, Dot, Object, Version,
+        guard::CONTENDED_PINS,
         prune::NewVersion,
         put::{DuplicateCheck, ReadContext},
         revision::Revision,
@@ -104,6 +105,9 @@ fn mint_plain(
             return Ok(Minting::Ended(ReplicaReply::Absent));
         }
         object.raise_fence(seen.fence);
+    }
+    if write.fencing.may_catch_up_later && object.fenced_pins() >= CONTENDED_PINS {
+        return Ok(Minting::Ended(ReplicaReply::Absent));
     }
     let (is_known, mut version) = match object.recognise(&write.op_id, &write.content) {
         DuplicateCheck::New => (write.fencing.minted.is_some_and(|dot| object.context.covers(dot)), None),

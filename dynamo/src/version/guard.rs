@@ -18,6 +18,10 @@ use crate::{
 /// Most pins of each kind, in 17 KiB: enough for a thousand writers of one key that retry at once.
 pub const PINS_MAX: usize = 1_024;
 
+/// From this many pins, a put without a context always reads first. Being minted again would add a pin, and concurrent
+/// puts in two regions must leave room for those of retries.
+pub(crate) const CONTENDED_PINS: usize = 64;
+
 /// The bits of a pin's hash that depend on the content. The others also match a stripped version.
 const CONTENT_BITS: u64 = 0xffff;
 
@@ -72,6 +76,10 @@ impl Object {
 
     pub fn has_overflowed(&self) -> bool {
         self.guard.as_ref().is_some_and(|guard| guard.overflow != 0)
+    }
+
+    pub(crate) fn fenced_pins(&self) -> usize {
+        self.guard.iter().flat_map(|guard| &guard.pins).filter(|pin| pin.is_fenced).count()
     }
 
     /// The clock of a new version. The fence counts however far ahead it is.

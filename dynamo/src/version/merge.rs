@@ -16,10 +16,6 @@ use crate::{
     hlc,
 };
 
-/// A key with this many pins keeps its siblings. Each second mint adds a pin, and concurrent puts in two regions must
-/// leave room for those of retries.
-const CONTENDED_PINS: usize = 64;
-
 impl Object {
     /// Merges `other` into this object, and drops versions whose operation either side remembers as overwritten.
     pub fn merge(&mut self, other: &Self) {
@@ -132,8 +128,7 @@ impl Object {
     /// Whether different actors have minted its values, so that a put without a context should be minted again.
     pub(crate) fn reveals_missed_write(&self) -> bool {
         let mut actors = self.versions.iter().filter(|it| it.content.bytes().is_some()).map(|it| it.dot.actor);
-        let pins = self.guard.iter().flat_map(|guard| &guard.pins).filter(|pin| pin.is_fenced);
-        actors.next().is_some_and(|first| actors.any(|actor| actor != first)) && pins.count() < CONTENDED_PINS
+        actors.next().is_some_and(|first| actors.any(|actor| actor != first))
     }
 
     /// Whether the operation with this fingerprint is remembered as overwritten.

@@ -124,22 +124,30 @@ fn a_late_reply_with_two_copies_is_retried_too() {
 
 #[test]
 fn a_put_is_retried_if_the_witness_has_a_write_that_it_missed() {
-    let mut desk = distant(2);
-    desk.coordinator.shared.config.has_fences = true;
-    let operation =
-        Operation { address: address(), consistency: at(Level::Available), action: put_of("v", Basis::Local) };
-    let operation = Command { operation, attempt: Attempts::default().next(WALL_MS, BUDGET_MS) };
-    let (request, deadline) = (RequestId(1), desk.now.after(BUDGET_MS));
-    desk.step(Input::Unrouted { request, operation, deadline, now_wall_ms: WALL_MS });
-    let (call, _) = forwarded(&mut desk);
-    let receipt = Receipt { answered: vec![NodeIndex(0)], epoch: 4, need: 1, durable: 1, ..Receipt::default() };
-    let outcome = Outcome::Stored { context: None, siblings: 1, clock: 1 };
-    desk.step(Input::Forwarded { call, result: Ok(Reply { outcome, receipt }) });
-    let (read, mut held) = (desk.local_read(), written(1, "v"));
-    held.merge(&written(7, "missed"));
-    desk.answer(read, ReplicaReply::Record(record_of(&held)));
-    let failure = desk.failure();
-    assert!(failure.maybe_applied && failure.retryable, "{failure:?}");
+    for pins in [0, 127, 128] {
+        let mut desk = distant(2);
+        desk.coordinator.shared.config.has_fences = true;
+        let operation =
+            Operation { address: address(), consistency: at(Level::Available), action: put_of("v", Basis::Local) };
+        let operation = Command { operation, attempt: Attempts::default().next(WALL_MS, BUDGET_MS) };
+        let (request, deadline) = (RequestId(1), desk.now.after(BUDGET_MS));
+        desk.step(Input::Unrouted { request, operation, deadline, now_wall_ms: WALL_MS });
+        let (call, _) = forwarded(&mut desk);
+        let receipt = Receipt { answered: vec![NodeIndex(0)], epoch: 4, need: 1, durable: 1, ..Receipt::default() };
+        let outcome = Outcome::Stored { context: None, siblings: 1, clock: 1 };
+        desk.step(Input::Forwarded { call, result: Ok(Reply { outcome, receipt }) });
+        let (read, mut held) = (desk.local_read(), written(1, "v"));
+        held.merge(&written(7, "missed"));
+        let pinned = Content::Tombstone;
+        (1..=pins).for_each(|at| held.pin(&OpId { client: 9, sequence: at }, &pinned, at, true));
+        desk.answer(read, ReplicaReply::Record(record_of(&held)));
+        if pins < 128 {
+            let failure = desk.failure();
+            assert!(failure.maybe_applied && failure.retryable, "{failure:?}");
+        } else {
+            assert_eq!(desk.coordinator.counters().witnessed, 1, "a retry would add yet another pin");
+        }
+    }
 }
 
 #[test]

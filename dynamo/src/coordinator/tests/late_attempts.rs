@@ -442,13 +442,13 @@ fn an_owner_that_is_unaware_of_its_absence_replaces_the_put_that_it_missed() {
 
 #[test]
 fn a_second_mint_is_pinned_but_leaves_room_for_the_pins_of_retries() {
-    for (before, after, values) in [(0, 1, 1), (PINS_MAX / 2, PINS_MAX / 2, 2)] {
+    for (before, after) in [(0, 1), (63, 64), (64, 64), (PINS_MAX, PINS_MAX)] {
         let mut owners = Owners::new(Level::Available);
         owners.fill_pins(before);
         owners.put(&[1, 2], "old");
         owners.put(&[0, 1], "new");
         assert_eq!(owners.nodes[0].2.guard.as_ref().map(|guard| guard.pins.len()), Some(after));
-        assert_eq!(owners.values().len(), values);
+        assert_eq!(owners.values(), ["new"]);
     }
 }
 
