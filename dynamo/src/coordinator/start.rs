@@ -308,8 +308,9 @@ impl OperationState {
 /// Reads from the other owners first if the write depends on something that this node may lack: the versions that a
 /// put without a context replaces, an earlier attempt, or the guard that a context has seen.
 fn catch_up_and_write(mut write: Write, state: &mut OperationState, shared: &mut Shared) -> Result<Stage, Failure> {
-    let lacks_history = state.lacks_guard || state.attempt.is_retry() || state.minted.is_some();
-    write.fencing.may_mint_again = lacks_history && state.may_mint_again(shared);
+    let is_pinned = state.attempt.is_retry() || state.minted.is_some();
+    let lacks_history = state.lacks_guard || is_pinned;
+    write.fencing.may_mint_again = is_pinned && state.may_mint_again(shared);
     write.fencing.minted = state.minted.map(|(dot, _)| dot);
     state.may_catch_up_later = false;
     // A new sibling has no context that would bring the fence, and a late attempt here could replace it.
@@ -321,8 +322,11 @@ fn catch_up_and_write(mut write: Write, state: &mut OperationState, shared: &mut
         return Ok(Stage::CatchingUp(catching_up));
     }
     write.fencing.may_catch_up = !lacks_history && !state.route.is_fallback();
+    let awaits_peer = || {
+        state.attempt.witness.is_some() || state.route.write_quorums(&state.consistency).is_ok_and(|it| it.need() > 1)
+    };
     state.may_catch_up_later =
-        write.fencing.may_catch_up && state.may_mint_again(shared) && !shared.trusts_itself(state);
+        write.fencing.may_catch_up && state.may_mint_again(shared) && awaits_peer() && !shared.trusts_itself(state);
     write.fencing.may_catch_up_later = state.may_catch_up_later;
     Writing::begin(write, state, shared).map(Stage::Writing)
 }

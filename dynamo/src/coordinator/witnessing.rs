@@ -144,9 +144,14 @@ impl Witnessing {
         if !self.is_in(&object, &state.operation.action) && !bug::is_on(Bug::WitnessHasAnyRecord) {
             return Transition::Wait;
         }
-        // The coordinator has replied before it could learn that it had missed a write. With half as many pins as
-        // this, it has read first.
-        if state.may_mint_again(shared) && object.reveals_missed_write() && object.fenced_pins() < 2 * CONTENDED_PINS {
+        // The coordinator has replied before it could learn that it had missed a write. Each retry adds a pin, so only
+        // the latest put is retried, and not once its coordinator reads first.
+        let is_latest = object.versions.iter().any(|it| Some(it.op_id) == state.operation.action.op_id());
+        if state.may_mint_again(shared)
+            && object.reveals_missed_write()
+            && is_latest
+            && object.fenced_pins() < 2 * CONTENDED_PINS
+        {
             return Transition::Restart;
         }
         shared.counters.witnessed += 1;

@@ -453,6 +453,27 @@ fn a_second_mint_is_pinned_but_leaves_room_for_the_pins_of_retries() {
 }
 
 #[test]
+fn a_duplicate_of_a_first_attempt_leaves_a_later_sibling_although_it_reads_first() {
+    let mut owners = Owners::new(Level::Available);
+    owners.fill_pins(64);
+    let put = (owners.call("first", Basis::Local).0, Attempts::default().next(WALL_MS, MARGIN_MS));
+    owners.run(&[0, 1], put.clone());
+    let later = owners.call("later", Basis::Beside);
+    owners.finish(&[2, 1], later);
+    owners.run(&[0, 1], put);
+    assert_eq!(owners.values().len(), 2);
+}
+
+#[test]
+fn a_put_at_one_does_not_read_first_however_many_pins_its_key_has() {
+    let mut owners = Owners::new(Level::One);
+    owners.fill_pins(64);
+    owners.put(&[1, 2], "old");
+    owners.put(&[0, 1], "new");
+    assert_eq!(owners.nodes[0].0.coordinator.counters().caught_up, 0);
+}
+
+#[test]
 fn a_retry_replaces_the_put_that_its_first_attempt_missed() {
     let mut owners = Owners::new(Level::Available);
     owners.put(&[1, 2], "old");
