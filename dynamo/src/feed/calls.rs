@@ -153,7 +153,7 @@ impl Feed {
         }
     }
 
-    fn has_room(&self) -> bool {
+    pub(super) fn has_room(&self) -> bool {
         self.output.len() < OUTPUT_MAX && self.output_bytes < OUTPUT_BYTES_MAX
     }
 

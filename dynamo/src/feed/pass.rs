@@ -6,6 +6,7 @@
 //! since the ring was last stable will do.
 
 use alloc::{collections::BTreeSet, vec::Vec};
+use core::mem;
 
 use super::{Cursor, Event, Feed, Output, PAUSE_MS, log::Configuration, source::Source};
 use crate::{
@@ -21,8 +22,11 @@ const IDLE_MS: u64 = 10_000;
 /// How long a pass waits for a page that it does not need. Skipping a node repeats events after the next resume.
 pub(super) const PATIENCE_MS: u64 = 1_000;
 
-/// How long a pass waits for an owner that could fill a gap: longer than a restart takes.
-const GAP_WAIT_MS: u64 = 60_000;
+/// How long a pass waits for a node that could avert a reset: longer than a restart takes.
+const RESET_WAIT_MS: u64 = 60_000;
+
+/// The most that one poll adds to that wait. After a longer pause, the consumer was suspended and has asked no node.
+const WAIT_STEP_MS_MAX: u64 = 2_000;
 
 impl Feed {
     /// Takes the configurations of a new layout, and abandons the pass.
@@ -81,7 +85,7 @@ impl Feed {
     }
 
     /// Ends the pass if enough logs were read, or resets the feed if there will never be enough.
-    pub(super) fn judge_pass(&mut self, now: Tick, elapsed_ms: u64) {
+    pub(super) fn judge_pass(&mut self, now: Tick, mut elapsed_ms: u64) {
         let gaps = self.nodes(|node, source| {
             source.gap() > 0 && self.configurations().any(|set| set.epoch <= source.gap() && set.owners.contains(&node))
         });
@@ -90,12 +94,11 @@ impl Feed {
         let up = self.nodes(|_, source| source.failures == 0);
         let usable = &up & &intact;
         let is_lost = |set| !has_majority(set, if has_majority(set, &up) { &usable } else { &intact });
-        if !gaps.is_empty() && self.current.iter().any(is_lost) {
-            let waited_ms = self.head.waited_ms.saturating_add(elapsed_ms);
-            if waited_ms >= GAP_WAIT_MS || !self.current.iter().all(|set| has_majority(set, &intact)) {
-                return self.reset();
-            }
-            self.token.iter_mut().chain([&mut self.head]).for_each(|token| token.waited_ms = waited_ms);
+        if !gaps.is_empty()
+            && self.current.iter().any(is_lost)
+            && (!self.current.iter().all(|set| has_majority(set, &intact)) || self.wait(mem::take(&mut elapsed_ms)))
+        {
+            return self.reset();
         }
         let is_late =
             |source: &Source| source.fetch.is_some_and(|fetch| !fetch.is_held && now.since(fetch.sent) >= PATIENCE_MS);
@@ -108,8 +111,13 @@ impl Feed {
         if !self.current.iter().all(|set| has_majority(set, &read)) {
             return;
         }
+        // The layout lists a node as leaving until its next change, although it may have been switched off for good.
+        let active = self.nodes(|node, _| self.layout.index_of(node).is_some_and(|index| self.layout.is_active(index)));
+        let remaining = self.nodes(|node, source| !source.is_down() || active.contains(&node));
         let Some(earlier) = &self.earlier else {
-            if self.sources.values().all(|source| source.reached.is_some() || source.is_down()) {
+            // Any node that has yet to answer may remember the former owners.
+            let awaited = self.nodes(|node, source| source.reached.is_none() && remaining.contains(&node));
+            if awaited.is_empty() || awaited.is_disjoint(&up) && self.wait(elapsed_ms) {
                 self.reset();
             }
             return;
@@ -127,14 +135,21 @@ impl Feed {
                 || self.current.iter().flat_map(|set| &set.owners).all(|owner| full.contains(owner));
             (self.head.epoch, self.earlier) = (self.layout.epoch, Some(Vec::new()));
             self.end_pass(now);
-        } else {
-            // The layout lists a node as leaving until its next change, although it may have been switched off for good.
-            let is_active = |node| self.layout.index_of(node).is_some_and(|index| self.layout.is_active(index));
-            if !has_one_of(&self.nodes(|node, source| intact.contains(&node) && (!source.is_down() || is_active(node))))
-            {
-                self.reset();
-            }
+        } else if !has_one_of(&(&intact & &remaining))
+            // A brief visit ends before a node counts as down.
+            || !has_one_of(&(&intact & &(&up | &active))) && self.wait(elapsed_ms)
+        {
+            self.reset();
         }
+    }
+
+    /// Adds to the time spent on failing nodes that could avert a reset. Returns whether the wait is over.
+    fn wait(&mut self, elapsed_ms: u64) -> bool {
+        // Without room for events, no call is retried.
+        let counted_ms = if self.has_room() { elapsed_ms.min(WAIT_STEP_MS_MAX) } else { 0 };
+        let waited_ms = self.head.waited_ms.saturating_add(counted_ms);
+        self.token.iter_mut().chain([&mut self.head]).for_each(|token| token.waited_ms = waited_ms);
+        waited_ms >= RESET_WAIT_MS
     }
 
     /// Whether the pass can't end without a node whose last call has failed.

@@ -11,7 +11,9 @@ use super::{
 use crate::{
     bug::{Bug, assert_noticed},
     ident::StoreKey,
-    layout::{BucketProperties, ConflictRule, Layout, Level, NodeIndex, round_robin::one_partition, spans::Span},
+    layout::{
+        BucketProperties, ConflictRule, Layout, Level, MemberState, NodeIndex, round_robin::one_partition, spans::Span,
+    },
     operation::{Operation, Outcome, Receipt, Reply, Sibling},
     ring::Ring,
     segment::Segment,
@@ -30,6 +32,7 @@ struct Node {
     trimmed: usize,
     is_down: bool,
     is_receiving: bool,
+    has_joined_late: bool,
     takeovers: u64,
 }
 
@@ -136,7 +139,7 @@ impl World {
         };
         let mut page = Page {
             epoch: self.ring.epoch(),
-            history: log::history(&self.ring, asked.segment, asked.since_epoch),
+            history: log::history(&self.ring, asked.segment, if node.has_joined_late { 0 } else { asked.since_epoch }),
             incomplete: if node.is_receiving { vec![0] } else { Vec::new() },
             end: vec![position(node.log.len())],
             takeovers: node.takeovers,
@@ -266,6 +269,65 @@ fn a_pass_waits_for_a_majority_of_intact_logs_and_resets_only_if_there_is_none()
         }
         world.assert_mirror(&[(0, 5)], 2);
     });
+}
+
+#[test]
+fn time_in_which_the_feed_asks_no_node_is_not_a_wait_for_an_owner() {
+    for is_suspended in [true, false] {
+        let mut world = World::new();
+        world.write(&[0, 1], 0, 2);
+        world.trim(&[0]);
+        world.nodes[1].is_down = true;
+        assert_eq!(world.consume(), None);
+        if is_suspended {
+            world.now = world.now.after(100_000);
+        } else {
+            // The application takes no events, so they fill the output.
+            world.feed.output_bytes += 1 << 30;
+            (0..4_000).for_each(|_| world.step());
+            world.feed.output_bytes -= 1 << 30;
+        }
+        world.nodes[1].is_down = false;
+        world.assert_mirror(&[(0, 2)], 0);
+    }
+}
+
+#[test]
+fn a_pass_waits_a_minute_for_a_node_that_may_remember_the_former_owners() {
+    for returns in [true, false] {
+        let mut world = World::new();
+        world.move_to(&[2, 3, 4], &[]);
+        world.write(&[3, 4], 0, 1);
+        (world.nodes[3].has_joined_late, world.nodes[4].has_joined_late) = (true, true);
+        world.nodes[..3].iter_mut().for_each(|node| node.is_down = true);
+        for _ in 0..2 {
+            assert_eq!(world.consume(), None);
+            world.resume();
+        }
+        world.nodes[2].is_down = !returns;
+        assert!(returns || world.consume().is_none());
+        world.assert_mirror(&[(0, 1)], usize::from(!returns));
+    }
+}
+
+#[test]
+fn brief_visits_add_up_to_a_reset_when_the_former_owners_have_left() {
+    for has_joined_late in [true, false] {
+        let mut world = World::new();
+        let mut layout = one_partition(2, Some(world.ring.newest()), &[3, 4], &[], Span::stable(2));
+        layout.members[..3].iter_mut().for_each(|member| member.state = MemberState::Leaving);
+        world.ring.push(Arc::new(layout)).unwrap();
+        world.nodes[..3].iter_mut().for_each(|node| node.is_down = true);
+        world.nodes.iter_mut().for_each(|node| node.has_joined_late = has_joined_late);
+        let visits = (0..100).position(|_| {
+            world.resume();
+            (0..40).any(|_| {
+                world.step();
+                world.feed.next_event() == Some(Event::Reset)
+            })
+        });
+        assert!(visits > Some(50), "{visits:?}");
+    }
 }
 
 #[test]

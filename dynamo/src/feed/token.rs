@@ -30,7 +30,7 @@ pub struct Token {
     pub epoch: u64,
     /// See [`Page::takeovers`](super::log::Page::takeovers).
     pub(super) takeovers: u64,
-    /// How long the feed has waited for an owner that could fill a gap. Brief visits, as over HTTP, add up.
+    /// How long the feed has waited for a node that could avert a reset. Brief visits, as over HTTP, add up.
     pub waited_ms: u64,
     /// The bucket's conflict rule. Another one changes what reads return, without any entry.
     pub(super) rule: u8,
