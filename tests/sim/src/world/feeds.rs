@@ -13,6 +13,7 @@ use dynamo::{
         Call, CallKind, Feed, Options, Start, Token,
         log::{ALL_BUCKETS, Page},
     },
+    ident::StoreKey,
     layout::Layout,
     operation::{Outcome, Reply},
     segment::Segment,
@@ -25,6 +26,7 @@ use crate::{
     random::Random,
 };
 use checks::{Mirror, Observed};
+pub(super) use logs::PendingEntry;
 use logs::{Log, SHARDS};
 
 /// How often consumers take a step.
@@ -43,6 +45,8 @@ pub(super) struct Feeds {
     ending_us: Option<u64>,
     /// When a node last logged a change.
     logged_us: u64,
+    /// By key: the highest clock of a delete or an expiring value that has reached a disk.
+    removals: BTreeMap<StoreKey, u64>,
     pub(super) has_lost_region: bool,
     /// The latest time that any clock has shown in a region that is or was the primary.
     pub(super) primary_fastest_ms: u64,
@@ -107,6 +111,7 @@ impl Feeds {
             due_us: 0,
             ending_us: None,
             logged_us: 0,
+            removals: BTreeMap::new(),
             has_lost_region: false,
             primary_fastest_ms: 0,
         }

@@ -4,7 +4,6 @@
 use bytes::Bytes;
 use dynamo::{
     coordinator::{CallId, Input, PeerCallResult},
-    feed::log::Entry,
     operation::{ErrorCode, Failure},
     record,
     replica::{MergeReport, Minted, ReplicaReply, Rows, WriteOperation},
@@ -15,6 +14,7 @@ use super::{
     World,
     disk::Changes,
     executor::Promise,
+    feeds::PendingEntry,
     moving::Waiting,
     node::Process,
     queue::{Caller, Event, Party},
@@ -40,7 +40,7 @@ pub(super) enum Origin {
 #[derive(Debug)]
 pub(super) struct Committing {
     pub(super) changes: Changes,
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Vec<PendingEntry>,
     logged: Vec<LoggedWrite>,
     outcomes: Vec<(Origin, ReplicaReply)>,
 }
@@ -120,7 +120,7 @@ impl World {
             self.judge(node, note);
             LoggedWrite::of_record(&note.operation, &note.outcome, &note.report, &mut logged);
             self.watches.applied(&note.operation, note.before.as_ref(), note.after.as_ref());
-            entries.extend(self.feed_entry(&note.operation, note.before.as_deref(), note.after.as_deref()));
+            entries.extend(self.feed_entry(&note.operation, note.before.as_ref(), note.after.as_ref()));
         }
         let has_shown = !applied.shown.is_empty();
         for (call, minted) in applied.shown {
@@ -280,7 +280,7 @@ impl World {
         &mut self,
         node: usize,
         changes: Changes,
-        entries: Vec<Entry>,
+        entries: Vec<PendingEntry>,
         outcomes: Vec<(Origin, ReplicaReply)>,
     ) {
         self.figures.faults += 1;

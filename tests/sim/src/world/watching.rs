@@ -80,8 +80,6 @@ pub(super) struct Logged {
     first_us: u64,
     /// Several if concurrent writes got the same clock.
     pub(super) dots: BTreeSet<Dot>,
-    /// Whether it is a delete or expires.
-    pub(super) is_removal: bool,
 }
 
 #[derive(Debug)]
@@ -195,7 +193,6 @@ impl World {
             let version = (StoreKey::of(&change.bucket, &change.key), change.clock);
             let logged = watches.logged.entry(version).or_insert(Logged { first_us: self.now_us, ..Logged::default() });
             logged.dots.extend(change.lineage.as_ref().map(|lineage| lineage.dot));
-            logged.is_removal |= change.value.is_none() || change.expires > 0;
             if write.is_news(wall_ms) {
                 self.trace
                     .line(self.now_us, || format!("n{node} logs {}", outline(self.oracle.number(&version.0), &change)));

@@ -113,10 +113,9 @@ impl World {
             if shown.is_empty() {
                 seen.join(&self.reaped(key));
             }
-            let mut later = self.watches.logged.range((store_key, clock)..=(store_key, u64::MAX));
             let is_included = match (self.rule_of(key), shown.first()) {
                 (ConflictRule::Strong, Some(shown)) => *shown >= clock,
-                (ConflictRule::Strong, None) => has_promoted || later.any(|(_, logged)| logged.is_removal),
+                (ConflictRule::Strong, None) => has_promoted || self.feeds.removals.get(&store_key) >= Some(&clock),
                 _ => self.watches.logged[&(store_key, clock)].dots.iter().any(|dot| seen.covers(*dot)),
             };
             if !is_included && !self.may_roll_back(key) {

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use dynamo::{
     feed::log::{self, Bounds, Entry, Page, Position, Request},
     ident::StoreKey,
@@ -22,6 +23,14 @@ pub(super) struct Log {
     lost_epoch: u64,
 }
 
+/// An entry whose commit has yet to reach the disk.
+#[derive(Debug)]
+pub(in crate::world) struct PendingEntry {
+    entry: Entry,
+    /// The highest clock of a delete or an expiring value in the record.
+    removal: Option<u64>,
+}
+
 impl Log {
     pub(super) fn end(&self) -> Position {
         self.bounds.last
@@ -36,11 +45,16 @@ impl World {
     pub(in crate::world) fn feed_entry(
         &self,
         operation: &WriteOperation,
-        before: Option<&[u8]>,
-        after: Option<&[u8]>,
-    ) -> Option<Entry> {
+        before: Option<&Bytes>,
+        after: Option<&Bytes>,
+    ) -> Option<PendingEntry> {
         self.plan.feed.filter(|_| log::is_logged(operation))?;
-        Some(self.entry_of(&operation.store_key(), log::logged_digest(before, after)?))
+        let store_key = operation.store_key();
+        let entry = self.entry_of(&store_key, log::logged_digest(before.map(AsRef::as_ref), after.map(AsRef::as_ref))?);
+        let record = after.and_then(|after| record::decode(&store_key, after).ok());
+        let versions = record.iter().flat_map(|record| &record.object.versions);
+        let removal = versions.filter(|it| it.content.bytes().is_none() || it.expires > 0).map(|it| it.clock).max();
+        Some(PendingEntry { entry, removal })
     }
 
     fn entry_of(&self, store_key: &StoreKey, digest: u64) -> Entry {
@@ -50,8 +64,12 @@ impl World {
     }
 
     /// Adds the entries of a commit that has reached the disk.
-    pub(in crate::world) fn log_for_feeds(&mut self, node: usize, entries: Vec<Entry>) {
-        for entry in entries {
+    pub(in crate::world) fn log_for_feeds(&mut self, node: usize, entries: Vec<PendingEntry>) {
+        for PendingEntry { entry, removal } in entries {
+            if let Some(clock) = removal {
+                let highest = self.feeds.removals.entry(StoreKey::of(&entry.bucket, &entry.key)).or_default();
+                *highest = clock.max(*highest);
+            }
             self.feeds.logged_us = self.now_us;
             let log = &mut self.feeds.logs[node][usize::from(entry.shard)];
             log.bounds.last = Position { index: log.bounds.last.index + 1, run: self.incarnations };
