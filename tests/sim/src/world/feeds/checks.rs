@@ -21,6 +21,9 @@ use crate::{
 /// How long a consumer may take to catch up in a healthy cluster, with the smallest pages.
 const CATCH_UP_US: u64 = 120_000_000;
 
+/// How long a consumer must wait for a node that may remember the former owners.
+const RESET_WAIT_US: u64 = 60_000_000;
+
 /// What a consumer saves with its token.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Mirror {
@@ -133,7 +136,8 @@ impl World {
         Exemption::LostPrimary.excuses(self.feeds.has_lost_region && self.rule_of(key) == ConflictRule::Strong)
     }
 
-    /// Whether a node was force-removed since an epoch, or some partition's owners can no longer tell what has changed.
+    /// Whether a node was force-removed since an epoch, some partition's owners can no longer tell what has changed, or
+    /// no node that answers remembers who they were.
     fn justifies_reset(&self, consumer: &Consumer, epoch: u64) -> bool {
         let in_state = |layout: &Layout, state| -> Vec<usize> {
             layout.members.iter().filter(|it| it.state == state).map(|it| number(it.id)).collect()
@@ -142,10 +146,22 @@ impl World {
             (in_state(&self.decided[&epoch], MemberState::Lost), in_state(&consumer.layout, MemberState::Active));
         let has_gap = |node: &usize| consumer.mirror.gaps.contains_key(node);
         let has_failed = |node: &usize| consumer.observed.failed_us.get(node) >= Some(&consumer.mirror.complete_us);
+        let owners = |layout: &Layout, partition| -> Vec<usize> {
+            layout.owners(partition).filter_map(|it| Some(number(layout.member(it)?.id))).collect()
+        };
+        // Only the owners at the token's epoch are sure to remember the layouts since then.
+        let first = &self.decided[&epoch];
+        let mut witnesses = consumer.options.segment.partitions(first.partition_bits).flat_map(|it| owners(first, it));
+        if epoch < consumer.layout.epoch
+            && self.now_us >= consumer.mirror.complete_us + RESET_WAIT_US
+            && witnesses.all(|node| has_failed(&node) || !active.contains(&node))
+            && active.iter().any(|node| self.nodes[*node].ring.layout(epoch).is_none())
+        {
+            return true;
+        }
         self.decided.range(epoch..).any(|(_, layout)| {
             let is_unreadable = |partition| {
-                let owners: Vec<usize> =
-                    layout.owners(partition).filter_map(|it| Some(number(layout.member(it)?.id))).collect();
+                let owners = owners(layout, partition);
                 owners.iter().any(has_gap)
                     && 2 * owners.iter().filter(|it| has_gap(it) || has_failed(it)).count() >= owners.len()
                     || owners.iter().all(|node| has_gap(node) || !active.contains(node))
