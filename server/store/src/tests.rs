@@ -309,3 +309,17 @@ fn a_row_that_contradicts_its_tree_is_noticed() {
     transaction.commit().unwrap();
     assert!(store.scrub_partition(prefix, BITS, None).unwrap().is_missing);
 }
+
+#[test]
+fn only_a_store_that_has_resumed_its_writers_releases_them() {
+    let (original, snapshot) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let store = open(original.path());
+    assert!(store.claim_writers().unwrap());
+    store.resume_writers(None).unwrap();
+    copy(original.path(), snapshot.path());
+    drop(store);
+    assert!(open(original.path()).claim_writers().unwrap());
+    for _ in 0..2 {
+        assert!(!open(snapshot.path()).claim_writers().unwrap());
+    }
+}

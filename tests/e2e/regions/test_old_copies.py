@@ -60,11 +60,11 @@ def test_an_old_secondary_revives_nothing_and_its_latest_directories_still_work(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("copy_of", ["running", "stopped"])
+@pytest.mark.parametrize(("copy_of", "nodes"), [("running", 1), ("stopped", 1), ("stopped", 2)])
 def test_a_copy_that_is_too_recent_to_be_detected_loses_no_increment(
-    world: Regions, tmp_path: Path, copy_of: str
+    world: Regions, tmp_path: Path, copy_of: str, nodes: int
 ) -> None:
-    eu, us = world.linked(eu=2 if copy_of == "stopped" else 1, us=1)
+    eu, us = world.linked(eu=nodes, us=1)
     eu.connect(level="each_quorum").counter("sold").add(1)
     us.kill()
     shutil.copytree(us.nodes[0].data, tmp_path / "us" / us.nodes[0].name)
@@ -88,18 +88,38 @@ def test_a_copy_that_is_too_recent_to_be_detected_loses_no_increment(
 
 
 @pytest.mark.long
-def test_nodes_take_new_writers_only_if_their_whole_region_restarts(world: Regions) -> None:
-    eu, us = world.linked(eu=2, us=1)
-    us.nodes[0].stop()
-    us.revive()
-    assert "new writers" not in us.nodes[0].log(), "a sole node keeps them"
+def test_only_a_rolling_restart_keeps_the_writers(world: Regions) -> None:
+    eu, _ = world.linked(eu=2, us=1)
     first, second = eu.nodes
-    for stops, expected in (([first.kill], False), ([second.stop], False), ([first.stop, second.stop], True)):
+    for stops, expected in (
+        ([first.stop], [0, 0]),
+        ([second.stop], [0, 0]),
+        ([first.kill], [1, 0]),
+        ([first.stop, second.stop], [2, 1]),
+    ):
         eu.db.put("key", "value", level="all")
         for stop in stops:
             stop()
         eu.revive()
-        assert ["new writers" in node.log() for node in eu.nodes] == [expected] * 2
+        assert [node.log().count("new writers") for node in eu.nodes] == expected
+
+
+@pytest.mark.long
+def test_a_copy_of_a_stopped_node_takes_new_writers_although_its_peer_kept_running(
+    world: Regions, tmp_path: Path
+) -> None:
+    eu, _ = world.linked(eu=2, us=1)
+    node = eu.nodes[0]
+    eu.db.put("key", "value", level="all")
+    node.stop()
+    shutil.copytree(node.data, tmp_path / "copy")
+    eu.revive()
+    node.stop()
+    assert "new writers" not in node.log()
+    shutil.rmtree(node.data)
+    shutil.move(tmp_path / "copy", node.data)
+    node.start()
+    assert "new writers" in node.wait_for_exit()
 
 
 @pytest.mark.long

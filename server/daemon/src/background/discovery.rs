@@ -4,14 +4,16 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use dynamo::{layout::MemberState, operation::Failure};
-use futures_util::{StreamExt, future, stream};
-use schema::{convert::HelloReply, node_capnp::node};
+use schema::{
+    convert::{HelloReply, Role},
+    node_capnp::node,
+};
 use server::{
     config::Secret,
     membership::{PeerGauge, PeerHealth, founding::drawn_id},
     peer::{
         Connector,
-        connecting::{Closing, outsider_introduction},
+        connecting::{Closing, open_to, outsider_introduction},
     },
 };
 use tokio::time::{sleep, timeout};
@@ -28,9 +30,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The memory budget for a reply, which is short.
 const BUDGET_BYTES: usize = 1 << 20;
 
-/// How many peers a starting node probes at once, and for how long. It serves nothing meanwhile.
-const SURVIVOR_PROBES_MAX: usize = 16;
-const SURVIVOR_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a starting node waits for a peer to confirm its restart. It serves nothing meanwhile.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Probes for unreachable members. Never returns.
 pub(crate) async fn discover_peers(connector: Arc<Connector>) {
@@ -86,20 +87,20 @@ pub(super) async fn probe(
     timeout(PROBE_TIMEOUT, handshake(connector, address, secret)).await.ok()?
 }
 
-/// Whether a peer still runs as the process that this node knew before its own start. If none does, the whole ring may
-/// have started from snapshots.
-pub(crate) async fn has_surviving_peer(connector: &Connector) -> bool {
+/// Whether a peer confirms that no other process has continued from this stopped directory. The choice of that peer
+/// depends only on the directory, so all copies ask the same one, and it admits only the first. A peer that has
+/// restarted meanwhile confirms nothing, because it may run on a copy too.
+pub(crate) async fn is_restart_confirmed(connector: &Connector) -> bool {
     let membership = &connector.membership;
-    let (ring, secrets) = (membership.ring_snapshot(), membership.secrets.known());
-    let has_survived = async |address: String| {
-        let Some(Ok(hello)) = probe(connector, &address, &secrets.current).await else { return false };
-        membership.known_peers.process_of(hello.node).is_some_and(|process| process.0 == hello.process)
-    };
-    let active = ring.others().filter(|(_, member)| member.state == MemberState::Active);
-    let known = active.filter(|(_, member)| membership.known_peers.process_of(member.id).is_some());
-    let addresses = known.flat_map(|(_, member)| membership.addresses_of(member));
-    let replies = stream::iter(addresses).map(has_survived).buffer_unordered(SURVIVOR_PROBES_MAX);
-    timeout(SURVIVOR_TIMEOUT, replies.any(future::ready)).await.unwrap_or(false)
+    let layout = membership.layout();
+    let zone = layout.members.iter().find(|member| member.id == membership.id).map(|member| &member.zone);
+    let peers =
+        layout.members.iter().filter(|member| member.id != membership.id && member.state == MemberState::Active);
+    // The nodes of one zone may restart together.
+    let Some(peer) = peers.min_by_key(|member| Some(&member.zone) == zone) else { return false };
+    let Some(process) = membership.known_peers.process_of(peer.id) else { return false };
+    let opened = timeout(CONFIRMATION_TIMEOUT, open_to(connector, peer, Role::PeerBulk)).await;
+    matches!(opened, Ok(Ok(_))) && membership.known_peers.process_of(peer.id) == Some(process)
 }
 
 async fn handshake(connector: &Connector, address: &str, secret: &Secret) -> Option<Result<HelloReply, Failure>> {

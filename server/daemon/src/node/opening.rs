@@ -3,13 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use control::{ClusterState, state::reaping::ReapState};
-use dynamo::{
-    custody::Custody,
-    ident::NodeId,
-    layout::{Layout, MemberState},
-    operation::Failure,
-    upgrade::Feature,
-};
+use dynamo::{custody::Custody, ident::NodeId, layout::Layout, operation::Failure, upgrade::Feature};
 use server::{
     access::Access,
     config::{Config, MemoryLimit},
@@ -29,7 +23,7 @@ use wire::Tls;
 
 use super::{Node, ServeError, StartCancellation, joining, waiting::Reservation};
 use crate::{
-    background::{discovery::has_surviving_peer, secrets},
+    background::{discovery::is_restart_confirmed, secrets},
     identity::{address::choose_own_address, naming::resolve_name},
 };
 
@@ -87,6 +81,8 @@ impl Node {
         }
         let (config, store, clock) = (Arc::new(config), Arc::new(store), Clock::start());
         let random = getrandom::u64().map_err(|error| ServeError::System(io::Error::other(error)))?;
+        // Before this start is counted, so that no copy has both its number and released writers.
+        let were_writers_released = store.claim_writers()?;
         let membership = Membership::open(Arc::clone(&config), Arc::clone(&store), (id, ring), random)?;
         membership.adopt(&membership.ring_snapshot()).map_err(ServeError::Adopt)?;
         // Founders never need to roll back. The ring reaches their version once they have all connected.
@@ -118,16 +114,12 @@ impl Node {
             false => secrets::save(&node.maintenance.config, &node.maintenance.membership.secrets.known()),
         }
         // Another region may have updates that this directory lacks, and their dots must not be used again.
-        // A sole node has no rolling restarts, so it keeps its writers after a graceful stop: new ones grow states.
-        let members = &node.maintenance.membership.layout().members;
-        let has_peers = members.iter().any(|member| member.id != id && member.state == MemberState::Active);
-        let may_be_snapshot = has_regions
-            && (has_peers || store.was_unclean())
-            && !joining::block_on(has_surviving_peer(&node.maintenance.connector))?;
-        if may_be_snapshot {
-            tracing::info!(target: LOG, "the whole region may have restarted; counters, sets and maps get new writers");
+        let keeps_writers = !has_regions
+            || were_writers_released && joining::block_on(is_restart_confirmed(&node.maintenance.connector))?;
+        if !keeps_writers {
+            tracing::info!(target: LOG, "this is not a rolling restart; counters, sets and maps get new writers");
         }
-        store.resume_writers(may_be_snapshot.then_some(random))?;
+        store.resume_writers((!keeps_writers).then_some(random))?;
         Ok(node)
     }
 

@@ -18,6 +18,7 @@ const STAMP_ACCEPTOR: &str = "acceptor";
 const STAMP_ACCESS_PENDING: &str = "access-pending";
 const STAMP_REGION_VOTES: &str = "region-votes";
 const STAMP_WRITER_SALT: &str = "writer-salt";
+const STAMP_WRITERS_CLAIMED: &str = "writers-claimed";
 
 impl Store {
     /// The newest layout, encoded.
@@ -123,8 +124,18 @@ impl Store {
         self.directory.put_stamp(STAMP_ACCESS_PENDING, &[u8::from(is_pending)])
     }
 
-    /// Continues with the writers of counters, sets and maps, or durably replaces them if given a new salt. To be called
-    /// before the first write.
+    /// Durably marks the writers of counters, sets and maps as in use. Returns whether the last process to claim them
+    /// has released them; otherwise it crashed, or the directory was copied while it ran.
+    pub fn claim_writers(&self) -> Result<bool, OpenError> {
+        let were_released = self.directory.stamp_if_any(STAMP_WRITERS_CLAIMED)?.is_none();
+        if were_released {
+            self.directory.put_stamp(STAMP_WRITERS_CLAIMED, &[1])?;
+        }
+        Ok(were_released)
+    }
+
+    /// Continues with the claimed writers, or durably replaces them if given a new salt. To be called before the first
+    /// write. Closing the store then releases them.
     pub fn resume_writers(&self, new_salt: Option<u64>) -> Result<(), OpenError> {
         if let Some(salt) = new_salt {
             self.directory.put_stamp(STAMP_WRITER_SALT, &salt.to_le_bytes())?;
@@ -132,7 +143,17 @@ impl Store {
         let stored = self.directory.stamp_if_any(STAMP_WRITER_SALT)?.unwrap_or_default();
         let salt = stored.first_chunk().copied().map_or(0, u64::from_le_bytes);
         self.shards().for_each(|shard| shard.writer_salt.store(salt, Ordering::Release));
+        self.has_resumed_writers.store(true, Ordering::Release);
         Ok(())
+    }
+
+    /// A process that has not resumed the writers keeps the claim, which may be that of an earlier one.
+    pub(super) fn release_writers(&self) {
+        if self.has_resumed_writers.load(Ordering::Acquire)
+            && let Err(error) = self.directory.remove_stamps(&[STAMP_WRITERS_CLAIMED.to_owned()])
+        {
+            tracing::warn!(%error, "could not record the graceful stop");
+        }
     }
 
     /// The cluster version that a program had to support to open the directory, when this one did.

@@ -3,7 +3,10 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64},
+    },
     thread::JoinHandle,
     time::{Duration, Instant},
 };
@@ -46,6 +49,8 @@ pub struct Store {
     pub(super) feeds: Arc<ViewFeeds>,
     pub(super) feed_changed: tokio::sync::watch::Sender<()>,
     recent: Arc<RecentWrites>,
+    /// See [`Self::resume_writers`].
+    pub(super) has_resumed_writers: AtomicBool,
     /// Dropped last, so that the lock is held while anything still works in the directory.
     pub(super) directory: Directory,
 }
@@ -93,6 +98,7 @@ impl Store {
             feeds,
             feed_changed: Default::default(),
             recent,
+            has_resumed_writers: AtomicBool::new(false),
             directory,
         };
         let rankings = Arc::new(Rankings::new(config.ranking_bytes_max));
@@ -304,6 +310,7 @@ impl Drop for Store {
         }
         if is_clean {
             self.recent.save(&self.directory.data(), self.shards().map(Shard::position));
+            self.release_writers();
         }
     }
 }
