@@ -38,6 +38,8 @@ pub(super) struct Latest {
     pub(super) clock: u64,
     /// Whether the change with that clock is known to have taken effect.
     pub(super) is_certain: bool,
+    /// Whether the last change is the result of a read.
+    pub(super) is_read: bool,
     /// The dot of the last change, if it is known, and its clock.
     pub(super) dot: Option<Dot>,
     pub(super) last_clock: u64,
@@ -119,7 +121,7 @@ impl Delivered {
             (latest.clock, latest.is_certain) = (change.clock, is_certain);
         }
         (latest.id, latest.value) = (change.id, change.value.as_deref().map(xxh3_64));
-        (latest.last_clock, latest.expires) = (change.clock, change.expires);
+        (latest.last_clock, latest.expires, latest.is_read) = (change.clock, change.expires, false);
         latest.dot = change.lineage.as_ref().map(|lineage| lineage.dot);
         change.lineage.iter().for_each(|lineage| latest.replaced.join(&lineage.replaced));
         self.highest = self.highest.max(change.clock);
@@ -134,14 +136,16 @@ impl Delivered {
         }
     }
 
-    /// Adds the result of a read. An absent strong key has no clock that its next version must exceed.
+    /// Adds the result of a read. That of an absent strong key has the clock of a vote, which may have failed.
     pub(super) fn add_read(&mut self, key: u64, state: &StoredChange) {
-        if state.ballot != 0 && state.value.is_none() {
-            let (clock, is_certain) = self.latest(key).map_or((0, false), |it| (it.clock, it.is_certain));
-            self.add(key, &StoredChange { clock, ..state.clone() }, is_certain);
-        } else {
-            self.add(key, state, true);
-        }
+        let is_certain = state.ballot == 0 || state.value.is_some() || self.latest(key).is_some_and(|it| it.is_certain);
+        self.add(key, state, is_certain);
+        self.latest.entry(key).and_modify(|latest| latest.is_read = true);
+    }
+
+    /// The last change of a key has turned out to have taken effect.
+    pub(super) fn confirm(&mut self, key: u64) {
+        self.latest.entry(key).and_modify(|latest| latest.is_certain |= latest.clock == latest.last_clock);
     }
 
     /// A token with the fields that describe delivered changes.

@@ -34,6 +34,7 @@ use crate::{
     ident::{NodeId, StoreKey},
     layout::{Layout, Member, MemberState},
     segment::Segment,
+    version::Dot,
 };
 
 /// Bytes that are held back at most before nodes that are ahead of the others are no longer read.
@@ -141,13 +142,25 @@ struct Holder {
     node: u64,
     ballot: u64,
     position: u64,
+    /// Whether the entry was in the log before this watch first reached its end. It can be of any age then.
+    is_backlog: bool,
 }
 
 #[derive(Clone, Debug)]
 enum ProbeState {
-    Idle { not_before_ms: u64 },
-    InFlight { began: u64 },
-    Done { began: u64, turn: u64, found: ProbeResult },
+    Idle {
+        not_before_ms: u64,
+    },
+    InFlight {
+        began: u64,
+    },
+    Done {
+        began: u64,
+        turn: u64,
+        found: ProbeResult,
+        /// The writes that it can't have missed, because it has read an owner that had logged them.
+        reached: Vec<Dot>,
+    },
 }
 
 /// What a sweep waits for, each since a turn.
@@ -326,7 +339,7 @@ impl Merger {
         self.turn += 1;
         self.reported_epoch = self.reported_epoch.max(page.epoch);
         let is_excused = cursor.contact == Contact::Failed && bug::is_on(Bug::GapEndsAtDisconnect);
-        let was_read = cursor.log != UNREAD;
+        let (was_read, is_backlog) = (cursor.log != UNREAD, cursor.read_until == 0);
         let is_gap = cursor.advance(turn, &page, self.time_ms) && !is_excused;
         if is_gap && was_read && !self.is_running {
             return self.start_over();
@@ -351,7 +364,7 @@ impl Merger {
             if is_known || !self.segment.contains_key(&change.bucket, &change.key) {
                 continue;
             }
-            let holder = Holder { node, ballot: change.ballot, position: change.position };
+            let holder = Holder { node, ballot: change.ballot, position: change.position, is_backlog };
             cursor.open.insert(change.position, place);
             // An owner that got the write only after it had expired has logged a delete.
             if let Some(held) = self.held.get_mut(&place).filter(|held| held.change.value.is_none()) {
@@ -549,8 +562,7 @@ impl Merger {
     pub fn token(&self) -> Token {
         let read = self.cursors.iter().map(|(node, cursor)| [*node, cursor.log, cursor.resume_after()]);
         let held_ms = self.held.keys().next().map(|(clock, _)| hlc::wall_ms_of(*clock));
-        let has_moved = |partition: u32| self.layout.spans.of(partition).since > self.stable_epoch;
-        let is_moving = !self.newcomers.is_empty() && self.partitions().any(has_moved);
+        let is_moving = !self.newcomers.is_empty() && self.partitions().any(|partition| self.has_moved(partition));
         Token {
             at_ms: self.live().map(|cursor| cursor.now_ms).chain(held_ms).min().unwrap_or(0),
             nodes: read.chain(self.departed.iter().map(|node| [*node, DEPARTED, 0])).collect(),
@@ -577,7 +589,7 @@ impl Merger {
             self.layout.epoch >= self.epoch && self.gaps.iter().all(|node| self.cursors.contains_key(node));
         let is_lost = |partition: u32| {
             let owners = self.owners(partition);
-            let has_moved = !are_members || self.layout.spans.of(partition).since > self.stable_epoch;
+            let has_moved = !are_members || self.has_moved(partition);
             let may_own = |node: &&u64| owners.contains(node) || (has_moved && !self.is_newcomer(**node));
             self.gaps.iter().filter(may_own).count() >= self.majority
         };
@@ -628,6 +640,11 @@ impl Merger {
     /// The nodes that are not known to have failed.
     fn reachable(&self) -> impl Iterator<Item = (&u64, &Cursor)> {
         self.cursors.iter().filter(|(_, cursor)| cursor.contact != Contact::Failed)
+    }
+
+    /// Whether former owners of a partition may have acknowledged an undelivered write.
+    fn has_moved(&self, partition: u32) -> bool {
+        self.layout.spans.of(partition).since > self.stable_epoch
     }
 
     /// The owners of a partition, without those that were force-removed.

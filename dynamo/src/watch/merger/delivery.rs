@@ -72,13 +72,13 @@ impl Merger {
 
     /// Decides on the changes of one key, up to the first that has to wait.
     fn decide(&mut self, places: &[Place], ready: &mut Vec<StoredChange>) {
-        let (mut unverified, mut newest_vote) = (None, 0);
+        let (mut unverified, mut newest) = (None, 0);
         for (at, place) in places.iter().enumerate() {
-            self.forget_probes(&[*place], newest_vote);
+            self.forget_probes(&[*place], newest);
             let held = &self.held[place];
             let verdict = if held.is_decided { Verdict::Drop } else { self.verdict(held, &places[at + 1..]) };
             if !matches!(verdict, Verdict::Deliver { .. } | Verdict::Drop) {
-                self.forget_probes(&places[at..], newest_vote);
+                self.forget_probes(&places[at..], newest);
                 return self.wait(verdict, &places[at..]);
             }
             let own = held.verify_after.or(self.is_irregular(held, verdict).then_some(held.received));
@@ -88,9 +88,12 @@ impl Merger {
             if let Verdict::Deliver { is_certain } = verdict {
                 self.delivered.add(held.key(), &held.change, is_certain);
                 ready.push(held.change.clone());
-                newest_vote = newest_vote.max(if held.is_vote() { held.received } else { 0 });
+                newest = newest.max(held.received);
             }
             let is_final = self.is_final_vote(held);
+            if is_final {
+                self.delivered.confirm(held.key());
+            }
             if is_final || verify_after.is_none() || bug::is_on(Bug::WatchSkipsVerification) {
                 if is_final || verdict != Verdict::Drop {
                     self.delivered.add_recent(held.change.id);
@@ -103,7 +106,7 @@ impl Merger {
         ready.extend(unverified.and_then(|place| self.verify(place)));
     }
 
-    /// Repeats the probes that began before a vote was received in this turn. They may not have seen its value.
+    /// Repeats the probes that began before a delivered change was received in this turn. They may not have seen its value.
     fn forget_probes(&mut self, places: &[Place], turn: u64) {
         for place in places.iter().filter(|_| turn > 0) {
             if let Some(held) = self.held.get_mut(place)
@@ -135,9 +138,9 @@ impl Merger {
         let change = &held.change;
         match (self.delivered.latest(held.key()), &change.lineage) {
             // Both may be late copies of changes whose successor was delivered before a resume.
-            (Some(latest), Some(_)) => !latest.is_replaced_by(change) || self.delivered.may_be_outdated(change.clock),
+            (Some(latest), Some(_)) => !latest.is_replaced_by(change) || self.may_be_outdated(held),
             (Some(latest), None) => change.clock < latest.clock,
-            (None, Some(_)) => self.delivered.may_be_outdated(change.clock) && !self.delivered.is_inherited(change.id),
+            (None, Some(_)) => self.may_be_outdated(held) && !self.delivered.is_inherited(change.id),
             (None, None) => false,
         }
     }
@@ -164,7 +167,7 @@ impl Merger {
             // owners log a conflict when they get it, and the key is verified again.
             let is_outlived =
                 last.is_removal() && !found.siblings.is_empty() && !last.replaced.includes(&found.context);
-            !is_outlived && last.dot.is_some_and(|dot| self.has_missed(&found, dot, last.last_clock, &last.replaced))
+            !is_outlived && last.dot.is_some_and(|dot| self.has_missed(held, dot, last.last_clock, &last.replaced))
         });
         let held = self.release(&place)?;
         let (key, newest) = (held.key(), found.siblings.iter().max_by_key(|sibling| sibling.clock));
@@ -183,7 +186,13 @@ impl Merger {
             false => state.ballot == 0,
         };
         let is_shown = |last: &Latest| last.has_value_of(&state) && (state.value.is_none() || is_same_version(last));
-        if is_stale || latest.is_some_and(is_shown) {
+        if is_stale {
+            return None;
+        }
+        if latest.is_some_and(is_shown) {
+            if state.ballot != 0 && state.value.is_some() {
+                self.delivered.confirm(key);
+            }
             return None;
         }
         self.delivered.add_read(key, &state);

@@ -25,6 +25,8 @@ pub struct Probe {
     turn: u64,
     /// The writes that it has to decide on, and the one that was delivered last.
     known: Vec<Dot>,
+    /// Those that owners have logged, each with how many owners a read needs to include one of these.
+    logged: Vec<(Dot, usize)>,
     /// How many owners respond, if they are more than a quorum.
     live_owners: Option<u8>,
 }
@@ -60,7 +62,14 @@ impl Merger {
         let places: Vec<Place> = places.iter().copied().filter(|place| is_served(&self.held[place])).collect();
         let dots = places.iter().filter_map(|place| Some(self.held[place].change.lineage.as_ref()?.dot));
         let known = dots.chain(self.delivered.latest(first.key()).and_then(|latest| latest.dot)).collect();
-        let owners = self.owners(self.layout.partition(&first.store_key.id()));
+        let partition = self.layout.partition(&first.store_key.id());
+        let owners = self.owners(partition);
+        let logged = places.iter().filter(|_| !self.has_moved(partition)).filter_map(|place| {
+            let held = &self.held[place];
+            let holders = owners.iter().filter(|owner| held.holders.iter().any(|it| it.node == **owner)).count();
+            Some((held.change.lineage.as_ref()?.dot, self.layout.owners(partition).count() - holders + 1))
+        });
+        let logged = logged.collect();
         let live = owners.iter().filter(|owner| self.cursors[*owner].contact == Contact::Live).count();
         let has_given_up =
             matches!(first.probe, ProbeState::Idle { not_before_ms } if not_before_ms > first.received_ms + REREAD_MS);
@@ -70,7 +79,7 @@ impl Merger {
             self.held.entry(*place).and_modify(|held| held.probe = ProbeState::InFlight { began: self.turn });
         }
         self.probes_in_flight += 1;
-        self.probes.push(Probe { bucket, key, is_settling, places, turn: self.turn, known, live_owners });
+        self.probes.push(Probe { bucket, key, is_settling, places, turn: self.turn, known, logged, live_owners });
     }
 
     /// The reads that the driver has to start. Each must be answered with [`Self::probed`].
@@ -82,7 +91,11 @@ impl Merger {
     pub fn probed(&mut self, probe: &Probe, found: Option<ProbeResult>) {
         self.probes_in_flight -= 1;
         let state = match found {
-            Some(found) => ProbeState::Done { began: probe.turn, turn: self.read_again(), found },
+            Some(found) => {
+                let read = probe.owners_to_reread(&found).map_or(super::majority(&self.layout), usize::from);
+                let reached = probe.logged.iter().filter(|(_, needed)| *needed <= read).map(|(dot, _)| *dot).collect();
+                ProbeState::Done { began: probe.turn, turn: self.read_again(), found, reached }
+            }
             None => ProbeState::Idle { not_before_ms: self.time_ms + PROBE_RETRY_MS },
         };
         for place in &probe.places {

@@ -1,6 +1,7 @@
 //! One schedule for each rule. The simulator runs the merger against whole clusters.
 
 mod conflicts;
+mod reads;
 mod segments;
 
 use alloc::{sync::Arc, vec, vec::Vec};
@@ -151,6 +152,13 @@ impl World {
     /// Answers the one probe with the versions that are live. It has seen the versions up to 9.
     fn answer(&mut self, live: &[u64]) {
         self.answer_having_seen(9, live);
+    }
+
+    /// The same if there may be no probe.
+    fn answer_any(&mut self, live: &[u64]) {
+        if !self.merger.probes.is_empty() {
+            self.answer(live);
+        }
     }
 
     fn answer_having_seen(&mut self, last: u64, live: &[u64]) {
@@ -324,17 +332,6 @@ fn a_minority_vote_that_may_have_removed_a_value_is_shown_as_a_delete() {
         world.answer(&[]);
         assert_eq!(world.shown, [1, 0]);
     }
-}
-
-#[test]
-fn a_failed_delete_from_a_fast_clock_does_not_make_the_next_version_late() {
-    let mut world = World::new(3);
-    world.log(&[0], &StoredChange { value: None, ..version(9, 6) });
-    world.wait(SETTLE_AFTER_MS);
-    world.answer(&[]);
-    world.log(&[1, 2], &version(2, 7));
-    world.poll();
-    assert_eq!(world.shown, [0, 2]);
 }
 
 #[test]

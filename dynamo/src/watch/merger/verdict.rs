@@ -62,12 +62,8 @@ impl Merger {
             return Verdict::Wait;
         }
         let voters = self.voters(self.layout.partition(&held.store_key.id()));
-        if voters.unknown.len() >= voters.majority {
-            return if voters.are_behind_gap() && self.has_waited(held, GAP_WAIT_MS) {
-                Verdict::Incomplete
-            } else {
-                Verdict::Stuck
-            };
+        if let Err(verdict) = self.require_overlap(held, &voters) {
+            return verdict;
         }
         // Once an earlier change of the key was repeated, the later ones have to be repeated too.
         if self.delivered.is_inherited(held.change.id) && self.delivered.latest(held.key()).is_none() {
@@ -80,31 +76,41 @@ impl Merger {
         }
     }
 
+    /// Nothing is delivered of a key unless the logs that are read overlap every majority of its owners.
+    fn require_overlap(&self, held: &Held, voters: &Voters) -> Result<(), Verdict> {
+        if voters.unknown.len() < voters.majority {
+            Ok(())
+        } else if voters.are_behind_gap() && self.has_waited(held, GAP_WAIT_MS) {
+            Err(Verdict::Incomplete)
+        } else {
+            Err(Verdict::Stuck)
+        }
+    }
+
     /// A version of a strong key takes effect when a majority has accepted it under one ballot, and the next one is only
     /// proposed after that.
     fn verdict_on_vote(&self, held: &Held, later: &[Place], voters: &Voters) -> Verdict {
-        let clock = held.change.clock;
-        if let Some(latest) = self.delivered.latest(held.key())
-            && clock < latest.clock
-            && latest.is_certain
-        {
-            // A majority shows it only if the key's clock has fallen, because most of its owners lost their data.
-            return if voters.have_majority(held) { Verdict::Incomplete } else { Verdict::Drop };
-        }
-        let is_in_order = self.delivered.latest(held.key()).is_none_or(|latest| latest.clock <= clock);
-        if voters.have_majority(held) {
+        let (clock, has_majority) = (held.change.clock, voters.have_majority(held));
+        let newer = self.delivered.latest(held.key()).filter(|latest| clock < latest.clock);
+        match newer {
             // While a partition moves, either of two versions with a majority may be the one that took effect.
-            return if is_in_order { Verdict::Deliver { is_certain: voters.are_owners } } else { Verdict::Incomplete };
+            None if has_majority => return Verdict::Deliver { is_certain: voters.are_owners },
+            // Either the partition is moving, or the key's clock has fallen because most of its owners lost their data.
+            Some(newer) if has_majority && (newer.is_certain || !newer.is_read) => return Verdict::Incomplete,
+            Some(newer) if newer.is_certain => return Verdict::Drop,
+            _ => {}
         }
-        let by_count = match is_in_order && voters.may_have_majority(held) {
-            true => Verdict::Deliver { is_certain: false },
-            false => Verdict::Drop,
+        let by_count = match (voters.may_have_majority(held), newer) {
+            (false, _) => Verdict::Drop,
+            (true, None) => Verdict::Deliver { is_certain: false },
+            // It is late if the newer version took effect, and owed if not.
+            (true, Some(_)) => Verdict::Incomplete,
         };
         let mut later = later.iter().map(|place| &self.held[place]);
         if let Some(chosen) = later.clone().find(|other| other.change.clock > clock && voters.have_majority(other)) {
             return if self.is_confirmed(chosen) { by_count } else { Verdict::Wait };
         }
-        if self.awaits_votes(held) {
+        if !has_majority && self.awaits_votes(held) {
             return Verdict::Wait;
         }
         if clock > self.delivered.horizon() && bug::is_on(Bug::VoteVoidByTimeout) {
@@ -120,7 +126,7 @@ impl Merger {
             Err(verdict) => verdict,
             Ok(Some(current)) if clock == current && found.is_ok_and(is_read) => DELIVER,
             Ok(Some(current)) if clock < current => by_count,
-            Ok(None) if is_removal(held) || later.any(is_removal) => by_count,
+            Ok(None) if has_majority || is_removal(held) || later.any(is_removal) => by_count,
             Ok(_) => Verdict::Drop,
         }
     }
@@ -138,6 +144,13 @@ impl Merger {
                 .delivered
                 .latest(held.key())
                 .is_some_and(|it| it.id == held.change.id && (it.is_certain || is_adopted()))
+    }
+
+    /// Whether a change may have a successor that was delivered before a resume, or is older than the watch. Its clock
+    /// does not rule that out if only lagging logs show it.
+    pub(super) fn may_be_outdated(&self, held: &Held) -> bool {
+        self.delivered.may_be_outdated(held.change.clock)
+            || (held.holders.iter().all(|holder| holder.is_backlog) && !self.is_on_majority(held))
     }
 
     /// Whether a majority of the present owners has logged a change, so that every later quorum includes one of them.
@@ -180,7 +193,7 @@ impl Merger {
         // A read does not show a concurrent delete, the loser in an `lww` bucket, or a write that its quorum has missed.
         let is_concurrent = held.change.lineage.as_ref().is_some_and(|lineage| {
             !lineage.is_overwritten
-                && (lineage.is_conflict || self.has_missed(found, lineage.dot, clock, &lineage.replaced))
+                && (lineage.is_conflict || self.has_missed(held, lineage.dot, clock, &lineage.replaced))
         });
         if !is_replaced && (is_live || is_concurrent) || (latest.is_none() && leads_to_current()) {
             DELIVER
@@ -196,19 +209,23 @@ impl Merger {
         }
     }
 
-    /// Whether a probe's quorum has missed a write. An old one that it does not know was probably deleted and reaped,
-    /// unless the key still has an older value, and an earlier dot of the same actor, or the quorum knows only
-    /// versions that were `replaced`.
-    pub(super) fn has_missed(&self, found: &ProbeResult, dot: Dot, clock: u64, replaced: &CausalContext) -> bool {
+    /// Whether the probe of `held` has missed a write. It has not if it read an owner that had the write. Otherwise an old
+    /// one that it does not know was probably deleted and reaped, unless the key still has an older value, and an earlier
+    /// dot of the same actor, or the quorum knows only versions that were `replaced`.
+    pub(super) fn has_missed(&self, held: &Held, dot: Dot, clock: u64, replaced: &CausalContext) -> bool {
+        let ProbeState::Done { found, reached, .. } = &held.probe else { return false };
         let is_behind = || !found.context.is_empty() && replaced.includes(&found.context);
         let is_unreaped = || {
             found.context.covers(Dot { seq: 1, ..dot }) && found.siblings.iter().any(|sibling| sibling.clock < clock)
         };
-        !found.context.covers(dot) && (clock > self.delivered.horizon() || is_unreaped() || is_behind())
+        !found.context.covers(dot)
+            && !reached.contains(&dot)
+            && (clock > self.delivered.horizon() || is_unreaped() || is_behind())
     }
 
-    /// What a probe found, once the logs were read after it; until then, what to do.
+    /// What a probe found, once every write that was acknowledged before it has been read from a log; until then, what to do.
     pub(super) fn probe_result<'h>(&self, held: &'h Held) -> Result<&'h ProbeResult, Verdict> {
+        self.require_overlap(held, &self.voters(self.layout.partition(&held.store_key.id())))?;
         match &held.probe {
             ProbeState::Idle { not_before_ms } if *not_before_ms <= self.time_ms => Err(Verdict::Probe),
             ProbeState::Done { turn, found, .. } if self.read_since(*turn).is_some() => Ok(found),
@@ -244,7 +261,7 @@ impl Merger {
 
     fn voters(&self, partition: u32) -> Voters {
         // Of a partition that has moved, the client does not know the former owners.
-        let are_owners = self.layout.spans.of(partition).since <= self.stable_epoch;
+        let are_owners = !self.has_moved(partition);
         let owners = self.owners(partition);
         let (nodes, majority) = if are_owners {
             let majority = owners.len() / 2 + 1;

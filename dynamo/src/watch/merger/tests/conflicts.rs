@@ -3,28 +3,35 @@
 use super::{Bug, Merger, Page, ProbeResult, StoredChange, World, assert_noticed, clock, dot, id, version};
 use crate::watch::Lineage;
 
-fn put(id: u64, replaced: &[u64]) -> StoredChange {
+pub(super) fn put(id: u64, replaced: &[u64]) -> StoredChange {
     let replaced = replaced.iter().copied().map(dot).collect();
     let lineage = Lineage { dot: dot(id), replaced, is_conflict: false, is_overwritten: false };
     StoredChange { lineage: Some(lineage), ..version(id, 0) }
 }
 
-fn delete(id: u64, replaced: &[u64]) -> StoredChange {
+pub(super) fn delete(id: u64, replaced: &[u64]) -> StoredChange {
     StoredChange { value: None, ..put(id, replaced) }
 }
 
-fn conflicting(change: StoredChange) -> StoredChange {
+pub(super) fn conflicting(change: StoredChange) -> StoredChange {
     StoredChange { lineage: change.lineage.map(|lineage| Lineage { is_conflict: true, ..lineage }), ..change }
 }
 
 /// A majority logs these changes, and the watch reads each before the next.
-fn after(changes: &[StoredChange]) -> World {
+pub(super) fn after(changes: &[StoredChange]) -> World {
     let mut world = World::new(3);
     for change in changes {
         world.log(&[0, 1], change);
         world.poll();
     }
     world
+}
+
+/// Node 2 logs a change while node 1 is cut off from the watch, so that a read of a quorum can miss it.
+fn log_on_minority(world: &mut World, change: &StoredChange) {
+    world.nodes[1].is_cut = true;
+    world.log(&[2], change);
+    world.wait(super::UNSEEN_WAIT_MS);
 }
 
 #[test]
@@ -90,7 +97,8 @@ fn a_conflict_that_one_owner_finds_later_is_verified() {
 
 #[test]
 fn a_read_that_missed_the_last_change_does_not_undo_it() {
-    let mut world = after(&[put(1, &[]), conflicting(put(10, &[1]))]);
+    let mut world = after(&[put(1, &[])]);
+    log_on_minority(&mut world, &conflicting(put(10, &[1])));
     world.answer(&[1]);
     assert!(world.shown == [1, 10] && world.merger.is_idle());
 }
@@ -191,8 +199,7 @@ fn a_fast_clock_at_the_start_does_not_let_a_read_undo_a_write_that_it_missed() {
     world.nodes[2].ahead_ms = 60_000;
     world.read(2);
     assert!(world.merger.try_begin());
-    world.log(&[0], &put(10, &[1]));
-    world.poll();
+    log_on_minority(&mut world, &put(10, &[1]));
     world.answer(&[1]);
     assert_eq!(world.shown, [1, 10]);
 }
@@ -201,8 +208,7 @@ fn a_fast_clock_at_the_start_does_not_let_a_read_undo_a_write_that_it_missed() {
 fn a_read_that_knows_only_replaced_versions_has_missed_a_write_from_a_slow_clock() {
     let mut world = after(&[delete(9, &[])]);
     world.resume();
-    world.log(&[2], &StoredChange { clock: clock(1), ..put(10, &[1, 2, 3, 4, 5, 6, 7, 8, 9]) });
-    world.poll();
+    log_on_minority(&mut world, &StoredChange { clock: clock(1), ..put(10, &[1, 2, 3, 4, 5, 6, 7, 8, 9]) });
     world.answer(&[]);
     assert_eq!(world.shown, [0, 10]);
 }
@@ -210,8 +216,7 @@ fn a_read_that_knows_only_replaced_versions_has_missed_a_write_from_a_slow_clock
 #[test]
 fn a_value_comes_last_again_when_its_copy_has_replaced_a_write_that_a_read_missed() {
     let mut world = after(&[put(2, &[])]);
-    world.log(&[2], &StoredChange { clock: clock(1), ..put(10, &[]) });
-    world.poll();
+    log_on_minority(&mut world, &StoredChange { clock: clock(1), ..put(10, &[]) });
     world.answer(&[2]);
     world.log(&[0], &put(2, &[10]));
     world.poll();

@@ -1,0 +1,120 @@
+//! A read shows a key at one moment, and the logs can be behind or ahead of it. Neither may take the key back in time.
+
+use super::{
+    SETTLE_AFTER_MS, Span, Spans, StoredChange, UNSEEN_WAIT_MS, World,
+    conflicts::{after, conflicting, delete, put},
+    version,
+};
+
+/// The only event is a delete from a read, which a minority's vote for version 5 has caused.
+fn after_reading_nothing() -> World {
+    let mut world = World::new(3);
+    world.log(&[0], &StoredChange { value: None, ..version(5, 6) });
+    world.wait(SETTLE_AFTER_MS);
+    world.answer(&[]);
+    assert_eq!(world.shown, [0]);
+    world
+}
+
+#[test]
+fn an_older_vote_does_not_follow_a_read_that_found_no_value() {
+    for (nodes, is_incomplete) in [(&[1, 2][..], true), (&[2], false)] {
+        let mut world = after_reading_nothing();
+        world.log(nodes, &version(1, 5));
+        world.wait(SETTLE_AFTER_MS);
+        world.answer(&[]);
+        assert_eq!(world.shown, [0]);
+        assert_eq!(world.merger.is_incomplete(), is_incomplete);
+    }
+}
+
+#[test]
+fn a_failed_delete_from_a_fast_clock_does_not_make_the_next_version_late() {
+    let mut world = after_reading_nothing();
+    world.log(&[1, 2], &version(2, 7));
+    world.poll();
+    world.answer(&[2]);
+    world.log(&[1, 2], &version(3, 8));
+    world.poll();
+    assert_eq!(world.shown, [0, 2, 3]);
+}
+
+#[test]
+fn a_vote_that_may_have_a_majority_is_not_dropped_for_one_that_may_have_failed() {
+    let mut world = World::new(3);
+    world.nodes[2].is_cut = true;
+    world.log(&[0], &StoredChange { value: None, ..version(9, 6) });
+    world.wait(SETTLE_AFTER_MS);
+    world.answer(&[]);
+    world.answer_any(&[]);
+    world.log(&[1, 2], &version(2, 7));
+    world.log(&[0, 1], &version(10, 8));
+    world.poll();
+    assert!(world.shown == [0] && world.merger.is_incomplete());
+}
+
+#[test]
+fn a_late_rival_of_a_version_that_took_effect_on_a_moving_partition_is_no_gap() {
+    for nodes in [[0, 1], [0, 3]] {
+        let mut world = World::new(4);
+        world.change_layout(1, |layout| layout.spans = Spans::uniform(Span { since: layout.epoch, oldest: 1 }));
+        world.nodes[2].is_cut = true;
+        world.log(&nodes, &version(2, 6));
+        world.wait(SETTLE_AFTER_MS);
+        world.answer_any(&[2]);
+        world.log(&[1], &version(1, 5));
+        world.log(&[0, 1], &version(3, 7));
+        world.poll();
+        assert!(world.shown == [2, 3] && !world.merger.is_incomplete());
+    }
+}
+
+#[test]
+fn a_read_is_not_shown_before_writes_that_only_unreachable_owners_have_logged() {
+    let mut world = after(&[conflicting(put(1, &[]))]);
+    (1..3).for_each(|node| world.nodes[node].is_cut = true);
+    world.log(&[1, 2], &put(2, &[1]));
+    world.log(&[1, 2], &put(3, &[1, 2]));
+    world.answer(&[3]);
+    assert_eq!(world.shown, [1]);
+    (1..3).for_each(|node| world.nodes[node].is_cut = false);
+    world.poll();
+    world.answer(&[3]);
+    assert!(world.shown == [1, 2, 3] && world.merger.is_idle());
+}
+
+#[test]
+fn a_read_that_began_before_the_last_event_is_repeated() {
+    let mut world = after(&[put(1, &[5])]);
+    world.log(&[2], &put(5, &[]));
+    world.poll();
+    world.log(&[0, 1], &delete(2, &[1]));
+    world.answer(&[1]);
+    world.answer(&[]);
+    assert!(world.shown == [1, 0] && world.merger.is_idle());
+}
+
+#[test]
+fn a_lagging_log_does_not_end_a_resumed_watch_on_a_value_from_a_fast_clock() {
+    // The owners still know version 8, and have reaped version 10.
+    for id in [8, 10] {
+        let mut world = after(&[delete(1, &[id])]);
+        world.resume();
+        world.log(&[2], &put(id, &[]));
+        world.poll();
+        world.answer(&[]);
+        assert!(world.shown.last() == Some(&0) && world.merger.is_idle());
+    }
+}
+
+#[test]
+fn a_write_that_a_read_lacks_is_reaped_only_if_the_read_included_an_owner_that_had_it() {
+    for (nodes, is_cut, last) in [(&[0][..], false, 0), (&[0, 1], true, 0), (&[0], true, 10), (&[3], false, 10)] {
+        let mut world = World::new(4);
+        world.nodes[2].is_cut = is_cut;
+        world.log(nodes, &conflicting(put(10, &[])));
+        world.wait(UNSEEN_WAIT_MS);
+        world.answer_having_seen(0, &[]);
+        assert_eq!(world.shown.last(), Some(&last));
+    }
+}
