@@ -87,13 +87,7 @@ impl World {
             self.oracle
                 .broken(Invariant::I14, || format!("{name} shows key {key} at clock {} after {highest}", change.clock));
         }
-        // After a resume, a read may confirm that a key is absent before earlier changes are repeated. That changes nothing.
-        let only_confirms = *highest == 0
-            && change.ballot != 0
-            && change.value.is_none()
-            && observed.mirror.get(&key).is_some_and(|last| last.value.is_none())
-            && observed.read.values().flatten().all(|logged| logged.id != change.id);
-        *highest = if only_confirms { 0 } else { change.clock.max(*highest) };
+        *highest = change.clock.max(*highest);
         change.lineage.iter().for_each(|lineage| replaced.join(&lineage.replaced));
         observed.delivered.insert((store_key, change.clock));
         observed.sources.insert(key, observed.probed.get(&store_key).cloned().unwrap_or_default());
