@@ -423,4 +423,10 @@ impl Oracle {
     pub fn active_owners(&self, key: KeyNumber) -> BTreeSet<usize> {
         self.keys[key].ownership.active_owners()
     }
+
+    /// The owners of a key in the oldest configuration that may be active.
+    pub fn oldest_owners(&self, key: KeyNumber) -> &[usize] {
+        let Ownership { configurations, retired, .. } = &self.keys[key].ownership;
+        configurations.iter().find(|one| one.epoch >= *retired).map_or(&[], |oldest| &oldest.owners)
+    }
 }

@@ -61,6 +61,7 @@ pub enum Script {
     HandOverVote,
     LoseGenerations,
     OnlyAcceptorLeaves,
+    DamagedSoleSource,
 }
 
 #[derive(Clone, Copy, Debug)]

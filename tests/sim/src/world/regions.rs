@@ -105,6 +105,7 @@ pub fn run(plan: &Plan, regions: &Regions, is_shown: bool) -> Run {
             Some(Script::AbsentAcceptor) => globe.hand_over_to_absent_acceptor().await,
             Some(Script::AbandonSeal) => globe.abandon_seal().await,
             Some(Script::HandOverVote) => globe.hand_over_vote().await,
+            Some(Script::DamagedSoleSource) => globe.move_from_damaged_owner().await,
             Some(Script::LoseGenerations) => globe.lose_generations().await,
             None => globe.run_clients().await,
         }

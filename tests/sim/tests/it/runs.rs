@@ -433,6 +433,13 @@ fn a_list_of_regions_stays_decided_when_all_of_its_acceptors_are_replaced() {
 }
 
 #[test]
+fn a_region_finishes_a_move_from_a_damaged_sole_owner_once_the_loss_is_accepted() {
+    let mut plan = scripted(0, Script::DamagedSoleSource, &[1, 2]);
+    plan.regions.as_mut().expect("the plan has regions").rings[1].replicas = 1;
+    sound(plan);
+}
+
+#[test]
 fn a_seal_stops_generations_until_an_acceptor_ends_it() {
     sound(scripted(0, Script::AbandonSeal, &[1, 1]));
 }

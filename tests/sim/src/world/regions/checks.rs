@@ -169,11 +169,14 @@ impl Globe {
     }
 
     /// A key's only owner can't rebuild a corrupt record. Once an operator gives it up, a former owner restores it: a
-    /// record is damaged only while a second owner has it, which is before that owner's hand-over.
+    /// record is damaged only while a second owner has it, which is before that owner's hand-over. If the key is moving
+    /// away from its only owner, that second owner is a new one.
     fn accept_losses(&self) {
         let listed = self.oracle().listed();
         for mut world in listed.into_iter().map(|ring| self.ring(ring)) {
-            if world.newest().owners(0).count() == 1 {
+            let is_sole_source =
+                |node: usize| world.nodes[node].unreadable.iter().any(|key| world.oracle.oldest_owners(*key) == [node]);
+            if world.newest().owners(0).count() == 1 || (0..world.plan.nodes).any(is_sole_source) {
                 world.accept_losses(0);
             }
         }

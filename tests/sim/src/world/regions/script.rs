@@ -146,6 +146,21 @@ impl Globe {
         self.attempt(0, 0, Consistency::EACH_QUORUM, delete).await;
     }
 
+    /// The second region gets a second replica, while the first key is corrupt at its only owner there.
+    pub(super) async fn move_from_damaged_owner(&self) {
+        self.link_and_put(0).await;
+        let owner = self.ring(1).owners(0)[0];
+        self.ring(1).spoil(owner, 0, bytes::Bytes::new());
+        // Otherwise the new owner imports a record with the digest of the corrupt one, and needs nothing from it.
+        let value = vec![b'-'; self.regions.value_bytes].into();
+        let action = put(value, Basis::Local, OpId { client: 1, sequence: 2 }, 0);
+        self.attempt(0, 0, Consistency::default(), action).await;
+        let commit = self.ring(1).operate(owner, vec![Change::Replicas(2)], operators::Intent::Commit);
+        assert_eq!(commit.await, Some(operators::Outcome::Committed));
+        self.sleep(10 * CHANGE_MS).await;
+        assert!(self.ring(1).nodes[owner].unreadable.contains(&0), "only an operator may give the record up");
+    }
+
     /// Waits until all regions have joined, and writes the first key to all of them.
     pub(super) async fn link_and_put(&self, ttl_ms: u64) {
         self.sleep(4 * CHANGE_MS).await;
