@@ -33,6 +33,8 @@ mod regions;
 #[cfg(feature = "bugs")]
 mod retries;
 #[cfg(feature = "bugs")]
+mod scripts;
+#[cfg(feature = "bugs")]
 mod searches;
 #[cfg(feature = "bugs")]
 mod seeds;

@@ -19,12 +19,17 @@ pub struct Run {
 
 /// Runs a plan to its end or to the first broken invariant. A panic is a broken invariant, too.
 pub fn run(plan: Plan, is_shown: bool) -> Run {
+    run_script(plan, is_shown, Simulation::run)
+}
+
+/// The same with a script that leads a single ring.
+pub fn run_script(plan: Plan, is_shown: bool, script: fn(&mut Simulation)) -> Run {
     let attempt = panic::catch_unwind(AssertUnwindSafe(|| {
         if let Some(regions) = &plan.regions {
             return world::regions::run(&plan, regions, is_shown);
         }
         let mut world = Simulation::new(plan, is_shown);
-        world.run();
+        script(&mut world);
         Run { hash: world.hash(), figures: world.figures().clone(), violation: world.violation().cloned() }
     }));
     let mut run = attempt.unwrap_or_else(|cause| {

@@ -106,7 +106,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             plan.reaping = Reaping { after_ms: Some(3_000), caches: &["default"], quota_per_key: 40, ..Reaping::OFF };
             &[(Fault::Delay, 100)]
         }
-        Bug::EarlyLockOut | Bug::DepartureSkipped => {
+        Bug::EarlyLockOut => {
             plan.reaping = Reaping { after_ms: Some(3_000), lock_out_after_ms: 4_000, ..Reaping::OFF };
             (plan.nodes, plan.think_ms) = (6, 400);
             &[(Fault::Wipe, 3_000), (Fault::Replace, 10_000)]

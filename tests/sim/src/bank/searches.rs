@@ -10,7 +10,7 @@ use std::{
 
 use dynamo::bug::{self, Bug};
 
-use super::{plans, seeds};
+use super::{plans, scripts, seeds};
 use crate::{
     invariant::Violation,
     options::{Format, Options},
@@ -78,7 +78,7 @@ pub fn unnoticed(options: &Options) -> Vec<&'static str> {
 
 /// Whether a seed breaks an invariant with a failpoint, and none without.
 fn notices(which: Bug, seed: u64, options: &Options) -> bool {
-    let run = || runs::run(plan(which, seed, options), false).violation;
+    let run = || run_seed(which, seed, options, false).violation;
     bug::switch(Some(which));
     let violation = run();
     bug::switch(None);
@@ -89,9 +89,13 @@ fn notices(which: Bug, seed: u64, options: &Options) -> bool {
 pub fn one(name: &str, seed: u64, options: &Options) -> Option<Run> {
     let (which, ..) = bug::ALL.iter().find(|(_, other, _)| name == *other)?;
     bug::switch(Some(*which));
-    let run = runs::run(plan(*which, seed, options), options.is_trace);
+    let run = run_seed(*which, seed, options, options.is_trace);
     bug::switch(None);
     Some(run)
+}
+
+fn run_seed(which: Bug, seed: u64, options: &Options, is_shown: bool) -> Run {
+    scripts::run(which, seed, is_shown).unwrap_or_else(|| runs::run(plan(which, seed, options), is_shown))
 }
 
 fn plan(which: Bug, seed: u64, options: &Options) -> Plan {
@@ -107,7 +111,7 @@ fn search(which: Bug, start: u64, options: &Options) -> Option<Caught> {
         let found = first_broken(which, from..start + SEEDS_MAX, options);
         bug::switch(None);
         let (seed, violation) = found?;
-        if runs::run(plan(which, seed, options), false).violation.is_none() {
+        if run_seed(which, seed, options, false).violation.is_none() {
             return Some(Caught { seeds: seed - start + 1, seed, passed_over, violation });
         }
         passed_over += 1;
@@ -127,7 +131,7 @@ fn first_broken(which: Bug, seeds: Range<u64>, options: &Options) -> Option<(u64
                     if seed >= seeds.end {
                         return;
                     }
-                    let violation = runs::run(plan(which, seed, options), false).violation;
+                    let violation = run_seed(which, seed, options, false).violation;
                     let Some(violation) = violation.filter(|broken| plans::shows(which, broken.invariant)) else {
                         continue;
                     };

@@ -36,9 +36,14 @@ impl Simulation {
     /// The cluster of a plan, led by hand once its nodes have caught up.
     pub fn scripted(plan: Plan) -> Self {
         let mut world = Self::new(plan, false);
-        world.is_stormy = false;
-        world.pass(START_MS);
+        world.begin_script();
         world
+    }
+
+    /// Switches random faults off in a new cluster, and lets its nodes catch up.
+    pub fn begin_script(&mut self) {
+        self.is_stormy = false;
+        self.pass(START_MS);
     }
 
     /// Lets time pass, in which no invariant may break.
