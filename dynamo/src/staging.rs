@@ -206,7 +206,7 @@ impl StagedChanges {
     }
 
     /// Whether a pending join, replacement or address was staged on the node that it is about.
-    pub(crate) fn is_staged_by_its_node(&self, change: &Change) -> bool {
+    pub fn is_staged_by_its_node(&self, change: &Change) -> bool {
         let (key, node) = match *change {
             Change::Join(Member { id, .. }) => (Key::Membership(id), id),
             Change::Replace { new, .. } => (Key::Replaces(new), new),

@@ -19,6 +19,7 @@ use schema::convert::{CommitRequest, CommitResult};
 use super::{
     descriptions,
     handover::{hand_over, seal_for_rejoins},
+    newcomers,
     plan::{no_plan, plan_with, planned},
     proposal::propose,
 };
@@ -70,6 +71,7 @@ pub async fn commit_or_recover(
             plan.summary.below_quorum, plan.summary.orphaned
         )));
     }
+    newcomers::check_empty(host, &survey, &layout, &plan.layout).await.map_err(refused)?;
     if !commit.accept_loss {
         check_rejoining(host, &survey, &layout, &plan.layout).await?;
     }

@@ -1,8 +1,9 @@
-//! Checks the nodes that a plan adds to the ring before the commit: whether they can be reached, and how much space they have.
+//! Checks the nodes that a plan adds to the ring before the commit: whether they can be reached, are empty, and have space.
 
 use dynamo::{
     ident::NodeId,
     layout::{Layout, Member},
+    staging::Change,
 };
 use futures_util::future::join_all;
 use schema::convert::StageReply;
@@ -49,4 +50,34 @@ pub(super) async fn probe<'a>(
         }
     }
     found
+}
+
+/// Fails unless every new node that an operator has staged shows that it has no data. It may be a removed node that no member
+/// remembers, whose old records would undo deletes. Such a node never stages its own join.
+pub(super) async fn check_empty(
+    host: &impl Host,
+    survey: &MemberReports,
+    old: &Layout,
+    new: &Layout,
+) -> Result<(), String> {
+    let (staged, departures) = (&survey.staged.encode(), &survey.departures.encode());
+    let is_unproven = |member: &&Member| {
+        !survey.staged.is_staged_by_its_node(&Change::Join(Member::clone(member))) && old.index_of(member.id).is_none()
+    };
+    let checks = new.members.iter().filter(is_unproven).map(async |member @ Member { name, .. }| {
+        let Some(Ok(answer)) = host.timeout(ANSWER_TIMEOUT, host.stage(member, staged, departures)).await else {
+            return Err(format!("{name} must respond to show that it has no data; nothing was done. Start it first"));
+        };
+        let report = &answer.rebalance_report;
+        let is_empty = answer.records == 0 && report.below == 0 && report.leftovers == 0;
+        // If it has a later layout, this commit can only find out what was decided.
+        if is_empty || report.epoch > old.epoch {
+            return Ok(());
+        }
+        Err(format!(
+            "{name} was a member before and may hold deleted values; nothing was done. Run `quorate ring stage undo \
+             {name}`, and start it on an empty directory"
+        ))
+    });
+    join_all(checks).await.into_iter().collect()
 }

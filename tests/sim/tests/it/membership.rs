@@ -224,6 +224,23 @@ fn a_force_removed_node_does_not_bring_back_a_reaped_key() {
     assert_stays_reaped(&mut world);
 }
 
+/// Simulated nodes do not remember the ids that layouts have dropped.
+#[test]
+fn a_removed_node_that_no_member_remembers_is_not_added_again() {
+    let mut world = missed_delete();
+    let join = [Change::Join(world.newest().members[2].clone())];
+    let reweight = |weight| Change::Reweight { node: id(0), weight };
+    for change in [Change::Lost(id(2)), reweight(2), reweight(3)] {
+        assert_eq!(world.change_ring(0, &[change]), Outcome::Committed);
+        world.pass(15_000);
+    }
+    assert_eq!(world.newest().index_of(id(2)), None);
+    assert_eq!(world.change_ring(0, &join), Outcome::Interrupted, "it does not respond");
+    assert_stays_reaped(&mut world);
+    assert_eq!(world.change_ring(0, &join), Outcome::Interrupted, "it has data");
+    assert_eq!(world.newest().index_of(id(2)), None);
+}
+
 /// An owner of the only key is cut off and force-removed, and does not know it.
 fn unaware_owner() -> (Simulation, usize) {
     let mut world = Simulation::scripted(Plan::quiet((6, 5), 2, 1));
