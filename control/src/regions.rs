@@ -38,7 +38,7 @@ use std::{
 pub use self::{
     changes::{Command, Progress},
     codec::Codec,
-    generations::{Generation, Series, seal, sealed_epoch},
+    generations::{Generation, Series, has_region_state, seal, sealed_epoch},
     host::{Host, LocalState, Sender, Target},
     import_fence::Stamp,
     list::{Change, Membership, OWNERS_MAX, Phase, Region, RegionId, RegionList, RingInfo},

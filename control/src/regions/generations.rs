@@ -83,6 +83,11 @@ pub fn sealed_epoch(settings: &Settings) -> u64 {
     settings.get(SEAL_SETTING).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes)
 }
 
+/// Whether the settings have a list of regions, a vote on one, or a generation.
+pub fn has_region_state(settings: &Settings) -> bool {
+    settings.under("regions").count() > usize::from(settings.get(SEAL_SETTING).is_some())
+}
+
 impl<H: Host> Replicator<H> {
     /// Whether this process may replicate with a region. An unprepared directory needs no verification, because regions
     /// that have generations reject it for its version.

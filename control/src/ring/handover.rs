@@ -21,7 +21,7 @@ use futures_util::{StreamExt, future::ready, stream::FuturesUnordered};
 use super::commit::{decide, refused};
 use crate::{
     ClusterState, Host, lock_out,
-    regions::{seal, sealed_epoch},
+    regions::{has_region_state, seal, sealed_epoch},
     upgrade::exchange_settings,
 };
 
@@ -55,20 +55,25 @@ pub async fn run(host: &impl Host) {
     }
 }
 
-/// Must succeed before `new` is proposed.
+/// Must succeed before `new` is proposed. Every ring seals, because only sealed acceptors can tell that there is nothing to
+/// hand over: this node may not have heard of the regions yet, and the first ones may be linked during the proposal.
 pub(super) async fn hand_over(host: &impl Host, old: &Layout, new: &Layout) -> Result<(), Failure> {
-    // The last remaining region still decides lists.
-    let is_region = host.region_role().term > 0 && host.own_versions().prepared >= Feature::Fences.since();
-    let has_lock_outs = lock_out::may_be_missed(&**host, old);
-    if !(is_region || has_lock_outs) || old.electors == new.electors || bug::is_on(Bug::LeavesWithGeneration) {
+    let is_prepared = host.own_versions().prepared >= Feature::Fences.since();
+    if !is_prepared || old.electors == new.electors || bug::is_on(Bug::LeavesWithGeneration) {
         return Ok(());
     }
+    let has_lock_outs = || lock_out::may_be_missed(&**host, old);
+    // The last remaining region still decides lists.
+    let is_needed = || host.region_role().term > 0 || has_region_state(&host.state().settings.get()) || has_lock_outs();
     // Avoids a seal for a change that can't succeed.
-    exchange_with_majority(host, new, "new", false).await?;
+    exchange_with_majority(host, old, "current", false).await?;
+    if is_needed() {
+        exchange_with_majority(host, new, "new", false).await?;
+    }
     let epoch = old.epoch;
     host.blocking(move |host| host.edit_settings(None, |settings| seal(settings, epoch))).await?;
-    exchange_with_majority(host, old, "current", has_lock_outs).await?;
-    exchange_with_majority(host, new, "new", has_lock_outs).await
+    exchange_with_majority(host, old, "current", has_lock_outs()).await?;
+    if is_needed() { exchange_with_majority(host, new, "new", has_lock_outs()).await } else { Ok(()) }
 }
 
 /// Must succeed before `new` is proposed. An audit stores its lock-outs on a majority of unsealed acceptors, so either this

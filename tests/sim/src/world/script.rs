@@ -159,6 +159,15 @@ impl Simulation {
         self.edit_settings(node, |settings| *settings = Default::default());
     }
 
+    /// Stores a setting at one node only.
+    pub fn set_setting_at(&mut self, node: usize, name: &str) {
+        self.edit_settings(node, |settings| settings.set_versioned(name, Vec::new(), 1));
+    }
+
+    pub fn has_setting(&self, node: usize, name: &str) -> bool {
+        self.nodes[node].tables.settings().get(name).is_some()
+    }
+
     /// Runs until the moment at which an audit ends.
     pub fn finish_audit(&mut self) {
         let ended = |world: &Self| world.figures.sometimes.audits + world.figures.sometimes.audits_blocked;

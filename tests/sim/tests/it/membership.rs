@@ -332,13 +332,36 @@ fn a_lost_node_never_keeps_the_ring_from_changing() {
     assert_eq!([0, 7, 8].map(|node| world.records(node)), [4; 3]);
 }
 
+/// Two nodes, of which the first is the only acceptor.
+fn pair() -> (Simulation, usize, usize) {
+    let world = Simulation::scripted(Plan::quiet((3, 2), 1, 1));
+    let [acceptor] = world.newest().electors[..] else { panic!("two nodes have one acceptor") };
+    (world, usize::from(acceptor.0), 1 - usize::from(acceptor.0))
+}
+
+#[test]
+fn a_node_that_has_heard_of_no_region_seals_and_hands_over_the_votes() {
+    let (mut world, acceptor, other) = pair();
+    world.set_setting_at(acceptor, "regions.vote");
+    world.change_ring_until(other, Change::Leave(id(acceptor)), |world| world.has_accepted(acceptor));
+    assert!(world.is_sealed(acceptor) && world.has_setting(other, "regions.vote"));
+}
+
+#[test]
+fn only_a_ring_with_votes_to_hand_over_needs_its_new_acceptors() {
+    for (setting, outcome) in [("regions.vote", Outcome::Interrupted), ("other", Outcome::Committed)] {
+        let (mut world, acceptor, other) = pair();
+        world.set_setting_at(acceptor, setting);
+        world.stop(other);
+        assert_eq!(world.change_ring(acceptor, &[Change::Leave(id(acceptor))]), outcome);
+    }
+}
+
 #[test]
 fn a_ring_whose_acceptor_is_destroyed_stays_as_it_is() {
-    let mut world = Simulation::scripted(Plan::quiet((3, 2), 1, 1));
-    let [acceptor] = world.newest().electors[..] else { panic!("two nodes have one acceptor") };
-    let acceptor = usize::from(acceptor.0);
+    let (mut world, acceptor, other) = pair();
     world.switch_off(acceptor);
-    assert_eq!(world.change_ring(1 - acceptor, &[Change::Lost(id(acceptor))]), Outcome::Interrupted);
+    assert_eq!(world.change_ring(other, &[Change::Lost(id(acceptor))]), Outcome::Interrupted);
     assert_eq!((world.figures().sometimes.undecided, world.newest().epoch), (1, 1));
 }
 
