@@ -52,7 +52,7 @@ pub(super) async fn probe<'a>(
     found
 }
 
-/// Fails unless every new node that an operator has staged shows that it has no data. It may be a removed node that no member
+/// Fails if a new node that an operator has staged reports that it has data. It may be a removed node that no member
 /// remembers, whose old records would undo deletes. Such a node never stages its own join.
 pub(super) async fn check_empty(
     host: &impl Host,
@@ -66,7 +66,8 @@ pub(super) async fn check_empty(
     };
     let checks = new.members.iter().filter(is_unproven).map(async |member @ Member { name, .. }| {
         let Some(Ok(answer)) = host.timeout(ANSWER_TIMEOUT, host.stage(member, staged, departures)).await else {
-            return Err(format!("{name} must respond to show that it has no data; nothing was done. Start it first"));
+            // Released scripts commit the join of a node that is down.
+            return Ok(());
         };
         let report = &answer.rebalance_report;
         let is_empty = answer.records == 0 && report.below == 0 && report.leftovers == 0;

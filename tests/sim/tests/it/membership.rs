@@ -235,7 +235,6 @@ fn a_removed_node_that_no_member_remembers_is_not_added_again() {
         world.pass(15_000);
     }
     assert_eq!(world.newest().index_of(id(2)), None);
-    assert_eq!(world.change_ring(0, &join), Outcome::Interrupted, "it does not respond");
     assert_stays_reaped(&mut world);
     assert_eq!(world.change_ring(0, &join), Outcome::Interrupted, "it has data");
     assert_eq!(world.newest().index_of(id(2)), None);
