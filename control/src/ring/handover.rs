@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use dynamo::{
+    autopilot::Mark,
     bug::{self, Bug},
     layout::{
         Layout,
@@ -78,6 +79,8 @@ pub(super) async fn hand_over(host: &impl Host, old: &Layout, new: &Layout) -> R
 
 /// Must succeed before `new` is proposed. An audit stores its lock-outs on a majority of unsealed acceptors, so either this
 /// finds a lock-out, or no audit relies on it however late `new` is decided.
+///
+/// It also clears the autopilot's marks of those nodes. A later leader may lack the layout that shows them to be served.
 pub(super) async fn seal_for_rejoins(host: &impl Host, old: &Layout, new: &Layout) -> Result<(), Failure> {
     let pairs = old.members.iter().zip(&new.members);
     let mut rejoining = pairs.filter(|(old, new)| (old.state, new.state) == (Leaving, Active)).peekable();
@@ -86,7 +89,20 @@ pub(super) async fn seal_for_rejoins(host: &impl Host, old: &Layout, new: &Layou
     }
     exchange_with_majority(host, old, "current", false).await?;
     let epoch = old.epoch;
-    host.blocking(move |host| host.edit_settings(None, |settings| seal(settings, epoch))).await?;
+    let served: Vec<_> = rejoining
+        .clone()
+        .flat_map(|(member, _)| [Mark::Leave, Mark::Maintenance].map(|mark| mark.entry(new, member.id, false)))
+        .flatten()
+        .collect();
+    host.blocking(move |host| {
+        host.edit_settings(None, |settings| {
+            seal(settings, epoch);
+            if settings.under("autopilot.").next().is_some() {
+                served.iter().for_each(|entry| entry.write(settings, host.wall_ms(), host.id()));
+            }
+        })
+    })
+    .await?;
     exchange_with_majority(host, old, "current", true).await?;
     let departures = host.departures();
     let Some((member, _)) = rejoining.find(|(member, _)| departures.is_locked_out(member.id)) else { return Ok(()) };

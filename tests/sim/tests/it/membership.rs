@@ -389,3 +389,18 @@ fn the_autopilot_removes_a_dead_node_after_the_delay() {
     world.pass(5_000);
     assert_eq!((state(&world, 3), world.departure(0, 3)), (MemberState::Leaving, Some(Departure::Replaced)));
 }
+
+/// A node that joins later may lead without the layout in which the marked node was leaving.
+#[test]
+fn taking_a_node_back_clears_its_marks_on_the_acceptors() {
+    let autopilot = Some(Policy { min_nodes: 3, join_delay_ms: 0, remove_dead_after_ms: None });
+    let mut world = Simulation::scripted(Plan { autopilot, ..Plan::quiet((5, 4), 2, 1) });
+    let join = Change::Join(world.newest().members[3].clone());
+    // It stays listed as leaving while it can't hand over.
+    world.stop(3);
+    assert_eq!(world.change_ring(0, &[Change::Leave(id(3))]), Outcome::Committed);
+    assert_eq!(world.change_ring(0, &[join]), Outcome::Committed);
+    for name in ["autopilot.leave.3", "autopilot.maintenance.3"] {
+        assert!((0..3).filter(|node| world.has_setting(*node, name)).count() >= 2, "{name}");
+    }
+}

@@ -527,6 +527,11 @@ fn a_removed_node_hands_nothing_to_a_peer_whose_layout_is_behind() {
 }
 
 #[test]
+fn a_new_leader_does_not_serve_a_reverted_leave_again() {
+    sound(Options { is_ring: true, has_autopilot: true, ..options() }.plan(31_050_244));
+}
+
+#[test]
 fn a_watch_delivers_an_imported_sibling_that_an_owner_got_from_a_rebuild() {
     sound(Options { has_regions: true, ..options() }.plan(20_001_085));
 }
