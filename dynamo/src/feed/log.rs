@@ -146,6 +146,12 @@ pub fn logged_digest(before: Option<&[u8]>, after: Option<&[u8]>) -> Option<u64>
     }
 }
 
+/// Whether a damaged record is removed. Its key is unreadable, and no other owner may have logged its end, so all logs
+/// of the shard need a gap.
+pub fn loses_key(store_key: &StoreKey, before: Option<&[u8]>, after: Option<&[u8]>) -> bool {
+    after.is_none() && before.is_some_and(|before| record::verify(store_key, before).is_err())
+}
+
 /// The configurations of a segment that were the newest at `since_epoch` or later, and no longer are.
 pub fn history(ring: &Ring, segment: Segment, since_epoch: u64) -> History {
     let newest = ring.newest();

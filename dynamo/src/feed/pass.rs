@@ -136,8 +136,8 @@ impl Feed {
             (self.head.epoch, self.earlier) = (self.layout.epoch, Some(Vec::new()));
             self.end_pass(now);
         } else if !has_one_of(&(&intact & &remaining))
-            // A brief visit ends before a node counts as down.
-            || !has_one_of(&(&intact & &(&up | &active))) && self.wait(elapsed_ms)
+            // An active node may never return, and a brief visit ends before a leaving one counts as down.
+            || !has_one_of(&usable) && self.wait(elapsed_ms)
         {
             self.reset();
         }

@@ -311,6 +311,20 @@ fn a_pass_waits_a_minute_for_a_node_that_may_remember_the_former_owners() {
 }
 
 #[test]
+fn a_pass_waits_only_a_minute_for_an_active_node_with_the_last_log_of_the_former_owners() {
+    for returns in [true, false] {
+        let mut world = World::new();
+        world.move_to(&[2, 3, 4], &[]);
+        world.write(&[3, 4], 0, 1);
+        world.nodes[..3].iter_mut().for_each(|node| node.is_down = true);
+        assert_eq!(world.consume(), None);
+        world.nodes[2].is_down = !returns;
+        assert!(returns || (0..2).all(|_| world.consume().is_none()));
+        world.assert_mirror(&[(0, 1)], usize::from(!returns));
+    }
+}
+
+#[test]
 fn brief_visits_add_up_to_a_reset_when_the_former_owners_have_left() {
     for has_joined_late in [true, false] {
         let mut world = World::new();

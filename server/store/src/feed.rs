@@ -18,7 +18,7 @@ use std::{
 };
 
 use dynamo::{
-    feed::log::{ALL_BUCKETS, Bounds, Position, logged_digest},
+    feed::log::{ALL_BUCKETS, Bounds, Position, logged_digest, loses_key},
     ident::StoreKey,
     layout::bucket_of,
     record,
@@ -79,6 +79,7 @@ pub(crate) struct Appender<'s> {
     heads: RwLockReadGuard<'s, Heads>,
     /// The number and the bytes of the entries of each new block, by log.
     blocks: BTreeMap<Vec<u8>, Vec<(u64, Vec<u8>)>>,
+    has_lost_key: bool,
     pub(crate) is_paused: bool,
 }
 
@@ -121,7 +122,7 @@ impl FeedLogs {
     /// `None` without logs.
     pub(crate) fn appender(&self) -> Option<Appender<'_>> {
         let heads = Some(self.heads()).filter(|heads| !heads.is_empty())?;
-        Some(Appender { heads, blocks: BTreeMap::new(), is_paused: false })
+        Some(Appender { heads, blocks: BTreeMap::new(), has_lost_key: false, is_paused: false })
     }
 
     /// To be called after their commit, and before it is acknowledged.
@@ -236,12 +237,11 @@ impl LogEdit {
 
 impl Appender<'_> {
     pub(crate) fn note(&mut self, store_key: &StoreKey, before: Option<&[u8]>, after: Option<&[u8]>) {
-        if self.is_paused {
+        self.has_lost_key |= !self.is_paused && loses_key(store_key, before, after);
+        if self.is_paused || self.has_lost_key {
             return;
         }
-        // A damaged record is removed only if the other owners have none, and then they have logged its end.
-        let record = after.or_else(|| before.filter(|before| record::verify(store_key, before).is_ok()));
-        let Some((bucket, key)) = record.and_then(record::names) else { return };
+        let Some((bucket, key)) = after.or(before).and_then(record::names) else { return };
         for name in [bucket_of(bucket), ALL_BUCKETS.as_bytes()] {
             if self.heads.get(name).is_none_or(|head| head.retention_ms == 0) {
                 continue;
@@ -266,6 +266,14 @@ impl Appender<'_> {
     /// `epoch` is the newest configuration of the changed partitions.
     pub(crate) fn finish(self, run: u64, epoch: u64) -> LogEdit {
         let (mut edit, wall_ms) = (LogEdit::default(), wall_ms());
+        if self.has_lost_key {
+            for (name, head) in self.heads.iter().filter(|(_, head)| head.retention_ms > 0) {
+                let end = Position { index: head.bounds.last.index + 1, run: run_of(name, run) };
+                let (bounds, epoch) = (Bounds { trimmed: end, last: end }, head.epoch.max(epoch));
+                edit.put_head(name, Head { bounds, trimmed_epoch: epoch, epoch, ..*head });
+            }
+            return edit;
+        }
         for (name, blocks) in self.blocks {
             let (mut head, run) = (self.heads[&name], run_of(&name, run));
             head.epoch = head.epoch.max(epoch);

@@ -215,7 +215,7 @@ impl World {
         if matches!(pending.stage, Stage::Page(None) | Stage::Replies(None))
             || self.nodes[node].ring.epoch() < consumer.layout.epoch
         {
-            consumer.observed.failed_us.insert(node, self.now_us);
+            consumer.observed.failures.insert((node, self.now_us));
         }
         pending.stage = match (pending.stage, kind) {
             (Stage::Page(page), _) => {
@@ -233,7 +233,7 @@ impl World {
                         let key = self.oracle.number(&operation.address.store_key);
                         consumer.observed.note_read(key, reply, &self.reaped(key));
                         if matches!(reply.outcome, Outcome::Failed(_)) {
-                            consumer.observed.failed_us.insert(node, self.now_us);
+                            consumer.observed.failures.insert((node, self.now_us));
                         }
                     }
                 }

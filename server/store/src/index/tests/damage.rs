@@ -27,7 +27,7 @@ impl Fixture {
     }
 
     /// Damages a record on disk, and returns the original.
-    fn harm_record(&self, store_key: StoreKey) -> Bytes {
+    pub(super) fn harm_record(&self, store_key: StoreKey) -> Bytes {
         self.checkpoint();
         let sound =
             self.store.shard(0).tables.view().unwrap().get(RECORDS, &store_key.0).unwrap().unwrap().into_bytes();

@@ -146,6 +146,20 @@ fn a_damaged_or_missing_block_is_a_gap_in_the_log() {
 }
 
 #[test]
+fn the_removal_of_a_damaged_record_is_a_gap_in_every_log() {
+    let node = Fixture::new().logging(&["default", "other"], DAY_MS);
+    node.put(keys("default", 0..2), 0);
+    let (before, store_key) = (node.end(), dynamo::ident::StoreKey::of(b"default", &name(0)));
+    node.harm_record(store_key);
+    let view = view(store_key.id().prefix(BITS));
+    node.write([WriteOperation::Rebuild { view, store_key, record: None, ballot_base: 0 }]);
+    let (start, node) = (node.end(), node.crashed().logging(&["default", "other"], DAY_MS));
+    node.put(keys("default", 2..3), 0);
+    assert_eq!((node.logged_after(&before), node.read_log(request("other"))), (None, None));
+    assert_eq!(node.logged_after(&start), Some(vec![name(2)]));
+}
+
+#[test]
 fn an_expired_or_disabled_log_frees_its_blocks_and_its_end_stays_valid() {
     let node = Fixture::new().logging(&["default", "other"], DAY_MS);
     node.put(keys("default", 0..200).chain(keys("other", 0..200)), 0);

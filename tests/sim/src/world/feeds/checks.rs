@@ -1,6 +1,9 @@
 //! What a feed promises: order for each key, completeness when it has caught up, and resets only for a cause.
 
-use std::{collections::BTreeMap, mem};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+};
 
 use dynamo::{
     feed::Event,
@@ -21,8 +24,8 @@ use crate::{
 /// How long a consumer may take to catch up in a healthy cluster, with the smallest pages.
 const CATCH_UP_US: u64 = 120_000_000;
 
-/// How long a consumer must wait for a node that may remember the former owners.
-const RESET_WAIT_US: u64 = 60_000_000;
+/// How long a consumer must wait for a former owner, less the time until its first call fails.
+const RESET_WAIT_US: u64 = 58_000_000;
 
 /// What a consumer saves with its token.
 #[derive(Clone, Debug, Default)]
@@ -40,8 +43,8 @@ pub(super) struct Mirror {
 #[derive(Debug, Default)]
 pub(super) struct Observed {
     pub(super) pass_began_us: u64,
-    /// By node: when a call to it last failed.
-    pub(super) failed_us: BTreeMap<usize, u64>,
+    /// When calls to each node have failed.
+    pub(super) failures: BTreeSet<(usize, u64)>,
     /// The context of each key's last event, and the highest clock of all.
     events: BTreeMap<KeyNumber, (CausalContext, u64)>,
     /// The writes that a key's values stand for. A read that finds the same values again produces no event.
@@ -137,7 +140,7 @@ impl World {
     }
 
     /// Whether a node was force-removed since an epoch, some partition's owners can no longer tell what has changed, or
-    /// no node that answers remembers who they were.
+    /// a minute has passed without an answer from its former owners.
     fn justifies_reset(&self, consumer: &Consumer, epoch: u64) -> bool {
         let in_state = |layout: &Layout, state| -> Vec<usize> {
             layout.members.iter().filter(|it| it.state == state).map(|it| number(it.id)).collect()
@@ -145,26 +148,21 @@ impl World {
         let (lost, active) =
             (in_state(&self.decided[&epoch], MemberState::Lost), in_state(&consumer.layout, MemberState::Active));
         let has_gap = |node: &usize| consumer.mirror.gaps.contains_key(node);
-        let has_failed = |node: &usize| consumer.observed.failed_us.get(node) >= Some(&consumer.mirror.complete_us);
+        let failures =
+            |node: usize| consumer.observed.failures.range((node, consumer.mirror.complete_us)..(node + 1, 0));
+        let has_failed = |node: &usize| failures(*node).next().is_some();
         let owners = |layout: &Layout, partition| -> Vec<usize> {
             layout.owners(partition).filter_map(|it| Some(number(layout.member(it)?.id))).collect()
         };
-        // Only the owners at the token's epoch are sure to remember the layouts since then.
-        let first = &self.decided[&epoch];
-        let mut witnesses = consumer.options.segment.partitions(first.partition_bits).flat_map(|it| owners(first, it));
-        if epoch < consumer.layout.epoch
-            && self.now_us >= consumer.mirror.complete_us + RESET_WAIT_US
-            && witnesses.all(|node| has_failed(&node) || !active.contains(&node))
-            && active.iter().any(|node| self.nodes[*node].ring.layout(epoch).is_none())
-        {
-            return true;
-        }
+        let first_failure_us = (0..self.nodes.len()).filter_map(|node| Some(failures(node).next()?.1)).min();
+        let has_waited = first_failure_us.is_some_and(|first_us| self.now_us >= first_us + RESET_WAIT_US);
         self.decided.range(epoch..).any(|(_, layout)| {
+            let is_given_up = |node: &usize| has_waited && layout.epoch < consumer.layout.epoch && has_failed(node);
             let is_unreadable = |partition| {
                 let owners = owners(layout, partition);
                 owners.iter().any(has_gap)
                     && 2 * owners.iter().filter(|it| has_gap(it) || has_failed(it)).count() >= owners.len()
-                    || owners.iter().all(|node| has_gap(node) || !active.contains(node))
+                    || owners.iter().all(|node| has_gap(node) || !active.contains(node) || is_given_up(node))
             };
             in_state(layout, MemberState::Lost).iter().any(|node| !lost.contains(node))
                 || consumer.options.segment.partitions(layout.partition_bits).any(is_unreadable)

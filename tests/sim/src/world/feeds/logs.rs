@@ -27,6 +27,7 @@ pub(super) struct Log {
 #[derive(Debug)]
 pub(in crate::world) struct PendingEntry {
     entry: Entry,
+    loses_key: bool,
     /// The highest clock of a delete or an expiring value in the record.
     removal: Option<u64>,
 }
@@ -50,11 +51,13 @@ impl World {
     ) -> Option<PendingEntry> {
         self.plan.feed.filter(|_| log::is_logged(operation))?;
         let store_key = operation.store_key();
-        let entry = self.entry_of(&store_key, log::logged_digest(before.map(AsRef::as_ref), after.map(AsRef::as_ref))?);
+        let bytes = [before, after].map(|record| record.map(AsRef::as_ref));
+        let loses_key = log::loses_key(&store_key, bytes[0], bytes[1]);
+        let entry = self.entry_of(&store_key, log::logged_digest(bytes[0], bytes[1]).or(loses_key.then_some(0))?);
         let record = after.and_then(|after| record::decode(&store_key, after).ok());
         let versions = record.iter().flat_map(|record| &record.object.versions);
         let removal = versions.filter(|it| it.content.bytes().is_none() || it.expires > 0).map(|it| it.clock).max();
-        Some(PendingEntry { entry, removal })
+        Some(PendingEntry { entry, loses_key, removal })
     }
 
     fn entry_of(&self, store_key: &StoreKey, digest: u64) -> Entry {
@@ -65,7 +68,7 @@ impl World {
 
     /// Adds the entries of a commit that has reached the disk.
     pub(in crate::world) fn log_for_feeds(&mut self, node: usize, entries: Vec<PendingEntry>) {
-        for PendingEntry { entry, removal } in entries {
+        for PendingEntry { entry, loses_key, removal } in entries {
             if let Some(clock) = removal {
                 let highest = self.feeds.removals.entry(StoreKey::of(&entry.bucket, &entry.key)).or_default();
                 *highest = clock.max(*highest);
@@ -74,7 +77,7 @@ impl World {
             let log = &mut self.feeds.logs[node][usize::from(entry.shard)];
             log.bounds.last = Position { index: log.bounds.last.index + 1, run: self.incarnations };
             log.entries.push_back((Entry { position: log.bounds.last, ..entry }, self.nodes[node].ring.epoch()));
-            if self.plan.feed.is_some_and(|feed| log.entries.len() > feed.entries_max)
+            while self.plan.feed.is_some_and(|feed| loses_key || log.entries.len() > feed.entries_max)
                 && let Some((trimmed, epoch)) = log.entries.pop_front()
             {
                 (log.bounds.trimmed, log.lost_epoch) = (trimmed.position, epoch);
