@@ -1,10 +1,14 @@
 //! What a watch remembers of the changes that it has delivered, to drop copies and to keep each key in order.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::{
+    boxed::Box,
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    vec::Vec,
+};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{StoredChange, Token};
+use super::{StoredChange, Token, merger::ProbeResult};
 use crate::{
     hlc,
     version::{CausalContext, Dot},
@@ -49,6 +53,8 @@ pub(super) struct Latest {
     expires: u64,
     /// The versions that the changes have overwritten.
     pub(super) replaced: CausalContext,
+    /// The writes that the last delivered read had seen, and the clocks of those that it found.
+    read: Option<Box<(CausalContext, Vec<u64>)>>,
 }
 
 impl Latest {
@@ -61,6 +67,10 @@ impl Latest {
         self.value.is_none() || self.expires > 0
     }
 
+    pub(super) fn has_expired(&self, now: u64) -> bool {
+        (1..=now).contains(&self.expires)
+    }
+
     /// `expire` keeps a version's value and clock.
     pub(super) fn has_expiry_of(&self, change: &StoredChange) -> bool {
         let shown = |expires: u64| if expires < hlc::NEVER_FROM { expires } else { 0 };
@@ -68,7 +78,12 @@ impl Latest {
     }
 
     pub(super) fn replaces(&self, change: &StoredChange) -> bool {
-        change.lineage.as_ref().is_some_and(|lineage| self.replaced.covers(lineage.dot))
+        let is_gone =
+            |dot| self.read.as_deref().is_some_and(|(seen, live)| seen.covers(dot) && !live.contains(&change.clock));
+        change
+            .lineage
+            .as_ref()
+            .is_some_and(|lineage| self.replaced.covers(lineage.dot) || change.value.is_some() && is_gone(lineage.dot))
     }
 
     pub(super) fn is_replaced_by(&self, change: &StoredChange) -> bool {
@@ -137,10 +152,11 @@ impl Delivered {
     }
 
     /// Adds the result of a read. That of an absent strong key has the clock of a vote, which may have failed.
-    pub(super) fn add_read(&mut self, key: u64, state: &StoredChange) {
+    pub(super) fn add_read(&mut self, key: u64, state: &StoredChange, found: ProbeResult) {
         let is_certain = state.ballot == 0 || state.value.is_some() || self.latest(key).is_some_and(|it| it.is_certain);
         self.add(key, state, is_certain);
-        self.latest.entry(key).and_modify(|latest| latest.is_read = true);
+        let read = (found.context, found.siblings.iter().map(|sibling| sibling.clock).collect());
+        self.latest.entry(key).and_modify(|latest| (latest.is_read, latest.read) = (true, Some(Box::new(read))));
     }
 
     /// The last change of a key has turned out to have taken effect.

@@ -85,6 +85,8 @@ pub struct Merger {
     /// Leaving members that may be switched off. Each is read until a request to it fails, and has departed then.
     dispensable: BTreeSet<u64>,
     gaps: BTreeSet<u64>,
+    /// The inherited [`Token::needed`], and the turn by which those logs were read.
+    needed: (BTreeSet<u64>, Option<u64>),
     /// Since when a node that does not respond may have the only log entry of a write in a gap.
     behind_gap_ms: Option<u64>,
     next_gap_check_ms: u64,
@@ -198,6 +200,7 @@ impl Merger {
             departed: BTreeSet::new(),
             dispensable: BTreeSet::new(),
             gaps: BTreeSet::new(),
+            needed: Default::default(),
             behind_gap_ms: None,
             next_gap_check_ms: 0,
             sweep: None,
@@ -245,6 +248,8 @@ impl Merger {
         (self.epoch, self.reported_epoch) = (token.epoch, token.epoch);
         self.newcomers.extend(&token.newcomers);
         token.gaps.iter().for_each(|node| self.open_gap(*node));
+        self.needed.0.extend(&token.needed);
+        self.is_incomplete |= token.needed.iter().any(|node| !self.cursors.contains_key(node));
         if layout.epoch >= token.epoch {
             self.follow(layout);
         }
@@ -517,6 +522,7 @@ impl Merger {
             return Vec::new();
         }
         self.continue_sweep();
+        self.release_needed_logs();
         ready
     }
 
@@ -572,13 +578,14 @@ impl Merger {
             majority: if self.unseen.is_some() && self.majority > 1 { 0 } else { self.majority as u64 },
             segment: self.segment,
             newcomers: self.newcomers.iter().copied().filter(|_| is_moving).collect(),
+            needed: self.needed_logs().into_iter().collect(),
             ..self.delivered.token()
         }
     }
 
     fn open_gap(&mut self, node: u64) {
         self.gaps.insert(node);
-        self.is_incomplete |= self.have_gaps_a_majority();
+        self.is_incomplete |= self.have_gaps_a_majority() || self.needed.0.contains(&node);
         self.start_sweep();
     }
 
@@ -662,6 +669,11 @@ impl Held {
     /// Whether it is a proposal for a key of a strong bucket.
     fn is_vote(&self) -> bool {
         self.change.ballot != 0
+    }
+
+    /// Whether its probe knows nothing of a write, and has read no owner that had logged it.
+    fn may_be_missed(&self, dot: Dot) -> bool {
+        matches!(&self.probe, ProbeState::Done { found, reached, .. } if !found.context.covers(dot) && !reached.contains(&dot))
     }
 
     /// Whether everything was read that a node had logged before this change was received, or before it logged it.

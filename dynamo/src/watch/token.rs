@@ -28,6 +28,9 @@ pub struct Token {
     pub segment: Segment,
     /// While the segment moves, the nodes that owned none of it before. Their gaps count only for their own partitions.
     pub newcomers: Vec<u64>,
+    /// The nodes whose logs may be the only ones with a change whose key has yet to be verified. A token has no keys, so
+    /// the watch can't continue without those logs. 0 stands for a log that is already lost.
+    pub needed: Vec<u64>,
 }
 
 impl Token {

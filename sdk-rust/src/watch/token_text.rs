@@ -6,6 +6,8 @@
 //! The extension is `2^64 - 1 | epoch | stable epoch | 2^64 - 1 | majority | horizon | 6 × id`, each a u64. Release 0.1.0
 //! does not write it, and reads it as gaps of nodes that are not in the ring, so tokens pass between releases.
 //!
+//! After the gaps comes `2^64 - 3 | node | 0` for each log that is needed. Earlier releases read that as one more gap.
+//!
 //! The token of a segment begins with `version u8 = 2 | index u32 | total u32`, so that earlier releases reject it.
 //! After its gaps, it has `2^64 - 2 | node | 0` for each newcomer.
 
@@ -22,6 +24,7 @@ const HEAD_BYTES: usize = 10;
 const CHECKSUM_BYTES: usize = 8;
 const EXTENSION: u64 = u64::MAX;
 const NEWCOMER: u64 = u64::MAX - 1;
+const NEEDED: u64 = u64::MAX - 2;
 
 pub(super) fn parse(text: &str) -> Result<Token, Error> {
     let wrong = || Error::invalid("since: invalid watch token; nothing was sent. Start the watch without a token");
@@ -55,6 +58,7 @@ pub(super) fn parse(text: &str) -> Result<Token, Error> {
     for entry in rest {
         match entry {
             [NEWCOMER, node, _] => token.newcomers.push(node),
+            [NEEDED, node, _] => token.needed.push(node),
             [node, ..] => token.gaps.push(node),
         }
     }
@@ -62,7 +66,8 @@ pub(super) fn parse(text: &str) -> Result<Token, Error> {
 }
 
 pub(super) fn to_text(token: &Token) -> String {
-    let Token { at_ms, nodes, gaps, epoch, stable_epoch, majority, horizon, recent, segment, newcomers } = token;
+    let Token { at_ms, nodes, gaps, epoch, stable_epoch, majority, horizon, recent, segment, newcomers, needed } =
+        token;
     let mut bytes = match segment.is_whole() {
         true => vec![FORMAT],
         false => [&[FORMAT_SEGMENT][..], &segment.index().to_le_bytes(), &segment.total().to_le_bytes()].concat(),
@@ -72,7 +77,8 @@ pub(super) fn to_text(token: &Token) -> String {
     let extension = [EXTENSION, *epoch, *stable_epoch, EXTENSION, *majority, *horizon].into_iter().chain(*recent);
     let gaps = gaps.iter().flat_map(|node| [*node, 0, *at_ms]);
     let newcomers = newcomers.iter().flat_map(|node| [NEWCOMER, *node, 0]);
-    for number in nodes.iter().flatten().copied().chain(extension).chain(gaps).chain(newcomers) {
+    let needed = needed.iter().flat_map(|node| [NEEDED, *node, 0]);
+    for number in nodes.iter().flatten().copied().chain(extension).chain(gaps).chain(newcomers).chain(needed) {
         bytes.extend(number.to_le_bytes());
     }
     bytes.extend(checksum(&bytes));
@@ -103,6 +109,7 @@ mod tests {
                 recent: [1, 2, 3, 4, 5, 0],
                 segment: Segment::new(count as u32, count as u32 + 1).unwrap(),
                 newcomers: (1..count).collect(),
+                needed: (0..count).collect(),
             };
             let text = to_text(&token);
             assert_eq!(parse(&text).unwrap(), token);

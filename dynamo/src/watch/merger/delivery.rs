@@ -10,9 +10,10 @@ use alloc::{
     vec::Vec,
 };
 
-use super::{Held, Merger, Place, ProbeState, StoredChange, verdict::Verdict};
+use super::{Held, Holder, Merger, Place, ProbeState, StoredChange, verdict::Verdict};
 use crate::{
     bug::{self, Bug},
+    hlc,
     ident::StoreKey,
     version::Dot,
     watch::delivered::Latest,
@@ -38,6 +39,28 @@ impl Merger {
         }
         ready.sort_by_key(|(place, _)| *place);
         ready.into_iter().map(|(_, change)| change).collect()
+    }
+
+    /// See [`crate::watch::Token::needed`]. Losing the logs of a majority is a gap anyway.
+    pub(super) fn needed_logs(&self) -> BTreeSet<u64> {
+        let unverified = self.held.iter().filter(|(_, held)| held.is_decided && held.verify_after.is_some());
+        let nodes = unverified.filter(|(_, held)| !self.is_on_majority(held)).map(|(place, held)| {
+            let is_open =
+                |it: &&Holder| self.cursors.get(&it.node).and_then(|log| log.open.get(&it.position)) == Some(place);
+            held.holders.iter().find(is_open).map_or(0, |holder| holder.node)
+        });
+        nodes.chain(self.needed.0.iter().copied()).collect()
+    }
+
+    /// A resumed watch needs those logs until it has decided on everything that they held.
+    pub(super) fn release_needed_logs(&mut self) {
+        let is_read = |node| self.cursors.get(node).is_none_or(|cursor| cursor.read_until > 0);
+        if !self.needed.0.is_empty() && self.needed.0.iter().all(is_read) {
+            let turn = *self.needed.1.get_or_insert(self.turn);
+            if self.has_decided(turn) {
+                self.needed.0.clear();
+            }
+        }
     }
 
     /// Keeps the clock order of a key's changes, unless that would put one after a change that has overwritten it.
@@ -162,14 +185,16 @@ impl Merger {
                 return None;
             }
         };
-        let is_stale = self.delivered.latest(held.key()).is_some_and(|last| {
-            // A removal may have been reaped before these values were written. If the read has only missed it, the
-            // owners log a conflict when they get it, and the key is verified again.
-            let is_outlived =
-                last.is_removal() && !found.siblings.is_empty() && !last.replaced.includes(&found.context);
-            !is_outlived && last.dot.is_some_and(|dot| self.has_missed(held, dot, last.last_clock, &last.replaced))
-        });
-        let held = self.release(&place)?;
+        // A removal may have been reaped before these values were written. If the read has only missed it, the owners
+        // log a conflict when they get it, and the key is verified again.
+        let is_outlived =
+            |last: &Latest| last.is_removal() && !found.siblings.is_empty() && !last.replaced.includes(&found.context);
+        let last = self.delivered.latest(held.key()).filter(|last| !is_outlived(last));
+        let last = last.and_then(|last| Some((last, last.dot?)));
+        let is_stale = last.is_some_and(|(last, dot)| self.has_missed(held, dot, last.last_clock, &last.replaced));
+        // Only its age suggests that the last change was reaped, and it may come from a slow clock.
+        let now = hlc::clock_of(self.live().map(|cursor| cursor.now_ms).max().unwrap_or(0));
+        let is_guess = last.is_some_and(|(last, dot)| held.may_be_missed(dot) && !last.has_expired(now));
         let (key, newest) = (held.key(), found.siblings.iter().max_by_key(|sibling| sibling.clock));
         let latest = self.delivered.latest(key);
         let state = StoredChange {
@@ -178,7 +203,7 @@ impl Merger {
             expires: newest.map_or(0, |sibling| sibling.expires),
             id: held.change.id.wrapping_add(self.turn),
             lineage: None,
-            ..held.change
+            ..held.change.clone()
         };
         // A failed change of a strong key's TTL has the same value.
         let is_same_version = |last: &Latest| match last.last_clock == state.clock {
@@ -186,16 +211,22 @@ impl Merger {
             false => state.ballot == 0,
         };
         let is_shown = |last: &Latest| last.has_value_of(&state) && (state.value.is_none() || is_same_version(last));
+        let is_shown = latest.is_some_and(is_shown);
+        if is_guess && !is_stale && !is_shown {
+            self.is_incomplete = true;
+            return None;
+        }
+        self.release(&place);
         if is_stale {
             return None;
         }
-        if latest.is_some_and(is_shown) {
+        if is_shown {
             if state.ballot != 0 && state.value.is_some() {
                 self.delivered.confirm(key);
             }
             return None;
         }
-        self.delivered.add_read(key, &state);
+        self.delivered.add_read(key, &state, found);
         Some(state)
     }
 }

@@ -154,7 +154,7 @@ impl Merger {
     }
 
     /// Whether a majority of the present owners has logged a change, so that every later quorum includes one of them.
-    fn is_on_majority(&self, held: &Held) -> bool {
+    pub(super) fn is_on_majority(&self, held: &Held) -> bool {
         let owners = self.owners(self.layout.partition(&held.store_key.id()));
         held.holders.iter().any(|first| {
             let holds = |owner: &&u64| held.holders.iter().any(|it| it.node == **owner && it.ballot == first.ballot);
@@ -213,14 +213,12 @@ impl Merger {
     /// one that it does not know was probably deleted and reaped, unless the key still has an older value, and an earlier
     /// dot of the same actor, or the quorum knows only versions that were `replaced`.
     pub(super) fn has_missed(&self, held: &Held, dot: Dot, clock: u64, replaced: &CausalContext) -> bool {
-        let ProbeState::Done { found, reached, .. } = &held.probe else { return false };
+        let ProbeState::Done { found, .. } = &held.probe else { return false };
         let is_behind = || !found.context.is_empty() && replaced.includes(&found.context);
         let is_unreaped = || {
             found.context.covers(Dot { seq: 1, ..dot }) && found.siblings.iter().any(|sibling| sibling.clock < clock)
         };
-        !found.context.covers(dot)
-            && !reached.contains(&dot)
-            && (clock > self.delivered.horizon() || is_unreaped() || is_behind())
+        held.may_be_missed(dot) && (clock > self.delivered.horizon() || is_unreaped() || is_behind())
     }
 
     /// What a probe found, once every write that was acknowledged before it has been read from a log; until then, what to do.

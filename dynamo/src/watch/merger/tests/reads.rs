@@ -118,3 +118,54 @@ fn a_write_that_a_read_lacks_is_reaped_only_if_the_read_included_an_owner_that_h
         assert_eq!(world.shown.last(), Some(&last));
     }
 }
+
+#[test]
+fn a_resumed_watch_reports_a_gap_if_it_has_lost_the_only_entry_of_an_unverified_change() {
+    // Node 0 has the entry. It crashes before, between or after two resumes, or after the key was verified.
+    for (node, when, is_incomplete) in [(0, 0, true), (0, 1, true), (0, 2, true), (0, 3, false), (1, 1, false)] {
+        let mut world = World::new(3);
+        world.log(&[0], &conflicting(put(1, &[])));
+        world.poll();
+        for step in 0..4 {
+            if step == when {
+                world.crash(node);
+            }
+            world.poll();
+            if step == 2 && !world.merger.is_incomplete() {
+                world.answer(&[2]);
+                world.answer_any(&[2]);
+            }
+            if !world.merger.is_incomplete() {
+                world.resume();
+            }
+        }
+        assert_eq!(world.merger.is_incomplete(), is_incomplete, "node {node} at step {when}");
+        assert!(is_incomplete || world.shown.last() == Some(&2));
+    }
+}
+
+#[test]
+fn an_old_write_that_no_owner_has_logged_is_not_taken_for_reaped() {
+    let mut world = World::new(4);
+    world.log(&[0, 1], &StoredChange { key: "other".into(), ..put(20, &[]) });
+    world.poll();
+    world.resume();
+    world.log(&[2, 3], &put(10, &[]));
+    world.nodes[2].is_cut = true;
+    world.change_layout(1, |layout| layout.spans = Spans::uniform(Span { since: layout.epoch, oldest: 1 }));
+    world.poll();
+    world.nodes[2].is_cut = false;
+    world.wait(UNSEEN_WAIT_MS);
+    world.answer_having_seen(0, &[]);
+    assert!(world.shown == [20, 10] && world.merger.is_incomplete());
+}
+
+#[test]
+fn a_lagging_log_does_not_bring_back_a_value_that_a_read_found_overwritten() {
+    let mut world = after(&[conflicting(put(1, &[]))]);
+    world.answer(&[3]);
+    world.log(&[2], &put(5, &[]));
+    world.poll();
+    world.answer_any(&[3]);
+    assert!(world.shown == [1, 3] && world.merger.is_idle());
+}

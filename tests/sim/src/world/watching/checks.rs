@@ -96,7 +96,7 @@ impl World {
 
     /// A gap needs one of the causes that the manual lists.
     pub(super) fn judge_gap(&mut self, watcher: &Watcher, now_us: u64) {
-        let (Watcher { name, observed, .. }, token) = (watcher, watcher.merger.token());
+        let (Watcher { name, observed, merger, .. }, token) = (watcher, watcher.merger.token());
         self.trace.line(self.now_us, || format!("{name} reports a gap at {token:?}"));
         self.figures.sometimes.watch_gaps += 1;
         let layouts = || self.decided.range(observed.first_epoch..).map(|(_, layout)| layout);
@@ -122,7 +122,9 @@ impl World {
         let majorities = layouts().map(|layout| layout.owners(0).count() / 2 + 1);
         let majority = majorities.chain((changes > 1).then_some(2)).min().unwrap_or(1);
         let skew_ms = observed.offsets.last().zip(observed.offsets.first()).map_or(0, |(a, b)| 1_000 * (a - b));
-        let is_lost = !lost.is_empty() && (lost.len() + away >= majority || skew_ms >= LATE_MS / 2);
+        let is_needed =
+            token.needed.iter().any(|node| *node == 0 || lost.iter().any(|it| identity(*it).0 as u64 == *node));
+        let is_lost = !lost.is_empty() && (lost.len() + away >= majority || skew_ms >= LATE_MS / 2 || is_needed);
         let is_late = |change: &StoredChange| {
             let latest = observed.latest.get(&self.oracle.number(&StoreKey::of(&change.bucket, &change.key)));
             latest.map_or(change.clock <= token.horizon, |(highest, replaced)| {
@@ -133,7 +135,12 @@ impl World {
             let passed = token.nodes.iter().find(|it| it[0] == identity(*node).0 as u64).map_or(0, |it| it[2]);
             changes.iter().any(|change| (change.position > passed || lost.contains(node)) && is_late(change))
         });
-        if !(is_lost || holds_late || observed.has_primary_moved) {
+        // The key's last event is either reaped or has yet to reach its owners.
+        let is_unconfirmed = |last: &StoredChange| {
+            let probed = observed.probed.get(&StoreKey::of(&last.bucket, &last.key));
+            !merger.is_idle() && last.lineage.as_ref().zip(probed).is_some_and(|(it, probed)| !probed.covers(it.dot))
+        };
+        if !(is_lost || holds_late || observed.has_primary_moved || observed.mirror.values().any(is_unconfirmed)) {
             self.oracle.broken(Invariant::I34, || format!("{name} reports a gap without a cause; lost logs: {lost:?}"));
         }
     }
@@ -222,12 +229,7 @@ impl World {
             Some(lineage) => !is_known(lineage.dot),
             None => last.ballot == 0 && probed.any(|(actor, seq)| !is_known(Dot { actor, seq })),
         };
-        // A token has no keys, so a resumed watch can verify only those that it finds in a log again.
-        let is_forgotten = !observed.latest.contains_key(&key)
-            && observed.read.values().flatten().all(|change| change.id != last.id)
-            && (!observed.losses.is_empty() || self.newest().epoch > observed.first_epoch);
         has_expired
-            || Exemption::WatchUnchosenVersion.excuses(last.ballot != 0 && !is_acknowledged(last.clock) && is_forgotten)
             || Exemption::WatchMinorityWrite.excuses(is_lost || stored.versions.iter().any(|it| is_unseen(it.clock)))
             || self.has_lost_data()
     }
