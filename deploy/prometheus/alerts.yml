@@ -238,7 +238,7 @@ groups:
         annotations:
           summary: "Reaping is waiting for {{ $labels.node }}"
           description: >-
-            Reaping needs every node, so deleted and expired keys are accumulating on all disks. Expired values are
+            Deleted and expired keys are accumulating in the partitions that this node may hold. Expired values are
             still stripped of their data.
           action: >-
             Start the node, or replace it with `quorate serve --join HOST:PORT --replace NAME`. If it has already been

@@ -209,10 +209,12 @@ impl Audit {
             // Its lock-out lists what it still blocks, so it need not fill the table. Storing only those partitions would
             // let a leader that lacks the lock-out reap the others without telling their custodians.
             let is_locked_out = !layout.is_active(*node) && self.departures.is_locked_out(self.id(*node));
-            nodes.insert(*node, Clearance { strays: held.clone().filter(|_| !is_locked_out), ..self.clearance(*node) });
+            let mut earlier = self.clearance(*node);
+            earlier.strays.take_if(|_| is_locked_out || held.is_none());
+            nodes.insert(*node, earlier);
         }
         let is_complete = participants(layout, &self.departures).all(|(node, _)| nodes.contains_key(&node));
-        is_complete.then(|| Clearances::new(stamp, layout, self.custody, nodes))
+        is_complete.then(|| Clearances::new(stamp, layout, self.custody, nodes, &self.absent))
     }
 
     fn id(&self, node: NodeIndex) -> NodeId {
@@ -225,7 +227,10 @@ impl Audit {
 
     /// Whether a fence would narrow what some node may hold.
     fn needs_clearing(&self) -> bool {
-        let has_strays = |node: &NodeIndex| self.clearance(*node).strays.is_none_or(|strays| !strays.is_empty());
+        let has_strays = |node: &NodeIndex| {
+            let Clearance { epoch, strays, .. } = self.clearance(*node);
+            epoch < self.clearances.epoch || strays.is_none_or(|strays| !strays.is_empty())
+        };
         let is_outdated = || self.clearances.epoch < self.ring.epoch() || self.present.keys().any(has_strays);
         self.custody_term.is_some() && !self.plan.is_dry_run && is_outdated()
     }
@@ -286,7 +291,7 @@ impl Audit {
                 self.notes.join(&notes);
                 if let Some((number, _)) = self.number.zip(self.custody_term) {
                     let strays = notes.touched(self.ring.newest().partition_bits);
-                    self.cleared.insert(node, Clearance { number, strays });
+                    self.cleared.insert(node, Clearance { number, epoch: self.ring.epoch(), strays });
                 }
             }
             (_, other) => return Err(Answer::Reply(other).into_failure()),

@@ -5,6 +5,7 @@
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     vec::Vec,
 };
 
@@ -24,8 +25,9 @@ use crate::{
 /// Not under `reap.`, because regions share those settings.
 const SETTING: &str = "audit.cleared";
 
-/// Most strays in the table, which keeps it below a fifth of the settings' limit. Further nodes are not cleared.
-const STRAYS_MAX: usize = 16_384;
+/// Most strays in the table, which keeps it below a fifth of the settings' limit. Further absent nodes keep their
+/// earlier clearances, which need the layouts since then. Other nodes are not cleared.
+pub(super) const STRAYS_MAX: usize = 16_384;
 
 /// The partitions of which a node may have records; `None` for all.
 pub type Held = Option<BTreeSet<u32>>;
@@ -46,7 +48,9 @@ pub struct Clearances {
 pub(super) struct Clearance {
     /// The node's calls with a lower mark may have records of any partition.
     pub(super) number: u64,
-    /// What it may hold outside its custody.
+    /// It may hold what has been in its custody since this layout.
+    pub(super) epoch: u64,
+    /// What it may hold besides.
     pub(super) strays: Held,
 }
 
@@ -60,25 +64,40 @@ pub fn custody_term(layout: &Layout, settings: &Settings, role: RegionRole) -> O
 }
 
 impl Clearances {
-    /// `nodes` must include every active member. Their strays may include partitions in their custody.
+    /// `nodes` must include every active member. `held` is all that the absent ones may hold, which replaces their strays
+    /// and old layouts if it fits. Both may include partitions in a node's custody.
     pub(super) fn new(
         (term, number): (u64, u64),
         layout: &Layout,
         custody: Custody,
         mut nodes: BTreeMap<NodeIndex, Clearance>,
+        held: &BTreeMap<NodeIndex, Held>,
     ) -> Self {
+        let strays = |node: NodeIndex, held: &BTreeSet<u32>| -> BTreeSet<u32> {
+            let is_stray = |at: &u32| !custody.includes(layout, *at, node) && !bug::is_on(Bug::ClearedWithStrays);
+            held.iter().copied().filter(is_stray).collect()
+        };
         let mut room = STRAYS_MAX;
-        nodes.retain(|node, clearance| {
-            let Some(strays) = &mut clearance.strays else { return true };
-            strays.retain(|at| !custody.includes(layout, *at, *node) && !bug::is_on(Bug::ClearedWithStrays));
-            let count = strays.len();
-            match room.checked_sub(count) {
-                Some(left) => room = left,
-                None => clearance.strays = None,
+        for (node, clearance) in &mut nodes {
+            clearance.strays = clearance.strays.as_ref().map(|it| strays(*node, it)).filter(|it| it.len() <= room);
+            room -= clearance.strays.as_ref().map_or(0, BTreeSet::len);
+        }
+        for (node, clearance) in &mut nodes {
+            if let (Some(earlier), Some(Some(held))) = (&mut clearance.strays, held.get(node))
+                && let all = strays(*node, held)
+                && let Some(left) = (room + earlier.len()).checked_sub(all.len())
+            {
+                (*earlier, clearance.epoch, room) = (all, layout.epoch, left);
             }
-            count > 0 || clearance.number != number || !layout.is_active(*node)
-        });
+        }
+        let common = Clearance { number, epoch: layout.epoch, strays: Some(BTreeSet::new()) };
+        nodes.retain(|node, clearance| *clearance != common || !layout.is_active(*node));
         Self { term, epoch: layout.epoch, number, exceptions: nodes }
+    }
+
+    /// The epochs from which on an audit needs the layouts.
+    pub fn epochs(&self) -> impl Iterator<Item = u64> {
+        self.exceptions.values().filter(|it| it.strays.is_some()).map(|it| it.epoch).chain([self.epoch])
     }
 
     pub fn of(settings: &Settings) -> Option<Self> {
@@ -90,9 +109,9 @@ impl Clearances {
         let mut writer = Writer(Vec::new());
         writer.words(&[self.term, self.epoch, self.number]);
         writer.count(self.exceptions.len());
-        for (node, Clearance { number, strays }) in &self.exceptions {
+        for (node, Clearance { number, epoch, strays }) in &self.exceptions {
             writer.bytes(&node.0.to_be_bytes());
-            writer.tagged(strays.is_some().into(), &[*number]);
+            writer.tagged(strays.is_some().into(), &[*number, *epoch]);
             strays.iter().for_each(|strays| writer.partitions(strays));
         }
         settings.set_versioned(SETTING, writer.0, self.number);
@@ -101,9 +120,11 @@ impl Clearances {
     fn decode(mut reader: Reader<'_>) -> Result<Self, DecodeError> {
         let (term, epoch, number) = (reader.word()?, reader.word()?, reader.word()?);
         let mut exceptions = BTreeMap::new();
-        for _ in 0..reader.count(11)? {
-            let (node, is_cleared, number) = (NodeIndex(reader.u16()?), reader.flag()?, reader.word()?);
-            exceptions.insert(node, Clearance { number, strays: is_cleared.then(|| reader.partitions()).transpose()? });
+        for _ in 0..reader.count(19)? {
+            let (node, is_cleared) = (NodeIndex(reader.u16()?), reader.flag()?);
+            let (number, epoch) = (reader.word()?, reader.word()?);
+            let strays = is_cleared.then(|| reader.partitions()).transpose()?;
+            exceptions.insert(node, Clearance { number, epoch, strays });
         }
         reader.whole(Self { term, epoch, number, exceptions })
     }
@@ -114,17 +135,26 @@ impl Clearances {
         let layout = ring.layout(self.epoch).or(bug::is_on(Bug::LeaderBehindClearance).then_some(newest))?;
         let id = newest.member(node)?.id;
         let member = layout.member(node).filter(|member| member.id == id && term == self.term)?;
-        let common = Clearance { number: self.number, strays: Some(BTreeSet::new()) };
+        let common = Clearance { number: self.number, epoch: self.epoch, strays: Some(BTreeSet::new()) };
         let found = self.exceptions.get(&node).or((member.state == MemberState::Active).then_some(&common))?;
-        let strays = found.strays.as_ref()?.iter().filter(|at| **at < layout.partitions());
+        let has_layouts = found.epoch == self.epoch || ring.layout(found.epoch).is_some();
+        let strays = found.strays.as_ref().filter(|_| has_layouts)?.iter().filter(|at| **at < layout.partitions());
         let strays = strays.flat_map(|at| rescale(*at, layout.partition_bits, newest.partition_bits));
-        Some(Clearance { number: found.number, strays: Some(strays.collect()) })
+        Some(Clearance { strays: Some(strays.collect()), ..*found })
     }
 
-    /// Adds to the strays of these nodes what has been in their custody since the table was written.
+    /// Adds to the strays of these nodes what has been in their custody since they were cleared.
     pub(super) fn add_custody(&self, ring: &Ring, custody: Custody, nodes: &mut BTreeMap<NodeIndex, Held>) {
         let since = if bug::is_on(Bug::FormerCustodianIgnored) { ring.epoch() } else { self.epoch.min(ring.epoch()) };
-        let mut layouts: Vec<_> = ring.layouts().filter(|layout| layout.epoch >= since).collect();
+        // Of the layouts before the table, only those matter in which such a node is an owner, as every custodian is.
+        let earlier = self.exceptions.iter().filter(|(node, _)| nodes.get(node).is_some_and(Option::is_some));
+        let is_needed = |layout: &&Arc<Layout>| {
+            layout.epoch >= since
+                || earlier.clone().any(|(node, it)| {
+                    it.epoch <= layout.epoch && it.epoch < self.epoch && layout.slots.contains(&node.0)
+                })
+        };
+        let mut layouts: Vec<_> = ring.layouts().filter(is_needed).collect();
         layouts.dedup_by(|one, other| (&one.slots, &one.members) == (&other.slots, &other.members));
         for layout in layouts {
             for partition in 0..layout.partitions() {

@@ -99,7 +99,7 @@ async fn audit_at(
 pub fn obstacles(run: &ReapRun) -> Vec<String> {
     let failure = run.error.iter().map(|error| match &run.waiting_for[..] {
         [] => format!("the audit did not complete: {error}"),
-        names => format!("reaping needs every node, and is waiting for {}: {error}", list(names)),
+        names => format!("reaping is waiting for {}: {error}", list(names)),
     });
     let counts = [
         (run.differing, "key(s) were kept because their owners disagree; a sync was started"),

@@ -138,8 +138,11 @@ impl Membership {
             .filter(|row| !row.is_moved && !is_settled(row))
             .map(|row| row.view.lo)
             .min();
-        let cleared = Clearances::of(&self.state.settings.get()).map(|cleared| cleared.epoch);
-        let cleared = cleared.filter(|epoch| known.ring.epoch().saturating_sub(*epoch) <= AUDIT_LAYOUTS_MAX);
+        let cleared = Clearances::of(&self.state.settings.get());
+        let cleared = cleared
+            .iter()
+            .flat_map(Clearances::epochs)
+            .filter(|epoch| known.ring.epoch().saturating_sub(*epoch) <= AUDIT_LAYOUTS_MAX);
         let needed = needed.into_iter().chain(cleared).fold(known.ring.oldest_wanted(), u64::min);
         let before =
             needed.min(known.ring.epoch().saturating_sub(LAYOUTS_KEPT)).min(self.oldest_for_feeds(&known.ring));
@@ -165,7 +168,11 @@ impl Membership {
         let Some(retention_ms) = self.store.feed_retention_ms() else { return u64::MAX };
         let is_recent = |learned_ms: u64| wall_ms().saturating_sub(learned_ms) <= retention_ms;
         let skipped = ring.layouts().count().saturating_sub(FEED_LAYOUT_BYTES / ring.newest().encode().len());
-        let moves = |layout: &&Arc<Layout>| layout.spans.runs().iter().any(|run| run.span.since == layout.epoch);
+        // A forced removal resets consumers even if it moves nothing.
+        let moves = |layout: &&Arc<Layout>| {
+            layout.spans.runs().iter().any(|run| run.span.since == layout.epoch)
+                || layout.members.iter().any(|member| member.state == MemberState::Lost)
+        };
         let mut epochs = ring.layouts().skip(skipped).filter(moves).map(|layout| layout.epoch);
         let oldest = epochs.find(|epoch| self.store.learned_ms(*epoch).is_ok_and(|at| at.is_some_and(is_recent)));
         oldest.map_or(u64::MAX, |epoch| epoch - 1)

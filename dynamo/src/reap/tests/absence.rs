@@ -12,7 +12,7 @@ use crate::{
     departures::{Departure, Departures},
     ident::NodeId,
     layout::{Layout, MemberState, NodeIndex},
-    reap::{Mark, Participant, Step},
+    reap::{Mark, Participant, Step, clearances::STRAYS_MAX},
     upgrade::ClusterVersion,
 };
 
@@ -115,6 +115,29 @@ fn a_former_custodian_blocks_across_splits_and_forgotten_layouts_until_it_return
         ring.audit(plan()).unwrap();
         assert!(kept_without(&mut ring, AWAY).is_empty());
     });
+}
+
+#[test]
+fn former_custodians_block_only_their_partitions_although_the_table_has_no_room_for_them() {
+    let (mut ring, away) = (uncleared(24, 15, CUSTODY), 20..24);
+    ring.audit(plan()).unwrap();
+    ring.change(|layout| layout.slots.iter_mut().filter(|slot| **slot >= 20).for_each(|slot| *slot -= 10));
+    away.clone().for_each(|node| ring.nodes[node].is_up = false);
+    let blocked = |ring: &mut Ring| {
+        let is_complete = ring.audit(plan()).is_ok();
+        let audit = ring.last_audit.as_ref().unwrap();
+        assert_eq!(is_complete, audit.absent().values().all(Option::is_some));
+        Vec::from_iter(away.clone().map(|node| audit.blocked_by(NodeIndex(node as u16)).len()))
+    };
+    let held = blocked(&mut ring);
+    assert!(held.iter().sum::<usize>() > STRAYS_MAX && held.iter().all(|count| *count < 1 << 15));
+    for _ in 0..2 {
+        ring.change(|_| {});
+        assert_eq!(blocked(&mut ring), held);
+    }
+    ring.earlier.drain(..1);
+    let without_layout = blocked(&mut ring);
+    assert_eq!((without_layout[0], without_layout[3]), (held[0], 1 << 15));
 }
 
 #[test]
