@@ -293,6 +293,11 @@ fn decode(bytes: &[u8]) -> Result<(u64, BTreeMap<NodeId, PeerRecord>), OpenError
     Ok((starts, known))
 }
 
+impl PeerRejection {
+    /// It has the data of a former member.
+    pub const REMOVED: Self = Self::OtherDirectory { known: DIRECTORY_REMOVED };
+}
+
 impl fmt::Display for PeerRejection {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         const WAY_OUT: &str = "This copy may be missing writes that the node acknowledged, so it must not count toward quorums as the \

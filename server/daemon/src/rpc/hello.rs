@@ -465,7 +465,13 @@ fn check_peer(node: &NodeParts, known: &RingSnapshot, peer: &PeerIntroduction) -
     if let Some(former) = former.filter(|_| known.index_of(peer.node).is_some()) {
         return Err(node.membership.rejected(peer.node, &PeerRejection::OtherDirectory { known: former }));
     }
-    other_rings::check(node, known, peer)
+    other_rings::check(node, known, peer)?;
+    // A new node stores nothing before it has a layout that lists it, so this one was removed and added again.
+    let was_out = || known.ring.layouts().any(|it| it.epoch >= peer.epoch && it.index_of(peer.node).is_none());
+    if peer.positions.iter().any(|position| *position > 0) && known.index_of(peer.node).is_some() && was_out() {
+        return Err(node.membership.rejected(peer.node, &PeerRejection::REMOVED));
+    }
+    Ok(())
 }
 
 /// The error for a replaced node that is locked out. The node stops when it receives it.
