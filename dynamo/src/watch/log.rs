@@ -52,8 +52,6 @@ pub struct LoggedWrite {
     has_siblings: bool,
     /// Whether the replica already had a write that replaces it.
     is_overwritten: bool,
-    /// Whether it is an import that the replica already had. Only [`Self::is_news`] needs this, so it is not saved.
-    is_known_import: bool,
 }
 
 /// Where a reader begins.
@@ -143,12 +141,6 @@ impl LoggedWrite {
             (WriteOperation::Import { store_key, record, .. }, ReplicaReply::Stored) if report.is_conflict => {
                 Self::received(*store_key, record, true).split(report, writes);
             }
-            // This replica counts toward the import's quorum, although it may have got the record by an unlogged repair.
-            (WriteOperation::Import { store_key, record, .. }, ReplicaReply::Stored)
-                if report.overwritten.is_empty() =>
-            {
-                Self { is_known_import: true, ..Self::received(*store_key, record, true) }.split(report, writes);
-            }
             (WriteOperation::Vote { store_key, record, .. }, ReplicaReply::Stored) => {
                 writes.push(Self::received(*store_key, record, false));
             }
@@ -178,7 +170,6 @@ impl LoggedWrite {
             is_conflict: false,
             has_siblings: false,
             is_overwritten: false,
-            is_known_import: false,
         }
     }
 
@@ -233,8 +224,6 @@ impl LoggedWrite {
     pub fn is_news(&self, now_ms: u64) -> bool {
         match record::newest_clock(&self.record) {
             None | Some(0) => false,
-            // A more recent one was logged when it first arrived.
-            Some(clock) if self.is_known_import => now_ms > hlc::wall_ms_of(clock) + LATE_MS,
             Some(clock) => !self.is_copy || self.is_conflict || now_ms <= hlc::wall_ms_of(clock) + LATE_MS,
         }
     }

@@ -111,14 +111,6 @@ fn a_write_that_reaches_a_replica_late_is_logged_and_a_repair_is_not() {
 }
 
 #[test]
-fn a_retried_import_is_logged_if_its_repair_may_not_have_been() {
-    let (LoggedWrite { store_key, record, .. }, mut writes) = (write("b", "k"), Vec::new());
-    let import = WriteOperation::Import { view: View { bits: 0, prefix: 0, lo: 1, hi: 1 }, store_key, record };
-    LoggedWrite::of_record(&import, &ReplicaReply::Stored, &MergeReport::default(), &mut writes);
-    assert!(!writes[0].is_news(NOW_MS + LATE_MS) && writes[0].is_news(NOW_MS + LATE_MS + 1));
-}
-
-#[test]
 fn a_rebuild_is_logged_like_a_repair() {
     let (copy, mut writes) = (write("b", "k"), Vec::new());
     let (view, record) = (View { bits: 0, prefix: 0, lo: 1, hi: 1 }, Some(copy.record.clone()));
