@@ -293,9 +293,10 @@ impl World {
         }
         if watcher.has_begun && random.chance(8) {
             watcher.away_until_us = now_us + random.around(mean_us);
-            watcher.merger = Merger::new(layout, Some(&watcher.merger.token()));
+            let token = watcher.merger.token();
+            watcher.merger = Merger::new(layout, Some(&token));
             watcher.has_begun = false;
-            watcher.observed.resume();
+            watcher.observed.resume(token);
             self.trace.line(self.now_us, || format!("{} stops at {:?}", watcher.name, watcher.merger.token()));
         }
     }
@@ -331,14 +332,18 @@ impl World {
         }
         watcher.has_begun = watcher.has_begun || watcher.merger.try_begin();
         if watcher.has_begun {
-            watcher.began_us.get_or_insert(now_us);
+            if watcher.began_us.is_none() {
+                (watcher.began_us, watcher.observed.start) = (Some(now_us), watcher.merger.token());
+            }
             for change in watcher.merger.take_ready() {
                 self.judge_change(watcher, &change);
             }
             for probe in watcher.merger.take_probes() {
                 let found = self.probe_owners(&probe);
                 let store_key = StoreKey::of(&probe.bucket, &probe.key);
-                watcher.observed.probed.extend(found.as_ref().map(|found| (store_key, found.context.clone())));
+                if let Some(found) = &found {
+                    watcher.observed.note_probe(self.oracle.number(&store_key), store_key, &found.context);
+                }
                 watcher.merger.probed(&probe, found);
             }
         }

@@ -24,8 +24,8 @@ use crate::{
 /// How long a consumer may take to catch up in a healthy cluster, with the smallest pages.
 const CATCH_UP_US: u64 = 120_000_000;
 
-/// How long a consumer must wait for a former owner, less the time until its first call fails.
-const RESET_WAIT_US: u64 = 58_000_000;
+/// For how long calls must fail before a consumer gives up on a former owner: a minute, less the pauses between calls.
+const RESET_WAIT_US: u64 = 50_000_000;
 
 /// What a consumer saves with its token.
 #[derive(Clone, Debug, Default)]
@@ -155,14 +155,22 @@ impl World {
             layout.owners(partition).filter_map(|it| Some(number(layout.member(it)?.id))).collect()
         };
         let first_failure_us = (0..self.nodes.len()).filter_map(|node| Some(failures(node).next()?.1)).min();
-        let has_waited = first_failure_us.is_some_and(|first_us| self.now_us >= first_us + RESET_WAIT_US);
+        let is_given_up = |node: &usize| {
+            let times = first_failure_us.zip(failures(*node).next_back());
+            times.is_some_and(|(first_us, (_, last_us))| *last_us >= first_us + RESET_WAIT_US)
+        };
         self.decided.range(epoch..).any(|(_, layout)| {
-            let is_given_up = |node: &usize| has_waited && layout.epoch < consumer.layout.epoch && has_failed(node);
-            let is_unreadable = |partition| {
+            let shift = consumer.layout.partition_bits.saturating_sub(layout.partition_bits);
+            let is_unreadable = |partition: u32| {
+                let mut parts =
+                    (partition << shift..(partition + 1) << shift).filter(|it| *it < consumer.layout.partitions());
+                let has_moved = parts.any(|part| consumer.layout.spans.of(part).since > layout.epoch);
                 let owners = owners(layout, partition);
                 owners.iter().any(has_gap)
                     && 2 * owners.iter().filter(|it| has_gap(it) || has_failed(it)).count() >= owners.len()
-                    || owners.iter().all(|node| has_gap(node) || !active.contains(node) || is_given_up(node))
+                    || owners
+                        .iter()
+                        .all(|node| has_gap(node) || !active.contains(node) || has_moved && is_given_up(node))
             };
             in_state(layout, MemberState::Lost).iter().any(|node| !lost.contains(node))
                 || consumer.options.segment.partitions(layout.partition_bits).any(is_unreadable)

@@ -12,7 +12,7 @@ use dynamo::{
     layout::MemberState,
     operation::Sibling,
     version::{CausalContext, Dot, Object},
-    watch::{Merger, Page, Request, StoredChange, log::LATE_MS},
+    watch::{Merger, Page, Request, StoredChange, Token, log::LATE_MS},
 };
 
 use super::{LAST_STEPS, STEP_US, Version, Watcher, outline};
@@ -33,10 +33,14 @@ const GAP_REPORTED_US: u64 = 30_000_000;
 #[derive(Debug, Default)]
 pub(super) struct Observed {
     first_epoch: u64,
+    /// The token with which it last began or resumed.
+    pub(super) start: Token,
+    /// The keys whose last event a later probe did not know.
+    unconfirmed: BTreeSet<StoreKey>,
     delivered: BTreeSet<Version>,
     mirror: BTreeMap<KeyNumber, StoredChange>,
     /// What the last probe of each key has found.
-    pub(super) probed: BTreeMap<StoreKey, CausalContext>,
+    probed: BTreeMap<StoreKey, CausalContext>,
     /// The same when each key's last event was delivered.
     sources: BTreeMap<KeyNumber, CausalContext>,
     /// Since the watch was last resumed: the highest clock of each key, and what its changes have overwritten.
@@ -55,9 +59,19 @@ impl Observed {
         Self { first_epoch, ..Self::default() }
     }
 
-    pub(super) fn resume(&mut self) {
+    pub(super) fn resume(&mut self, token: Token) {
+        self.start = token;
+        self.unconfirmed.clear();
         self.latest.clear();
         self.read.clear();
+    }
+
+    pub(super) fn note_probe(&mut self, key: KeyNumber, store_key: StoreKey, found: &CausalContext) {
+        let last = self.mirror.get(&key).filter(|last| last.clock <= self.start.horizon);
+        if last.and_then(|last| last.lineage.as_ref()).is_some_and(|lineage| !found.covers(lineage.dot)) {
+            self.unconfirmed.insert(store_key);
+        }
+        self.probed.insert(store_key, found.clone());
     }
 
     pub(super) fn note_page(&mut self, node: usize, request: Request, page: &Page, now_us: u64, is_running: bool) {
@@ -92,6 +106,11 @@ impl World {
         observed.delivered.insert((store_key, change.clock));
         observed.sources.insert(key, observed.probed.get(&store_key).cloned().unwrap_or_default());
         observed.mirror.insert(key, change.clone());
+        observed.unconfirmed.remove(&store_key);
+        // The probe that has decided on a change may also verify it.
+        if let Some(found) = observed.probed.get(&store_key).cloned() {
+            observed.note_probe(key, store_key, &found);
+        }
     }
 
     /// A gap needs one of the causes that the manual lists.
@@ -122,8 +141,11 @@ impl World {
         let majorities = layouts().map(|layout| layout.owners(0).count() / 2 + 1);
         let majority = majorities.chain((changes > 1).then_some(2)).min().unwrap_or(1);
         let skew_ms = observed.offsets.last().zip(observed.offsets.first()).map_or(0, |(a, b)| 1_000 * (a - b));
-        let is_needed =
-            token.needed.iter().any(|node| *node == 0 || lost.iter().any(|it| identity(*it).0 as u64 == *node));
+        let is_needed = observed
+            .start
+            .needed
+            .iter()
+            .any(|node| *node == 0 || lost.iter().any(|it| identity(*it).0 as u64 == *node));
         let is_lost = !lost.is_empty() && (lost.len() + away >= majority || skew_ms >= LATE_MS / 2 || is_needed);
         let is_late = |change: &StoredChange| {
             let latest = observed.latest.get(&self.oracle.number(&StoreKey::of(&change.bucket, &change.key)));
@@ -135,12 +157,9 @@ impl World {
             let passed = token.nodes.iter().find(|it| it[0] == identity(*node).0 as u64).map_or(0, |it| it[2]);
             changes.iter().any(|change| (change.position > passed || lost.contains(node)) && is_late(change))
         });
-        // The key's last event is either reaped or has yet to reach its owners.
-        let is_unconfirmed = |last: &StoredChange| {
-            let probed = observed.probed.get(&StoreKey::of(&last.bucket, &last.key));
-            !merger.is_idle() && last.lineage.as_ref().zip(probed).is_some_and(|(it, probed)| !probed.covers(it.dot))
-        };
-        if !(is_lost || holds_late || observed.has_primary_moved || observed.mirror.values().any(is_unconfirmed)) {
+        // A key's last event is older than the watch, and is either reaped or has yet to reach its owners.
+        let is_unconfirmed = !merger.is_idle() && !observed.unconfirmed.is_empty();
+        if !(is_lost || holds_late || observed.has_primary_moved || is_unconfirmed) {
             self.oracle.broken(Invariant::I34, || format!("{name} reports a gap without a cause; lost logs: {lost:?}"));
         }
     }
