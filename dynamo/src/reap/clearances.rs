@@ -29,6 +29,9 @@ const SETTING: &str = "audit.cleared";
 /// earlier clearances, which need the layouts since then. Other nodes are not cleared.
 pub(super) const STRAYS_MAX: usize = 16_384;
 
+/// The room that is left for what the next audit notes.
+const STRAYS_SPARE: usize = STRAYS_MAX / 4;
+
 /// The partitions of which a node may have records; `None` for all.
 pub type Held = Option<BTreeSet<u32>>;
 
@@ -78,14 +81,18 @@ impl Clearances {
             held.iter().copied().filter(is_stray).collect()
         };
         let mut room = STRAYS_MAX;
-        for (node, clearance) in &mut nodes {
-            clearance.strays = clearance.strays.as_ref().map(|it| strays(*node, it)).filter(|it| it.len() <= room);
-            room -= clearance.strays.as_ref().map_or(0, BTreeSet::len);
+        // Absent nodes come first, because the next audit can clear the others again.
+        for is_absent in [true, false] {
+            for (node, clearance) in nodes.iter_mut().filter(|(node, _)| held.contains_key(node) == is_absent) {
+                clearance.strays = clearance.strays.as_ref().map(|it| strays(*node, it)).filter(|it| it.len() <= room);
+                room -= clearance.strays.as_ref().map_or(0, BTreeSet::len);
+            }
         }
         for (node, clearance) in &mut nodes {
             if let (Some(earlier), Some(Some(held))) = (&mut clearance.strays, held.get(node))
                 && let all = strays(*node, held)
                 && let Some(left) = (room + earlier.len()).checked_sub(all.len())
+                && left >= room.min(STRAYS_SPARE)
             {
                 (*earlier, clearance.epoch, room) = (all, layout.epoch, left);
             }

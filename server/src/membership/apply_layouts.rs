@@ -20,7 +20,7 @@ use dynamo::{
 };
 use store::{OpenError, Store};
 
-use super::{Membership, RingSnapshot, record_bytes_max};
+use super::{Membership, PeerRejection, RingSnapshot, record_bytes_max};
 use crate::process::clock::wall_ms;
 
 /// Layouts that are kept although no partition here needs them, so that a node that was away during as many changes of the ring can still
@@ -44,7 +44,7 @@ impl Membership {
         if layout.epoch <= known.ring.epoch() {
             return same_history(&known.ring, &layout);
         }
-        layout.check().map_err(|error| refused(ErrorCode::InvalidRequest, error.to_string()))?;
+        self.check_next(&known, &layout)?;
         let (layout, mut ring) = (Arc::new(layout), (*known.ring).clone());
         ring.push(Arc::clone(&layout)).map_err(|misfit| misfitting(&layout, misfit))?;
         self.keep_layout(&layout)?;
@@ -72,7 +72,7 @@ impl Membership {
         if layout.epoch <= known.ring.epoch() {
             return same_history(&known.ring, &layout);
         }
-        layout.check().map_err(|error| refused(ErrorCode::InvalidRequest, error.to_string()))?;
+        self.check_next(&known, &layout)?;
         let here = known.layout();
         if (layout.cluster, layout.generation) != (here.cluster, here.generation) {
             return Err(misfitting(&layout, LayoutMismatch::OtherHistory));
@@ -86,6 +86,15 @@ impl Membership {
         tracing::warn!(before, epoch, "no peer still has the intermediate layouts; skipping to the latest one");
         self.warn_if_not_active();
         Ok(())
+    }
+
+    /// Refuses an invalid layout, and one that adds this node although it has records from an earlier membership.
+    fn check_next(&self, known: &RingSnapshot, layout: &Layout) -> Result<(), Failure> {
+        let is_added = known.me.is_none() && layout.index_of(self.id).is_some();
+        if is_added && self.partition_statuses().iter().any(|row| !row.is_moved && row.records > 0) {
+            return Err(self.rejected(self.id, &PeerRejection::REMOVED));
+        }
+        layout.check().map_err(|error| refused(ErrorCode::InvalidRequest, error.to_string()))
     }
 
     /// Adds a layout that is older than the oldest one here: a node that joined later needs it to know the earlier owners of partitions.
