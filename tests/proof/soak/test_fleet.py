@@ -31,8 +31,9 @@ ZONES = ("a", "b", "c")
 # Each period has six audits. At a faster pace, those of 60 unoptimized nodes would take more than a core.
 PERIODS, PERIOD_SECONDS = (20, 24) if IS_FULL else (12, 12)
 SESSIONS_PER_SECOND = 100
-# Sessions must outweigh the Merkle trees and their log, which fill up to about 12 KiB per partition more slowly.
-SESSION_BYTES = 3500
+# Sessions must outweigh the Merkle trees and their log, which fill up more slowly: to about 12 KiB for each replica of
+# a partition, or 150 MB in all. They gain about 20 MB from the second to the last quarter.
+SESSION_BYTES = 15_500
 # From the second to the last quarter of the run. Without reaping, the factor is above 2.
 GROWTH_MAX = 1.4
 
