@@ -35,6 +35,7 @@ use std::{
     sync::Arc,
 };
 
+pub(crate) use self::reaping::failed_region;
 pub use self::{
     changes::{Command, Progress},
     codec::Codec,

@@ -24,6 +24,7 @@ use super::{
 use crate::{
     ClusterState, Event, Host,
     lock_out::{self, LockOuts},
+    regions::failed_region,
     state::reaping::BarrierRequest,
     upgrade::exchange_settings,
 };
@@ -298,7 +299,9 @@ impl Leader<'_> {
         self.lock_outs.follow(host, &layout, &audit, scheduled).await;
         let absent = if result.is_ok() { absent_nodes(host, &layout, &audit) } else { Vec::new() };
         host.reaping().progress().absent = absent;
-        let blocked_by = result.as_ref().err().map(|blocked| names(&layout, &blocked.nodes)).unwrap_or_default();
+        let blocked = result.as_ref().err().into_iter().flat_map(|blocked| &blocked.nodes);
+        let mut blocked_by: Vec<String> = blocked.filter_map(|node| culprit(&layout, &audit, *node)).collect();
+        blocked_by.dedup();
         match &result {
             Ok(tally) => tracing::debug!(target: LOG, ?tally, "a reaping audit has completed"),
             Err(blocked) if blocked_by != *self.blocked_by.borrow() => {
@@ -313,13 +316,27 @@ impl Leader<'_> {
 }
 
 fn absent_nodes(host: &impl Host, layout: &Layout, audit: &Audit) -> Vec<AbsentNode> {
-    let members = audit.absent().keys().filter_map(|index| Some((layout.member(*index)?, audit.blocked_by(*index))));
-    Vec::from_iter(members.map(|(member, blocked)| AbsentNode {
-        name: member.name.clone(),
-        is_replaced: host.departure_of(member.id) == Some(Departure::Replaced),
+    let mut blockers: Vec<(String, bool, BTreeSet<u32>)> = Vec::new();
+    for node in audit.absent().keys().copied() {
+        let Some((member, name)) = layout.member(node).zip(culprit(layout, audit, node)) else { continue };
+        let is_replaced = name == member.name && host.departure_of(member.id) == Some(Departure::Replaced);
+        match blockers.iter_mut().find(|(other, ..)| *other == name && name != member.name) {
+            Some((.., blocked)) => blocked.extend(audit.blocked_by(node)),
+            None => blockers.push((name, is_replaced, audit.blocked_by(node).into_iter().collect())),
+        }
+    }
+    Vec::from_iter(blockers.into_iter().map(|(name, is_replaced, blocked)| AbsentNode {
+        name,
+        is_replaced,
         blocked_partitions: blocked.len() as u32,
         partitions: layout.partitions(),
     }))
+}
+
+/// The name of a node that has missed a step, or "region NAME" if it only lacked that region's answer.
+fn culprit(layout: &Layout, audit: &Audit, node: NodeIndex) -> Option<String> {
+    let region = audit.failure_of(node).and_then(failed_region);
+    region.or(layout.member(node).map(|member| member.name.as_str())).map(str::to_owned)
 }
 
 fn names(layout: &Layout, nodes: &[NodeIndex]) -> Vec<String> {

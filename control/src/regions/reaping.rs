@@ -33,6 +33,14 @@ const QUEUE_WAIT_MS: u64 = 1_000;
 /// Barriers whose results are kept. Abandoned audits may still poll theirs, and must not evict that of the current one.
 const BARRIERS_MAX: usize = 8;
 
+/// Begins the message of another region's failure, which reaches the audit's leader through the node that has asked.
+const REGION: &str = "region ";
+
+/// "region NAME", if that region has failed a node's part in an audit.
+pub(crate) fn failed_region(failure: &Failure) -> Option<&str> {
+    failure.message.split_once(':').map(|(name, _)| name).filter(|name| name.starts_with(REGION))
+}
+
 /// A barrier that this node was asked to lead.
 pub(super) struct Barrier {
     id: u64,
@@ -130,8 +138,13 @@ impl<H: Host> Replicator<H> {
             }
         };
         let mut verdicts = vec![true; queries.len()];
-        for flags in join_all(links.iter().map(|link| self.flags(link, known.me, &queries))).await {
-            verdicts.iter_mut().zip(flags?).for_each(|(by_all, by_one)| *by_all &= by_one);
+        let answers = join_all(links.iter().map(|link| self.flags(link, known.me, &queries))).await;
+        for (link, flags) in links.iter().zip(answers) {
+            let flags = flags.map_err(|failure| match failed_region(&failure) {
+                Some(_) => failure,
+                None => unavailable(format!("{REGION}{}: {}", known.list.name(link.region), failure.message)),
+            })?;
+            verdicts.iter_mut().zip(flags).for_each(|(by_all, by_one)| *by_all &= by_one);
         }
         Ok(reap::Reply::Records(verdicts))
     }
@@ -145,10 +158,7 @@ impl<H: Host> Replicator<H> {
                 (Query::Confirm(key, _), Answer::Flag(false)) => differing.push(*key),
                 (_, Answer::Flag(_) | Answer::OwnerAbsent) => {}
                 (Query::Remove(key, ..), _) => differing.push(*key),
-                (_, other) => {
-                    let (known, why) = (self.membership()?, other.into_failure().message);
-                    return Err(unavailable(format!("region {}: {why}", known.list.name(link.region))));
-                }
+                (_, other) => return Err(other.into_failure()),
             }
         }
         // So that the next audit can remove them.

@@ -62,7 +62,10 @@ impl<H: Host> Replicator<H> {
                 let message = format!("the properties of {name} were changed concurrently; nothing was done");
                 return Err(Failure::with_message(ErrorCode::Conflict, message));
             }
-            self.make_strong_elsewhere(&known, &name, &after).await?;
+            // The other regions were first, and copy the other properties. Repeating the change only confirms it.
+            if current.conflict_rule != ConflictRule::Strong || current == after {
+                self.make_strong_elsewhere(&known, &name, &after).await?;
+            }
             if current.conflict_rule != ConflictRule::Strong {
                 self.await_queues().await.map_err(|failure| {
                     unavailable(format!("the bucket is not strong yet, because {}", failure.message)).after_another()

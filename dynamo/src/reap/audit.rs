@@ -187,6 +187,11 @@ impl Audit {
         self.failures.len() == self.absent.len()
     }
 
+    /// Why a node has missed a step.
+    pub fn failure_of(&self, node: NodeIndex) -> Option<&Failure> {
+        self.failures.get(&node)
+    }
+
     /// Whether a node has joined the audit, even if it has dropped out since.
     pub fn has_opened(&self, node: NodeId) -> bool {
         self.opened.contains(&node)

@@ -103,6 +103,11 @@ async fn change_properties(
     name: &str,
     change: fn(BucketProperties) -> Result<BucketProperties, Error>,
 ) -> Result<(), Error> {
+    let current = client.cached_ring().bucket(name);
+    // Committing the same properties again would need every node of the other regions.
+    if current.conflict_rule == ConflictRule::Strong && change(current.clone())? == current {
+        return Ok(());
+    }
     match commit_properties(client, name, change, Keys::Deleted).await {
         // It stays strong either way, and deleting its keys needs only a majority, not every node's confirmation.
         Err(error) if error.maybe_applied() && client.cached_ring().is_strong(name) => Ok(()),

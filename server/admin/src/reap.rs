@@ -102,8 +102,8 @@ pub fn obstacles(run: &ReapRun) -> Vec<String> {
         names => format!("reaping is waiting for {}: {error}", list(names)),
     });
     let counts = [
-        (run.differing, "key(s) were kept because their owners disagree; a sync was started"),
-        (run.hinted, "key(s) were kept because a hint or a previous owner may have an older copy"),
+        (run.differing, "key(s) were kept because their owners disagree or are down; a sync was started"),
+        (run.hinted, "key(s) were kept because a hint, a previous owner or an absent node may have an older copy"),
         (run.moving_partitions, "partition(s) were skipped because they are moving"),
     ];
     let counts = counts.into_iter().filter(|(count, _)| *count > 0);

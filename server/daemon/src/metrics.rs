@@ -1,6 +1,6 @@
 //! Collects a node's metrics, which docs/reference/metrics.md documents. The HTTP server encodes them.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use control::state::reaping::CacheProgress;
 use control::{ClusterState, regions::LinkReport};
@@ -472,6 +472,9 @@ fn about_reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<Metric> {
     let lists_all = participants(known.layout(), &departures).count() <= LISTED_PEERS_MAX + 1;
     let listed = members.filter(|member| lists_all || blocks(&member.name));
     let waiting = listed.map(|member| (vec![("node", member.name.clone())], flag(blocks(&member.name))));
+    let names: BTreeSet<_> = status.waiting_for.iter().chain(status.absent.iter().map(|it| &it.name)).collect();
+    let regions = names.into_iter().filter(|name| name.starts_with("region "));
+    let waiting = waiting.chain(regions.map(|name| (vec![("node", name.clone())], flag(true))));
     let (totals, age_ms) = (status.totals, if status.after_ms.is_some() { status.since_audit_ms } else { 0 });
     vec![
         Metric {

@@ -153,6 +153,8 @@ fn another_node_leads_audits_and_reports_the_share_that_the_first_blocks() {
     wait_until("an audit has cleared every node", || cluster.run(&["reap", "--yes"]).code == 0);
     let (first, second) = (cluster.node(0).name.clone(), cluster.node(1).address.clone());
     cluster.kill(0);
+    // Repeating the setting keeps the clearances.
+    ask(&second, &["settings", "set", "ring.fallbacks", "1", "--force"]);
     let reaped = ask(&second, &["reap", "--yes", "--output", "json"]).expect(5).json();
     let absent = &reaped["absent"][0];
     assert_eq!(absent["name"], first, "{reaped}");

@@ -30,6 +30,19 @@ def test_reaping_waits_for_every_node_of_every_region(world: Regions) -> None:
     assert "primary" in us.run("reap --yes", code=EXIT_REFUSED)
 
 
+def test_the_primary_names_the_region_with_an_absent_node_and_not_its_own_nodes(world: Regions) -> None:
+    eu, us = world.linked(eu=5, us=3)
+    eu.run("settings set ring.fallbacks 1 --force")
+    values = fill(eu, 50, level="each_quorum")
+    us.nodes[2].kill()
+    eu.db.delete_many(list(values))
+    eu.run("settings set reap.after 2s --force")
+    wait_for(lambda: "reaping is waiting for region us" in eu.run("status", code=None))
+    assert "waiting for n" not in eu.run("status", code=None) + eu.run("reap --yes", code=EXIT_INCOMPLETE)
+    waiting = [line for line in eu.nodes[0].fetch("/metrics").splitlines() if line.startswith("quorate_reap_waiting")]
+    assert [line for line in waiting if not line.endswith(" 0.0")] == ['quorate_reap_waiting{node="region us"} 1.0']
+
+
 def test_with_custodians_an_absent_node_of_a_region_blocks_only_its_partitions(world: Regions) -> None:
     eu, us = world.linked(eu=1, us=7)
     us.run("settings set ring.fallbacks 1 --force")

@@ -319,6 +319,9 @@ fn reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<Warning> {
                 "it was replaced, but may still return with writes that no other node has. {advice} with \
                  `quorate reap --yes{option}`"
             ),
+            false if name.starts_with("region ") => {
+                "deleted and expired keys are kept until it responds; run `quorate status` there".to_owned()
+            }
             false => "deleted and expired keys are kept until it is back, replaced or force-removed".to_owned(),
         };
         coded(WarningCode::ReapingBlocked, name, format!("reaping is waiting for {name}: {share}{why}"))

@@ -26,7 +26,18 @@ impl Admin {
             upgrade::require(&NodeHost::new(node), feature, false).await?;
             let act = format!("set {} to {value}", change.name);
             let membership = Arc::clone(&node.membership);
-            unblocked(move || membership.set_setting(change.name, change.encode().as_bytes())).await?;
+            // A change of custodians makes absent nodes block all reaping, so repeating one must do nothing.
+            let is_repeated = || {
+                let current = settings::fallbacks(&node.membership.state().settings.get());
+                current.and_then(|it| it.count).is_some_and(|count| change.value == Some(count.into()))
+            };
+            let may_skip = change.name == SETTING_FALLBACKS && is_repeated();
+            if may_skip {
+                self.spread_settings().await;
+            }
+            if !(may_skip && is_repeated()) {
+                unblocked(move || membership.set_setting(change.name, change.encode().as_bytes())).await?;
+            }
             self.audit(Some(act));
             unconfirmed = self.spread_settings().await;
             // If this fails, the acceptors complete the change. The report shows it as pending.
