@@ -273,9 +273,10 @@ impl Row {
         known.contains(&view) || known.windows(2).any(is_passed)
     }
 
-    /// The views that the row has had since then, including the one at that time.
+    /// The views that the row has had since then, including all at that instant: a node that resumes from a freeze
+    /// handles many events in one.
     fn views_since(&self, since_us: u64) -> impl Iterator<Item = ViewEpochs> + '_ {
-        let first = self.views.partition_point(|(from, _)| *from <= since_us).saturating_sub(1);
+        let first = self.views.partition_point(|(from, _)| *from < since_us).saturating_sub(1);
         self.views[first.min(self.views.len())..].iter().map(|(_, view)| *view)
     }
 }

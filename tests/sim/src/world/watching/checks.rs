@@ -45,6 +45,8 @@ pub(super) struct Observed {
     sources: BTreeMap<KeyNumber, CausalContext>,
     /// Since the watch was last resumed: the highest clock of each key, and what its changes have overwritten.
     latest: BTreeMap<KeyNumber, (u64, CausalContext)>,
+    /// Since then: what the last read had seen that produced an event.
+    shown_reads: BTreeMap<StoreKey, CausalContext>,
     /// Since then, by node: the changes that were read.
     read: BTreeMap<usize, Vec<StoredChange>>,
     /// The nodes that have lost a part of their log before it was read.
@@ -63,6 +65,7 @@ impl Observed {
         self.start = token;
         self.unconfirmed.clear();
         self.latest.clear();
+        self.shown_reads.clear();
         self.read.clear();
     }
 
@@ -105,6 +108,9 @@ impl World {
         change.lineage.iter().for_each(|lineage| replaced.join(&lineage.replaced));
         observed.delivered.insert((store_key, change.clock));
         observed.sources.insert(key, observed.probed.get(&store_key).cloned().unwrap_or_default());
+        if change.lineage.is_none() {
+            observed.shown_reads.insert(store_key, observed.sources[&key].clone());
+        }
         observed.mirror.insert(key, change.clone());
         observed.unconfirmed.remove(&store_key);
         // The probe that has decided on a change may also verify it.
@@ -148,10 +154,15 @@ impl World {
             .any(|node| *node == 0 || lost.iter().any(|it| identity(*it).0 as u64 == *node));
         let is_lost = !lost.is_empty() && (lost.len() + away >= majority || skew_ms >= LATE_MS / 2 || is_needed);
         let is_late = |change: &StoredChange| {
-            let latest = observed.latest.get(&self.oracle.number(&StoreKey::of(&change.bucket, &change.key)));
-            latest.map_or(change.clock <= token.horizon, |(highest, replaced)| {
-                change.clock < *highest || change.lineage.as_ref().is_some_and(|it| replaced.covers(it.dot))
-            })
+            let store_key = StoreKey::of(&change.bucket, &change.key);
+            let read = observed.shown_reads.get(&store_key).filter(|_| change.value.is_some());
+            observed.latest.get(&self.oracle.number(&store_key)).map_or(
+                change.clock <= token.horizon,
+                |(highest, replaced)| {
+                    let is_covered = |dot| replaced.covers(dot) || read.is_some_and(|read| read.covers(dot));
+                    change.clock < *highest || change.lineage.as_ref().is_some_and(|it| is_covered(it.dot))
+                },
+            )
         };
         let holds_late = observed.read.iter().any(|(node, changes)| {
             let passed = token.nodes.iter().find(|it| it[0] == identity(*node).0 as u64).map_or(0, |it| it[2]);
