@@ -146,6 +146,7 @@ struct Receipt @0x8d2f60b7c4e9135a {
   # How many of `answered` were fallbacks for unreachable owners.
   repaired @5 :Bool;
   # For a read: owners with older data are being sent the merged object (read repair).
+  # Between nodes, for a put whose attempt names a witness: the coordinator has tried to catch up first.
   replicas @6 :UInt8;
   # The number of the key's owners: N, or fewer while the cluster has fewer nodes.
 }

@@ -39,6 +39,8 @@ pub(super) struct Witnessing {
     /// The coordinator's acknowledgement, and when it arrived.
     reply: Reply,
     replied: Tick,
+    /// Whether the coordinator tried to catch up before it minted a put without a context.
+    has_read_first: bool,
     is_reading: bool,
 }
 
@@ -80,8 +82,9 @@ pub(super) fn choose(coordinator: ReplicaIndex, state: &OperationState, shared: 
 }
 
 impl Witnessing {
-    pub(super) fn new(witness: ReplicaIndex, reply: Reply, now: Tick) -> Self {
-        Self { witness, reply, replied: now, is_reading: false }
+    pub(super) fn new(witness: ReplicaIndex, mut reply: Reply, now: Tick) -> Self {
+        let has_read_first = core::mem::take(&mut reply.receipt.repaired);
+        Self { witness, reply, replied: now, has_read_first, is_reading: false }
     }
 
     /// Examines the coordinator's acknowledgement.
@@ -145,13 +148,11 @@ impl Witnessing {
             return Transition::Wait;
         }
         // The coordinator has replied before it could learn that it had missed a write. Each retry adds a pin, so only
-        // the latest put is retried, and not once its coordinator reads first.
+        // the latest put is retried, and not once its coordinator reads first. The pins here do not prove that it does,
+        // because it may have missed them too.
+        let is_contended = self.has_read_first && object.fenced_pins() >= 2 * CONTENDED_PINS;
         let is_latest = object.versions.iter().any(|it| Some(it.op_id) == state.operation.action.op_id());
-        if state.may_mint_again(shared)
-            && object.reveals_missed_write()
-            && is_latest
-            && object.fenced_pins() < 2 * CONTENDED_PINS
-        {
+        if state.may_mint_again(shared) && object.reveals_missed_write() && is_latest && !is_contended {
             return Transition::Restart;
         }
         shared.counters.witnessed += 1;

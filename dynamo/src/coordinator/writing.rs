@@ -455,6 +455,8 @@ impl Writing {
         let durable = self.tally.durable();
         let mut receipt = state.receipt(durable, self.tally.quorums().need());
         receipt.durable = durable.len();
+        // Tells the witness that this put has read first, or tried to. The client never gets the flag.
+        receipt.repaired = state.attempt.witness.is_some() && state.may_mint_again(shared) && !state.may_catch_up_later;
         // The version is kept: the local commit may still end, and report another one.
         let outcome = match &mut self.version {
             Some(MintedVersion { dot: _, clock, siblings, context }) => {

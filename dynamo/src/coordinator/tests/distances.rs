@@ -124,7 +124,7 @@ fn a_late_reply_with_two_copies_is_retried_too() {
 
 #[test]
 fn a_put_is_retried_if_the_witness_has_a_write_that_it_missed() {
-    for pins in [0, 127, 128] {
+    for (pins, has_read_first) in [(0, false), (128, false), (1_000, false), (127, true), (128, true)] {
         let mut desk = distant(2);
         desk.coordinator.shared.config.has_fences = true;
         let operation =
@@ -134,6 +134,7 @@ fn a_put_is_retried_if_the_witness_has_a_write_that_it_missed() {
         desk.step(Input::Unrouted { request, operation, deadline, now_wall_ms: WALL_MS });
         let (call, _) = forwarded(&mut desk);
         let receipt = Receipt { answered: vec![NodeIndex(0)], epoch: 4, need: 1, durable: 1, ..Receipt::default() };
+        let receipt = Receipt { repaired: has_read_first, ..receipt };
         let outcome = Outcome::Stored { context: None, siblings: 1, clock: 1 };
         desk.step(Input::Forwarded { call, result: Ok(Reply { outcome, receipt }) });
         let (read, mut held) = (desk.local_read(), written(1, "v"));
@@ -141,11 +142,12 @@ fn a_put_is_retried_if_the_witness_has_a_write_that_it_missed() {
         let pinned = Content::Tombstone;
         (1..=pins).for_each(|at| held.pin(&OpId { client: 9, sequence: at }, &pinned, at, true));
         desk.answer(read, ReplicaReply::Record(record_of(&held)));
-        if pins < 128 {
+        if pins < 128 || !has_read_first {
             let failure = desk.failure();
             assert!(failure.maybe_applied && failure.retryable, "{failure:?}");
         } else {
             assert_eq!(desk.coordinator.counters().witnessed, 1, "a retry would add yet another pin");
+            assert!(!desk.reply().receipt.repaired);
         }
     }
 }

@@ -58,8 +58,12 @@ impl Owners {
     }
 
     /// The first of `nodes` coordinates, and reaches only the others.
-    fn run(&mut self, nodes: &[usize], (action, attempt): (Action, Attempt)) -> Outcome {
-        let (me, mut outcome) = (nodes[0], None);
+    fn run(&mut self, nodes: &[usize], attempt: (Action, Attempt)) -> Outcome {
+        self.reply_to(nodes, attempt).outcome
+    }
+
+    fn reply_to(&mut self, nodes: &[usize], (action, attempt): (Action, Attempt)) -> Reply {
+        let (me, mut response) = (nodes[0], None);
         let operation =
             Command { operation: Operation { address: address(), consistency: at(self.level), action }, attempt };
         let (request, deadline) = (RequestId(1), self.nodes[me].0.now.after(MARGIN_MS));
@@ -83,7 +87,7 @@ impl Owners {
                     Input::Peer { call, result: reply.map_or(PeerCallResult::NotSent, PeerCallResult::Answered) }
                 }
                 Effect::Reply { reply, .. } => {
-                    outcome = Some(reply.outcome);
+                    response = Some(reply);
                     continue;
                 }
                 _ => continue,
@@ -91,7 +95,7 @@ impl Owners {
             self.nodes[me].0.pass(self.step_ms);
             self.nodes[me].0.step(input);
         }
-        outcome.unwrap()
+        response.unwrap()
     }
 
     fn serve(&mut self, node: usize, action: ReplicaAction) -> ReplicaReply {
@@ -449,6 +453,19 @@ fn a_second_mint_is_pinned_but_leaves_room_for_the_pins_of_retries() {
         owners.put(&[0, 1], "new");
         assert_eq!(owners.nodes[0].2.guard.as_ref().map(|guard| guard.pins.len()), Some(after));
         assert_eq!(owners.values(), ["new"]);
+    }
+}
+
+#[test]
+fn a_coordinator_tells_only_a_witness_that_it_has_read_first() {
+    let witness = Some(NodeIndex(1));
+    for (pins, witness, is_told) in [(63, witness, false), (64, witness, true), (64, None, false)] {
+        let mut owners = Owners::new(Level::Available);
+        owners.fill_pins(pins);
+        let (put, attempt) = owners.call("new", Basis::Local).doubtful();
+        let reply = owners.reply_to(&[0, 1], (put, Attempt { witness, ..attempt }));
+        assert!(matches!(reply.outcome, Outcome::Stored { .. }));
+        assert_eq!(reply.receipt.repaired, is_told);
     }
 }
 
