@@ -14,9 +14,9 @@ use dynamo::{
 use futures_util::future::join_all;
 use reports::autopilot::NodeReport;
 use schema::convert::{
-    BallotRequest, LayoutPiece, LayoutRequest, RequestHeader, Role, SettingsReply, SettingsRequest, StageReply,
-    decode_audit_reply, decode_ballot_answer, decode_json_reply, decode_optional_failure, encode_audit_request,
-    encode_stage,
+    BallotRequest, ExportPage, ExportRequest, LayoutPiece, LayoutRequest, RequestHeader, Role, SettingsReply,
+    SettingsRequest, StageReply, decode_audit_reply, decode_ballot_answer, decode_json_reply, decode_optional_failure,
+    encode_audit_request, encode_stage,
 };
 use server::{
     membership::fetching::Source,
@@ -93,6 +93,26 @@ impl NodeHost {
     ) -> Source<'a, impl AsyncFn(LayoutRequest) -> Result<LayoutPiece, Failure>> {
         let ask = async move |request| self.layout_piece(member, request).await;
         Source { name: &member.name, ask, fetches: &self.fetches }
+    }
+
+    /// Reads a page of another owner's records. `wait` includes the time to connect.
+    pub(crate) async fn export(
+        &self,
+        to: &Member,
+        question: &ExportRequest,
+        wait: Duration,
+    ) -> Result<ExportPage, Failure> {
+        let call = async {
+            let connection = self.connection(to).await?;
+            let mut request = connection.admin.as_ref().map_err(|error| self.lost(to, error))?.export_records_request();
+            question.encode(request.get().init_request());
+            let reply = self.reply(to, request.send().promise).await?;
+            ExportPage::decode(reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?)
+        };
+        timeout(wait, call).await.unwrap_or_else(|_| {
+            self.connections.borrow_mut().remove(&to.id);
+            Err(unanswered(to, "it does not answer"))
+        })
     }
 
     /// Compares users and rights with a node: returns its table, merged with this one if that is sent, or nothing if both are the same;

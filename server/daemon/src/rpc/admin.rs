@@ -63,6 +63,7 @@ pub(super) struct Admin {
     has_exported: Cell<bool>,
     /// See [`Self::infer_drop`].
     checked_buckets: backups::CheckedBuckets,
+    page_merger: backups::PageMerger,
     buckets: BucketPages,
 }
 
@@ -71,7 +72,8 @@ impl Admin {
     pub(super) fn new(driver: Rc<Driver>, connection: ConnectionHandle, caller: Option<Rc<Caller>>) -> Self {
         let buckets = BucketPages::new(&driver, caller.clone());
         let (turn, has_exported, checked_buckets) = Default::default();
-        Self { driver, connection, caller, buckets, turn, has_exported, checked_buckets }
+        let page_merger = backups::PageMerger::new(&driver.node);
+        Self { driver, connection, caller, buckets, turn, has_exported, checked_buckets, page_merger }
     }
 
     /// Writes an action to the audit log.

@@ -2,18 +2,19 @@
 
 use dynamo::{
     custody::{Custody, SETTING_FALLBACKS},
-    ident::NodeId,
+    ident::{NodeId, OpId, StoreKey},
     layout::{BucketProperties, ConflictRule, NodeIndex},
     operation::{ErrorCode, Failure},
     record,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
     settings::Settings,
     upgrade::{ClusterVersion, NodeVersions},
-    version::Object,
+    version::{Actor, Content, Dot, Object, Version, revision::Revision},
 };
 use schema::convert::{
-    CommitResult, HelloReply, HelloRequest, PeerIntroduction, RequestHeader, Role, SETTINGS_BYTES_MAX, SetBucket,
-    SettingsReply, SettingsRequest, decode_finalized, decode_peer_results, encode_peer_operations,
+    CommitResult, ExportPage, ExportRequest, HelloReply, HelloRequest, PeerIntroduction, RequestHeader, Role,
+    SETTINGS_BYTES_MAX, SetBucket, SettingsReply, SettingsRequest, decode_finalized, decode_peer_results,
+    encode_peer_operations,
 };
 use server::first_layout;
 use wire::ConnectionHandle;
@@ -188,6 +189,54 @@ fn an_unlisted_peers_record_waits_for_the_layout_that_shows_whether_it_was_remov
         assert_eq!(peer.execute(&merge, 2, 0).await, Some(ErrorCode::StaleView), "no node has that layout");
         assert_eq!(make_strong(&client).await.unwrap().epoch, 2);
         assert_eq!(peer.execute(&merge, 2, 0).await, Some(ErrorCode::Unavailable));
+    });
+}
+
+/// The record that the backup command of 0.2.0 gets for a key.
+async fn exported_without_guard(client: &Client, key: &str) -> Result<Object, Failure> {
+    let (mut request, last) = (client.admin.export_records_request(), address(key).store_key);
+    let after = StoreKey::last_with(last.first_bits() - 1, 64);
+    ExportRequest { epoch: 1, after, last, known: Vec::new(), keys: Vec::new(), with_guards: false }
+        .encode(request.get().init_request());
+    let page = ExportPage::decode(request.send().promise.await.unwrap().get().unwrap().get_reply().unwrap())?;
+    Ok(record::decode_of(&address(key), page.records[0].bytes.as_ref().unwrap()).unwrap())
+}
+
+#[test]
+fn a_lagging_owner_exports_a_shortened_ttl_to_an_older_backup() {
+    local(async {
+        let (mut cluster, absent) = without_last_founder(4).await;
+        let (client, store_key) = (cluster.client(0).await, address("k").store_key);
+        let layout = first_layout(&cluster.source(0).load().unwrap(), client.hello.node).unwrap();
+        let view = layout.view(layout.partition(&store_key.id()));
+        let release = Release::Reporting(NodeVersions { prepared: ClusterVersion::NEWEST, ..NEWEST });
+        let mut settings = Settings::default();
+        settings.raise(ClusterVersion::NEWEST);
+        let store = async |node, object: &Object| {
+            let peer = Peer::connect(&cluster, node, absent, release).await.unwrap();
+            peer.exchange(&settings, None).await.unwrap();
+            let action = ReplicaAction::Merge { record: record::encode(&address("k"), object).into(), is_write: false };
+            assert_eq!(peer.execute(&ReplicaRequest { view, store_key, action }, 1, 0).await, None);
+        };
+        let (mut object, dot) = (Object::new(), Dot { actor: Actor(1), seq: 1 });
+        let content = Content::Value { bytes: "v".into(), hash: xxhash_rust::xxh3::xxh3_128(b"v") };
+        object.add(Version { dot, op_id: OpId::NONE, clock: 1, expires: u64::MAX / 2, content });
+        for node in 0..2 {
+            store(node, &object).await;
+            let owner = cluster.client(node).await;
+            until(async || exported_without_guard(&owner, "k").await.is_ok()).await;
+        }
+        // A sync after the start could repair the lagging owner in one round.
+        for seq in 2..5 {
+            let revision = Revision { clock: seq, dot: Dot { seq, ..dot } };
+            object.context.add(revision.dot);
+            object.guard.get_or_insert_default().revisions.insert(dot, revision);
+            object.versions[0].expires -= 1;
+            store(1, &object).await;
+            assert_eq!(exported_without_guard(&client, "k").await.unwrap(), Object { guard: None, ..object.clone() });
+        }
+        cluster.end_node(1);
+        exported_without_guard(&client, "k").await.expect("an isolated owner exports its own copy");
     });
 }
 

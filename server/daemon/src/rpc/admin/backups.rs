@@ -2,6 +2,7 @@
 //! cluster closed to clients during a restore. The caller chooses the replicas and counts their replies.
 
 mod log;
+mod unguarded;
 
 use std::{cell::RefCell, collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -30,6 +31,7 @@ use reports::{
 use schema::convert::{ExportPage, ExportRequest, SetBucket};
 use server::{membership::unblocked, process::clock::wall_ms, rpc::listing::check_owner_of};
 
+pub(super) use self::unguarded::PageMerger;
 use super::Admin;
 use crate::{background::tables::compare_users, host::NodeHost};
 
@@ -71,15 +73,18 @@ impl Admin {
         let bits = node.membership.layout().partition_bits;
         let (partition, last) =
             (first.id().prefix(bits), StoreKey::last_with(first.first_bits(), bits).min(request.last));
-        let (records, last) = match request.keys.is_empty() {
+        let (mut records, mut last) = match request.keys.is_empty() {
             true => self.scan_records(partition, bits, request.after, last).await?,
             false => self.look_up(request.keys.clone(), last).await?,
         };
         // The partition may have been handed off and removed during the read.
         check_owner_of(&self.driver, request.epoch, &first)?;
-        let records = records.into_iter().take_while(|(key, _)| *key <= last);
+        records.retain(|(key, _)| *key <= last);
         let floor_clock = node.store.partition_status(bits, partition).map_or(0, |status| status.floor_clock);
-        let mut records: Vec<_> = records.map(|(key, record)| request.entry(key, record)).collect();
+        if !request.with_guards && node.membership.own_versions().cluster >= Feature::Fences.since() {
+            (records, last) = self.page_merger.merge(&request, (records, last)).await;
+        }
+        let mut records: Vec<_> = records.into_iter().map(|(key, record)| request.entry(key, record)).collect();
         // After a promotion, only a strong read can tell whether votes still count.
         let role = node.membership.regions.role();
         records.iter_mut().for_each(|record| record.is_accepted &= role.decides && role.ballot_base == 0);

@@ -1,0 +1,126 @@
+//! Exports for the backup command of 0.2.0. It merges copies without their guards, so it would prefer a lagging owner's
+//! longer TTL. Each owner therefore merges its copies with those of a majority before it removes the guards.
+//!
+//! Registers, and keys that this node lacks, are left to the command, which still reads a majority itself.
+
+use std::{cell::RefCell, collections::BTreeSet, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use control::Host;
+use dynamo::{
+    ident::{NodeId, StoreKey},
+    operation::Address,
+    record::{self, Record},
+};
+use schema::convert::{ExportRequest, RecordId};
+use server::worker::NodeParts;
+use store::SCAN_BYTES_MAX;
+use tokio::time::Instant;
+
+use crate::host::NodeHost;
+
+/// How long a page waits for other owners. The command queues four requests at a node, and gives each ten seconds.
+const PAGE_WAIT: Duration = Duration::from_secs(2);
+
+/// Leaves time to ask another owner.
+const OWNER_WAIT: Duration = Duration::from_secs(1);
+
+/// Ascending records, and the key up to which they are complete.
+type Page = (Vec<(StoreKey, Bytes)>, StoreKey);
+
+/// Keeps its connections to other owners between the pages of a backup.
+pub(in crate::rpc::admin) struct PageMerger {
+    host: NodeHost,
+    /// The owners whose last request failed. They are asked last.
+    suspects: RefCell<BTreeSet<NodeId>>,
+}
+
+impl PageMerger {
+    pub(in crate::rpc::admin) fn new(node: &Arc<NodeParts>) -> Self {
+        Self { host: NodeHost::new(node), suspects: RefCell::default() }
+    }
+
+    /// May shorten the page. Accepts less than a majority, because the command may reach owners that this node can't.
+    pub(super) async fn merge(&self, &ExportRequest { epoch, after, .. }: &ExportRequest, mut page: Page) -> Page {
+        let plain = page.0.iter().filter(|(_, record)| record::is_settled(record).is_none());
+        let (keys, mut known): (Vec<_>, Vec<_>) = plain.map(|(key, record)| (*key, RecordId::of(key, record))).unzip();
+        known.sort_unstable();
+        let (membership, deadline) = (&self.host.node.membership, Instant::now() + PAGE_WAIT);
+        let layout = membership.layout();
+        let Some(partition) = keys.first().map(|key| layout.partition(&key.id())) else { return page };
+        let mut owners: Vec<_> = layout.owners(partition).filter_map(|owner| layout.member(owner)).collect();
+        let mut missing = owners.len() / 2;
+        owners.retain(|owner| owner.id != membership.id && !self.host.is_down(owner.id));
+        // The command uses the same order, so the owners that it asks usually merge the same copies.
+        owners.sort_by_key(|owner| self.suspects.borrow().contains(&owner.id));
+        let request = ExportRequest { epoch, after, last: page.1, known, keys, with_guards: true };
+        for owner in owners {
+            let wait = OWNER_WAIT.min(deadline.saturating_duration_since(Instant::now()));
+            if missing == 0 || wait.is_zero() {
+                break;
+            }
+            let Ok(theirs) = self.host.export(owner, &request, wait).await else {
+                self.suspects.borrow_mut().insert(owner.id);
+                continue;
+            };
+            self.suspects.borrow_mut().remove(&owner.id);
+            let differing = theirs.records.into_iter().filter_map(|copy| Some((copy.key, copy.bytes?))).collect();
+            page = merge_pages(page, &(differing, theirs.last), membership.record_bytes_max());
+            missing -= 1;
+        }
+        page
+    }
+}
+
+/// Records can grow in a merge, but the result must still fit into one response.
+fn merge_pages((ours, our_last): Page, (theirs, their_last): &Page, record_bytes_max: usize) -> Page {
+    let (mut records, mut bytes, last) = (Vec::new(), 0, our_last.min(*their_last));
+    for (key, own) in ours.into_iter().take_while(|(key, _)| *key <= last) {
+        let found = theirs.binary_search_by_key(&key, |(key, _)| *key).ok();
+        let merged = found.and_then(|at| merge_records(key, &own, &theirs[at].1));
+        let record = merged.filter(|merged| merged.len() <= record_bytes_max).unwrap_or(own);
+        bytes += record.len();
+        if let Some(&(previous, _)) = records.last().filter(|_| bytes > SCAN_BYTES_MAX) {
+            return (records, previous);
+        }
+        records.push((key, record));
+    }
+    (records, last)
+}
+
+fn merge_records(store_key: StoreKey, ours: &Bytes, theirs: &Bytes) -> Option<Bytes> {
+    let Record { bucket, key, mut object, .. } = record::decode(&store_key, ours).ok()?;
+    let address = Address { store_key, bucket, key };
+    object.merge(&record::decode_of(&address, theirs).ok()?);
+    object.register.is_none().then(|| record::encode(&address, &object).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use dynamo::{
+        ident::OpId,
+        version::{Actor, Content, Dot, Object, Version},
+    };
+
+    use super::{Address, Bytes, Page, SCAN_BYTES_MAX, merge_pages, record};
+
+    /// Three keys, each with the value of one actor's write number `seq`.
+    fn page(seq: u64, value_bytes: usize) -> Page {
+        let (mut object, dot) = (Object::new(), Dot { actor: Actor(1), seq });
+        let content = Content::Value { bytes: vec![0; value_bytes].into(), hash: 1 };
+        object.add(Version { dot, op_id: OpId::NONE, clock: seq, expires: 0, content });
+        let addresses = ["a", "b", "c"].map(|key| Address::new(Bytes::from("carts"), Bytes::from(key)));
+        let mut records = addresses.map(|it| (it.store_key, Bytes::from(record::encode(&it, &object))));
+        records.sort();
+        (records.to_vec(), records[2].0)
+    }
+
+    #[test]
+    fn a_merged_page_ends_with_the_shorter_page_or_when_it_is_full() {
+        let first_two = |(records, _): Page| (records[..2].to_vec(), records[1].0);
+        let (short, large) = (first_two(page(2, 1)), page(2, SCAN_BYTES_MAX / 3));
+        assert_eq!(merge_pages(page(1, 1), &short, usize::MAX), short);
+        assert!(merge_pages(page(1, 1), &large, 1_000) == page(1, 1));
+        assert!(merge_pages(page(1, 1), &large, usize::MAX) == first_two(large));
+    }
+}
