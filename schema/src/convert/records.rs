@@ -77,7 +77,7 @@ impl RecordId {
 impl ExportRequest {
     /// The entry of a valid record in the reply.
     pub fn entry(&self, key: StoreKey, record: Bytes) -> ExportedRecord {
-        let record = if self.with_guards { record } else { dynamo::record::without_guard(&key, record) };
+        let record = if self.with_guards { record } else { dynamo::record::for_older_backup(&key, record) };
         let id = RecordId::of(&key, &record);
         let is_accepted = dynamo::record::is_accepted(&record);
         ExportedRecord { key, id, is_accepted, bytes: self.known.binary_search(&id).is_err().then_some(record) }
@@ -187,4 +187,48 @@ fn record(wire: capnp::Result<&[u8]>) -> Result<Bytes, Failure> {
 
 fn store_key(field: &'static str, wire: capnp::Result<&[u8]>) -> Result<StoreKey, Failure> {
     decode_fixed(field, wire).map(StoreKey)
+}
+
+#[cfg(test)]
+mod tests {
+    use dynamo::{
+        ident::OpId,
+        operation::Address,
+        record,
+        version::{Actor, Content, Dot, Object, Version, guard::Guard},
+    };
+
+    use super::{Bytes, ExportRequest};
+
+    /// A replica that has minted these operations in order, each over the one before.
+    fn replica(actor: u64, operations: [u64; 2]) -> Object {
+        let mut object = Object::new();
+        for (seq, sequence) in (1..).zip(operations) {
+            let (dot, op_id) = (Dot { actor: Actor(actor), seq }, OpId { client: 1, sequence });
+            let content = Content::Value { bytes: Bytes::from("value"), hash: 1 };
+            object.put(&object.seen(), Version { dot, op_id, clock: seq, expires: 0, content });
+        }
+        object
+    }
+
+    #[test]
+    fn an_export_without_guards_does_not_list_a_surviving_twin_as_overwritten() {
+        let address = Address::new(Bytes::from("carts"), Bytes::from("key"));
+        let (key, mut object) = (address.store_key, replica(1, [1, 2]));
+        object.merge(&replica(2, [2, 1]));
+        let survivor = object.fingerprints().next().unwrap();
+        assert!(object.is_spent(survivor));
+        for guard in [None, Some(Guard { fence: 1, ..Guard::default() }.into())] {
+            object.guard = guard;
+            let [older, current] = [false, true].map(|with_guards| {
+                let request =
+                    ExportRequest { epoch: 1, after: key, last: key, known: vec![], keys: vec![], with_guards };
+                let entry = request.entry(key, record::encode(&address, &object).into());
+                record::decode_of(&address, &entry.bytes.unwrap()).unwrap()
+            });
+            let spent = object.spent.iter().copied().filter(|entry| entry.hash != survivor).collect();
+            assert_eq!(older, Object { spent, guard: None, ..object.clone() });
+            assert_eq!(current, object);
+        }
+    }
 }
