@@ -53,8 +53,25 @@ pub(super) struct Latest {
     expires: u64,
     /// The versions that the changes have overwritten.
     pub(super) replaced: CausalContext,
-    /// The writes that the last delivered read had seen, and the clocks of those that it found.
-    read: Option<Box<(CausalContext, Vec<u64>)>>,
+    read: Option<Box<Read>>,
+}
+
+/// The last read of a key that was delivered.
+#[derive(Debug)]
+struct Read {
+    seen: CausalContext,
+    /// The clocks of the values that it found.
+    live: Vec<u64>,
+    /// The id and the expiry of the change that was delivered before it, if that had a TTL.
+    expiring: Option<(u64, u64)>,
+}
+
+impl Read {
+    /// A touch keeps a value's dot, and can take effect after a read has found the value expired.
+    fn rules_out(&self, change: &StoredChange, dot: Dot) -> bool {
+        let is_touched = self.expiring.is_some_and(|(id, expires)| change.id == id && change.expires > expires);
+        self.seen.covers(dot) && !self.live.contains(&change.clock) && !is_touched
+    }
 }
 
 impl Latest {
@@ -78,8 +95,7 @@ impl Latest {
     }
 
     pub(super) fn replaces(&self, change: &StoredChange) -> bool {
-        let is_gone =
-            |dot| self.read.as_deref().is_some_and(|(seen, live)| seen.covers(dot) && !live.contains(&change.clock));
+        let is_gone = |dot| self.read.as_deref().is_some_and(|read| read.rules_out(change, dot));
         change
             .lineage
             .as_ref()
@@ -154,8 +170,10 @@ impl Delivered {
     /// Adds the result of a read. That of an absent strong key has the clock of a vote, which may have failed.
     pub(super) fn add_read(&mut self, key: u64, state: &StoredChange, found: ProbeResult) {
         let is_certain = state.ballot == 0 || state.value.is_some() || self.latest(key).is_some_and(|it| it.is_certain);
+        let expiring = self.latest(key).filter(|it| it.expires > 0).map(|it| (it.id, it.expires));
         self.add(key, state, is_certain);
-        let read = (found.context, found.siblings.iter().map(|sibling| sibling.clock).collect());
+        let live = found.siblings.iter().map(|sibling| sibling.clock).collect();
+        let read = Read { seen: found.context, live, expiring };
         self.latest.entry(key).and_modify(|latest| (latest.is_read, latest.read) = (true, Some(Box::new(read))));
     }
 

@@ -1,7 +1,7 @@
 //! A read shows a key at one moment, and the logs can be behind or ahead of it. Neither may take the key back in time.
 
 use super::{
-    SETTLE_AFTER_MS, Span, Spans, StoredChange, UNSEEN_WAIT_MS, World,
+    SETTLE_AFTER_MS, Span, Spans, StoredChange, UNSEEN_WAIT_MS, World, clock,
     conflicts::{after, conflicting, delete, put},
     version,
 };
@@ -168,4 +168,18 @@ fn a_lagging_log_does_not_bring_back_a_value_that_a_read_found_overwritten() {
     world.poll();
     world.answer_any(&[3]);
     assert!(world.shown == [1, 3] && world.merger.is_idle());
+}
+
+#[test]
+fn a_value_that_a_read_found_expired_is_delivered_again_after_a_late_touch() {
+    let until = |time| StoredChange { expires: clock(time), ..put(1, &[]) };
+    let mut world = after(&[conflicting(until(5))]);
+    world.answer(&[]);
+    world.log(&[2], &until(5));
+    world.poll();
+    assert!(world.shown == [1, 0] && world.merger.is_idle());
+    world.log(&[0, 1], &until(50));
+    world.poll();
+    world.answer(&[1]);
+    assert!(world.shown == [1, 0, 1] && world.merger.is_idle());
 }
