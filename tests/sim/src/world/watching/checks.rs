@@ -45,8 +45,8 @@ pub(super) struct Observed {
     sources: BTreeMap<KeyNumber, CausalContext>,
     /// Since the watch was last resumed: the highest clock of each key, and what its changes have overwritten.
     latest: BTreeMap<KeyNumber, (u64, CausalContext)>,
-    /// Since then: what the last read had seen that produced an event.
-    shown_reads: BTreeMap<StoreKey, CausalContext>,
+    /// Since then: what the last read had seen that produced an event, and the clock of the value that it showed.
+    shown_reads: BTreeMap<StoreKey, (CausalContext, Option<u64>)>,
     /// Since then, by node: the changes that were read.
     read: BTreeMap<usize, Vec<StoredChange>>,
     /// The nodes that have lost a part of their log before it was read.
@@ -109,7 +109,8 @@ impl World {
         observed.delivered.insert((store_key, change.clock));
         observed.sources.insert(key, observed.probed.get(&store_key).cloned().unwrap_or_default());
         if change.lineage.is_none() {
-            observed.shown_reads.insert(store_key, observed.sources[&key].clone());
+            let shown = change.value.is_some().then_some(change.clock);
+            observed.shown_reads.insert(store_key, (observed.sources[&key].clone(), shown));
         }
         observed.mirror.insert(key, change.clone());
         observed.unconfirmed.remove(&store_key);
@@ -155,11 +156,12 @@ impl World {
         let is_lost = !lost.is_empty() && (lost.len() + away >= majority || skew_ms >= LATE_MS / 2 || is_needed);
         let is_late = |change: &StoredChange| {
             let store_key = StoreKey::of(&change.bucket, &change.key);
-            let read = observed.shown_reads.get(&store_key).filter(|_| change.value.is_some());
+            let read = observed.shown_reads.get(&store_key);
+            let read = read.filter(|(_, shown)| change.value.is_some() && *shown != Some(change.clock));
             observed.latest.get(&self.oracle.number(&store_key)).map_or(
                 change.clock <= token.horizon,
                 |(highest, replaced)| {
-                    let is_covered = |dot| replaced.covers(dot) || read.is_some_and(|read| read.covers(dot));
+                    let is_covered = |dot| replaced.covers(dot) || read.is_some_and(|(seen, _)| seen.covers(dot));
                     change.clock < *highest || change.lineage.as_ref().is_some_and(|it| is_covered(it.dot))
                 },
             )
