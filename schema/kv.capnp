@@ -645,6 +645,8 @@ struct FeedReply @0xa2c6f3458e1b79d0 {
   # A node was force-removed after `sinceEpoch`.
   takeovers @12 :UInt64;
   # For a strong bucket, how often a primary region was removed by force.
+  hasLostKey @13 :Bool;
+  # The gap includes the removal of a corrupt record. No other log can name its key, so the consumer must reset.
 }
 
 # ---- status

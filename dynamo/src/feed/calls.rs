@@ -50,7 +50,7 @@ impl Feed {
         // Under another layout, neither its partitions nor its history would mean the same.
         let is_current = |page: &Page| page.epoch == self.layout.epoch || bug::is_on(Bug::FeedEpochAtPassEnd);
         let Some(page) = page.filter(is_current) else { return source.fail(now) };
-        if page.takeovers > self.head.takeovers && !self.is_anchoring {
+        if page.has_lost_key || page.takeovers > self.head.takeovers && !self.is_anchoring {
             return self.reset();
         }
         self.head.takeovers = self.head.takeovers.max(page.takeovers);

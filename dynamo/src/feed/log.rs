@@ -75,6 +75,8 @@ pub struct Page {
     /// Set if entries after the requested positions are lost. They were stored under configurations up to this epoch.
     /// The page has no entries then, and `next` skips the lost ones.
     pub gap: Option<u64>,
+    /// Whether no other log can make up for the gap: see [`skips_lost_key`].
+    pub has_lost_key: bool,
     /// In log order within each shard.
     pub entries: Vec<Entry>,
     /// By shard: where the next page begins. It also passes entries that the request did not select.
@@ -150,6 +152,15 @@ pub fn logged_digest(before: Option<&[u8]>, after: Option<&[u8]>) -> Option<u64>
 /// of the shard need a gap.
 pub fn loses_key(store_key: &StoreKey, before: Option<&[u8]>, after: Option<&[u8]>) -> bool {
     after.is_none() && before.is_some_and(|before| record::verify(store_key, before).is_err())
+}
+
+/// Whether a reader has yet to pass the index at which a log last [lost a key](loses_key). Owners remove their copies one
+/// by one, so their gaps need never add up to a majority.
+///
+/// A reader that is new to the log gets an ordinary gap, or an old loss could reset it again and again. To close that gap
+/// it takes positions in the logs of a majority, one of which will report the loss.
+pub fn skips_lost_key(after: Position, lost_key_index: u64) -> bool {
+    (1..lost_key_index).contains(&after.index)
 }
 
 /// The configurations of a segment that were the newest at `since_epoch` or later, and no longer are.

@@ -30,6 +30,7 @@ struct Node {
     records: Records,
     log: Vec<(u8, u64)>,
     trimmed: usize,
+    lost_key_index: u64,
     is_down: bool,
     is_receiving: bool,
     has_joined_late: bool,
@@ -152,6 +153,7 @@ impl World {
             (page.scan, page.entries) = (first.map(|it| it.0), first.iter().map(|it| entry(it.1, 0)).collect());
         } else if from < node.trimmed && asked.limit > 0 {
             (page.gap, page.next) = (Some(page.epoch), vec![position(node.trimmed)]);
+            page.has_lost_key = log::skips_lost_key(position(from), node.lost_key_index);
         } else {
             let to = node.log.len().min(from + asked.limit as usize);
             (page.entries, page.next) =
@@ -439,4 +441,18 @@ fn another_conflict_rule_resets_the_feed_once() {
     }
     world.restart(Start::Token(before));
     world.assert_mirror(&[(0, 1)], 2);
+}
+
+#[test]
+fn a_corrupt_record_that_its_owners_remove_one_by_one_leaves_the_mirror() {
+    let mut world = World::new();
+    // No copy is readable.
+    world.nodes.iter_mut().for_each(|node| node.records.clear());
+    for at in 0..3 {
+        let node = &mut world.nodes[at];
+        node.log.push((0, 0));
+        (node.trimmed, node.lost_key_index) = (node.log.len(), node.log.len() as u64);
+        assert!((0..3).all(|_| world.catches_up()));
+    }
+    world.assert_mirror(&[], 3);
 }

@@ -58,6 +58,7 @@ pub fn encode_feed_page(mut wire: wire::feed_reply::Builder<'_>, page: &Result<P
     wire.set_takeovers(page.takeovers);
     wire.set_has_gap(page.gap.is_some());
     wire.set_gap_epoch(page.gap.unwrap_or(0));
+    wire.set_has_lost_key(page.has_lost_key);
     if let Some(next) = &page.scan {
         wire.set_scan(&next.0);
     }
@@ -113,6 +114,7 @@ pub fn decode_feed_page(wire: wire::feed_reply::Reader<'_>) -> Result<Page, Fail
             (false, false) => History::Unknown,
         },
         gap: wire.get_has_gap().then(|| wire.get_gap_epoch()),
+        has_lost_key: wire.get_has_lost_key(),
         entries,
         next: decode_list("next", wire.get_next(), SHARDS_MAX, decode_position)?,
         end: decode_list("end", wire.get_end(), SHARDS_MAX, decode_position)?,

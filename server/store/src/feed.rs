@@ -4,7 +4,7 @@
 //! table `trees`, which a salvage discards. A block that is missing or damaged reads as a gap.
 //!
 //! ```text
-//! head       a stamp `feed/NAME` with the fields of `Head`, each u64
+//! head       a stamp `feed/NAME` with the fields of `Head`, each u64; the last is omitted if 0
 //! block key  FEEDS u8 | name | 0 u8 | index of its last entry u64, big-endian
 //! block      index and run before it | run | epoch | time in ms, each u64 | entries | checksum of key and block u64
 //! entry      digest u64 | bytes of the key u16 | bytes of the bucket u8, 0 if it is the log's name | bucket | key
@@ -65,6 +65,8 @@ pub(crate) struct Head {
     /// No block is older than this.
     pub(crate) oldest_ms: u64,
     pub(crate) bytes: u64,
+    /// The index that stands for the latest removal of a damaged record, or 0.
+    pub(crate) lost_key_index: u64,
 }
 
 /// Changes of logs that are committed together.
@@ -176,17 +178,19 @@ impl Head {
     }
 
     fn encode(self) -> Vec<u8> {
-        let Self { bounds: Bounds { trimmed, last }, trimmed_epoch, epoch, retention_ms, oldest_ms, bytes } = self;
+        let Self { bounds: Bounds { trimmed, last }, trimmed_epoch, epoch, retention_ms, oldest_ms, bytes, .. } = self;
         let fields =
             [trimmed.index, trimmed.run, last.index, last.run, trimmed_epoch, epoch, retention_ms, oldest_ms, bytes];
-        fields.map(u64::to_le_bytes).concat()
+        let optional = Some(self.lost_key_index).filter(|index| *index > 0);
+        fields.into_iter().chain(optional).flat_map(u64::to_le_bytes).collect()
     }
 
     fn decode(mut content: &[u8]) -> Option<Self> {
         let mut position = || take_numbers(&mut content).map(|[index, run]| Position { index, run });
         let bounds = Bounds { trimmed: position()?, last: position()? };
         let [trimmed_epoch, epoch, retention_ms, oldest_ms, bytes] = take_numbers(&mut content)?;
-        Some(Self { bounds, trimmed_epoch, epoch, retention_ms, oldest_ms, bytes })
+        let [lost_key_index] = take_numbers(&mut content).unwrap_or_default();
+        Some(Self { bounds, trimmed_epoch, epoch, retention_ms, oldest_ms, bytes, lost_key_index })
     }
 }
 
@@ -270,7 +274,7 @@ impl Appender<'_> {
             for (name, head) in self.heads.iter().filter(|(_, head)| head.retention_ms > 0) {
                 let end = Position { index: head.bounds.last.index + 1, run: run_of(name, run) };
                 let (bounds, epoch) = (Bounds { trimmed: end, last: end }, head.epoch.max(epoch));
-                edit.put_head(name, Head { bounds, trimmed_epoch: epoch, epoch, ..*head });
+                edit.put_head(name, Head { bounds, trimmed_epoch: epoch, epoch, lost_key_index: end.index, ..*head });
             }
             return edit;
         }

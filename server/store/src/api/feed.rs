@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use dynamo::{
-    feed::log::{ALL_BUCKETS, Entry, PAGE_ENTRIES_MAX, Page, Request},
+    feed::log::{ALL_BUCKETS, Entry, PAGE_ENTRIES_MAX, Page, Request, skips_lost_key},
     layout::{PARTITION_BITS_MAX, bucket_of},
     operation::{ErrorCode, Failure},
 };
@@ -106,6 +106,7 @@ impl Store {
             match is_intact {
                 Ok(true) => {}
                 Ok(false) => {
+                    page.has_lost_key |= skips_lost_key(after[at], head.lost_key_index);
                     let is_trimmed = after[at].index < head.bounds.trimmed.index;
                     after[at] = if is_trimmed { head.bounds.trimmed } else { head.bounds.last };
                     page.gap = page.gap.max(Some(if is_trimmed { head.trimmed_epoch } else { u64::MAX }));

@@ -129,6 +129,8 @@ fn a_log_that_was_off_for_a_write_has_a_gap() {
     node.put(keys("default", 2..3), 0);
     assert_eq!((node.logged_after(&[]), node.logged_after(&before)), (None, None));
     assert_eq!(node.logged_after(&start), Some(vec![name(2)]));
+    let has_lost_key = |after| node.store.read_feed(&Request { after, ..request("default") }).unwrap().has_lost_key;
+    assert_eq!([before, start, Vec::new()].map(has_lost_key), [true, false, false]);
 }
 
 #[test]

@@ -21,6 +21,7 @@ pub(super) struct Log {
     /// Each with the node's epoch at the time.
     entries: VecDeque<(Entry, u64)>,
     lost_epoch: u64,
+    lost_key_index: u64,
 }
 
 /// An entry whose commit has yet to reach the disk.
@@ -76,6 +77,9 @@ impl World {
             self.feeds.logged_us = self.now_us;
             let log = &mut self.feeds.logs[node][usize::from(entry.shard)];
             log.bounds.last = Position { index: log.bounds.last.index + 1, run: self.incarnations };
+            if loses_key {
+                log.lost_key_index = log.bounds.last.index;
+            }
             log.entries.push_back((Entry { position: log.bounds.last, ..entry }, self.nodes[node].ring.epoch()));
             while self.plan.feed.is_some_and(|feed| loses_key || log.entries.len() > feed.entries_max)
                 && let Some((trimmed, epoch)) = log.entries.pop_front()
@@ -121,6 +125,7 @@ impl World {
         }
         for (log, next) in logs.iter().zip(&mut page.next).filter(|_| limit > 0) {
             if !log.bounds.continues(*next, |index| Some(log.after(index - 1).next()?.position.run)) {
+                page.has_lost_key |= log::skips_lost_key(*next, log.lost_key_index);
                 (page.gap, *next) = (page.gap.max(Some(log.lost_epoch)), log.bounds.trimmed);
             }
         }
