@@ -222,6 +222,9 @@ impl World {
                 self.trace.line(self.now_us, || format!("{} gets from n{node} {page:?}", consumer.name));
                 if let Some(page) = &page {
                     consumer.mirror.gaps.extend(page.gap.map(|_| (node, self.now_us)));
+                    if page.has_lost_key {
+                        consumer.mirror.lost_key_us = Some(self.now_us);
+                    }
                     consumer.learn(&self.decided[&page.epoch]);
                 }
                 consumer.feed.on_page(*name, *id, page, now);

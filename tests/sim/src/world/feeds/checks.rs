@@ -37,6 +37,8 @@ pub(super) struct Mirror {
     complete_us: u64,
     /// By node: when it last reported trimmed entries.
     pub(super) gaps: BTreeMap<usize, u64>,
+    /// When a node last reported that it had removed a corrupt record.
+    pub(super) lost_key_us: Option<u64>,
 }
 
 /// What the oracle remembers of a consumer, across crashes and resets.
@@ -140,8 +142,11 @@ impl World {
     }
 
     /// Whether a node was force-removed since an epoch, some partition's owners can no longer tell what has changed, or
-    /// a minute has passed without an answer from its former owners.
+    /// a minute has passed without an answer from its former owners. The removal of a corrupt record counts too.
     fn justifies_reset(&self, consumer: &Consumer, epoch: u64) -> bool {
+        if consumer.mirror.lost_key_us >= Some(consumer.mirror.complete_us) {
+            return true;
+        }
         let in_state = |layout: &Layout, state| -> Vec<usize> {
             layout.members.iter().filter(|it| it.state == state).map(|it| number(it.id)).collect()
         };
