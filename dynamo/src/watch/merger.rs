@@ -424,6 +424,7 @@ impl Merger {
     pub fn failed(&mut self, node: NodeId) {
         if let Some(cursor) = self.cursors.get_mut(&short(node)) {
             cursor.contact = Contact::Failed;
+            cursor.failed_ms.get_or_insert(self.time_ms);
             self.drop_switched_off();
         }
     }
@@ -514,6 +515,7 @@ impl Merger {
         self.resolve_unseen_layouts();
         self.check_clocks();
         self.check_gaps();
+        self.check_needed_logs();
         if self.is_incomplete || !self.is_layout_current() {
             return Vec::new();
         }

@@ -10,7 +10,10 @@ use alloc::{
     vec::Vec,
 };
 
-use super::{Held, Holder, Merger, Place, ProbeState, StoredChange, verdict::Verdict};
+use super::{
+    Held, Holder, Merger, Place, ProbeState, StoredChange,
+    verdict::{GAP_WAIT_MS, Verdict},
+};
 use crate::{
     bug::{self, Bug},
     hlc,
@@ -50,6 +53,13 @@ impl Merger {
             held.holders.iter().find(is_open).map_or(0, |holder| holder.node)
         });
         nodes.chain(self.needed.0.iter().copied()).collect()
+    }
+
+    /// Ends a resumed watch that has waited too long for one of those logs. Only that log can tell which key to correct.
+    pub(super) fn check_needed_logs(&mut self) {
+        let unread = self.needed.0.iter().filter_map(|node| self.cursors.get(node)).filter(|it| it.read_until == 0);
+        self.is_incomplete |=
+            unread.filter_map(|it| it.failed_ms).any(|since_ms| self.time_ms >= since_ms + GAP_WAIT_MS);
     }
 
     /// A resumed watch needs those logs until it has decided on everything that they held.

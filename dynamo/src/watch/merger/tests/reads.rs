@@ -1,7 +1,7 @@
 //! A read shows a key at one moment, and the logs can be behind or ahead of it. Neither may take the key back in time.
 
 use super::{
-    SETTLE_AFTER_MS, Span, Spans, StoredChange, UNSEEN_WAIT_MS, World, clock,
+    GAP_WAIT_MS, SETTLE_AFTER_MS, Span, Spans, StoredChange, UNSEEN_WAIT_MS, World, clock,
     conflicts::{after, conflicting, delete, put},
     version,
 };
@@ -141,6 +141,22 @@ fn a_resumed_watch_reports_a_gap_if_it_has_lost_the_only_entry_of_an_unverified_
         }
         assert_eq!(world.merger.is_incomplete(), is_incomplete, "node {node} at step {when}");
         assert!(is_incomplete || world.shown.last() == Some(&2));
+    }
+}
+
+#[test]
+fn a_resumed_watch_reports_a_gap_if_the_only_node_that_logged_an_unverified_change_stays_down() {
+    for (node, returns, is_incomplete) in [(0, false, true), (0, true, false), (1, false, false)] {
+        let mut world = World::new(3);
+        world.log(&[0], &conflicting(put(1, &[])));
+        world.poll();
+        world.resume();
+        world.nodes[node].is_cut = true;
+        world.wait(GAP_WAIT_MS - 1);
+        assert!(!world.merger.is_incomplete());
+        world.nodes[node].is_cut = !returns;
+        world.wait(1);
+        assert_eq!(world.merger.is_incomplete(), is_incomplete);
     }
 }
 
