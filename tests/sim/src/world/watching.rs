@@ -309,6 +309,7 @@ impl World {
             let is_cut = watcher.cut_until_us.get(&node).is_some_and(|until_us| *until_us > now_us);
             if is_cut || self.nodes.get(node).is_none_or(|node| node.process.is_none()) {
                 watcher.merger.failed(id);
+                watcher.observed.failing_ms.entry(node).or_insert(now_us / 1_000);
                 watcher.asked_us.remove(&node);
                 continue;
             }

@@ -49,6 +49,8 @@ pub(super) struct Observed {
     shown_reads: BTreeMap<StoreKey, (CausalContext, Option<u64>)>,
     /// Since then, by node: the changes that were read.
     read: BTreeMap<usize, Vec<StoredChange>>,
+    /// Since then, by node: when the first request after its last reply failed.
+    pub(super) failing_ms: BTreeMap<usize, u64>,
     /// The nodes that have lost a part of their log before it was read.
     losses: BTreeSet<usize>,
     /// How far the nodes' clocks were ahead, in seconds.
@@ -67,6 +69,7 @@ impl Observed {
         self.latest.clear();
         self.shown_reads.clear();
         self.read.clear();
+        self.failing_ms.clear();
     }
 
     pub(super) fn note_probe(&mut self, key: KeyNumber, store_key: StoreKey, found: &CausalContext) {
@@ -81,6 +84,7 @@ impl Observed {
         if is_running && (page.from > request.after || ![page.log, u64::MAX].contains(&request.log)) {
             self.losses.insert(node);
         }
+        self.failing_ms.remove(&node);
         self.has_primary_moved |= page.has_primary_moved;
         self.offsets.insert((page.now_ms - now_us / 1_000) / 1_000);
         self.read.entry(node).or_default().extend(page.changes.iter().cloned());
@@ -172,7 +176,11 @@ impl World {
         });
         // A key's last event is older than the watch, and is either reaped or has yet to reach its owners.
         let is_unconfirmed = !merger.is_idle() && !observed.unconfirmed.is_empty();
-        if !(is_lost || holds_late || observed.has_primary_moved || is_unconfirmed) {
+        let is_given_up = observed.failing_ms.iter().any(|(node, since_ms)| {
+            [&observed.start, &token].iter().all(|it| it.needed.contains(&(identity(*node).0 as u64)))
+                && now_us >= 1_000 * since_ms + GAP_REPORTED_US
+        });
+        if !(is_lost || is_given_up || holds_late || observed.has_primary_moved || is_unconfirmed) {
             self.oracle.broken(Invariant::I34, || format!("{name} reports a gap without a cause; lost logs: {lost:?}"));
         }
     }
@@ -189,7 +197,8 @@ impl World {
         };
         let mut at_us = self.now_us;
         at_us = step_from(self, at_us);
-        if self.watches.watchers.iter().any(|watcher| !watcher.merger.token().gaps.is_empty()) {
+        let may_end = |token: Token| !token.gaps.is_empty() || !token.needed.is_empty();
+        if self.watches.watchers.iter().any(|watcher| may_end(watcher.merger.token())) {
             at_us = step_from(self, at_us + GAP_REPORTED_US);
         }
         // A watch that has just reported its gap starts again.
