@@ -579,6 +579,9 @@ struct ChangesReply @0xaebd137467ff1661 {
   # The request covers strong keys, and `log` has changed because a region was promoted. No node can fill this gap.
   replicatedSince @15 :UInt64;
   # The epoch from which the node knows that all layouts give a key several owners; 0 before release 0.3.0.
+  announcedPosition @16 :UInt64;
+  announcedMs @17 :UInt64;
+  # The newest announcement of an old write from another region that the node has not logged; otherwise 0.
 }
 
 # ---- the change feed

@@ -1,6 +1,7 @@
 //! Watches: each node logs its latest writes ([`log`]), and a client merges the logs of all nodes into one stream
 //! ([`Merger`]). `docs/concepts/protocol.md`, "Watching", explains the rules. The paper has no counterpart.
 
+mod announcement;
 mod cursor;
 mod delivered;
 pub mod log;
@@ -11,6 +12,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+pub use announcement::{Announcement, late_writes};
 pub use merger::{Merger, Probe, ProbeResult, Request};
 pub use token::Token;
 
@@ -78,6 +80,8 @@ pub struct Page {
     pub has_primary_moved: bool,
     /// See [`replicated_since`]; 0 from nodes before release 0.3.0.
     pub replicated_since: u64,
+    /// The newest announcement of a write that the node has not logged.
+    pub announcement: Announcement,
     pub changes: Vec<StoredChange>,
 }
 

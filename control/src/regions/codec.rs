@@ -11,6 +11,7 @@ use dynamo::{
     peer::{TreePath, TreeSum},
     reap::{self, Mark, Notes},
     released::{Action, Consistency},
+    version::{Actor, Dot},
 };
 
 use super::{Phase, RegionId, Sender};
@@ -187,6 +188,8 @@ structure!(RegionId { 0 });
 structure!(NodeId { 0 });
 structure!(NodeIndex { 0 });
 structure!(StoreKey { 0 });
+structure!(Actor { 0 });
+structure!(Dot { actor, seq });
 structure!(OpId { client, sequence });
 structure!(View { prefix, bits, lo, hi });
 structure!(TreeSum { count, sum });

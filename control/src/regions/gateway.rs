@@ -13,6 +13,8 @@ use dynamo::{
     peer::TreeSum,
     quorum::{CONFIGURATIONS_MAX, majority},
     ring::Ring,
+    upgrade::Feature,
+    watch::late_writes,
 };
 
 use super::{
@@ -92,7 +94,9 @@ impl<H: Host> Replicator<H> {
         let guard = (imports && !bug::is_on(Bug::ImportNotNoted)).then(|| self.in_flight.begin());
         let _write = imports.then(|| self.host.begin_write());
         let mut result = Answers { answers: vec![Answer::Deferred; queries.len()], ..Answers::default() };
-        let mut open: Vec<usize> = (0..queries.len()).collect();
+        let refusals = self.announce_late_imports(&queries).await;
+        let mut open: Vec<usize> = (0..queries.len()).filter(|at| !refusals.contains_key(at)).collect();
+        refusals.into_iter().for_each(|(at, answer)| result.answers[at] = answer);
         for _ in 0..ATTEMPTS_MAX {
             if !open.is_empty() {
                 let (ring, stamp) = (self.host.ring(), self.stamp());
@@ -113,6 +117,25 @@ impl<H: Host> Replicator<H> {
             }
         }
         Ok(Reply::Answers { answers, epoch, floor_clock })
+    }
+
+    /// [Announces](dynamo::watch::Announcement) the late imports. Returns the answers to those that must not be sent,
+    /// because no majority knows of them.
+    async fn announce_late_imports(self: &Rc<Self>, queries: &[Query]) -> BTreeMap<usize, Answer> {
+        let (is_supported, now_ms) = (self.host.versions().cluster >= Feature::Fences.since(), self.host.wall_ms());
+        let late = queries.iter().enumerate().filter(|_| is_supported).filter_map(|(at, query)| {
+            let Query::Import(key, record) = query else { return None };
+            Some((at, Query::Announce(*key, late_writes(key, record, now_ms)?)))
+        });
+        let (places, late): (Vec<usize>, Vec<Query>) = late.unzip();
+        if late.is_empty() {
+            return BTreeMap::new();
+        }
+        let answers = match Box::pin(self.ask_owners(late, false, None)).await {
+            Ok(Reply::Answers { answers, .. }) => answers,
+            other => vec![Answer::Failed(other.err().unwrap_or_else(unexpected)); places.len()],
+        };
+        places.into_iter().zip(answers).filter(|(_, answer)| *answer != Answer::Flag(true)).collect()
     }
 
     /// Answers the `open` queries. Those that have to start again get [`Answer::Stale`].

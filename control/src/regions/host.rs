@@ -15,6 +15,7 @@ use dynamo::{
     settings::Settings,
     tick::Tick,
     upgrade::NodeVersions,
+    version::Dot,
 };
 
 use super::{Call, Membership, Region, RegionId, Response};
@@ -25,6 +26,8 @@ pub trait Host: 'static {
     type Write;
 
     fn now(&self) -> Tick;
+    /// Milliseconds since 1970.
+    fn wall_ms(&self) -> u64;
     fn random(&self) -> u64;
     /// With 0, lets other tasks run.
     async fn sleep(&self, duration_ms: u64);
@@ -71,6 +74,8 @@ pub trait Host: 'static {
     /// Checks the sender like any peer that writes ([`dynamo::reap::Participant::admits`]), then commits the operations.
     async fn write(&self, sender: Sender, operations: Vec<WriteOperation>) -> Vec<ReplicaReply>;
     fn begin_write(&self) -> Self::Write;
+    /// See [`dynamo::watch::log::WriteLog::announce`].
+    fn announce(&self, store_key: StoreKey, dot: Dot);
 
     /// Has this node's coordinator execute operations as [`dynamo::coordinator::Input::Unrouted`].
     async fn execute(&self, operations: Vec<Operation>, deadline: Tick) -> Vec<operation::Reply>;

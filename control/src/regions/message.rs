@@ -7,6 +7,7 @@ use dynamo::{
     operation::{self, Failure, Operation},
     peer::{TreePath, TreeSum},
     reap::Notes,
+    version::Dot,
 };
 
 use super::{
@@ -137,6 +138,8 @@ pub enum Query {
     Remove(StoreKey, u128, u64),
     /// Whether the key has no value at the clock: [`Answer::Flag`].
     Expired(StoreKey, u64),
+    /// Note an [announcement](dynamo::watch::Announcement) of each write that the record lacks: [`Answer::Flag`].
+    Announce(StoreKey, Vec<Dot>),
 }
 
 /// The answer of one owner, or the merged answers of several.
@@ -179,7 +182,7 @@ variants!(Reply {
 });
 variants!(Query {
     0 Sum(range), 1 Keys(range), 2 Fetch(key), 3 Import(key, record), 4 Confirm(key, digest),
-    5 Remove(key, digest, clock), 6 Expired(key, clock),
+    5 Remove(key, digest, clock), 6 Expired(key, clock), 7 Announce(key, dots),
 });
 variants!(Answer {
     0 Sum { sum, is_agreed }, 1 Keys(keys), 2 Record(record), 3 Flag(flag), 4 Split, 5 Deferred, 6 Stale(view),
@@ -222,7 +225,7 @@ impl Query {
         match self {
             Self::Sum(range) | Self::Keys(range) => range.first_key(),
             Self::Fetch(key) | Self::Import(key, _) | Self::Confirm(key, _) => *key,
-            Self::Remove(key, ..) | Self::Expired(key, _) => *key,
+            Self::Remove(key, ..) | Self::Expired(key, _) | Self::Announce(key, _) => *key,
         }
     }
 

@@ -81,6 +81,14 @@ impl<H: Host> Replicator<H> {
             Query::Expired(key, clock) => Answer::Flag(
                 stored.is_none_or(|bytes| record::summary(key, bytes).is_ok_and(|it| it.live_at(*clock) == 0)),
             ),
+            Query::Announce(key, dots) => {
+                let known = stored
+                    .and_then(|bytes| record::decode(key, bytes).ok())
+                    .map(|it| it.object.context)
+                    .unwrap_or_default();
+                dots.iter().filter(|dot| !known.covers(**dot)).for_each(|dot| self.host.announce(*key, *dot));
+                Answer::Flag(true)
+            }
             _ => Answer::Record(stored.cloned()),
         }
     }

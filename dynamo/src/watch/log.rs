@@ -10,7 +10,7 @@ use core::cmp::Reverse;
 use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Lineage, StoredChange};
+use super::{Announcement, Lineage, StoredChange, announcement::Pending};
 use crate::{
     bug::{self, Bug},
     crdt::{codec::for_clients, siblings::Joined},
@@ -22,7 +22,8 @@ use crate::{
     version::{CausalContext, Dot, Object, Version},
 };
 
-/// Older repairs are not logged, or they would flood the log. The owners that acknowledged the write have logged it.
+/// Older repairs are not logged, or they would flood the log. The owners that acknowledged the write have logged it, or
+/// an [`Announcement`] of it.
 pub const LATE_MS: u64 = 60_000;
 
 /// What a write costs in the log besides its record.
@@ -77,6 +78,8 @@ pub struct Excerpt<T> {
     pub last: u64,
     /// From this time on the log is complete.
     pub since_ms: u64,
+    /// The newest announcement of a write that was not logged, in any bucket.
+    pub announcement: Announcement,
     /// With their positions.
     pub writes: Vec<(u64, T)>,
 }
@@ -94,6 +97,7 @@ pub struct WriteLog<T> {
     sizes: BTreeSet<(usize, u64)>,
     /// The last eviction from any bucket that is not in `buckets`.
     forgotten: Eviction,
+    announcements: Pending,
 }
 
 #[derive(Debug)]
@@ -326,7 +330,16 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
     pub fn new(id: u64, bytes_max: usize, is_first: bool, now_ms: u64) -> Self {
         let last = u64::from(!is_first);
         let forgotten = Eviction { position: last, since_ms: now_ms };
-        Self { id: id.max(1), bytes_max, bytes: 0, last, buckets: BTreeMap::new(), sizes: BTreeSet::new(), forgotten }
+        Self {
+            id: id.max(1),
+            bytes_max,
+            bytes: 0,
+            last,
+            buckets: BTreeMap::new(),
+            sizes: BTreeSet::new(),
+            forgotten,
+            announcements: Pending::default(),
+        }
     }
 
     /// Never 0.
@@ -341,9 +354,16 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
 
     /// Adds a write. To be called before it is acknowledged: then a write that W nodes have acknowledged is in W logs.
     pub fn append(&mut self, write: LoggedWrite, now_ms: u64) {
+        self.announcements.remove(&write.store_key, || Some(write.change()?.lineage?.dot));
         self.last += 1;
         self.insert(self.last, now_ms, write);
         self.evict();
+    }
+
+    /// Notes that other owners may import a write that this node lacks.
+    pub fn announce(&mut self, store_key: StoreKey, dot: Dot, now_ms: u64) {
+        self.last += 1;
+        self.announcements.add(store_key, dot, Announcement { position: self.last, at_ms: now_ms });
     }
 
     fn insert(&mut self, position: u64, at_ms: u64, write: LoggedWrite) {
@@ -425,7 +445,8 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
             heads.extend(head(number, at + 1));
         }
         let next = heads.peek().map_or(self.last, |Reverse((position, ..))| position - 1);
-        Excerpt { log: self.id, from, next, last: self.last, since_ms: evicted.since_ms, writes }
+        let announcement = self.announcements.newest();
+        Excerpt { log: self.id, from, next, last: self.last, since_ms: evicted.since_ms, announcement, writes }
     }
 
     /// Appends the log to `bytes`, for [`Self::decode`]. The format has no checksum of its own.
@@ -440,6 +461,10 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
                 bytes.put_slice(&store_key.0);
                 bytes.put_slice(record);
             }
+        }
+        // Only under cluster version 4, so a release that can't read this never has to.
+        if let Announcement { position: position @ 1.., at_ms } = self.announcements.newest() {
+            put_numbers(bytes, [position, at_ms]);
         }
     }
 
@@ -461,6 +486,9 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
                 );
                 bytes = rest;
             }
+        }
+        if let Some([position, at_ms]) = take_numbers(&mut bytes) {
+            log.announcements = Pending::up_to(Announcement { position, at_ms });
         }
         log.evict();
         bytes.is_empty().then_some(log)

@@ -23,7 +23,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::probes::{Probe, ProbeResult};
 use super::{
-    Page, StoredChange, Token,
+    Announcement, Page, StoredChange, Token,
+    announcement::IMPORT_MS,
     cursor::{Contact, Cursor, JOINED, Place, UNREAD},
     delivered::Delivered,
     log::LATE_MS,
@@ -85,6 +86,10 @@ pub struct Merger {
     /// Leaving members that may be switched off. Each is read until a request to it fails, and has departed then.
     dispensable: BTreeSet<u64>,
     gaps: BTreeSet<u64>,
+    /// See [`Token::announced`].
+    announced: BTreeMap<u64, u64>,
+    /// Those of them whose announced imports may still be in flight.
+    importing: BTreeSet<u64>,
     /// The inherited [`Token::needed`], and the turn by which those logs were read.
     needed: (BTreeSet<u64>, Option<u64>),
     /// Since when a node that does not respond may have the only log entry of a write in a gap.
@@ -200,6 +205,8 @@ impl Merger {
             departed: BTreeSet::new(),
             dispensable: BTreeSet::new(),
             gaps: BTreeSet::new(),
+            announced: BTreeMap::new(),
+            importing: BTreeSet::new(),
             needed: Default::default(),
             behind_gap_ms: None,
             next_gap_check_ms: 0,
@@ -247,6 +254,8 @@ impl Merger {
         }
         (self.epoch, self.reported_epoch) = (token.epoch, token.epoch);
         self.newcomers.extend(&token.newcomers);
+        self.announced.extend(token.announced.iter().copied());
+        self.importing.extend(self.announced.keys());
         token.gaps.iter().for_each(|node| self.open_gap(*node));
         self.needed.0.extend(&token.needed);
         self.is_incomplete |= token.needed.iter().any(|node| !self.cursors.contains_key(node));
@@ -397,6 +406,7 @@ impl Merger {
                 held.verify_after = Some(self.turn);
             }
         }
+        self.note_announcement(node, page.from, page.announcement, page.now_ms);
         if is_gap && self.is_running {
             self.open_gap(node);
         }
@@ -581,8 +591,25 @@ impl Merger {
             segment: self.segment,
             newcomers: self.newcomers.iter().copied().filter(|_| is_moving).collect(),
             needed: self.needed_logs().into_iter().collect(),
+            announced: self.announced.iter().map(|(node, after)| (*node, *after)).collect(),
             ..self.delivered.token()
         }
+    }
+
+    /// An announcement is open until its node has logged the write, or a sweep after the import has read all other logs.
+    fn note_announcement(&mut self, node: u64, from: u64, newest: Announcement, now_ms: u64) {
+        let after = self.announced.remove(&node).map_or(from, |after| after.min(from));
+        let was_importing = self.importing.remove(&node);
+        if newest.position <= after {
+            return;
+        }
+        self.announced.insert(node, after);
+        if now_ms < newest.at_ms.saturating_add(IMPORT_MS) {
+            self.importing.insert(node);
+        } else if was_importing || newest.position > from {
+            self.start_sweep();
+        }
+        self.is_incomplete |= self.have_gaps_a_majority();
     }
 
     fn open_gap(&mut self, node: u64) {
@@ -592,17 +619,21 @@ impl Merger {
     }
 
     /// Whether the nodes with gaps may be a majority of some key's owners. The former owners of a partition that has moved are
-    /// unknown, so then any nodes may be.
+    /// unknown, so then any nodes may be. Once one of them has a gap, those with open announcements count too.
     fn have_gaps_a_majority(&self) -> bool {
         let are_members =
             self.layout.epoch >= self.epoch && self.gaps.iter().all(|node| self.cursors.contains_key(node));
+        let announced = || self.announced.keys().filter(|node| !self.gaps.contains(node));
         let is_lost = |partition: u32| {
             let owners = self.owners(partition);
             let has_moved = !are_members || self.has_moved(partition);
             let may_own = |node: &&u64| owners.contains(node) || (has_moved && !self.is_newcomer(**node));
-            self.gaps.iter().filter(may_own).count() >= self.majority
+            let gaps = self.gaps.iter().filter(may_own).count();
+            gaps > 0 && gaps + announced().filter(may_own).count() >= self.majority
         };
-        self.gaps.len() >= self.majority && self.partitions().any(is_lost)
+        !self.gaps.is_empty()
+            && self.gaps.len() + announced().count() >= self.majority
+            && self.partitions().any(is_lost)
     }
 
     fn start_sweep(&mut self) {
@@ -631,6 +662,8 @@ impl Merger {
     fn end_sweep(&mut self) {
         (self.sweep, self.is_skewed) = (None, false);
         self.gaps.clear();
+        self.importing.retain(|node| self.cursors.contains_key(node));
+        self.announced.retain(|node, _| self.importing.contains(node));
         self.stable_epoch = self.newest_stable_epoch();
         if self.stable_epoch == self.layout.epoch {
             self.majority = majority(&self.layout);

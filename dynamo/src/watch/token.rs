@@ -31,6 +31,8 @@ pub struct Token {
     /// The nodes whose logs may be the only ones with a change whose key has yet to be verified. A token has no keys, so
     /// the watch can't continue without those logs. 0 stands for a log that is already lost.
     pub needed: Vec<u64>,
+    /// The nodes with an open [announcement](super::Announcement), each with a position before the first.
+    pub announced: Vec<(u64, u64)>,
 }
 
 impl Token {

@@ -6,7 +6,7 @@ use dynamo::{
     operation::Failure,
     segment::Segment,
     version::{Actor, CausalContext, Dot},
-    watch::{Lineage, Page},
+    watch::{Announcement, Lineage, Page},
 };
 
 use dynamo::layout::{NODES_MAX, NodeIndex};
@@ -69,6 +69,7 @@ pub struct ChangesPage {
     pub departed: Vec<NodeIndex>,
     pub has_primary_moved: bool,
     pub replicated_since: u64,
+    pub announcement: Announcement,
     pub changes: Vec<StoredChange>,
 }
 
@@ -87,6 +88,7 @@ impl From<ChangesPage> for Page {
             departed: page.departed,
             has_primary_moved: page.has_primary_moved,
             replicated_since: page.replicated_since,
+            announcement: page.announcement,
             changes: page.changes,
         }
     }
@@ -144,6 +146,8 @@ pub fn encode_changes_page(mut wire: wire::changes_reply::Builder<'_>, page: &Re
     wire.set_rebalanced_epoch(page.rebalanced_epoch);
     wire.set_has_primary_moved(page.has_primary_moved);
     wire.set_replicated_since(page.replicated_since);
+    wire.set_announced_position(page.announcement.position);
+    wire.set_announced_ms(page.announcement.at_ms);
     if !page.departed.is_empty() {
         encode_nodes(wire.reborrow().init_departed(list_length(page.departed.len())), &page.departed);
     }
@@ -218,6 +222,7 @@ pub fn decode_changes_page(
         departed: wire.get_departed().into_iter().flatten().take(NODES_MAX).map(NodeIndex).collect(),
         has_primary_moved: wire.get_has_primary_moved(),
         replicated_since: wire.get_replicated_since(),
+        announcement: Announcement { position: wire.get_announced_position(), at_ms: wire.get_announced_ms() },
         changes: list.iter().take(CHANGES_MAX).map(change).collect::<Result<_, Failure>>()?,
     })
 }

@@ -6,7 +6,8 @@
 //! The extension is `2^64 - 1 | epoch | stable epoch | 2^64 - 1 | majority | horizon | 6 × id`, each a u64. Release 0.1.0
 //! does not write it, and reads it as gaps of nodes that are not in the ring, so tokens pass between releases.
 //!
-//! After the gaps comes `2^64 - 3 | node | 0` for each log that is needed. Earlier releases read that as one more gap.
+//! After the gaps comes `2^64 - 3 | node | 0` for each log that is needed, and `2^64 - 4 | node | position` for each
+//! with an open announcement. Earlier releases read either kind as one more gap.
 //!
 //! The token of a segment begins with `version u8 = 2 | index u32 | total u32`, so that earlier releases reject it.
 //! After its gaps, it has `2^64 - 2 | node | 0` for each newcomer.
@@ -25,6 +26,7 @@ const CHECKSUM_BYTES: usize = 8;
 const EXTENSION: u64 = u64::MAX;
 const NEWCOMER: u64 = u64::MAX - 1;
 const NEEDED: u64 = u64::MAX - 2;
+const ANNOUNCED: u64 = u64::MAX - 3;
 
 pub(super) fn parse(text: &str) -> Result<Token, Error> {
     let wrong = || Error::invalid("since: invalid watch token; nothing was sent. Start the watch without a token");
@@ -59,6 +61,7 @@ pub(super) fn parse(text: &str) -> Result<Token, Error> {
         match entry {
             [NEWCOMER, node, _] => token.newcomers.push(node),
             [NEEDED, node, _] => token.needed.push(node),
+            [ANNOUNCED, node, after] => token.announced.push((node, after)),
             [node, ..] => token.gaps.push(node),
         }
     }
@@ -66,8 +69,20 @@ pub(super) fn parse(text: &str) -> Result<Token, Error> {
 }
 
 pub(super) fn to_text(token: &Token) -> String {
-    let Token { at_ms, nodes, gaps, epoch, stable_epoch, majority, horizon, recent, segment, newcomers, needed } =
-        token;
+    let Token {
+        at_ms,
+        nodes,
+        gaps,
+        epoch,
+        stable_epoch,
+        majority,
+        horizon,
+        recent,
+        segment,
+        newcomers,
+        needed,
+        announced,
+    } = token;
     let mut bytes = match segment.is_whole() {
         true => vec![FORMAT],
         false => [&[FORMAT_SEGMENT][..], &segment.index().to_le_bytes(), &segment.total().to_le_bytes()].concat(),
@@ -78,7 +93,9 @@ pub(super) fn to_text(token: &Token) -> String {
     let gaps = gaps.iter().flat_map(|node| [*node, 0, *at_ms]);
     let newcomers = newcomers.iter().flat_map(|node| [NEWCOMER, *node, 0]);
     let needed = needed.iter().flat_map(|node| [NEEDED, *node, 0]);
-    for number in nodes.iter().flatten().copied().chain(extension).chain(gaps).chain(newcomers).chain(needed) {
+    let announced = announced.iter().flat_map(|(node, after)| [ANNOUNCED, *node, *after]);
+    let marks = gaps.chain(newcomers).chain(needed).chain(announced);
+    for number in nodes.iter().flatten().copied().chain(extension).chain(marks) {
         bytes.extend(number.to_le_bytes());
     }
     bytes.extend(checksum(&bytes));
@@ -110,6 +127,7 @@ mod tests {
                 segment: Segment::new(count as u32, count as u32 + 1).unwrap(),
                 newcomers: (1..count).collect(),
                 needed: (0..count).collect(),
+                announced: (0..count).zip(7..).collect(),
             };
             let text = to_text(&token);
             assert_eq!(parse(&text).unwrap(), token);

@@ -12,7 +12,9 @@ use std::{
 
 use dynamo::{
     hint::HintOperation,
+    ident::StoreKey,
     replica::{MergeReport, ReplicaReply, WriteOperation},
+    version::Dot,
     watch::{
         StoredChange,
         log::{Excerpt, LoggedWrite, ReadFrom, WriteLog},
@@ -150,6 +152,13 @@ impl RecentWrites {
         let newest = log.last();
         drop(log);
         self.newest.send_replace(newest);
+    }
+
+    /// See [`WriteLog::announce`]. It wakes no reader: after a gap, a watch reads all logs again anyway.
+    pub fn announce(&self, store_key: StoreKey, dot: Dot) {
+        if self.is_on() {
+            self.lock().announce(store_key, dot, now_ms());
+        }
     }
 
     /// See [`WriteLog::read`].

@@ -13,6 +13,7 @@ use crate::{
     record,
     replica::{MergeReport, Minted, ReplicaReply, WriteOperation},
     version::{Actor, Content, Dot, Object, Version},
+    watch::late_writes,
 };
 
 type Log = WriteLog<LoggedWrite>;
@@ -178,4 +179,23 @@ fn a_stripped_write_is_no_delete_while_a_sibling_survives() {
     LoggedWrite::new(address.store_key, record::encode(&address, &object).into()).split(&report, &mut writes);
     assert_eq!(writes[0].change(), None);
     assert_eq!(writes[1].change().unwrap().value, Some(Bytes::from_static(b"v")));
+}
+
+#[test]
+fn an_announcement_lasts_until_its_write_is_logged_and_survives_a_restart() {
+    let (mut log, import) = (log_of(&[]), write("b", "k"));
+    let late = |age_ms| late_writes(&import.store_key, &import.record, NOW_MS + age_ms);
+    assert_eq!(late(LATE_MS), None);
+    let dot = late(LATE_MS + 1).unwrap()[0];
+    for dot in [Dot { seq: 2, ..dot }, dot, dot] {
+        log.announce(import.store_key, dot, NOW_MS);
+    }
+    let newest = |log: &Log| log.read(None, ReadFrom::Now).announcement;
+    log.append(write("b", "l"), NOW_MS);
+    assert_eq!(newest(&log).position, 3);
+    log.append(import, NOW_MS);
+    assert_eq!((newest(&log).position, keys(&log, None, ReadFrom::After(0))), (1, (0, "lk".into(), 5)));
+    let mut bytes = Vec::new();
+    log.encode(&mut bytes);
+    assert_eq!(newest(&Log::decode(&bytes, usize::MAX).unwrap()), newest(&log));
 }

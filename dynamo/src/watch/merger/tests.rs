@@ -1,5 +1,6 @@
 //! One schedule for each rule. The simulator runs the merger against whole clusters.
 
+mod announcements;
 mod conflicts;
 mod reads;
 mod segments;
@@ -9,7 +10,7 @@ use alloc::{sync::Arc, vec, vec::Vec};
 use bytes::Bytes;
 
 use super::{
-    EPOCHS_TO_VANISH, Merger, PROBE_RETRY_MS, PROBES_MAX, Page, ProbeResult, SKEW_MS_MAX, StoredChange,
+    Announcement, EPOCHS_TO_VANISH, Merger, PROBE_RETRY_MS, PROBES_MAX, Page, ProbeResult, SKEW_MS_MAX, StoredChange,
     verdict::{CONCURRENT_WAIT_MS, GAP_WAIT_MS, SETTLE_AFTER_MS, UNSEEN_WAIT_MS},
 };
 use crate::{
@@ -35,6 +36,7 @@ struct Node {
     is_fenced: bool,
     ahead_ms: u64,
     replicated_since: u64,
+    announcement: Announcement,
 }
 
 struct World {
@@ -119,11 +121,12 @@ impl World {
             now_ms: NOW_MS + self.time_ms + node.ahead_ms,
             has_primary_moved: false,
             replicated_since: node.replicated_since,
+            announcement: node.announcement,
             writes_begun: 1,
             writes_ended: u64::from(!node.is_writing),
             is_fenced: node.is_fenced,
             departed: self.departed.clone(),
-            changes: node.changes[from as usize..].to_vec(),
+            changes: node.changes[from as usize..].iter().filter(|it| !it.key.is_empty()).cloned().collect(),
         };
         self.merger.answered(id(at), request.turn, page);
     }

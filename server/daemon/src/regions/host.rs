@@ -21,6 +21,7 @@ use dynamo::{
     settings::Settings,
     tick::Tick,
     upgrade::NodeVersions,
+    version::Dot,
 };
 use futures_util::{FutureExt, future::join_all};
 use reports::backup::shared_settings;
@@ -28,7 +29,7 @@ use schema::convert::{SetBucket, SettingsRequest};
 use server::{
     maintenance::read_all,
     membership::{PeerHealth, catch_up, unblocked},
-    process::clock::jitter,
+    process::clock::{jitter, wall_ms},
     worker::{self, Driver, NodeParts, OwnOperations, WriteCall},
 };
 use tokio::{
@@ -68,6 +69,10 @@ impl Host for RegionHost {
 
     fn now(&self) -> Tick {
         self.node.clock.now()
+    }
+
+    fn wall_ms(&self) -> u64 {
+        wall_ms()
     }
 
     fn random(&self) -> u64 {
@@ -214,6 +219,10 @@ impl Host for RegionHost {
 
     fn begin_write(&self) -> WriteCall {
         self.node.writes_in_flight.begin_in(None)
+    }
+
+    fn announce(&self, store_key: StoreKey, dot: Dot) {
+        self.node.store.recent_writes().announce(store_key, dot);
     }
 
     async fn execute(&self, operations: Vec<Operation>, deadline: Tick) -> Vec<Reply> {

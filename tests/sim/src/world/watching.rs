@@ -201,6 +201,13 @@ impl World {
         }
     }
 
+    pub(super) fn announce(&mut self, node: usize, store_key: StoreKey, dot: Dot) {
+        self.trace.line(self.now_us, || format!("n{node} expects {dot:x?} of key {}", self.oracle.number(&store_key)));
+        if let Some(log) = self.watches.logs.get_mut(&node) {
+            log.announce(store_key, dot, self.nodes[node].wall_ms(self.now_us));
+        }
+    }
+
     /// Notes a coordinator's reply: watches owe a write that a majority of the owners has acknowledged.
     pub(super) fn note_for_watches(&mut self, node: usize, request: &Request, reply: &Reply) {
         let Outcome::Stored { clock, .. } = reply.outcome else { return };
@@ -403,6 +410,7 @@ impl World {
             departed: self.departed_at(node),
             has_primary_moved: watch::has_primary_moved(request.log, self.served_log(node)),
             replicated_since: watch::replicated_since(&state.ring),
+            announcement: excerpt.announcement,
             changes: excerpt.writes.iter().filter_map(change).filter(is_served).collect(),
         }
     }

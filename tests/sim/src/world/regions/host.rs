@@ -28,6 +28,7 @@ use dynamo::{
     settings::Settings,
     tick::Tick,
     upgrade::{ClusterVersion, NodeVersions},
+    version::Dot,
 };
 use schema::convert::SetBucket;
 
@@ -147,6 +148,11 @@ impl Host for SimHost {
 
     fn now(&self) -> Tick {
         Tick(self.globe.now_us() / 1_000)
+    }
+
+    fn wall_ms(&self) -> u64 {
+        let world = self.world();
+        world.nodes[self.place.node].wall_ms(world.now_us)
     }
 
     fn random(&self) -> u64 {
@@ -322,6 +328,10 @@ impl Host for SimHost {
 
     fn begin_write(&self) -> Arc<()> {
         self.world().begin_import(self.place.node)
+    }
+
+    fn announce(&self, store_key: StoreKey, dot: Dot) {
+        self.world().announce(self.place.node, store_key, dot);
     }
 
     async fn execute(&self, operations: Vec<Operation>, deadline: Tick) -> Vec<Reply> {
