@@ -53,6 +53,8 @@ pub(super) struct Observed {
     pub(super) failing_ms: BTreeMap<usize, u64>,
     /// The nodes that have lost a part of their log before it was read.
     losses: BTreeSet<usize>,
+    /// The nodes that have reported the announcement of an import which they had not logged.
+    announced: BTreeSet<usize>,
     /// How far the nodes' clocks were ahead, in seconds.
     offsets: BTreeSet<u64>,
     has_primary_moved: bool,
@@ -85,6 +87,7 @@ impl Observed {
             self.losses.insert(node);
         }
         self.failing_ms.remove(&node);
+        self.announced.extend((page.announcement.position > page.from).then_some(node));
         self.has_primary_moved |= page.has_primary_moved;
         self.offsets.insert((page.now_ms - now_us / 1_000) / 1_000);
         self.read.entry(node).or_default().extend(page.changes.iter().cloned());
@@ -157,7 +160,10 @@ impl World {
             .needed
             .iter()
             .any(|node| *node == 0 || lost.iter().any(|it| identity(*it).0 as u64 == *node));
-        let is_lost = !lost.is_empty() && (lost.len() + away >= majority || skew_ms >= LATE_MS / 2 || is_needed);
+        let is_open = |node: &&usize| token.announced.iter().any(|(it, _)| *it == identity(**node).0 as u64);
+        let announced = observed.announced.difference(&lost).filter(is_open).count();
+        let is_lost =
+            !lost.is_empty() && (lost.len() + away.max(announced) >= majority || skew_ms >= LATE_MS / 2 || is_needed);
         let is_late = |change: &StoredChange| {
             let store_key = StoreKey::of(&change.bucket, &change.key);
             let read = observed.shown_reads.get(&store_key);
