@@ -25,7 +25,13 @@ use dynamo::{
 };
 use futures_util::{StreamExt, future::ready, stream::FuturesUnordered};
 
-use crate::{ClusterState, Event, Host, regions::sealed_epoch, state::rejoining, survey::collect_reports_from};
+use crate::{
+    ClusterState, Event, Host,
+    regions::sealed_epoch,
+    state::{bar, rejoining},
+    survey::collect_reports_from,
+    upgrade::exchange_settings,
+};
 
 const LOG: &str = "server::reaper::leading";
 
@@ -114,9 +120,53 @@ pub(crate) async fn reject(host: &impl Host, epoch: u64, node: NodeId) -> Result
     store(host, epoch, next).await
 }
 
-/// Stores lock-outs unless they race with a rejoin. A commit's survey stages the join here before it reads the
-/// departures, so one of the two sees the other.
+/// The same at an operator's command, which checks the other nodes itself.
+pub async fn reject_for_operator(host: &impl Host, node: NodeId) -> Result<(), Failure> {
+    bar_rejoins(host, vec![node]).await?;
+    host.blocking(move |host| host.lock_out(node)).await
+}
+
+/// Must succeed before a lock-out is stored anywhere, since it can't be taken back. A rejoin first seals a majority of the
+/// acceptors, and this stores a bar on a majority. Both are settings, so at least one of the two sees the other.
+async fn bar_rejoins(host: &impl Host, mut nodes: Vec<NodeId>) -> Result<(), Failure> {
+    nodes.retain(|node| !host.state().departures.get().is_locked_out(*node));
+    if nodes.is_empty() || host.own_versions().cluster < Feature::Custodians.since() {
+        return Ok(());
+    }
+    // Avoids barring a node whose rejoin is in doubt already.
+    check_unsealed(host, &host.layout()).await?;
+    let barring = host.blocking(move |host| {
+        let (layout, staged) = (host.layout(), host.staged()?);
+        nodes.iter().try_for_each(|node| host.check_lock_out(*node, &staged))?;
+        if host.ring().epoch() != layout.epoch {
+            return Err(Failure::new(ErrorCode::Unavailable, "the ring has changed; nothing was done. Try again"));
+        }
+        host.edit_settings(None, |settings| nodes.iter().for_each(|node| bar(settings, &layout, *node)))?;
+        Ok(layout)
+    });
+    let layout = barring.await?;
+    check_unsealed(host, &layout).await
+}
+
+/// Exchanges settings with a majority of a layout's acceptors, and fails if it or a later layout is sealed.
+async fn check_unsealed(host: &impl Host, layout: &Layout) -> Result<(), Failure> {
+    let (peers, need) = (host.fork(), majority(layout.electors.len(), 0));
+    let acceptors = layout.electors.iter().filter_map(|index| layout.member(*index));
+    let exchanges: FuturesUnordered<_> = acceptors.map(|member| exchange_settings(&peers, member, None)).collect();
+    let message = if exchanges.filter(|exchanged| ready(exchanged.is_ok())).take(need).count().await < need {
+        "most acceptors are not responding; this node has stored no lock-out. Try again"
+    } else if sealed_epoch(&host.state().settings.get()) >= layout.epoch {
+        "a ring change is being decided; this node has stored no lock-out. Try again"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new(ErrorCode::Unavailable, message))
+}
+
+/// Stores lock-outs unless they race with a rejoin. Before cluster version 4, that relies on the commit's survey, which
+/// stages the join here before it reads the departures.
 async fn store(host: &impl Host, epoch: u64, next: Departures) -> Result<(), Failure> {
+    bar_rejoins(host, next.iter().map(|(id, _)| id).filter(|id| next.is_locked_out(*id)).collect()).await?;
     host.blocking(move |host| {
         let staged = host.state().staged.as_ref().map_err(Failure::clone)?.begin();
         if rejoining(&**host, &staged.draft).iter().any(|id| next.is_locked_out(*id)) || host.ring().epoch() != epoch {

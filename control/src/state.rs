@@ -254,20 +254,26 @@ pub trait ClusterState: TableStore + Sized {
 
     /// Makes this node reject a replaced node from now on. Blocks until that is durable.
     fn lock_out(&self, node: NodeId) -> Result<(), Failure> {
+        // Held until the lock-out is stored, so that a commit's survey either finds it or prevents it.
+        let staged = self.state().staged.as_ref().map_err(Failure::clone)?.begin();
+        self.check_lock_out(node, &staged.draft)?;
+        self.note_departure(node, Departure::Rejected)
+    }
+
+    /// Fails unless a node was replaced, and is not known to be rejoining.
+    fn check_lock_out(&self, node: NodeId, staged: &StagedChanges) -> Result<(), Failure> {
         if !matches!(self.departure_of(node), Some(Departure::Replaced | Departure::Rejected)) {
             return Err(Failure::with_message(
                 ErrorCode::InvalidRequest,
                 format!("this node has no record that node {node} was replaced; nothing was done"),
             ));
         }
-        // Held until the lock-out is stored, so that a commit's survey either finds it or prevents it.
-        let staged = self.state().staged.as_ref().map_err(Failure::clone)?.begin();
         let is_active = |member: &Member| member.id == node && member.state == MemberState::Active;
-        if rejoining(self, &staged.draft).contains(&node) || self.layout().members.iter().any(is_active) {
+        if rejoining(self, staged).contains(&node) || self.layout().members.iter().any(is_active) {
             let message = "the replaced node is rejoining the ring; see `quorate ring plan`";
             return Err(Failure::new(ErrorCode::InvalidRequest, message));
         }
-        self.note_departure(node, Departure::Rejected)
+        Ok(())
     }
 
     /// Changes a setting on this node. Blocks until it is durable.
@@ -339,8 +345,26 @@ pub trait ClusterState: TableStore + Sized {
 /// The nodes whose staged joins may be committed.
 pub(crate) fn rejoining(node: &impl ClusterState, staged: &StagedChanges) -> BTreeSet<NodeId> {
     let joining = |change| if let Change::Join(member) = change { Some(member.id) } else { None };
-    let ids = staged.pending(&node.layout()).into_iter().filter_map(joining);
-    ids.filter(|id| !node.state().departures.get().is_locked_out(*id)).collect()
+    let layout = node.layout();
+    let ids = staged.pending(&layout).into_iter().filter_map(joining);
+    ids.filter(|id| !node.state().departures.get().is_locked_out(*id) && !is_barred(node, &layout, *id)).collect()
+}
+
+/// Bars a leaving member from rejoining, which precedes its lock-out.
+pub(crate) fn bar(settings: &mut Settings, layout: &Layout, id: NodeId) {
+    if let Some(name) = bar_setting(layout, id) {
+        settings.set_versioned(&name, id.0.to_be_bytes().to_vec(), layout.epoch);
+    }
+}
+
+pub(crate) fn is_barred(node: &impl ClusterState, layout: &Layout, id: NodeId) -> bool {
+    bar_setting(layout, id).is_some_and(|name| node.state().settings.get().get(&name) == Some(&id.0.to_be_bytes()[..]))
+}
+
+/// Entries are permanent, so they are named by the index, which later nodes reuse. `None` unless the node is leaving.
+fn bar_setting(layout: &Layout, id: NodeId) -> Option<String> {
+    let index = layout.members.iter().position(|member| member.id == id && member.state == MemberState::Leaving)?;
+    Some(format!("barred.{index}"))
 }
 
 /// A hash of encoded staged changes and departures; never 0. It skips the epoch that the departures begin with, or every node would

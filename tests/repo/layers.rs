@@ -133,11 +133,11 @@ const CONTROL_RANKS: &[(&str, u8)] = &[
     ("state", 2),
     ("host", 3),
     ("survey", 4),
-    ("lock_out", 5),
     ("upgrade", 5),
-    ("ring", 6),
-    ("reaper", 6),
-    ("autopilot", 7),
+    ("lock_out", 6),
+    ("ring", 7),
+    ("reaper", 7),
+    ("autopilot", 8),
 ];
 
 /// The same inside the daemon.

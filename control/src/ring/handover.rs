@@ -23,6 +23,7 @@ use super::commit::{decide, refused};
 use crate::{
     ClusterState, Host, lock_out,
     regions::{has_region_state, seal, sealed_epoch},
+    state::is_barred,
     upgrade::exchange_settings,
 };
 
@@ -64,8 +65,11 @@ pub(super) async fn hand_over(host: &impl Host, old: &Layout, new: &Layout) -> R
         return Ok(());
     }
     let has_lock_outs = || lock_out::may_be_missed(&**host, old);
+    let has_bars = || new.members.iter().any(|it| it.state == Leaving && is_barred(&**host, new, it.id));
     // The last remaining region still decides lists.
-    let is_needed = || host.region_role().term > 0 || has_region_state(&host.state().settings.get()) || has_lock_outs();
+    let is_needed = || {
+        host.region_role().term > 0 || has_region_state(&host.state().settings.get()) || has_lock_outs() || has_bars()
+    };
     // Avoids a seal for a change that can't succeed.
     exchange_with_majority(host, old, "current", false).await?;
     if is_needed() {
@@ -77,8 +81,8 @@ pub(super) async fn hand_over(host: &impl Host, old: &Layout, new: &Layout) -> R
     if is_needed() { exchange_with_majority(host, new, "new", has_lock_outs()).await } else { Ok(()) }
 }
 
-/// Must succeed before `new` is proposed. An audit stores its lock-outs on a majority of unsealed acceptors, so either this
-/// finds a lock-out, or no audit relies on it however late `new` is decided.
+/// Must succeed before `new` is proposed. A lock-out first stores a bar on a majority of unsealed acceptors, so either this
+/// finds the bar, or the lock-out fails. One from before cluster version 4 has no bar, but this finds it if an audit relies on it.
 ///
 /// It also clears the autopilot's marks of those nodes. A later leader may lack the layout that shows them to be served.
 pub(super) async fn seal_for_rejoins(host: &impl Host, old: &Layout, new: &Layout) -> Result<(), Failure> {
@@ -105,7 +109,8 @@ pub(super) async fn seal_for_rejoins(host: &impl Host, old: &Layout, new: &Layou
     .await?;
     exchange_with_majority(host, old, "current", true).await?;
     let departures = host.departures();
-    let Some((member, _)) = rejoining.find(|(member, _)| departures.is_locked_out(member.id)) else { return Ok(()) };
+    let is_locked_out = |id| departures.is_locked_out(id) || is_barred(&**host, old, id);
+    let Some((member, _)) = rejoining.find(|(member, _)| is_locked_out(member.id)) else { return Ok(()) };
     Err(refused(format!("{} is locked out and can't rejoin; nothing was committed. Run plan again", member.name)))
 }
 

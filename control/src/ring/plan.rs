@@ -21,6 +21,7 @@ use super::{
 use crate::{
     ClusterState, Host,
     members::is_present,
+    state::is_barred,
     survey::{MemberReports, collect_reports},
 };
 
@@ -60,7 +61,7 @@ pub(super) async fn plan_with(
     progress: fn(&MemberReports, &Layout) -> RebalanceProgress,
 ) -> Result<Plan, PlanError> {
     // The join may have been staged before the node was locked out.
-    let is_locked_out = |id| survey.departures.is_locked_out(id);
+    let is_locked_out = |id| survey.departures.is_locked_out(id) || is_barred(&**host, ring.newest(), id);
     let rejoining = survey.staged.pending(ring.newest()).into_iter().find_map(|change| match change {
         Change::Join(member) => Some(member.id).filter(|id| is_locked_out(*id)),
         _ => None,

@@ -154,6 +154,15 @@ impl Simulation {
         is_stored
     }
 
+    /// The same through `quorate reap --yes`, which asks the acceptors first.
+    pub fn request_lock_out(&mut self, at: usize, node: usize) -> bool {
+        let id = identity(node);
+        let stored = self.spawn(at, async move |host| control::lock_out::reject_for_operator(&host, id).await.is_ok());
+        let is_stored = self.wait_for(stored).expect("the node runs");
+        self.locked_out.extend(is_stored.then_some(node));
+        is_stored
+    }
+
     /// Leaves a stopped node without settings, like a real one that has just joined.
     pub fn clear_settings(&mut self, node: usize) {
         self.edit_settings(node, |settings| *settings = Default::default());

@@ -138,6 +138,36 @@ fn no_audit_relies_on_a_lock_out_while_a_rejoin_is_in_doubt() {
 }
 
 #[test]
+fn a_node_is_not_locked_out_while_its_rejoin_is_in_doubt() {
+    let mut world = rejoin_until(|world| (0..4).filter(|node| world.has_accepted(*node)).count() >= 2);
+    world.stop(1);
+    world.start(1);
+    for node in [0, 3] {
+        world.stage_at(node, Change::Leave(id(2)));
+        assert!(!world.request_lock_out(node, 2));
+    }
+    world.pass(30_000);
+    assert_eq!(state(&world, 2), MemberState::Active);
+    assert_eq!([0, 1, 3].map(|node| world.departure(node, 2)), [None; 3]);
+}
+
+#[test]
+fn a_rejoin_fails_although_the_only_node_with_the_lock_out_is_down() {
+    for locks_out in [false, true] {
+        let mut world = Simulation::scripted(Plan { accepts_loss: true, ..Plan::quiet((4, 3), 1, 1) });
+        let rejoin = [Change::Join(world.newest().members[2].clone())];
+        world.stop(2);
+        world.replace(2);
+        world.pass(15_000);
+        assert!(!locks_out || world.request_lock_out(1, 2));
+        world.stop(1);
+        assert!(![0, 3].map(|node| world.departure(node, 2)).contains(&Some(Departure::Rejected)));
+        world.change_ring(0, &rejoin);
+        assert_eq!(state(&world, 2), if locks_out { MemberState::Leaving } else { MemberState::Active });
+    }
+}
+
+#[test]
 fn a_stalled_rejoin_fails_after_a_lock_out() {
     let mut world = rejoin_until(|world| world.is_sealed(1) || world.has_accepted(1));
     world.pause_for(1, 500);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use control::{
-    ClusterState, Host,
+    ClusterState, Host, lock_out,
     ring::{decommission, descriptions, plan},
     upgrade,
 };
@@ -100,7 +100,7 @@ pub(super) async fn forget(node: &Arc<NodeParts>, forgotten: NodeId) -> Result<(
         );
         return Err(Failure::with_message(ErrorCode::InvalidRequest, message));
     }
-    NodeHost::new(node).blocking(move |host| host.lock_out(forgotten)).await
+    lock_out::reject_for_operator(&NodeHost::new(node), forgotten).await
 }
 
 /// The layouts in this node's store, the oldest first.
