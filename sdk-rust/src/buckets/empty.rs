@@ -103,15 +103,9 @@ async fn change_properties(
     name: &str,
     change: fn(BucketProperties) -> Result<BucketProperties, Error>,
 ) -> Result<(), Error> {
-    let stays_strong = || {
-        let current = client.cached_ring().bucket(name);
-        current.conflict_rule == ConflictRule::Strong && change(current.clone()).is_ok_and(|next| next == current)
-    };
     match commit_properties(client, name, change, Keys::Deleted).await {
         // It stays strong either way, and deleting its keys needs only a majority, not every node's confirmation.
         Err(error) if error.maybe_applied() && client.cached_ring().is_strong(name) => Ok(()),
-        // Confirming the same properties needs every node of the other regions. The caller's rights are checked first.
-        Err(error) if error.code() == "unavailable" && stays_strong() => Ok(()),
         set => set.map(drop),
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::{
     OptionChange, Survey, check_name, effective, level_name,
     options::{check_options, set_on},
-    properties::propose,
+    properties::{Keys, propose},
     retrying, rule_name,
     tour::Tour,
     usage::count_on,
@@ -74,7 +74,7 @@ async fn create(client: &Client, survey: &Survey, name: &str, properties: &Bucke
     }
     let change =
         SetBucket { bucket: name.to_owned(), properties: properties.clone(), before: BucketProperties::default() };
-    propose(client, survey, &change).await.map(drop)
+    propose(client, survey, &change, Keys::Kept).await.map(drop)
 }
 
 impl Wanted {

@@ -100,7 +100,7 @@ pub(super) async fn commit_properties<E: From<Error>>(
         if keys == Keys::Kept {
             prepare_change(client, name, &wanted.properties).await?;
         }
-        match propose(client, &survey, &wanted).await {
+        match propose(client, &survey, &wanted, keys).await {
             Err(Error::Conflict(_)) if attempts < ATTEMPTS => attempts += 1,
             result => return Ok(result?),
         }
@@ -108,7 +108,15 @@ pub(super) async fn commit_properties<E: From<Error>>(
 }
 
 /// Asks one node after the other until one commits the change or refuses it for good. The request is idempotent.
-pub(super) async fn propose(client: &Client, survey: &Survey, change: &SetBucket) -> Result<CommitResult, Error> {
+pub(super) async fn propose(
+    client: &Client,
+    survey: &Survey,
+    change: &SetBucket,
+    keys: Keys,
+) -> Result<CommitResult, Error> {
+    let only_checks_rights = keys == Keys::Deleted
+        && change.before.conflict_rule == ConflictRule::Strong
+        && change.properties == change.before;
     let (mut last, mut maybe_applied) = (None, false);
     for node in survey.proposers() {
         let error =
@@ -120,6 +128,16 @@ pub(super) async fn propose(client: &Client, survey: &Survey, change: &SetBucket
                 }
                 Err(error) => error,
             };
+        // The node has checked them. It then failed to confirm the rule with all regions, which a drop does not need.
+        if only_checks_rights && error.code() == "unavailable" {
+            let layout = client.cached_ring();
+            return Ok(CommitResult {
+                epoch: layout.epoch,
+                hash: layout.hash(),
+                is_conflict: false,
+                changes: Vec::new(),
+            });
+        }
         // A node that received the request and did not answer may have carried it out.
         maybe_applied |= error.maybe_applied() || matches!(error.code(), "timeout" | "connection_lost");
         if !error.retryable() {
