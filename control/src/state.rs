@@ -34,6 +34,8 @@ use crate::{
     tables::{ClusterTable, Table, TableStore},
 };
 
+const BAR_PREFIX: &str = "barred.";
+
 /// What the threads of one process share.
 pub struct State {
     pub settings: Table<Settings>,
@@ -250,6 +252,10 @@ pub trait ClusterState: TableStore + Sized {
         if let Err(failure) = followed {
             tracing::warn!(target: "server::membership::departed", why = %failure.message, "could not save the list of departed nodes; other nodes will report them again");
         }
+        // A bar may have arrived after this node applied the earlier layout.
+        if let Err(failure) = lift_bars(self, before).and_then(|()| lift_bars(self, layout)) {
+            tracing::warn!(target: "server::membership::departed", why = %failure.message, "could not lift the bar of a node that has rejoined; the next ring change tries again");
+        }
     }
 
     /// Makes this node reject a replaced node from now on. Blocks until that is durable.
@@ -351,20 +357,33 @@ pub(crate) fn rejoining(node: &impl ClusterState, staged: &StagedChanges) -> BTr
 }
 
 /// Bars a leaving member from rejoining, which precedes its lock-out.
-pub(crate) fn bar(settings: &mut Settings, layout: &Layout, id: NodeId) {
+pub fn bar(settings: &mut Settings, layout: &Layout, id: NodeId) {
     if let Some(name) = bar_setting(layout, id) {
         settings.set_versioned(&name, id.0.to_be_bytes().to_vec(), layout.epoch);
     }
 }
 
-pub(crate) fn is_barred(node: &impl ClusterState, layout: &Layout, id: NodeId) -> bool {
+/// Lifts the bars that lost to a rejoin. Those from after this layout have a higher version, and stay.
+fn lift_bars(node: &impl ClusterState, layout: &Layout) -> Result<(), Failure> {
+    let outdated = |(index, id): (&str, &[u8])| {
+        let member = layout.members.get(index.parse::<usize>().ok()?)?;
+        (member.state == MemberState::Active && id == member.id.0.to_be_bytes()).then(|| format!("{BAR_PREFIX}{index}"))
+    };
+    let names: Vec<String> = node.state().settings.get().under(BAR_PREFIX).filter_map(outdated).collect();
+    for name in names {
+        node.edit_settings(None, |settings| settings.set_versioned(&name, Vec::new(), layout.epoch))?;
+    }
+    Ok(())
+}
+
+pub fn is_barred(node: &impl ClusterState, layout: &Layout, id: NodeId) -> bool {
     bar_setting(layout, id).is_some_and(|name| node.state().settings.get().get(&name) == Some(&id.0.to_be_bytes()[..]))
 }
 
 /// Entries are permanent, so they are named by the index, which later nodes reuse. `None` unless the node is leaving.
 fn bar_setting(layout: &Layout, id: NodeId) -> Option<String> {
     let index = layout.members.iter().position(|member| member.id == id && member.state == MemberState::Leaving)?;
-    Some(format!("barred.{index}"))
+    Some(format!("{BAR_PREFIX}{index}"))
 }
 
 /// A hash of encoded staged changes and departures; never 0. It skips the epoch that the departures begin with, or every node would

@@ -9,7 +9,7 @@ use dynamo::{
     custody::{Custody, SETTING_FALLBACKS},
     departures::Departure,
     hint::HintOperation,
-    layout::{Level, View},
+    layout::{Layout, Level, View},
     maintenance::MaintenanceScheduler,
     operation::{Action, Address, Basis, Consistency, Operation, Reply},
     record,
@@ -161,6 +161,11 @@ impl Simulation {
         let is_stored = self.wait_for(stored).expect("the node runs");
         self.locked_out.extend(is_stored.then_some(node));
         is_stored
+    }
+
+    /// Stores the bar of a lock-out that gave up under this layout.
+    pub fn bar_at(&mut self, at: usize, layout: &Layout, node: usize) {
+        self.edit_settings(at, |settings| control::state::bar(settings, layout, identity(node)));
     }
 
     /// Leaves a stopped node without settings, like a real one that has just joined.

@@ -168,6 +168,20 @@ fn a_rejoin_fails_although_the_only_node_with_the_lock_out_is_down() {
 }
 
 #[test]
+fn a_bar_that_lost_to_a_rejoin_does_not_prevent_the_next_one() {
+    let mut world = Simulation::scripted(Plan::quiet((5, 4), 4, 1));
+    let rejoin = [Change::Join(world.newest().members[3].clone())];
+    for _ in 0..2 {
+        assert_eq!(world.change_ring(0, &[Change::Leave(id(3))]), Outcome::Committed);
+        world.pass(15_000);
+        let leaving = world.newest().clone();
+        assert_eq!(world.change_ring(0, &rejoin), Outcome::Committed);
+        world.bar_at(0, &leaving, 3);
+        world.pass(15_000);
+    }
+}
+
+#[test]
 fn a_stalled_rejoin_fails_after_a_lock_out() {
     let mut world = rejoin_until(|world| world.is_sealed(1) || world.has_accepted(1));
     world.pause_for(1, 500);
