@@ -134,7 +134,7 @@ async fn bar_rejoins(host: &impl Host, mut nodes: Vec<NodeId>) -> Result<(), Fai
         return Ok(());
     }
     // Avoids barring a node whose rejoin is in doubt already.
-    check_unsealed(host, &host.layout()).await?;
+    check_unsealed(host, &host.layout(), "nothing was done").await?;
     let barring = host.blocking(move |host| {
         let (layout, staged) = (host.layout(), host.staged()?);
         nodes.iter().try_for_each(|node| host.check_lock_out(*node, &staged))?;
@@ -145,22 +145,22 @@ async fn bar_rejoins(host: &impl Host, mut nodes: Vec<NodeId>) -> Result<(), Fai
         Ok(layout)
     });
     let layout = barring.await?;
-    check_unsealed(host, &layout).await
+    check_unsealed(host, &layout, "the replaced node is not locked out yet, but may no longer be able to rejoin").await
 }
 
 /// Exchanges settings with a majority of a layout's acceptors, and fails if it or a later layout is sealed.
-async fn check_unsealed(host: &impl Host, layout: &Layout) -> Result<(), Failure> {
+async fn check_unsealed(host: &impl Host, layout: &Layout, outcome: &str) -> Result<(), Failure> {
     let (peers, need) = (host.fork(), majority(layout.electors.len(), 0));
     let acceptors = layout.electors.iter().filter_map(|index| layout.member(*index));
     let exchanges: FuturesUnordered<_> = acceptors.map(|member| exchange_settings(&peers, member, None)).collect();
-    let message = if exchanges.filter(|exchanged| ready(exchanged.is_ok())).take(need).count().await < need {
-        "most acceptors are not responding; this node has stored no lock-out. Try again"
+    let problem = if exchanges.filter(|exchanged| ready(exchanged.is_ok())).take(need).count().await < need {
+        "most acceptors are not responding"
     } else if sealed_epoch(&host.state().settings.get()) >= layout.epoch {
-        "a ring change is being decided; this node has stored no lock-out. Try again"
+        "a ring change is being decided"
     } else {
         return Ok(());
     };
-    Err(Failure::new(ErrorCode::Unavailable, message))
+    Err(Failure::with_message(ErrorCode::Unavailable, format!("{problem}; {outcome}. Try again")))
 }
 
 /// Stores lock-outs unless they race with a rejoin. Before cluster version 4, that relies on the commit's survey, which

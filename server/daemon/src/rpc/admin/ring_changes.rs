@@ -5,6 +5,7 @@ use std::sync::Arc;
 use control::{
     ClusterState, Host, lock_out,
     ring::{decommission, descriptions, plan},
+    state::is_barred,
     upgrade,
 };
 use dynamo::{
@@ -152,6 +153,11 @@ fn check(node: &NodeParts, layout: &Layout, change: &Change) -> Result<(), Failu
         Change::Join(member) if node.membership.departures().is_locked_out(member.id) => refused(format!(
             "{} was replaced and locked out, so it can't rejoin with its old data, which may include deleted values; \
                  nothing was staged",
+            member.name
+        )),
+        Change::Join(member) if is_barred(&*node.membership, layout, member.id) => refused(format!(
+            "{} was replaced and its lock-out has begun, so it can't rejoin with its old data; nothing was staged. \
+             Start it on an empty directory",
             member.name
         )),
         Change::Leave(node) | Change::Lost(node) if layout.index_of(*node).is_none() => {
