@@ -3,7 +3,7 @@
 
 use std::{
     sync::PoisonError,
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Instant, SystemTime, UNIX_EPOCH},
 };
 
 use dynamo::{
@@ -108,6 +108,12 @@ const HEDGE_AFTER: Duration = Duration::from_secs(1);
 /// It is later by this for each member: the node asks all of them, and every further request adds as much load.
 const HEDGE_PER_MEMBER: Duration = Duration::from_millis(1);
 
+/// How long a lock-out waits for a ring change. The acceptors end an abandoned one within 20 seconds.
+const LOCK_OUT_WAIT: Duration = Duration::from_secs(30);
+
+/// The pause between its attempts, each of which asks all nodes for their status.
+const LOCK_OUT_PAUSE: Duration = Duration::from_secs(2);
+
 /// Why no node answered a request that any node can answer.
 #[derive(Debug)]
 pub struct RingRequestError {
@@ -192,8 +198,37 @@ impl ClusterConnection {
 
     /// Has all nodes refuse the data of one that was replaced; returns those that did not confirm it.
     pub async fn lock_out(&self, node: NodeId) -> Vec<NodeReply<()>> {
-        let answers = self.ask(&self.present(), async |other| other.forget(node).await).await;
-        answers.into_iter().filter(|answer| answer.answer.is_err()).collect()
+        let started = Instant::now();
+        // One node goes first, because only a node that lacks the lock-out asks the acceptors. That fails while they decide
+        // a ring change, or if the node has missed one.
+        for index in self.asked().into_iter().cycle() {
+            let first = self.patient_node(index);
+            let failed = self.failures(&[index], async |_| first.forget(node).await).await;
+            let Some(NodeReply { answer: Err(error), .. }) = failed.first() else {
+                // The plan's survey spreads the lock-out. A node that misses it asks the acceptors itself.
+                _ = first.plan().await;
+                break;
+            };
+            if !error.retryable() || started.elapsed() >= LOCK_OUT_WAIT {
+                return failed;
+            }
+            sleep(LOCK_OUT_PAUSE).await;
+            self.refresh_overview().await;
+            // A node that has failed meanwhile may share the only copies of a write with the replaced one.
+            let silent = self.failures(&self.present(), async |other| other.status().await.map(drop)).await;
+            if !silent.is_empty() {
+                return silent;
+            }
+        }
+        self.failures(&self.present(), async |other| other.forget(node).await).await
+    }
+
+    async fn failures(
+        &self,
+        nodes: &[NodeIndex],
+        question: impl AsyncFn(quorate::Node) -> Result<(), Error>,
+    ) -> Vec<NodeReply<()>> {
+        self.ask(nodes, question).await.into_iter().filter(|reply| reply.answer.is_err()).collect()
     }
 
     /// Has a node refuse new operations, or accept them again; returns how many are still in flight there.
