@@ -18,7 +18,7 @@ use crate::{
     version::{Actor, Dot, Object, Version},
 };
 
-/// What watches need to know of a merge. It is the default when one version simply replaces an older one.
+/// What watches need to know of a merge.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MergeReport {
     /// The incoming versions that the replica did not hold. Only filled in for imports, rebuilds and several versions.
@@ -30,6 +30,15 @@ pub struct MergeReport {
     pub is_conflict: bool,
     /// Whether the replica holds several versions afterwards. A late copy of one of them does not show the others.
     pub has_siblings: bool,
+    /// The stored record, if it equals the incoming one. The log shares it instead of making a copy.
+    pub adopted: Option<Bytes>,
+}
+
+impl MergeReport {
+    /// Whether one version has simply replaced an older one.
+    pub fn is_plain(&self) -> bool {
+        self.arrived.is_empty() && self.overwritten.is_empty() && !self.is_conflict && !self.has_siblings
+    }
 }
 
 /// Where a record to merge comes from, which determines the reply.
@@ -86,7 +95,7 @@ impl<R: Rows> Work<'_, R> {
             extends_context && overwritten.is_empty() && incoming.register.is_none() || object.versions.len() < held;
         let is_conflict = newest(&object) < clock || if has_news { !is_replaced } else { has_removed };
         self.replica.report =
-            MergeReport { arrived, overwritten, is_conflict, has_siblings: object.versions.len() > 1 };
+            MergeReport { arrived, overwritten, is_conflict, has_siblings: object.versions.len() > 1, adopted: None };
         object.forget(self.replica.limits.memory);
         if let Some(version) = new.filter(|_| bug::is_on(Bug::ImportMints)) {
             let dot = Dot { actor: Actor(version.dot.actor.0.wrapping_add(1)), ..version.dot };
@@ -98,6 +107,7 @@ impl<R: Rows> Work<'_, R> {
             self.replica.actors.last(self.partition).into_iter().for_each(|last| object.context.add(last));
         }
         let merged = Bytes::from(record::encode(&address, &object));
+        self.replica.report.adopted = (merged == bytes).then(|| merged.clone());
         let reply = match new {
             Some(_) => ReplicaReply::Record(merged.clone()),
             None if source == Source::Write && object.reveals_missed_write() => {

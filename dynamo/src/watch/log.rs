@@ -132,7 +132,11 @@ impl LoggedWrite {
                 WriteOperation::Merge { store_key, record, is_write, .. },
                 ReplicaReply::Stored | ReplicaReply::Digest(_),
             ) => {
-                Self::received(*store_key, record, !is_write).split(report, writes);
+                let write = match report.adopted.clone() {
+                    Some(adopted) => Self { is_copy: !is_write, ..Self::new(*store_key, adopted) },
+                    None => Self::received(*store_key, record, !is_write),
+                };
+                write.split(report, writes);
             }
             // An import that is retried afterwards finds nothing new, yet counts this replica toward its quorum.
             (WriteOperation::Rebuild { store_key, record: Some(record), .. }, ReplicaReply::Stored) => {
@@ -196,7 +200,7 @@ impl LoggedWrite {
 
     /// Adds one write for the newest version of a merge, and one for each other version that has arrived with it.
     fn split(self, report: &MergeReport, writes: &mut Vec<Self>) {
-        if *report == MergeReport::default() {
+        if report.is_plain() {
             return writes.push(self);
         }
         let Ok(record) = record::decode(&self.store_key, &self.record) else { return };

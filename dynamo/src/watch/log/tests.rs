@@ -140,8 +140,13 @@ fn a_retried_or_late_version_is_logged_beside_a_newer_sibling() {
         object.add(Version { dot: dot(clock), op_id: OpId::NONE, clock, expires: 0, content: Content::Tombstone });
     }
     let record = Bytes::from(record::encode(&address, &object));
-    let report =
-        MergeReport { arrived: [dot(1)].into(), overwritten: [dot(3)].into(), is_conflict: true, has_siblings: true };
+    let report = MergeReport {
+        arrived: [dot(1)].into(),
+        overwritten: [dot(3)].into(),
+        is_conflict: true,
+        has_siblings: true,
+        adopted: None,
+    };
     let mut writes = Vec::new();
     LoggedWrite::received(address.store_key, &record, true).split(&report, &mut writes);
     let minted = Minted { record, dot: Some(dot(2)), retried: true, clock: 2, siblings: 0, seen: None, is_held: false };
