@@ -7,6 +7,7 @@ import shlex
 import statistics
 import subprocess
 import tempfile
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -16,6 +17,9 @@ ROOT = Path(__file__).resolve().parent.parent
 
 # /tmp is often in memory, where a flush costs nothing.
 DISK = "/var/tmp"
+
+# New nodes sync with each other for up to three seconds, or longer under load. Until then, puts read before they write.
+SETTLE_SECONDS = 3
 
 Contender = TypeVar("Contender")
 Result = TypeVar("Result")
@@ -59,6 +63,7 @@ def cluster(binary: str, nodes: int) -> Iterator[str]:
             try:
                 if not (line := testkit.stdout.readline()):
                     raise SystemExit(f"{shlex.join(command)} did not start")
+                time.sleep(SETTLE_SECONDS if nodes > 1 else 0)
                 yield ",".join(json.loads(line)["endpoints"])
             finally:
                 testkit.stdin.close()
