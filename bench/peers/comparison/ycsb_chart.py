@@ -3,14 +3,24 @@
 from collections.abc import Iterator
 from html import escape
 
-from ycsb_results import LATENCY, SYSTEMS, THROUGHPUT, Results, rounded, tail
+from ycsb_results import SYSTEMS, THROUGHPUT, Results, rounded, tail
 
-WIDTH, MARGIN, ROW_HEIGHT = 880, 20, 177
-PANEL_WIDTH, LABEL_WIDTH, BAR_WIDTH, BAR_PITCH = 154, 72, 88, 21
+WIDTH, MARGIN, ROW_PADDING = 880, 20, 72
+PANEL_WIDTH, LABEL_WIDTH, BAR_WIDTH, BAR_PITCH = 152, 84, 84, 21
 
+# A panel has a title, a case, and an index into the case's ranked nodes.
+BEST, WORST = 0, -1
+RATES = [(title, case, WORST) for case, title in THROUGHPUT.items()]
+FAILURES = [
+    ("healthy", "latency A", WORST),
+    ("killed, best case", "kill A", BEST),
+    ("killed, worst case", "kill A", WORST),
+    ("frozen, best case", "freeze A", BEST),
+    ("frozen, worst case", "freeze A", WORST),
+]
 ROWS = (
-    ("Operations per second with {}", "higher", list(THROUGHPUT)),
-    ("p99.9 latency in ms at {}", "lower", ["latency A", "latency B", "latency C", "kill A", "join A"]),
+    ("Operations per second with {} (higher is better)", RATES),
+    ("p99.9 latency in ms when a node fails, workload A at {} (lower is better)", FAILURES),
 )
 
 STYLE = """<style>
@@ -26,20 +36,24 @@ rect { fill: #9ba5b0 } .page { fill: #fff } .quorate { fill: #0969da }
 
 def draw(results: Results) -> str:
     parts, top = [], 32
-    for title, better, wanted in ROWS:
-        if not (cases := [case for case in wanted if any(results.ranked(case, name) for name in SYSTEMS)]):
+    for heading, wanted in ROWS:
+        if not (systems := [name for name in SYSTEMS if any(results.ranked(case, name) for _, case, _ in wanted)]):
             continue
-        parts.append(text(MARGIN, top, f"{title.format(results.load(cases[0]))} ({better} is better)", "title"))
-        parts += [text(MARGIN, baseline(top, system), name) for system, name in SYSTEMS.items()]
-        for column, case in enumerate(cases):
-            parts += panel(results, case, MARGIN + LABEL_WIDTH + 8 + column * PANEL_WIDTH, top)
-        top += ROW_HEIGHT
+        panels = [one for one in wanted if any(results.ranked(one[1], name) for name in systems)]
+        baselines = {system: top + 50 + BAR_PITCH * index for index, system in enumerate(systems)}
+        parts.append(text(MARGIN, top, heading.format(results.load(panels[0][1])), "title"))
+        parts += [text(MARGIN, y, SYSTEMS[system]) for system, y in baselines.items()]
+        for column, (title, case, rank) in enumerate(panels):
+            left = MARGIN + LABEL_WIDTH + 8 + column * PANEL_WIDTH
+            parts += [text(left, top + 26, title, "note"), *bars(results, case, rank, left, baselines)]
+        top += ROW_PADDING + BAR_PITCH * len(systems)
+    names = ", ".join(SYSTEMS[system] for system in results.data["systems"])
     note = f"YCSB, 1 kB records, durable writes, three nodes sharing {results.data['machine']['cpus']} CPUs."
     note += " Each panel has its own scale." + (" * Some operations failed." if results.total("errors") else "")
     return "\n".join(
         [
             f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" viewBox="0 0 {WIDTH} {top + 8}" role="img">',
-            f"<title>YCSB throughput and tail latency of {', '.join(SYSTEMS.values())}</title>",
+            f"<title>YCSB throughput and tail latency of {names}</title>",
             STYLE,
             '<rect class="page" width="100%" height="100%" rx="6"/>',
             *parts,
@@ -49,21 +63,16 @@ def draw(results: Results) -> str:
     )
 
 
-def panel(results: Results, case: str, left: int, top: int) -> Iterator[str]:
-    yield text(left, top + 26, (THROUGHPUT | LATENCY | {"kill A": "A, worst node killed"})[case], "note")
-    worst = {system: cases[-1] for system in SYSTEMS if (cases := results.ranked(case, system))}
-    latencies = {system: results.latencies(name, system) for system, name in worst.items()}
+def bars(results: Results, case: str, rank: int, left: int, baselines: dict[str, int]) -> Iterator[str]:
+    chosen = {system: cases[rank] for system in baselines if (cases := results.ranked(case, system))}
+    latencies = {system: results.latencies(name, system) for system, name in chosen.items()}
     tails = {system: histogram.percentile_us(99.9) for system, histogram in latencies.items()}
     values = results.medians(case, "per_second") if case in THROUGHPUT else tails
     for system, value in values.items():
-        width, y = max(1, round(BAR_WIDTH * value / (max(values.values()) or 1))), baseline(top, system)
+        width, y = max(1, round(BAR_WIDTH * value / (max(values.values()) or 1))), baselines[system]
         yield f'<rect class="{system.split("-")[0]}" x="{left}" y="{y - 12}" width="{width}" height="15"/>'
         label = rounded(value) if case in THROUGHPUT else tail(latencies[system])
-        yield text(left + width + 4, y, label + ("*" if results.failed(worst[system], system, "all") else ""))
-
-
-def baseline(top: int, system: str) -> int:
-    return top + 50 + BAR_PITCH * list(SYSTEMS).index(system)
+        yield text(left + width + 4, y, label + ("*" if results.failed(chosen[system], system, "all") else ""))
 
 
 def text(x: int, y: int, content: str, style: str = "label") -> str:

@@ -115,9 +115,11 @@ class Results:
         columns = map(", ".join, product(("all", "gets", "puts"), ("best", "worst")))
         lines += table(["p99 / p99.9 in ms [node]", "store", "load", *columns], list(self.fault_rows()))
         lines.append(f"A p99.9 in parentheses has fewer than {SAMPLES_MIN:,} samples. Node 1 is the leader or primary.")
+        return "\n".join([*lines, self.totals()])
+
+    def totals(self) -> str:
         succeeded, errors, invalid = map(self.total, ("operations", "errors", "invalid"))
-        lines.append(f"{succeeded:,} operations succeeded, {errors:,} failed and {invalid:,} read invalid data.")
-        return "\n".join(lines)
+        return f"{succeeded:,} operations succeeded, {errors:,} failed and {invalid:,} read invalid data."
 
 
 def table(header: list[str], rows: list[list[str]]) -> list[str]:
