@@ -35,6 +35,7 @@ DEFAULT_ROWS = ("power", "corruptions", "harms", "fallbacks", "forwards", "rolli
 
 # The folders with pytest files.
 PYTEST_FOLDERS = (
+    "bench",
     "sdk-python/tests",
     "tests/adapters",
     "tests/clients",

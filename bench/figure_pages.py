@@ -1,0 +1,160 @@
+"""Writes the results of `bench/figures` into the pages, between `<!-- figures: NAME -->` and `<!-- end -->`.
+
+Verdicts such as "slower" are computed too, so that they can't outlive their figures."""
+
+import json
+import re
+import textwrap
+from collections.abc import Sequence
+from pathlib import Path
+from statistics import median
+from typing import Any, TypedDict
+
+import ycsb_chart
+from ycsb_results import SYSTEMS, THROUGHPUT, Results, table, tail
+
+PAGES = ("README.md", "bench/README.md")
+CHART = "docs/images/ycsb.svg"
+BLOCK = re.compile(r"(<!-- figures: (\S+) -->\n).*?(<!-- end -->)", re.DOTALL)
+PEERS = ("valkey", "etcd")
+CLIENTS = {"python": "Python", "asyncio": "Python, asyncio", "node": "Node"}
+# On a shared machine, a round's ratio is often off by this factor.
+NOISE = 1.25
+
+
+class Result(TypedDict):
+    origin: dict[str, str]
+    command: str
+    seconds: int
+    output: str
+
+
+def write(results: dict[str, Result], root: Path) -> None:
+    ycsb, origin = merged(results["ycsb"], results["failures"]), results["ycsb"]["origin"]
+    blocks = {name: f"{shell(result['command'])}\n\n{body(name, result)}" for name, result in results.items()}
+    blocks["headline"] = headline(ycsb)
+    peers = " and ".join(peer_name(ycsb, peer) for peer in PEERS)
+    blocks["environment"] = f"* Build: {origin['build']}\n* Machine: {origin['machine']}\n* Other stores: {peers}"
+    files = {page: fill((root / page).read_text(), blocks) for page in PAGES} | {CHART: ycsb_chart.draw(ycsb)}
+    for name, text in files.items():
+        if text != (root / name).read_text():
+            (root / name).write_text(text)
+            print(f"wrote {name}")
+
+
+def fill(page: str, blocks: dict[str, str]) -> str:
+    def replace(block: re.Match[str]) -> str:
+        if block[2] not in blocks or block[0].count("<!-- figures:") > 1:
+            raise SystemExit(f"{block[1].strip()} names no section, or has no end. The pages are unchanged.")
+        return f"{block[1]}\n{blocks[block[2]].strip()}\n\n{block[3]}"
+
+    return BLOCK.sub(replace, page)
+
+
+def shell(command: str) -> str:
+    """Breaks lines only before an option."""
+    lines = textwrap.wrap(re.sub(" (?!--)", "\0", command), 100, break_on_hyphens=False)
+    return "```sh\n" + " \\\n  ".join(lines).replace("\0", " ") + "\n```"
+
+
+def body(name: str, result: Result) -> str:
+    match name:
+        case "ycsb":
+            lines = throughput(merged(result))
+        case "failures":
+            lines = failures(merged(result))
+        case "stores":
+            lines = stores(json.loads(result["output"]))
+        case "clients":
+            lines = clients(json.loads(result["output"]))
+        case _:
+            lines = ["```text", result["output"].rstrip(), "```"]
+    return "\n".join(lines)
+
+
+def merged(*results: Result) -> Results:
+    ycsb = Results(None)
+    for result in results:
+        for key, part in json.loads(result["output"]).items():
+            ycsb.data.setdefault(key, {}).update(part)
+    return ycsb
+
+
+def throughput(ycsb: Results) -> list[str]:
+    systems = ycsb.data["systems"]
+    rows = [[title, *(ycsb.cell(case, system) for system in systems)] for case, title in THROUGHPUT.items()]
+    return [*table([f"ops/s, {ycsb.load('throughput A')}", *(SYSTEMS[name] for name in systems)], rows), ycsb.totals()]
+
+
+def failures(ycsb: Results) -> list[str]:
+    systems = ycsb.data["systems"]
+    rows = [
+        [title, *(ycsb.cell(ycsb.ranked(case, system)[rank], system) for system in systems)]
+        for title, case, rank in ycsb_chart.FAILURES
+    ]
+    return [*table(["p99 / p99.9 in ms", *(SYSTEMS[name] for name in systems)], rows), ycsb.totals()]
+
+
+def stores(report: dict[str, Any]) -> list[str]:
+    rows = []
+    for row in report["rows"]:
+        theirs = {other["store"].split("-")[0]: other for other in row["theirs"]}
+        setups = f"`{row['ours']['client']}`, `{theirs['valkey']['client']}`"
+        rows.append([row["family"], *our_cells(row), *(ratio(theirs[peer]["ratios"]) for peer in PEERS), setups])
+    ratios = [f"Quorate / {SYSTEMS[peer]}" for peer in PEERS]
+    return table(["cluster", "operation", "in flight", "Quorate ops/s", "p50", *ratios, "fastest setups"], rows)
+
+
+def clients(report: dict[str, Any]) -> list[str]:
+    rows = []
+    for row in report["rows"]:
+        fastest = min((other for other in row["theirs"] if other["counts"]), key=lambda other: other["ratio"])
+        rows.append([CLIENTS[row["family"]], *our_cells(row), ratio(fastest["ratios"]), fastest["client"]])
+    header = ["client", "operation", "in flight", "Quorate ops/s", "p50", "Quorate / Redis", "fastest Redis client"]
+    return [*table(header, rows), "The runtimes are {python} and Node {node}.".format(**report["machine"])]
+
+
+def our_cells(row: dict[str, Any]) -> list[str]:
+    rate, p50 = row["ours"]["per_second"], row["ours"]["latency_us"]["p50"]
+    return [row["operation"], str(row["in_flight"]), f"{rate:,.0f}", f"{p50:,.0f} µs"]
+
+
+def headline(ycsb: Results) -> str:
+    def compared(peer: str, workload: str) -> float:
+        ours, theirs = (ycsb.values(f"throughput {workload}", system, "per_second") for system in ("quorate", peer))
+        return float(median(one / other for one, other in zip(ours, theirs, strict=True)))
+
+    def worst(system: str) -> str:
+        cases = [case for fault in ("kill A", "freeze A") for case in ycsb.ranked(fault, system)]
+        slowest = max((ycsb.latencies(case, system) for case in cases), key=lambda times: times.percentile_us(99.9))
+        failed = sum(ycsb.failed(case, system, "all") for case in cases)
+        return f"{tail(slowest)} ms on {SYSTEMS[system]}" + (f" ({failed:,} operations failed)" if failed else "")
+
+    rows = [
+        [peer_name(ycsb, peer), *(verdict([compared(peer, name) for name in names]) for names in ("ABCF", "E"))]
+        for peer in PEERS
+    ]
+    lines = table(["YCSB on three nodes, compared with", "reads and writes", "short scans"], rows)
+    tails = f"{worst('quorate')}, {' and '.join(map(worst, PEERS))}"
+    return "\n".join([*lines, f"When the worst of three nodes is killed or frozen, p99.9 latency is {tails}."])
+
+
+def verdict(ratios: Sequence[float]) -> str:
+    low, high = (
+        "**slower**" if end < 1 / NOISE else "**faster**" if end > NOISE else "about level"
+        for end in (min(ratios), max(ratios))
+    )
+    return f"{low if low == high else f'{low} to {high}'}, {span(ratios)}\N{MULTIPLICATION SIGN}"
+
+
+def ratio(rounds: Sequence[float]) -> str:
+    return f"{median(rounds):.2f} ({span(rounds)})"
+
+
+def span(values: Sequence[float]) -> str:
+    return "\N{EN DASH}".join(dict.fromkeys(f"{end:.2f}" for end in (min(values), max(values))))
+
+
+def peer_name(ycsb: Results, peer: str) -> str:
+    number = re.findall(r"\d[\d.]+", ycsb.data["systems"][peer]["version"])[0]
+    return f"{SYSTEMS[peer]} {number}"

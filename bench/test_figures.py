@@ -1,0 +1,123 @@
+"""Tests how `bench/figures` saves, resumes and publishes, with stand-ins for the server and the benchmarks."""
+
+import json
+import runpy
+import sys
+from pathlib import Path
+
+import pytest
+
+FIGURES = runpy.run_path(str(Path(__file__).with_name("figures")))["main"].__globals__
+pages = FIGURES["figure_pages"]
+
+# Histogram buckets.
+ONE_MS, TWO_MS, ONE_SECOND = 1780, 1908, 3054
+
+
+def server(path, version):
+    path.write_text(f"#!/bin/sh\necho 'quorate {version}'\n")
+    path.chmod(0o755)
+    return str(path)
+
+
+@pytest.fixture
+def run(tmp_path, monkeypatch):
+    """Runs the command, and returns the outputs that it publishes. Each section prints something new every time."""
+    published = []
+    monkeypatch.setenv("QUORATE_BINARY", server(tmp_path / "quorate", "0.3.0 (aaaa)"))
+    monkeypatch.setitem(FIGURES, "RESULTS", tmp_path / "results")
+    monkeypatch.setitem(FIGURES, "SECTIONS", {"one": "date +%s%N", "two": "date +%s%N"})
+    monkeypatch.setattr("programs.IN_MEMORY", ())
+    monkeypatch.setattr(pages, "write", lambda results, _: published.append(results))
+
+    def run(*arguments):
+        monkeypatch.setattr(sys, "argv", ["figures", *arguments])
+        FIGURES["main"]()
+        return {name: result["output"] for name, result in published.pop().items()}
+
+    return run
+
+
+def test_only_named_or_changed_sections_are_measured_again(run):
+    first = run()
+    assert run() == run("--write") == first
+    second = run("two")
+    assert second["one"] == first["one"] and second["two"] != first["two"]
+    FIGURES["SECTIONS"]["one"] = "echo changed"
+    assert run() == second | {"one": "changed\n"}
+
+
+def test_a_failed_section_stops_publication_but_not_the_other_sections(run):
+    FIGURES["SECTIONS"]["one"] = "false"
+    with pytest.raises(SystemExit, match="failed: one"):
+        run()
+    assert list(FIGURES["saved"]()) == ["two"]
+    with pytest.raises(SystemExit, match="1"):
+        run("--write")
+
+
+@pytest.mark.parametrize(
+    ("version", "reason"), [("0.3.0 (bbbb)", "commit aaaa"), ("0.3.0 (aaaa) ", "SHA-256"), ("0.3.0", "debug build")]
+)
+def test_another_build_is_refused(run, tmp_path, version, reason):
+    run()
+    server(tmp_path / "quorate", version)
+    with pytest.raises(SystemExit, match=reason):
+        run("two")
+
+
+def test_a_result_from_another_machine_is_refused(run, tmp_path):
+    run()
+    file = tmp_path / "results/two.json"
+    file.write_text(file.read_text().replace('"host": "', '"host": "other-'))
+    for arguments in ([], ["--write"]):
+        with pytest.raises(SystemExit, match="host other-"):
+            run(*arguments)
+
+
+def test_the_load_generator_must_have_the_commit_of_the_server(run, capsys):
+    FIGURES["SECTIONS"]["one"] = "bench/peers/ycsb --help"
+    with pytest.raises(SystemExit, match="failed: one"):
+        run()
+    assert "the client of aaaa" in capsys.readouterr().err
+
+
+def test_the_baseline_is_checked_and_builds_are_named_by_version(run, tmp_path):
+    FIGURES["SECTIONS"]["one"] = "echo $BASELINE $QUORATE_BINARY"
+    with pytest.raises(SystemExit, match="failed: one"):
+        run("--baseline", str(tmp_path / "quorate"))
+    release = FIGURES["BASELINE_RELEASE"]
+    output = run("--baseline", server(tmp_path / "quorate-old", release))["one"]
+    assert output == f"quorate {release} quorate 0.3.0 (aaaa)\n"
+
+
+def test_only_the_text_between_markers_is_replaced():
+    page = "before\n<!-- figures: a -->\n\nold\n\n<!-- end -->\nafter\n"
+    assert pages.fill(page * 2, {"a": r"new \1"}) == page.replace("old", r"new \1") * 2
+    with pytest.raises(SystemExit, match="has no end"):
+        pages.fill("<!-- figures: a -->\nprose\n" + page, {"a": "new"})
+
+
+def test_the_headline_and_the_chart_show_losses_and_the_worst_node(tmp_path):
+    ycsb = pages.Results(None)
+    ycsb.data["machine"] = {"cpus": 2}
+    faults = [f"{kind} A {node}" for kind in ("kill", "freeze") for node in "123"]
+    for system, rate in {"quorate": 100, "valkey": 400, "etcd": 90}.items():
+        ycsb.data["systems"][system] = {"version": "v=1.2"}
+        for case in (*pages.THROUGHPUT, "latency A", *faults):
+            bucket = {("quorate", "freeze A 2"): TWO_MS, ("etcd", "kill A 1"): ONE_SECOND}.get((system, case), ONE_MS)
+            tally = {"operations": rate, "elapsed_ns": 1e9, "in_flight": 64, "rate": 3200, "invalid": 0}
+            tally |= {"buckets": [[bucket, 32_000]], "errors": 7 * (bucket == TWO_MS)}
+            ycsb.add(case, system, 0, tally | {"write_buckets": [], "write_errors": 0})
+    for name in (*pages.PAGES, pages.CHART):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text("<!-- figures: headline -->\n<!-- end -->")
+    result = {"origin": {"build": "", "machine": ""}, "command": "", "output": json.dumps(ycsb.data)}
+    pages.write({"ycsb": result, "failures": result}, tmp_path)
+
+    readme, chart = ((tmp_path / name).read_text() for name in ("README.md", pages.CHART))
+    assert "| Valkey 1.2 | **slower**, 0.25" in readme and "| etcd 1.2 | about level, 1.11" in readme
+    assert "2.0 ms on Quorate (7 operations failed), 1.0 ms on Valkey and 1,000 ms on etcd" in readme
+    assert chart.count(">2.0*<") == chart.count(">1,000<") == 1
+    assert chart.index("killed, worst") < chart.index(">1,000<") < chart.index("frozen, best")
+    assert "Cassandra" not in chart
