@@ -129,8 +129,6 @@ fn a_log_that_was_off_for_a_write_has_a_gap() {
     node.put(keys("default", 2..3), 0);
     assert_eq!((node.logged_after(&[]), node.logged_after(&before)), (None, None));
     assert_eq!(node.logged_after(&start), Some(vec![name(2)]));
-    let has_lost_key = |after| node.store.read_feed(&Request { after, ..request("default") }).unwrap().has_lost_key;
-    assert_eq!([before, start, Vec::new()].map(has_lost_key), [true, false, false]);
 }
 
 #[test]
@@ -153,12 +151,16 @@ fn the_removal_of_a_damaged_record_is_a_gap_in_every_log() {
     node.put(keys("default", 0..2), 0);
     let (before, store_key) = (node.end(), dynamo::ident::StoreKey::of(b"default", &name(0)));
     node.harm_record(store_key);
+    // The cache still has the intact record.
+    let node = node.crashed().logging(&["default", "other"], DAY_MS);
     let view = view(store_key.id().prefix(BITS));
     node.write([WriteOperation::Rebuild { view, store_key, record: None, ballot_base: 0 }]);
     let (start, node) = (node.end(), node.crashed().logging(&["default", "other"], DAY_MS));
     node.put(keys("default", 2..3), 0);
     assert_eq!((node.logged_after(&before), node.read_log(request("other"))), (None, None));
     assert_eq!(node.logged_after(&start), Some(vec![name(2)]));
+    let has_lost_key = |after| node.store.read_feed(&Request { after, ..request("default") }).unwrap().has_lost_key;
+    assert_eq!([before, start, Vec::new()].map(has_lost_key), [true, false, false]);
 }
 
 #[test]
