@@ -29,6 +29,10 @@ const PASS_CHECK_MS: u64 = 400;
 /// How long the regions may take to reach each goal after the last fault, in checks that are a second apart.
 const CHECKS_MAX: u32 = 200;
 
+/// A late call can be an operator's command, which takes a few round trips to decide a list. Until then, the regions
+/// look settled.
+const LATE_COMMAND_US: u64 = 3_000_000;
+
 type Verdict = Result<(), (Invariant, String)>;
 
 impl Globe {
@@ -89,7 +93,7 @@ impl Globe {
     pub(super) async fn converge(&self) {
         self.log(|| "the faults end".to_owned());
         self.is_stormy.set(false);
-        let mut quiet_us = self.links.take().late_until_us;
+        let mut quiet_us = self.links.take().late_until_us + LATE_COMMAND_US;
         for ring in 0..self.rings.len() {
             let mut world = self.ring(ring);
             world.heal();
