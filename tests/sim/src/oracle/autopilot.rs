@@ -36,8 +36,8 @@ pub struct Facts {
     pub newcomers: BTreeMap<NodeId, (Member, Option<NodeId>)>,
     /// The present addresses of nodes that have moved.
     pub addresses: BTreeMap<NodeId, String>,
-    /// The dead node whose removal was proposed. Runs are too short, and rings too small, for a second one.
-    removed: Option<NodeId>,
+    /// The dead nodes whose removal was proposed. Runs are shorter than a day.
+    removed: BTreeSet<NodeId>,
     pub links: Links,
     /// By observer and node, on the observer's clock: since when it and a majority of its acceptors can't reach the node.
     down_since: BTreeMap<(NodeId, NodeId), Tick>,
@@ -145,9 +145,12 @@ impl Facts {
         }
         require(policy.remove_dead_after_ms.is_some_and(|after_ms| down_ms >= after_ms), "is removed too early")?;
         require(!proposal.orders.maintenance.contains(&node), "is removed during its maintenance")?;
-        let is_alone = active(old).all(|other| other.id == node || self.reaches(leader, other.id));
-        require(is_alone, "is removed while other nodes are down too")?;
-        require(*self.removed.get_or_insert(node) == node, "is the second node to be removed in a day")
+        // The manual's limit: one node, or 5% of them.
+        let limit = (active(old).count() / 20).max(1);
+        let others_down = active(old).filter(|other| other.id != node && !self.reaches(leader, other.id)).count();
+        require(others_down < limit, "is removed during an outage")?;
+        self.removed.insert(node);
+        require(self.removed.len() <= limit, "exceeds the removals of a day")
     }
 }
 
