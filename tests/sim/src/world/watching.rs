@@ -237,13 +237,23 @@ impl World {
     }
 
     /// Notes an owner's reply to an import: watches owe each version that a quorum has stored.
-    pub(super) fn note_import(&mut self, node: usize, gateway: usize, store_key: StoreKey, reply: &ReplicaReply) {
+    pub(super) fn note_import(
+        &mut self,
+        node: usize,
+        gateway: usize,
+        store_key: StoreKey,
+        sent: &Bytes,
+        reply: &ReplicaReply,
+    ) {
         let ReplicaReply::Record(merged) = reply else { return };
-        let Ok(record) = record::decode(&store_key, merged) else { return };
+        let [Ok(sent), Ok(record)] = [sent, merged].map(|bytes| record::decode(&store_key, bytes)) else { return };
         let key = self.oracle.number(&store_key);
         let stored: Vec<Object> =
             self.oracle.active_owners(key).iter().filter_map(|it| self.object_at(*it, key)).collect();
-        for imported in record.object.versions.iter().filter(|it| !it.is_stripped()) {
+        // The reply also has the owner's own siblings, which the import does not acknowledge.
+        for imported in
+            record.object.versions.iter().filter(|it| !it.is_stripped() && sent.object.context.covers(it.dot))
+        {
             let (version, dot) = ((store_key, imported.clock), imported.dot);
             let has_replaced = |it: &Object| it.context.covers(dot) && it.versions.iter().all(|one| one.dot != dot);
             if Exemption::WatchOverwrittenImport.excuses(stored.iter().any(has_replaced)) {

@@ -319,8 +319,8 @@ impl Host for SimHost {
         }
         let replies = Promise::all(operations.iter().map(|operation| self.submit(operation.clone()))).await;
         for (operation, reply) in operations.iter().zip(&replies) {
-            if let WriteOperation::Import { store_key, .. } = operation {
-                self.world().note_import(self.place.node, number(id), *store_key, reply);
+            if let WriteOperation::Import { store_key, record, .. } = operation {
+                self.world().note_import(self.place.node, number(id), *store_key, record, reply);
             }
         }
         replies
