@@ -149,8 +149,12 @@ impl Merger {
     /// Whether a change may have a successor that was delivered before a resume, or is older than the watch. Its clock
     /// does not rule that out if only lagging logs show it.
     pub(super) fn may_be_outdated(&self, held: &Held) -> bool {
-        self.delivered.may_be_outdated(held.change.clock)
-            || (held.holders.iter().all(|holder| holder.is_backlog) && !self.is_on_majority(held))
+        self.delivered.may_be_outdated(held.change.clock) || self.is_lagging(held)
+    }
+
+    /// Whether only lagging logs show a change, so that it can be of any age.
+    pub(super) fn is_lagging(&self, held: &Held) -> bool {
+        held.holders.iter().all(|holder| holder.is_backlog) && !self.is_on_majority(held)
     }
 
     /// Whether a majority of the present owners has logged a change, so that every later quorum includes one of them.
@@ -193,7 +197,7 @@ impl Merger {
         // A read does not show a concurrent delete, the loser in an `lww` bucket, or a write that its quorum has missed.
         let is_concurrent = held.change.lineage.as_ref().is_some_and(|lineage| {
             !lineage.is_overwritten
-                && (lineage.is_conflict || self.has_missed(held, lineage.dot, clock, &lineage.replaced))
+                && (lineage.is_conflict || self.has_missed(held, lineage.dot, clock, &lineage.replaced, false))
         });
         if !is_replaced && (is_live || is_concurrent) || (latest.is_none() && leads_to_current()) {
             DELIVER
@@ -212,13 +216,20 @@ impl Merger {
     /// Whether the probe of `held` has missed a write. It has not if it read an owner that had the write. Otherwise an old
     /// one that it does not know was probably deleted and reaped, unless the key still has an older value, and an earlier
     /// dot of the same actor, or the quorum knows only versions that were `replaced`.
-    pub(super) fn has_missed(&self, held: &Held, dot: Dot, clock: u64, replaced: &CausalContext) -> bool {
+    pub(super) fn has_missed(
+        &self,
+        held: &Held,
+        dot: Dot,
+        clock: u64,
+        replaced: &CausalContext,
+        may_be_old: bool,
+    ) -> bool {
         let ProbeState::Done { found, .. } = &held.probe else { return false };
         let is_behind = || !found.context.is_empty() && replaced.includes(&found.context);
         let is_unreaped = || {
             found.context.covers(Dot { seq: 1, ..dot }) && found.siblings.iter().any(|sibling| sibling.clock < clock)
         };
-        held.may_be_missed(dot) && (clock > self.delivered.horizon() || is_unreaped() || is_behind())
+        held.may_be_missed(dot) && (clock > self.delivered.horizon() && !may_be_old || is_unreaped() || is_behind())
     }
 
     /// What a probe found, once every write that was acknowledged before it has been read from a log; until then, what to do.

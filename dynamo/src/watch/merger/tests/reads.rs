@@ -161,6 +161,16 @@ fn a_resumed_watch_reports_a_gap_if_the_only_node_that_logged_an_unverified_chan
 }
 
 #[test]
+fn a_reaped_value_from_a_fast_clock_in_a_former_owners_log_is_a_gap() {
+    let mut world = World::new(4);
+    world.resume();
+    world.log(&[3], &put(200, &[]));
+    world.poll();
+    world.answer_having_seen(0, &[]);
+    assert!(world.shown == [200] && world.merger.is_incomplete());
+}
+
+#[test]
 fn an_old_write_that_no_owner_has_logged_is_not_taken_for_reaped() {
     let mut world = World::new(4);
     world.log(&[0, 1], &StoredChange { key: "other".into(), ..put(20, &[]) });
