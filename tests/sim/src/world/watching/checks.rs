@@ -49,6 +49,9 @@ pub(super) struct Observed {
     shown_reads: BTreeMap<StoreKey, (CausalContext, Option<u64>)>,
     /// Since then, by node: the changes that were read.
     read: BTreeMap<usize, Vec<StoredChange>>,
+    /// Since then: the nodes whose logs were read to their ends, and the ids of the changes that were read until then.
+    caught_up: BTreeSet<usize>,
+    backlog: BTreeSet<u64>,
     /// Since then, by node: when the first request after its last reply failed.
     pub(super) failing_ms: BTreeMap<usize, u64>,
     /// The nodes that have lost a part of their log before it was read.
@@ -71,11 +74,14 @@ impl Observed {
         self.latest.clear();
         self.shown_reads.clear();
         self.read.clear();
+        self.caught_up.clear();
+        self.backlog.clear();
         self.failing_ms.clear();
     }
 
     pub(super) fn note_probe(&mut self, key: KeyNumber, store_key: StoreKey, found: &CausalContext) {
-        let last = self.mirror.get(&key).filter(|last| last.clock <= self.start.horizon);
+        let last =
+            self.mirror.get(&key).filter(|last| last.clock <= self.start.horizon || self.backlog.contains(&last.id));
         if last.and_then(|last| last.lineage.as_ref()).is_some_and(|lineage| !found.covers(lineage.dot)) {
             self.unconfirmed.insert(store_key);
         }
@@ -85,6 +91,12 @@ impl Observed {
     pub(super) fn note_page(&mut self, node: usize, request: Request, page: &Page, now_us: u64, is_running: bool) {
         if is_running && (page.from > request.after || ![page.log, u64::MAX].contains(&request.log)) {
             self.losses.insert(node);
+        }
+        if !self.caught_up.remove(&node) || request.log != page.log {
+            self.backlog.extend(page.changes.iter().map(|change| change.id));
+            self.caught_up.extend((page.next >= page.last).then_some(node));
+        } else {
+            self.caught_up.insert(node);
         }
         self.failing_ms.remove(&node);
         self.announced.extend((page.announcement.position > page.from).then_some(node));
@@ -180,7 +192,7 @@ impl World {
             let passed = token.nodes.iter().find(|it| it[0] == identity(*node).0 as u64).map_or(0, |it| it[2]);
             changes.iter().any(|change| (change.position > passed || lost.contains(node)) && is_late(change))
         });
-        // A key's last event is older than the watch, and is either reaped or has yet to reach its owners.
+        // A key's last event may be older than the watch, and is either reaped or has yet to reach its owners.
         let is_unconfirmed = !merger.is_idle() && !observed.unconfirmed.is_empty();
         let is_given_up = observed.failing_ms.iter().any(|(node, since_ms)| {
             [&observed.start, &token].iter().all(|it| it.needed.contains(&(identity(*node).0 as u64)))
