@@ -80,6 +80,9 @@ pub(super) struct Logged {
     first_us: u64,
     /// Several if concurrent writes got the same clock.
     pub(super) dots: BTreeSet<Dot>,
+    nodes: BTreeSet<usize>,
+    /// Its coordinator has replied with a single copy, as it does for a witness.
+    has_early_reply: bool,
 }
 
 #[derive(Debug)]
@@ -193,6 +196,7 @@ impl World {
             let version = (StoreKey::of(&change.bucket, &change.key), change.clock);
             let logged = watches.logged.entry(version).or_insert(Logged { first_us: self.now_us, ..Logged::default() });
             logged.dots.extend(change.lineage.as_ref().map(|lineage| lineage.dot));
+            logged.nodes.insert(node);
             if write.is_news(wall_ms) {
                 self.trace
                     .line(self.now_us, || format!("n{node} logs {}", outline(self.oracle.number(&version.0), &change)));
@@ -221,8 +225,25 @@ impl World {
         let is_majority =
             reply.receipt.stand_ins == 0 && reply.receipt.answered.iter().filter(counts).count() > replicas / 2;
         let version = (request.operation.address.store_key, clock);
+        self.watches.logged.entry(version).and_modify(|it| it.has_early_reply |= reply.receipt.answered.len() == 1);
         // A reply without a version of its own, as that to a delete of nothing, has no clock that was logged.
         if is_majority && let Some(logged) = self.watches.logged.get(&version) {
+            let has_skipped = |witness: usize| {
+                let has_replaced = |it: Object| {
+                    logged
+                        .dots
+                        .iter()
+                        .all(|dot| it.context.covers(*dot) && it.versions.iter().all(|one| one.dot != *dot))
+                };
+                !logged.nodes.contains(&witness)
+                    && self.object_at(witness, self.oracle.number(&version.0)).is_some_and(has_replaced)
+            };
+            let witness = reply.receipt.answered.get(1).filter(|_| logged.has_early_reply);
+            if Exemption::WatchOverwrittenAtWitness
+                .excuses(witness.and_then(|it| self.number_at(node, *it)).is_some_and(has_skipped))
+            {
+                return;
+            }
             self.watches.acknowledged.entry(version).or_insert(request.arrived_us.min(logged.first_us)..self.now_us);
         }
     }
