@@ -170,12 +170,14 @@ pub async fn replaced_nodes(connection: &ClusterConnection, locks_out: bool) -> 
         names.push(name.to_owned());
         if locks_out && let Some(other) = connection.lock_out(node).await.first() {
             let reason = other.answer.as_ref().err().map(ToString::to_string).unwrap_or_default();
+            let is_refused = other.answer.as_ref().is_err_and(|error| error.code() == "invalid_request");
+            let next = if is_refused { "quorate ring plan" } else { "quorate status, then try again" };
             let message = format!(
                 "{} may be locked out now, but {} did not confirm it ({reason}); no key was removed",
                 list(&names),
                 other.name
             );
-            return Err(AdminError::new(ErrorKind::Unavailable, message).next("quorate status, then try again"));
+            return Err(AdminError::new(ErrorKind::Unavailable, message).next(next));
         }
     }
     Ok(names)

@@ -122,6 +122,9 @@ fn parse_value(text: &str) -> Result<Value, String> {
     if text.eq_ignore_ascii_case("off") {
         return Ok(Value::default());
     }
+    if text.parse() == Ok(0_u64) {
+        return Err("expected a positive count or duration, or `off`".to_owned());
+    }
     let duration = arguments::duration(text)?;
     Ok(Value { ms: Some((duration.as_secs_f64() * 1e3).round() as u64), count: text.parse().ok() })
 }
