@@ -24,7 +24,6 @@ def test_buckets_backups_regions_and_users_are_managed_without_a_node(world: Reg
         us.run(f"bucket drop {name} --yes")
     us.run("backup restore --only-missing --bucket restored", tmp_path)
     eu.run("bucket set restored --feed 1h")
-    eu.run("bucket set copy --level quorum")
     for _ in range(2):
         eu.run("bucket drop copy --yes")
     eu.run("region promote us")

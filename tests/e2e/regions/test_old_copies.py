@@ -71,8 +71,13 @@ def test_a_copy_that_is_too_recent_to_be_detected_loses_no_increment(
     if copy_of == "stopped":
         for node in eu.nodes:
             node.stop()
+    # Before the witness restarts, or this copy could know a later generation than the witness's own.
+    eu.kill()
+    for node in eu.nodes:
+        shutil.copytree(node.data, tmp_path / node.name)
     us.revive()
-    copy_directories(eu, tmp_path)
+    eu.revive()
+    wait_for_replication(eu)
     eu.connect(level="each_quorum").counter("sold").add(10)
     swap_directories(eu, tmp_path)
     # The witness keeps only its records, as if no generation had followed the copy.

@@ -182,6 +182,8 @@ def test_reports_list_a_bounded_number_of_peers() -> None:
             return len(report["peers"]), len(series), sum(group["count"] for group in report["omitted_peers"])
 
         wait_until(lambda: listed_and_omitted() == (0, 0, LISTED_PEERS_MAX + 1))
+        # With custodians, only the leader of the audits names absent nodes, until reaping has stalled.
+        command(node, "settings", "set", "ring.fallbacks", "off")
         cluster.nodes[0].kill()
         wait_until(lambda: listed_and_omitted() == (1, 1, LISTED_PEERS_MAX))
         assert not re.search(r"^quorate_reap_waiting\{.*\} 0", http(node, "/metrics"), re.MULTILINE)
