@@ -132,7 +132,8 @@ def test_a_token_survives_compaction_and_more_layouts_than_a_node_usually_keeps(
 @pytest.mark.long
 def test_an_old_copy_of_the_directory_and_a_pause_of_the_feed_cause_resets(world: Regions, tmp_path: Path) -> None:
     ring = world.start("eu")
-    mirror, data = Mirror(ring), ring.nodes[0].data
+    # Dropping an lww bucket would change its rule, which resets the feed.
+    mirror, data = Mirror(ring, rule="siblings"), ring.nodes[0].data
     ring.kill()
     shutil.copytree(data, tmp_path / "copy")
     restart(ring)
