@@ -129,10 +129,10 @@ exemptions! {
     WatchOverwrittenImport: Choice,
         reason: "Regions exchange records, not logs.",
         manual: "A write from another region produces no event if it is overwritten on the way.";
-    WatchOverwrittenAtWitness: Choice,
-        reason: "The witness got only the write's successor, so one log has the write. A retry would find it overwritten \
-            too; replicas would have to log writes that they never stored.",
-        manual: "write may produce none if it is overwritten before a majority has it.";
+    WatchOverwrittenAtWitness: Gap,
+        reason: "The witness got only the write's successor, and the coordinator's log is lost. Announcing the write at \
+            the witness would turn this into a gap, at the cost of another peer call.",
+        manual: "write may produce no event if it is overwritten before a majority has it.";
 }
 
 /// How often each exemption fired.

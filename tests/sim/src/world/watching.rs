@@ -81,8 +81,9 @@ pub(super) struct Logged {
     /// Several if concurrent writes got the same clock.
     pub(super) dots: BTreeSet<Dot>,
     nodes: BTreeSet<usize>,
-    /// Its coordinator has replied with a single copy, as it does for a witness.
-    has_early_reply: bool,
+    has_witness: bool,
+    /// Those nodes at the acknowledgment, if the witness had only a later write.
+    sole_logs: Option<BTreeSet<usize>>,
 }
 
 #[derive(Debug)]
@@ -213,7 +214,7 @@ impl World {
     }
 
     /// Notes a coordinator's reply: watches owe a write that a majority of the owners has acknowledged.
-    pub(super) fn note_for_watches(&mut self, node: usize, request: &Request, reply: &Reply) {
+    pub(super) fn note_for_watches(&mut self, node: usize, request: &Request, reply: &Reply, has_witness: bool) {
         let Outcome::Stored { clock, .. } = reply.outcome else { return };
         if strips_at(&request.operation.action).is_some() {
             return;
@@ -225,7 +226,7 @@ impl World {
         let is_majority =
             reply.receipt.stand_ins == 0 && reply.receipt.answered.iter().filter(counts).count() > replicas / 2;
         let version = (request.operation.address.store_key, clock);
-        self.watches.logged.entry(version).and_modify(|it| it.has_early_reply |= reply.receipt.answered.len() == 1);
+        self.watches.logged.entry(version).and_modify(|it| it.has_witness |= has_witness);
         // A reply without a version of its own, as that to a delete of nothing, has no clock that was logged.
         if is_majority && let Some(logged) = self.watches.logged.get(&version) {
             let has_skipped = |witness: usize| {
@@ -238,13 +239,10 @@ impl World {
                 !logged.nodes.contains(&witness)
                     && self.object_at(witness, self.oracle.number(&version.0)).is_some_and(has_replaced)
             };
-            let witness = reply.receipt.answered.get(1).filter(|_| logged.has_early_reply);
-            if Exemption::WatchOverwrittenAtWitness
-                .excuses(witness.and_then(|it| self.number_at(node, *it)).is_some_and(has_skipped))
-            {
-                return;
-            }
+            let witness = reply.receipt.answered.get(1).filter(|_| logged.has_witness);
+            let is_skipped = witness.and_then(|it| self.number_at(node, *it)).is_some_and(has_skipped);
             self.watches.acknowledged.entry(version).or_insert(request.arrived_us.min(logged.first_us)..self.now_us);
+            self.watches.logged.entry(version).and_modify(|it| it.sole_logs = is_skipped.then(|| it.nodes.clone()));
         }
     }
 

@@ -239,7 +239,13 @@ impl World {
                 }
                 let mut importers = self.watches.importers.range((*version, 0)..=(*version, usize::MAX));
                 self.figures.sometimes.region_watched += u64::from(importers.next().is_some());
-                if !observed.delivered.contains(version) && !awaits(store_key) {
+                let is_unread = |node: &usize| observed.losses.contains(node) || self.nodes[*node].process.is_none();
+                let sole_logs = self.watches.logged.get(version).and_then(|it| it.sole_logs.as_ref());
+                let is_skipped = sole_logs.is_some_and(|nodes| nodes.len() == 1 && nodes.iter().all(is_unread));
+                if !observed.delivered.contains(version)
+                    && !awaits(store_key)
+                    && !Exemption::WatchOverwrittenAtWitness.excuses(is_skipped)
+                {
                     let key = self.oracle.number(store_key);
                     self.oracle.broken(Invariant::I14, || {
                         format!("{name} misses key {key} at clock {clock}, and reports no gap")
