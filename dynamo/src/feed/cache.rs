@@ -22,6 +22,11 @@ impl<V: Copy> Cache<V> {
         self.young.get(&hash).or_else(|| self.old.get(&hash)).copied()
     }
 
+    pub(super) fn remove(&mut self, hash: u128) {
+        self.young.remove(&hash);
+        self.old.remove(&hash);
+    }
+
     pub(super) fn insert(&mut self, hash: u128, value: V) {
         if self.young.len() >= self.capacity {
             self.is_complete &= self.old.is_empty();

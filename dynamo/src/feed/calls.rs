@@ -122,7 +122,7 @@ impl Feed {
                 } else {
                     Inclusion::Impossible
                 };
-            read.insert(key.name, inclusion);
+            read.insert(key.name, (inclusion, !siblings(&reply).is_empty()));
             bytes += value_bytes(&reply);
             self.deliver(key, reply);
         }

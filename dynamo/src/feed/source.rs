@@ -178,11 +178,21 @@ impl Source {
         keys
     }
 
-    /// `read` has the keys whose reads have succeeded.
-    pub(super) fn end_read(&mut self, node: NodeId, read: &BTreeMap<u128, Inclusion>, records: &mut Cache<NodeId>) {
+    /// `read` has the keys whose reads have succeeded, and whether each has a value.
+    pub(super) fn end_read(
+        &mut self,
+        node: NodeId,
+        read: &BTreeMap<u128, (Inclusion, bool)>,
+        records: &mut Cache<NodeId>,
+    ) {
         for item in self.items(State::Reading) {
-            item.reads += u8::from(read.contains_key(&item.name));
-            item.state = match read.get(&item.name) {
+            let found = read.get(&item.name);
+            item.reads += u8::from(found.is_some());
+            // Repair may have restored a reaped record. Its next removal has the same digest as the last.
+            if found.is_some_and(|(_, has_value)| *has_value) {
+                records.remove(item.name ^ u128::from(!item.entry.digest));
+            }
+            item.state = match found.map(|(inclusion, _)| inclusion) {
                 Some(Inclusion::Included) => {
                     records.insert(item.record(), node);
                     State::Done

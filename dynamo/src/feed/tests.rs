@@ -364,6 +364,22 @@ fn a_delete_that_was_reaped_before_a_move_comes_from_a_former_owner() {
 }
 
 #[test]
+fn the_second_removal_of_a_restored_record_is_read_without_the_node_that_logged_the_first() {
+    let mut world = World::new();
+    let reap = |world: &mut World, nodes: &[usize]| {
+        world.write(nodes, 0, !1);
+        world.nodes.iter_mut().for_each(|node| node.records.clear());
+    };
+    reap(&mut world, &[0]);
+    world.assert_mirror(&[], 0);
+    world.write(ALL, 0, 1);
+    world.assert_mirror(&[(0, 1)], 0);
+    world.nodes[0].is_down = true;
+    reap(&mut world, ALL);
+    world.assert_mirror(&[], 0);
+}
+
+#[test]
 fn incomplete_owners_count_only_together_with_a_majority_of_the_former_ones() {
     let mut world = World::new();
     world.move_to(&[2, 3, 4], &[]);
