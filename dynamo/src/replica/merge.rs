@@ -93,7 +93,9 @@ impl<R: Rows> Work<'_, R> {
         let is_replaced = overwritten.is_empty() && object.versions.len() == incoming.versions.len();
         let has_removed =
             extends_context && overwritten.is_empty() && incoming.register.is_none() || object.versions.len() < held;
-        let is_conflict = newest(&object) < clock || if has_news { !is_replaced } else { has_removed };
+        // The incoming record has the replica's newest version too, but adds an older sibling to it.
+        let adds_older = object.versions.len() > 1 && newest(&object) == clock;
+        let is_conflict = newest(&object) < clock || if has_news { !is_replaced || adds_older } else { has_removed };
         self.replica.report =
             MergeReport { arrived, overwritten, is_conflict, has_siblings: object.versions.len() > 1, adopted: None };
         object.forget(self.replica.limits.memory);

@@ -544,6 +544,12 @@ fn a_watch_ends_on_neither_a_reaped_delete_nor_the_votes_of_a_former_owner() {
 }
 
 #[test]
+fn a_watch_verifies_a_key_when_an_old_repair_adds_a_sibling() {
+    let options = Options::parse(["--extended", "--ring"].into_iter().map(String::from)).expect("they exist");
+    sound(options.plan(43_011_774));
+}
+
+#[test]
 fn a_leaving_acceptor_does_not_decide_a_list_of_regions_alone() {
     sound(Options { has_regions: true, ..options() }.plan(24_000_126));
 }
