@@ -97,8 +97,11 @@ impl CatchingUp {
             PeerCallResult::Answered(ReplicaReply::Stale(view)) if shared.observe_reported_view(view, state) => {
                 return Transition::Restart;
             }
-            // The minting replica will report its damaged record with a better error.
-            PeerCallResult::Answered(ReplicaReply::Corrupt) if is_me => return self.write(),
+            // The mint would not fail if the record were rebuilt first, and a rebuild can lack recent writes.
+            PeerCallResult::Answered(ReplicaReply::Corrupt) if is_me => {
+                self.read.fail(replica, ErrorCode::Corrupt, state, shared);
+                return self.fail(self.read.failure(state).lost(), state, shared);
+            }
             _ if must_repeat(&result, state) => self.read.ask(replica, ask, state, shared),
             PeerCallResult::Answered(_) | PeerCallResult::NotSent | PeerCallResult::Unanswered => {
                 self.count(replica, found(ask, result), state, shared);

@@ -38,6 +38,16 @@ fn a_put_at_a_quorum_first_merges_here_what_a_majority_has_and_this_node_lacks()
 }
 
 #[test]
+fn a_put_that_finds_this_nodes_record_corrupt_is_not_minted() {
+    let mut desk = TestCoordinator::new(3, 3);
+    desk.ask(Level::Quorum, put_of("v", Basis::Local));
+    let (local, _) = (desk.local_read(), desk.digest_at(1));
+    desk.answer_local(local, ReplicaReply::Corrupt);
+    let failure = desk.failure();
+    assert_eq!((failure.code, failure.maybe_applied), (ErrorCode::Corrupt, false));
+}
+
+#[test]
 fn a_put_that_can_not_come_level_here_is_not_minted() {
     let mut desk = TestCoordinator::new(3, 3);
     desk.ask(Level::Quorum, put_of("v", Basis::Local));
