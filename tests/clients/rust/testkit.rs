@@ -141,6 +141,8 @@ fn what_is_asked_in_vain_is_an_error_that_says_why() {
 fn nodes_have_the_newest_cluster_version_before_they_serve() {
     let cluster = LocalCluster::start(2).expect("a cluster");
     for node in 0..2 {
+        // The log can lag behind the node.
+        quorate_tests::wait_until("the log has caught up", || cluster.log(node).expect("a log").contains("serving"));
         let log = cluster.log(node).expect("a log");
         let (risen, serving) = (log.find("the cluster version has risen"), log.find("serving"));
         assert!(risen.is_some() && serving.is_none_or(|serving| risen < Some(serving)), "{log}");
