@@ -34,6 +34,8 @@ STALL_S = 2.0
 # A scan reads 50 records on average, so workload E runs at this fraction of the rate.
 SCAN_RATE_SHARE = 0.1
 LOAD_TIMEOUT_S = 600.0
+# Quorate takes a suspension for a stall, so its puts read first until the nodes have synced.
+SETTLE_S = 3.0
 
 # All rounds of a phase run before the next phase. Faults come last, because a restart discards a JVM's compiled code.
 PHASES = ([f"{kind} {name}" for kind in ("throughput", "latency") for name in WORKLOADS], ["join A"], *FAULTS.values())
@@ -83,6 +85,7 @@ class Runner:
     def turn(self, cases: list[str], is_last: bool) -> Iterator[tuple[str, dict[str, Any]]]:
         seconds, first = self.options.seconds, cases[0].split()[1]
         # The nodes have just resumed, and their timers are overdue.
+        time.sleep(0 if self.options.quick else SETTLE_S)
         with self.generator() as worker:
             self.pace(worker, first, seconds / 2)
         for case in cases:
