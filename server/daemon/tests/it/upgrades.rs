@@ -236,7 +236,10 @@ fn a_lagging_owner_exports_a_shortened_ttl_to_an_older_backup() {
             assert_eq!(exported_without_guard(&client, "k").await.unwrap(), Object { guard: None, ..object.clone() });
         }
         cluster.end_node(1);
-        exported_without_guard(&client, "k").await.expect("an isolated owner exports its own copy");
+        let failure = exported_without_guard(&client, "k").await.expect_err("an isolated owner's copy may be stale");
+        assert_eq!(failure.code, ErrorCode::Unavailable);
+        cluster.start_node(1);
+        until(async || exported_without_guard(&client, "k").await.is_ok()).await;
     });
 }
 

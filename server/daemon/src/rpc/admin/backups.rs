@@ -82,7 +82,7 @@ impl Admin {
         records.retain(|(key, _)| *key <= last);
         let floor_clock = node.store.partition_status(bits, partition).map_or(0, |status| status.floor_clock);
         if !request.with_guards && node.membership.own_versions().cluster >= Feature::Fences.since() {
-            (records, last) = self.page_merger.merge(&request, (records, last)).await;
+            (records, last) = self.page_merger.merge(&request, (records, last)).await?;
         }
         let mut records: Vec<_> = records.into_iter().map(|(key, record)| request.entry(key, record)).collect();
         // After a promotion, only a strong read can tell whether votes still count.

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use control::Host;
 use dynamo::{
     ident::{NodeId, StoreKey},
-    operation::Address,
-    record::{self, Record},
+    operation::{Address, ErrorCode, Failure},
+    record::{self, Record, RecordError},
 };
 use schema::convert::{ExportRequest, RecordId};
 use server::worker::NodeParts;
@@ -40,19 +40,23 @@ impl PageMerger {
         Self { host: NodeHost::new(node), suspects: RefCell::default() }
     }
 
-    /// May shorten the page. Accepts less than a majority, because the command may reach owners that this node can't.
-    pub(super) async fn merge(&self, &ExportRequest { epoch, after, .. }: &ExportRequest, mut page: Page) -> Page {
+    /// May shorten the page. Fails without a majority; the command then asks another owner, or retries.
+    pub(super) async fn merge(
+        &self,
+        &ExportRequest { epoch, after, .. }: &ExportRequest,
+        mut page: Page,
+    ) -> Result<Page, Failure> {
         let plain = page.0.iter().filter(|(_, record)| record::is_settled(record).is_none());
         let (keys, mut known): (Vec<_>, Vec<_>) = plain.map(|(key, record)| (*key, RecordId::of(key, record))).unzip();
         known.sort_unstable();
         let (membership, deadline) = (&self.host.node.membership, Instant::now() + PAGE_WAIT);
         let layout = membership.layout();
-        let Some(partition) = keys.first().map(|key| layout.partition(&key.id())) else { return page };
+        let Some(partition) = keys.first().map(|key| layout.partition(&key.id())) else { return Ok(page) };
         let mut owners: Vec<_> = layout.owners(partition).filter_map(|owner| layout.member(owner)).collect();
         let mut missing = owners.len() / 2;
-        owners.retain(|owner| owner.id != membership.id && !self.host.is_down(owner.id));
+        owners.retain(|owner| owner.id != membership.id);
         // The command uses the same order, so the owners that it asks usually merge the same copies.
-        owners.sort_by_key(|owner| self.suspects.borrow().contains(&owner.id));
+        owners.sort_by_key(|owner| (self.host.is_down(owner.id), self.suspects.borrow().contains(&owner.id)));
         let request = ExportRequest { epoch, after, last: page.1, known, keys, with_guards: true };
         for owner in owners {
             let wait = OWNER_WAIT.min(deadline.saturating_duration_since(Instant::now()));
@@ -65,34 +69,52 @@ impl PageMerger {
             };
             self.suspects.borrow_mut().remove(&owner.id);
             let differing = theirs.records.into_iter().filter_map(|copy| Some((copy.key, copy.bytes?))).collect();
-            page = merge_pages(page, &(differing, theirs.last), membership.record_bytes_max());
+            page = merge_pages(page, &(differing, theirs.last), membership.record_bytes_max())?;
             missing -= 1;
         }
-        page
+        if missing > 0 {
+            return Err(Failure::new(
+                ErrorCode::Unavailable,
+                "this node can't compare its records with a majority of their owners; try again, or use the backup \
+                 command of 0.3.0 or later",
+            ));
+        }
+        Ok(page)
     }
 }
 
 /// Records can grow in a merge, but the result must still fit into one response.
-fn merge_pages((ours, our_last): Page, (theirs, their_last): &Page, record_bytes_max: usize) -> Page {
+fn merge_pages((ours, our_last): Page, (theirs, their_last): &Page, record_bytes_max: usize) -> Result<Page, Failure> {
     let (mut records, mut bytes, last) = (Vec::new(), 0, our_last.min(*their_last));
     for (key, own) in ours.into_iter().take_while(|(key, _)| *key <= last) {
-        let found = theirs.binary_search_by_key(&key, |(key, _)| *key).ok();
-        let merged = found.and_then(|at| merge_records(key, &own, &theirs[at].1));
-        let record = merged.filter(|merged| merged.len() <= record_bytes_max).unwrap_or(own);
+        let record = match theirs.binary_search_by_key(&key, |(key, _)| *key) {
+            Ok(at) => merge_records(key, own, &theirs[at].1, record_bytes_max)?,
+            Err(_) => own,
+        };
         bytes += record.len();
         if let Some(&(previous, _)) = records.last().filter(|_| bytes > SCAN_BYTES_MAX) {
-            return (records, previous);
+            return Ok((records, previous));
         }
         records.push((key, record));
     }
-    (records, last)
+    Ok((records, last))
 }
 
-fn merge_records(store_key: StoreKey, ours: &Bytes, theirs: &Bytes) -> Option<Bytes> {
-    let Record { bucket, key, mut object, .. } = record::decode(&store_key, ours).ok()?;
+fn merge_records(store_key: StoreKey, ours: Bytes, theirs: &Bytes, bytes_max: usize) -> Result<Bytes, Failure> {
+    let Record { bucket, key, mut object, .. } = record::decode(&store_key, &ours).map_err(RecordError::failure)?;
     let address = Address { store_key, bucket, key };
-    object.merge(&record::decode_of(&address, theirs).ok()?);
-    object.register.is_none().then(|| record::encode(&address, &object).into())
+    object.merge(&record::decode_of(&address, theirs).map_err(RecordError::failure)?);
+    if object.register.is_some() {
+        return Ok(ours);
+    }
+    let merged = record::encode(&address, &object);
+    if merged.len() > bytes_max {
+        return Err(Failure::new(
+            ErrorCode::TooLarge,
+            "the merged copies of a key are too large to export; use the backup command of 0.3.0 or later",
+        ));
+    }
+    Ok(merged.into())
 }
 
 #[cfg(test)]
@@ -102,7 +124,7 @@ mod tests {
         version::{Actor, Content, Dot, Object, Version},
     };
 
-    use super::{Address, Bytes, Page, SCAN_BYTES_MAX, merge_pages, record};
+    use super::{Address, Bytes, ErrorCode, Page, SCAN_BYTES_MAX, merge_pages, record};
 
     /// Three keys, each with the value of one actor's write number `seq`.
     fn page(seq: u64, value_bytes: usize) -> Page {
@@ -119,8 +141,15 @@ mod tests {
     fn a_merged_page_ends_with_the_shorter_page_or_when_it_is_full() {
         let first_two = |(records, _): Page| (records[..2].to_vec(), records[1].0);
         let (short, large) = (first_two(page(2, 1)), page(2, SCAN_BYTES_MAX / 3));
-        assert_eq!(merge_pages(page(1, 1), &short, usize::MAX), short);
-        assert!(merge_pages(page(1, 1), &large, 1_000) == page(1, 1));
-        assert!(merge_pages(page(1, 1), &large, usize::MAX) == first_two(large));
+        assert_eq!(merge_pages(page(1, 1), &short, usize::MAX), Ok(short));
+        assert!(merge_pages(page(1, 1), &large, usize::MAX) == Ok(first_two(large)));
+    }
+
+    #[test]
+    fn a_copy_that_cannot_be_merged_fails_the_page() {
+        let mut theirs = page(2, 1_000);
+        assert_eq!(merge_pages(page(1, 1), &theirs, 1_000).unwrap_err().code, ErrorCode::TooLarge);
+        theirs.0[1].1.truncate(500);
+        assert_eq!(merge_pages(page(1, 1), &theirs, usize::MAX).unwrap_err().code, ErrorCode::Corrupt);
     }
 }
