@@ -79,6 +79,9 @@ impl PageMerger {
                  command of 0.3.0 or later",
             ));
         }
+        for (key, record) in &mut page.0 {
+            forget_overwritten(*key, record)?;
+        }
         Ok(page)
     }
 }
@@ -117,6 +120,17 @@ fn merge_records(store_key: StoreKey, ours: Bytes, theirs: &Bytes, bytes_max: us
     Ok(merged.into())
 }
 
+/// The merge has already dropped the twins of what a majority has overwritten. Owners that merged different majorities
+/// can still each list the other's value as overwritten, and the command would drop both.
+fn forget_overwritten(store_key: StoreKey, bytes: &mut Bytes) -> Result<(), Failure> {
+    let Record { bucket, key, mut object, .. } = record::decode(&store_key, bytes).map_err(RecordError::failure)?;
+    if object.register.is_none() && !object.spent.is_empty() {
+        object.spent.clear();
+        *bytes = record::encode(&Address { store_key, bucket, key }, &object).into();
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use dynamo::{
@@ -124,7 +138,7 @@ mod tests {
         version::{Actor, Content, Dot, Object, Version},
     };
 
-    use super::{Address, Bytes, ErrorCode, Page, SCAN_BYTES_MAX, merge_pages, record};
+    use super::{Address, Bytes, ErrorCode, Page, SCAN_BYTES_MAX, forget_overwritten, merge_pages, record};
 
     /// Three keys, each with the value of one actor's write number `seq`.
     fn page(seq: u64, value_bytes: usize) -> Page {
@@ -151,5 +165,27 @@ mod tests {
         assert_eq!(merge_pages(page(1, 1), &theirs, 1_000).unwrap_err().code, ErrorCode::TooLarge);
         theirs.0[1].1.truncate(500);
         assert_eq!(merge_pages(page(1, 1), &theirs, usize::MAX).unwrap_err().code, ErrorCode::Corrupt);
+    }
+
+    #[test]
+    fn one_of_two_retried_writes_survives_exports_from_different_majorities() {
+        let [first, mut second] = [(1, [1, 2]), (2, [2, 1])].map(|(actor, operations)| {
+            let mut object = Object::new();
+            for (seq, sequence) in (1..).zip(operations) {
+                let (dot, op_id) = (Dot { actor: Actor(actor), seq }, OpId { client: 1, sequence });
+                let content = Content::Value { bytes: Bytes::from("value"), hash: 1 };
+                object.put(&object.seen(), Version { dot, op_id, clock: seq, expires: 0, content });
+            }
+            object
+        });
+        second.merge(&first);
+        assert!(second.fingerprints().all(|hash| first.is_spent(hash)));
+        let (address, mut backup) = (Address::new(Bytes::from("carts"), Bytes::from("key")), Object::new());
+        for object in [first, second] {
+            let mut bytes = record::encode(&address, &object).into();
+            forget_overwritten(address.store_key, &mut bytes).unwrap();
+            backup.join(&record::decode_of(&address, &bytes).unwrap());
+        }
+        assert_eq!(backup.fingerprints().filter(|hash| !backup.is_spent(*hash)).count(), 1);
     }
 }
