@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use dynamo::{
     autopilot::{Entry, JOIN_DELAY_MS_DEFAULT, Mark, Policy, Wait},
+    departures::Departure,
     layout::{Layout, Member, MemberState},
     operation::{ErrorCode, Failure},
     staging::{Change, Subject},
@@ -11,14 +12,14 @@ use dynamo::{
 };
 use reports::{
     autopilot::{Activity, AutopilotAction, AutopilotReport, State, refused},
-    names::is_later_name,
+    names::{is_later_name, list},
 };
 
 use super::{ask, current_leader, settings, write_entries};
 use crate::{
     ClusterState, Host,
     members::is_present,
-    survey::{catch_up, collect_reports},
+    survey::{MemberReports, catch_up, collect_reports},
     upgrade,
 };
 
@@ -27,7 +28,8 @@ pub async fn apply(host: &impl Host, action: AutopilotAction) -> Result<Autopilo
     action.check()?;
     upgrade::require(host, Feature::Autopilot, false).await?;
     // The action builds on the newest layout and policy.
-    let epoch = collect_reports(host).await?.epoch();
+    let survey = collect_reports(host).await?;
+    let epoch = survey.epoch();
     catch_up(host, epoch).await;
     if host.ring().epoch() < epoch {
         return Err(Failure::new(
@@ -42,13 +44,24 @@ pub async fn apply(host: &impl Host, action: AutopilotAction) -> Result<Autopilo
         }
         _ => Vec::new(),
     };
-    let mut unknown = if let AutopilotAction::Join { nodes } = &action { nodes.clone() } else { Vec::new() };
+    let invited = if let AutopilotAction::Join { nodes } = &action { nodes.clone() } else { Vec::new() };
     let ring = host.ring();
+    let (locked_out, mut unknown): (Vec<_>, Vec<_>) =
+        invited.into_iter().partition(|name| is_rejected(ring.newest(), &survey, name));
     unknown.retain(|name| {
         !ring.layouts().any(|layout| layout.members.iter().any(|member| is_named(layout, member, name)))
     });
     host.blocking(move |host| store(&**host, &action)).await?;
     let unconfirmed = upgrade::spread_settings(host).await;
+    // The invitations stand: one node must not keep the others out, nor a successor whose join was cancelled.
+    if !locked_out.is_empty() {
+        let message = format!(
+            "{} can't rejoin: a node that was replaced and locked out may hold deleted values. Start it on an empty \
+             directory. The request still applies to any other nodes",
+            list(&locked_out)
+        );
+        return Err(Failure::with_message(ErrorCode::InvalidRequest, message));
+    }
     Ok(AutopilotReport { selected, unknown, unconfirmed, ..status(host).await? })
 }
 
@@ -90,6 +103,15 @@ fn select<'l>(layout: &'l Layout, names: &[String], all_except: bool) -> impl It
 
 fn is_active(layout: &Layout, name: &str) -> bool {
     layout.members.iter().any(|member| member.state == MemberState::Active && is_named(layout, member, name))
+}
+
+/// Whether a name stands only for nodes that are locked out entirely. A node that is locked out of some partitions can
+/// still hand over the others, and then rejoin under a new identity.
+fn is_rejected(layout: &Layout, survey: &MemberReports, name: &str) -> bool {
+    let pending = survey.staged.pending(layout);
+    let newcomers = pending.iter().filter_map(|change| if let Change::Join(new) = change { Some(new) } else { None });
+    let mut named = layout.members.iter().chain(newcomers).filter(|member| is_named(layout, member, name)).peekable();
+    named.peek().is_some() && named.all(|member| survey.departures.of(member.id) == Some(Departure::Rejected))
 }
 
 /// `n1` also stands for its successor `n1.2`, unless `n1` itself is active at another address.

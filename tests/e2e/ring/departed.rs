@@ -30,6 +30,24 @@ fn a_replaced_node_disappears_from_reports() {
 
 #[test]
 #[ignore = "long"]
+fn node_join_fails_for_a_locked_out_node_until_it_has_an_empty_directory() {
+    let mut fleet = Fleet::founded(3, "");
+    fleet.nodes[2].kill();
+    fleet.options.push("--replace=n3".to_owned());
+    fleet.start([5]);
+    fleet.options.pop();
+    commit(&fleet.endpoints(), &["n6 "]);
+    fleet.run("node join n3").expect(0);
+    wait_until("n3 is locked out", || fleet.run("reap --yes --only-lock-out").code == 0);
+    assert!(fleet.run("node join n1 n3").expect(8).err.contains("n3 can't rejoin"));
+    fleet.run("node join n1 n6").expect(0);
+    fleet.nodes[2].replace_disk();
+    fleet.start([2]);
+    wait_until("the name stands for the new node", || fleet.run("node join n3").code == 0);
+}
+
+#[test]
+#[ignore = "long"]
 fn a_node_that_has_left_is_not_ready_until_it_is_invited_and_has_joined_again() {
     let mut fleet = Fleet::founded(4, "");
     fleet.run("kv put key value --level all").expect(0);
