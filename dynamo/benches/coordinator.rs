@@ -125,7 +125,7 @@ fn get(name: &str, nodes: u16, bytes: usize) {
         Effect::Peer { call, operation, .. } => {
             let (record, digest) = &by_key[&operation.store_key];
             let result = match operation.action {
-                ReplicaAction::Read => ReplicaReply::Record(record.clone()),
+                ReplicaAction::Read | ReplicaAction::Witness(_) => ReplicaReply::Record(record.clone()),
                 ReplicaAction::Digest
                 | ReplicaAction::Merge { .. }
                 | ReplicaAction::Vote(_)

@@ -19,6 +19,7 @@ use crate::{
     record,
     region_role::RegionRole,
     version::{Content, Dot, Object, SIBLINGS_MAX, guard::Memory, put::ReadContext},
+    watch::WriteId,
 };
 
 mod actors;
@@ -393,6 +394,8 @@ pub struct ReplicaRequest {
 pub enum ReplicaAction {
     /// Return the record.
     Read,
+    /// Return the record, and announce this write to watches unless it was logged. Needs cluster version 4.
+    Witness(WriteId),
     /// Return only the record's digest.
     Digest,
     /// Merge a whole object, given as a record, into the replica's. `is_write` tells a client's write from a repair.

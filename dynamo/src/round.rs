@@ -127,7 +127,9 @@ impl RoundRequest {
             | Self::LocalPartitionStatus { .. }
             | Self::FetchLayout { .. } => 0,
             Self::Peer { operation, .. } => match &operation.action {
-                ReplicaAction::Read | ReplicaAction::Digest | ReplicaAction::ReadHint => UNIT,
+                ReplicaAction::Read | ReplicaAction::Witness(_) | ReplicaAction::Digest | ReplicaAction::ReadHint => {
+                    UNIT
+                }
                 ReplicaAction::Merge { record, .. }
                 | ReplicaAction::Vote(record)
                 | ReplicaAction::Hint { record, .. } => weight(record.len()),

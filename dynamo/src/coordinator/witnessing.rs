@@ -4,6 +4,9 @@
 //! *witness*, at about the same time as its reply reaches this node. Reads return only what is durable, so finding the
 //! version at the witness proves the second copy. The witness mints nothing: the key keeps its one coordinator, and
 //! blind puts from different zones overwrite each other. Without that proof, the write is retried with its real W.
+//!
+//! A successor of the version proves the copy too, but not that the witness has logged the write. So a second read
+//! [announces](crate::watch::Announcement) it there.
 
 use super::{
     Effect, PeerCallResult,
@@ -12,13 +15,15 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
+    ident::OpId,
     operation::{Action, Basis, Outcome, Reply},
     quorum::ReplicaIndex,
     record,
-    replica::ReplicaReply,
+    replica::{ReplicaAction, ReplicaReply},
     tick::Tick,
     token,
     version::{Content, Object, guard::CONTENDED_PINS, put::DuplicateCheck},
+    watch::WriteId,
 };
 
 /// The coordinator's copy and the witness's.
@@ -42,6 +47,8 @@ pub(super) struct Witnessing {
     /// Whether the coordinator tried to catch up before it minted a put without a context.
     has_read_first: bool,
     is_reading: bool,
+    /// The write that further reads announce.
+    overwritten: Option<WriteId>,
 }
 
 /// The witness for a write that is about to be forwarded to `coordinator`, if one would save a round trip.
@@ -84,7 +91,7 @@ pub(super) fn choose(coordinator: ReplicaIndex, state: &OperationState, shared: 
 impl Witnessing {
     pub(super) fn new(witness: ReplicaIndex, mut reply: Reply, now: Tick) -> Self {
         let has_read_first = core::mem::take(&mut reply.receipt.repaired);
-        Self { witness, reply, replied: now, has_read_first, is_reading: false }
+        Self { witness, reply, replied: now, has_read_first, is_reading: false, overwritten: None }
     }
 
     /// Examines the coordinator's acknowledgement.
@@ -113,9 +120,14 @@ impl Witnessing {
             return Transition::Restart;
         }
         state.wake_at = Some(shared.now.after((waited_ms / BACKOFF_DIVISOR).max(1)));
+        self.read(state, shared)
+    }
+
+    fn read(&mut self, state: &OperationState, shared: &mut Shared) -> Transition {
         if !core::mem::replace(&mut self.is_reading, true) {
-            let call = state.call(self.witness, Ask::Whole);
-            let operation = state.route.read(state.operation.address.store_key, self.witness, Ask::Whole);
+            let call = self.call(state);
+            let mut operation = state.route.read(state.operation.address.store_key, self.witness, Ask::Whole);
+            operation.action = self.overwritten.map_or(operation.action, ReplicaAction::Witness);
             shared.effects.push(if state.route.is_me(self.witness) {
                 Effect::LocalRead { call, operation }
             } else {
@@ -125,6 +137,11 @@ impl Witnessing {
         Transition::Wait
     }
 
+    /// The announcement has its own id, so that a duplicate reply to an earlier read can't confirm it.
+    fn call(&self, state: &OperationState) -> CallId {
+        state.call(self.witness, if self.overwritten.is_some() { Ask::Digest } else { Ask::Whole })
+    }
+
     pub(super) fn on_answer(
         &mut self,
         call: CallId,
@@ -132,7 +149,7 @@ impl Witnessing {
         state: &mut OperationState,
         shared: &mut Shared,
     ) -> Transition {
-        if call != state.call(self.witness, Ask::Whole) {
+        if call != self.call(state) {
             return Transition::Unmatched;
         }
         self.is_reading = false;
@@ -154,6 +171,12 @@ impl Witnessing {
         let is_latest = object.versions.iter().any(|it| Some(it.op_id) == state.operation.action.op_id());
         if state.may_mint_again(shared) && object.reveals_missed_write() && is_latest && !is_contended {
             return Transition::Restart;
+        }
+        if shared.config.has_fences && self.overwritten.is_none() {
+            self.overwritten = self.missing_from(&object, &state.operation.action);
+            if self.overwritten.is_some() {
+                return self.read(state, shared);
+            }
         }
         shared.counters.witnessed += 1;
         self.reply.receipt.answered.push(state.route.node(self.witness));
@@ -181,6 +204,15 @@ impl Witnessing {
         };
         object.versions.iter().any(|version| (version.op_id, version.clock) == (*op_id, *clock))
             || object.recognise(op_id, &content) == DuplicateCheck::Overwritten
+    }
+
+    /// The write, unless it is one of the object's versions.
+    fn missing_from(&self, object: &Object, action: &Action) -> Option<WriteId> {
+        let Outcome::Stored { context, clock, .. } = &self.reply.outcome else { return None };
+        let op_id = action.op_id().filter(|_| !action.is_update()).unwrap_or(OpId::NONE);
+        let context = context.as_ref().filter(|_| op_id == OpId::NONE).and_then(|it| token::covered(it).ok());
+        let id = WriteId::new(*clock, op_id, &context.unwrap_or_default());
+        object.versions.iter().all(|it| WriteId::new(it.clock, it.op_id, &object.context) != id).then_some(id)
     }
 
     fn acknowledge(&self, state: &mut OperationState, shared: &mut Shared) -> Transition {

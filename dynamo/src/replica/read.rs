@@ -26,7 +26,7 @@ pub fn answer_read(operation: &ReplicaRequest, record: Option<&Bytes>, row: Opti
         return if bug::is_on(Bug::CorruptReadAsAbsent) { ReplicaReply::Absent } else { ReplicaReply::Corrupt };
     };
     match operation.action {
-        ReplicaAction::Read => ReplicaReply::Record(record.clone()),
+        ReplicaAction::Read | ReplicaAction::Witness(_) => ReplicaReply::Record(record.clone()),
         ReplicaAction::Digest => ReplicaReply::Digest(digest),
         ReplicaAction::Merge { .. } | ReplicaAction::Vote(_) | ReplicaAction::ReadHint | ReplicaAction::Hint { .. } => {
             let message = "a write or hint was handled as a record read; nothing was done. Please report this bug";

@@ -1,15 +1,23 @@
-//! Announcements of old writes from other regions.
+//! Announcements of writes that may be in only a minority of the logs.
 //!
-//! Such a write can reach one owner by import and the others by repairs, which are not logged. So a gateway first
-//! announces it to a majority. Until an owner logs the write, watches count its announcement toward a majority of gaps.
+//! An old write from another region can reach one owner by import and the others by repairs. So a gateway first
+//! announces it to a majority. A write is also announced to a witness that confirms it by its successor.
+//!
+//! Until an owner logs the write, watches count its announcement toward a majority of gaps.
 //! An announcement has no value, and never becomes an event.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::log::LATE_MS;
-use crate::{hlc, ident::StoreKey, record, version::Dot};
+use crate::{
+    hlc,
+    ident::{OpId, StoreKey},
+    record,
+    version::{CausalContext, Dot},
+};
 
 /// How long after its announcement an import may still be stored: twice the timeout of a call between regions. A sweep
 /// alone does not cover that, because the watch of a segment may not read the gateway.
@@ -27,10 +35,25 @@ pub struct Announcement {
     pub at_ms: u64,
 }
 
+/// Identifies a write of a key by what a forwarding node knows of it. That node never learns the dot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WriteId {
+    pub clock: u64,
+    /// Tells it from concurrent writes with the same clock.
+    pub hash: u64,
+}
+
+/// The write that an announcement is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Subject {
+    Import(Dot),
+    Witnessed(WriteId),
+}
+
 /// The announcements of writes that a node has not logged.
 #[derive(Debug, Default)]
 pub(super) struct Pending {
-    positions: BTreeMap<StoreKey, Vec<(Dot, u64)>>,
+    positions: BTreeMap<StoreKey, Vec<(Subject, u64)>>,
     /// By position. One that `positions` lacks stands for all earlier ones.
     times_ms: BTreeMap<u64, u64>,
 }
@@ -42,25 +65,39 @@ pub fn late_writes(store_key: &StoreKey, bytes: &Bytes, now_ms: u64) -> Option<V
     object.register.is_none().then(|| object.versions.iter().map(|version| object.change_dot(version)).collect())
 }
 
+impl WriteId {
+    /// A version of a counter, set or map has no operation id. The context of its minted record takes that place.
+    pub(crate) fn new(clock: u64, op_id: OpId, context: &CausalContext) -> Self {
+        let add = |hash, number: u64| xxh3_64_with_seed(&number.to_le_bytes(), hash);
+        let dots = context.iter().filter(|_| op_id == OpId::NONE).flat_map(|(actor, seq)| [actor.0, seq]);
+        Self { clock, hash: dots.chain([op_id.client, op_id.sequence]).fold(0, add) }
+    }
+}
+
 impl Pending {
     /// Stands for any announcements up to this one.
     pub(super) fn up_to(Announcement { position, at_ms }: Announcement) -> Self {
         Self { positions: BTreeMap::new(), times_ms: [(position, at_ms)].into() }
     }
 
-    pub(super) fn add(&mut self, store_key: StoreKey, dot: Dot, Announcement { position, at_ms }: Announcement) {
+    pub(super) fn add(
+        &mut self,
+        store_key: StoreKey,
+        subject: Subject,
+        Announcement { position, at_ms }: Announcement,
+    ) {
         if self.times_ms.len() >= PENDING_MAX {
             *self = Self::up_to(self.newest());
         }
-        self.positions.entry(store_key).or_default().push((dot, position));
+        self.positions.entry(store_key).or_default().push((subject, position));
         self.times_ms.insert(position, at_ms);
     }
 
-    /// Calls `dot`, which decodes a record, only for a key with announcements.
-    pub(super) fn remove(&mut self, store_key: &StoreKey, dot: impl FnOnce() -> Option<Dot>) {
+    /// Calls `subjects`, which decodes a record, only for a key with announcements.
+    pub(super) fn remove(&mut self, store_key: &StoreKey, subjects: impl FnOnce() -> Vec<Subject>) {
         let Some(writes) = self.positions.get_mut(store_key) else { return };
-        let dot = dot();
-        for (_, position) in writes.extract_if(.., |(announced, _)| Some(*announced) == dot) {
+        let subjects = subjects();
+        for (_, position) in writes.extract_if(.., |(announced, _)| subjects.contains(announced)) {
             self.times_ms.remove(&position);
         }
         if writes.is_empty() {

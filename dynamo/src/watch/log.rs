@@ -10,7 +10,10 @@ use core::cmp::Reverse;
 use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Announcement, Lineage, StoredChange, announcement::Pending};
+use super::{
+    Announcement, Lineage, StoredChange, WriteId,
+    announcement::{Pending, Subject},
+};
 use crate::{
     bug::{self, Bug},
     crdt::{codec::for_clients, siblings::Joined},
@@ -34,6 +37,9 @@ const EVICTED_PARTS: usize = 1_024;
 
 /// Most writes that are read at once, so that a reader does not hold up the writers.
 const READ_MAX: usize = 1_024;
+
+/// Most writes that a witness searches: about 100 ms of a busy bucket. It announces an older one needlessly.
+const SEARCH_MAX: usize = 16_384;
 
 /// Most buckets without a write in the log whose last eviction is remembered separately.
 const EMPTY_BUCKETS_MAX: usize = 4_096;
@@ -274,6 +280,19 @@ impl LoggedWrite {
         })
     }
 
+    /// The announcements that it closes.
+    fn subjects(&self) -> Vec<Subject> {
+        let subjects = self.change().and_then(|change| {
+            let (dot, object) = (change.lineage?.dot, record::decode(&self.store_key, &self.record).ok()?.object);
+            let version = object.versions.iter().find(|it| object.change_dot(it) == dot)?;
+            Some([
+                Subject::Import(dot),
+                Subject::Witnessed(WriteId::new(version.clock, version.op_id, &object.context)),
+            ])
+        });
+        subjects.into_iter().flatten().collect()
+    }
+
     /// What to show for a stripped version that may have removed other values: the newest value, or else itself as a delete.
     /// Clients before release 0.3.0 do not verify a delete, so a copy that may lack the replica's values shows none.
     fn survivor<'o>(&self, object: &'o Object, stripped: &'o Version) -> Option<&'o Version> {
@@ -358,7 +377,7 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
 
     /// Adds a write. To be called before it is acknowledged: then a write that W nodes have acknowledged is in W logs.
     pub fn append(&mut self, write: LoggedWrite, now_ms: u64) {
-        self.announcements.remove(&write.store_key, || Some(write.change()?.lineage?.dot));
+        self.announcements.remove(&write.store_key, || write.subjects());
         self.last += 1;
         self.insert(self.last, now_ms, write);
         self.evict();
@@ -366,8 +385,26 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
 
     /// Notes that other owners may import a write that this node lacks.
     pub fn announce(&mut self, store_key: StoreKey, dot: Dot, now_ms: u64) {
+        self.add_announcement(store_key, Subject::Import(dot), now_ms);
+    }
+
+    /// Announces a write that the stored `record` has replaced, unless it is in the log.
+    pub fn witness(&mut self, store_key: StoreKey, record: &[u8], id: WriteId, now_ms: u64) {
+        let bucket = self.buckets.get(&xxh3_64(record::bucket(record).unwrap_or_default()));
+        let latest = bucket.into_iter().flat_map(|bucket| bucket.entries.iter().rev().take(SEARCH_MAX));
+        let is_logged = latest.map(|entry| entry.write.as_ref()).any(|write| {
+            write.store_key == store_key
+                && (write.index.is_some() || record::newest_clock(&write.record) == Some(id.clock))
+                && write.subjects().contains(&Subject::Witnessed(id))
+        });
+        if !is_logged {
+            self.add_announcement(store_key, Subject::Witnessed(id), now_ms);
+        }
+    }
+
+    fn add_announcement(&mut self, store_key: StoreKey, subject: Subject, now_ms: u64) {
         self.last += 1;
-        self.announcements.add(store_key, dot, Announcement { position: self.last, at_ms: now_ms });
+        self.announcements.add(store_key, subject, Announcement { position: self.last, at_ms: now_ms });
     }
 
     fn insert(&mut self, position: u64, at_ms: u64, write: LoggedWrite) {

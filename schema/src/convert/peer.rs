@@ -5,6 +5,7 @@ use dynamo::{
     layout::View,
     operation::{ErrorCode, Failure},
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
+    watch::WriteId,
 };
 
 use super::{
@@ -42,6 +43,7 @@ pub fn decode_peer_operations(
         store_key,
         action: match action {
             DraftAction::Read => ReplicaAction::Read,
+            DraftAction::Witness(id) => ReplicaAction::Witness(id),
             DraftAction::Digest => ReplicaAction::Digest,
             DraftAction::Merge(record, is_write) => ReplicaAction::Merge { record: bytes.slice(record), is_write },
             DraftAction::Vote(record) => ReplicaAction::Vote(bytes.slice(record)),
@@ -94,6 +96,11 @@ pub fn encode_peer_operations<'a>(
         wire.set_store_key(&operation.store_key.0);
         match &operation.action {
             ReplicaAction::Read => wire.set_read(()),
+            ReplicaAction::Witness(id) => {
+                let mut wire = wire.init_witness();
+                wire.set_clock(id.clock);
+                wire.set_hash(id.hash);
+            }
             ReplicaAction::Digest => wire.set_digest(()),
             ReplicaAction::Merge { record, is_write } => {
                 wire.set_is_write(*is_write);
@@ -161,7 +168,7 @@ fn misplaced() -> Failure {
 pub fn peer_operation_bytes(operation: &ReplicaRequest) -> usize {
     OPERATION_BYTES
         + match &operation.action {
-            ReplicaAction::Read | ReplicaAction::Digest | ReplicaAction::ReadHint => 0,
+            ReplicaAction::Read | ReplicaAction::Witness(_) | ReplicaAction::Digest | ReplicaAction::ReadHint => 0,
             ReplicaAction::Merge { record, .. } | ReplicaAction::Vote(record) | ReplicaAction::Hint { record, .. } => {
                 record.len()
             }
@@ -174,6 +181,7 @@ enum DraftAction {
     Merge(Span, bool),
     Vote(Span),
     ReadHint,
+    Witness(WriteId),
     Hint(NodeId, Span),
 }
 
@@ -191,6 +199,10 @@ fn peer_operation(
     let store_key = StoreKey(decode_fixed("storeKey", operation.get_store_key())?);
     let action = match operation.which() {
         Ok(wire::peer_operation::Read(())) => DraftAction::Read,
+        Ok(wire::peer_operation::Witness(id)) => {
+            let id = id.map_err(|error| malformed("witness", error))?;
+            DraftAction::Witness(WriteId { clock: id.get_clock(), hash: id.get_hash() })
+        }
         Ok(wire::peer_operation::Digest(())) => DraftAction::Digest,
         Ok(wire::peer_operation::Merge(record)) => {
             let record = record.map_err(|error| malformed("merge", error))?;

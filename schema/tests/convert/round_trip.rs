@@ -12,6 +12,7 @@ use dynamo::{
         Sibling, Waiter,
     },
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
+    watch::WriteId,
 };
 use proptest::{collection::vec, option, prelude::*};
 use schema::{
@@ -202,6 +203,7 @@ fn peer_operation() -> impl Strategy<Value = ReplicaRequest> {
         (bytes(1..300), any::<bool>()).prop_map(|(record, is_write)| ReplicaAction::Merge { record, is_write }),
         bytes(1..300).prop_map(ReplicaAction::Vote),
         Just(ReplicaAction::ReadHint),
+        any::<(u64, u64)>().prop_map(|(clock, hash)| ReplicaAction::Witness(WriteId { clock, hash })),
         hint.prop_map(|(target, record)| ReplicaAction::Hint { target: NodeId(target), record }),
     ];
     (view(), any::<[u8; 32]>(), action).prop_map(|(view, store_key, action)| ReplicaRequest {

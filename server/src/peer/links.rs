@@ -595,7 +595,9 @@ impl Links {
 impl CallKind {
     fn of(action: &ReplicaAction, urgency: Urgency) -> Self {
         match action {
-            ReplicaAction::Read | ReplicaAction::Digest | ReplicaAction::ReadHint => Self::Read,
+            ReplicaAction::Read | ReplicaAction::Witness(_) | ReplicaAction::Digest | ReplicaAction::ReadHint => {
+                Self::Read
+            }
             ReplicaAction::Merge { .. } | ReplicaAction::Vote(_) | ReplicaAction::Hint { .. } => match urgency {
                 Urgency::Single => Self::SingleWrite,
                 Urgency::Awaited | Urgency::Repair => Self::Write,

@@ -197,7 +197,8 @@ impl ReplicaRequests {
                     }
                 }
                 operation @ ReplicaRequest {
-                    action: ReplicaAction::Read | ReplicaAction::Digest | ReplicaAction::ReadHint,
+                    action:
+                        ReplicaAction::Read | ReplicaAction::Witness(_) | ReplicaAction::Digest | ReplicaAction::ReadHint,
                     ..
                 } => {
                     reads.0.push(ticket);

@@ -16,7 +16,7 @@ use dynamo::{
     replica::{MergeReport, ReplicaReply, WriteOperation},
     version::Dot,
     watch::{
-        StoredChange,
+        StoredChange, WriteId,
         log::{Excerpt, LoggedWrite, ReadFrom, WriteLog},
     },
 };
@@ -158,6 +158,13 @@ impl RecentWrites {
     pub fn announce(&self, store_key: StoreKey, dot: Dot) {
         if self.is_on() {
             self.lock().announce(store_key, dot, now_ms());
+        }
+    }
+
+    /// See [`WriteLog::witness`].
+    pub(crate) fn witness(&self, store_key: StoreKey, record: &[u8], id: WriteId) {
+        if self.is_on() {
+            self.lock().witness(store_key, record, id, now_ms());
         }
     }
 

@@ -129,10 +129,6 @@ exemptions! {
     WatchOverwrittenImport: Choice,
         reason: "Regions exchange records, not logs.",
         manual: "A write from another region produces no event if it is overwritten on the way.";
-    WatchOverwrittenAtWitness: Gap,
-        reason: "The witness got only the write's successor, and the coordinator's log is lost. Announcing the write at \
-            the witness would turn this into a gap, at the cost of another peer call.",
-        manual: "write may produce no event if it is overwritten before a majority has it.";
 }
 
 /// How often each exemption fired.

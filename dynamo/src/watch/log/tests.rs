@@ -13,7 +13,7 @@ use crate::{
     record,
     replica::{MergeReport, Minted, ReplicaReply, WriteOperation},
     version::{Actor, Content, Dot, Object, Version},
-    watch::late_writes,
+    watch::{WriteId, late_writes},
 };
 
 type Log = WriteLog<LoggedWrite>;
@@ -203,4 +203,18 @@ fn an_announcement_lasts_until_its_write_is_logged_and_survives_a_restart() {
     let mut bytes = Vec::new();
     log.encode(&mut bytes);
     assert_eq!(newest(&Log::decode(&bytes, usize::MAX).unwrap()), newest(&log));
+}
+
+#[test]
+fn a_witness_announces_only_a_write_that_it_has_not_logged() {
+    let (mut log, write) = (log_of(&["bl"]), write("b", "k"));
+    let id = |actor| WriteId::new(hlc::clock_of(NOW_MS), OpId::NONE, &[Dot { actor, seq: 1 }].into_iter().collect());
+    let is_announced = |log: &mut Log, actor| {
+        log.witness(write.store_key, &write.record, id(actor), NOW_MS);
+        log.read(None, ReadFrom::Now).announcement.position > 0
+    };
+    assert!(is_announced(&mut log, Actor(1)));
+    log.append(write.clone(), NOW_MS);
+    assert!(!is_announced(&mut log, Actor(1)));
+    assert!(is_announced(&mut log, Actor(2)), "it only has the same clock");
 }

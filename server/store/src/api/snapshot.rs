@@ -93,6 +93,11 @@ impl<'s> Snapshot<'s> {
                 (Ok(()), Lookup::Corrupt) => ReplicaReply::Corrupt,
                 (Ok(()), Lookup::Failed(failure)) => ReplicaReply::Failed(failure),
             });
+            if let (ReplicaAction::Witness(id), Some(ReplicaReply::Record(record))) =
+                (&operation.action, results.last())
+            {
+                self.store.recent_writes().witness(operation.store_key, record, *id);
+            }
         }
     }
 
@@ -224,7 +229,7 @@ impl Drop for Snapshot<'_> {
 /// What a read asks for, of a verified record.
 fn answer(operation: &ReplicaRequest, digest: u128, record: impl FnOnce() -> Lookup) -> Lookup {
     match operation.action {
-        ReplicaAction::Read => record(),
+        ReplicaAction::Read | ReplicaAction::Witness(_) => record(),
         ReplicaAction::Digest => Lookup::Digest(digest),
         ReplicaAction::Merge { .. } | ReplicaAction::Vote(_) | ReplicaAction::ReadHint | ReplicaAction::Hint { .. } => {
             let message = "a write or hint was sent as a record read; nothing was done";

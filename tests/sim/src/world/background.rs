@@ -187,7 +187,7 @@ impl World {
 /// Whether a peer requests this replica's record.
 pub(super) fn is_read(action: &ReplicaAction) -> bool {
     match action {
-        ReplicaAction::Read | ReplicaAction::Digest => true,
+        ReplicaAction::Read | ReplicaAction::Witness(_) | ReplicaAction::Digest => true,
         ReplicaAction::ReadHint | ReplicaAction::Merge { .. } | ReplicaAction::Vote(_) | ReplicaAction::Hint { .. } => {
             false
         }

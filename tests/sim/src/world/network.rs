@@ -278,7 +278,9 @@ fn damage(body: &mut Body, at: u64) -> bool {
             ReplicaAction::Merge { record, .. } | ReplicaAction::Vote(record) | ReplicaAction::Hint { record, .. } => {
                 record
             }
-            ReplicaAction::Read | ReplicaAction::Digest | ReplicaAction::ReadHint => return false,
+            ReplicaAction::Read | ReplicaAction::Witness(_) | ReplicaAction::Digest | ReplicaAction::ReadHint => {
+                return false;
+            }
         },
         Body::Answer { result: PeerCallResult::Answered(ReplicaReply::Record(record)), .. } => record,
         _ => return false,

@@ -406,6 +406,7 @@ impl World {
     /// Reads from the durable state; an unreadable record must be reported as such.
     pub(super) fn read(&mut self, node: usize, operation: &ReplicaRequest) -> ReplicaReply {
         let result = self.nodes[node].disk.read(operation);
+        self.witness(node, operation, &result);
         // A gateway may check a view with a key that no client uses.
         let is_read = |key: &usize| self.oracle.address(*key).store_key == operation.store_key;
         let is_served = matches!(&result, ReplicaReply::Record(_) | ReplicaReply::Digest(_) | ReplicaReply::Absent);

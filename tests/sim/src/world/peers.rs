@@ -87,11 +87,13 @@ impl World {
             return self.ended(node, origin, ReplicaReply::Failed(reap::refusal()));
         }
         match &operation.action {
-            ReplicaAction::Read | ReplicaAction::Digest if self.is_behind(node, &operation.view) => {
+            ReplicaAction::Read | ReplicaAction::Witness(_) | ReplicaAction::Digest
+                if self.is_behind(node, &operation.view) =>
+            {
                 let view = operation.view;
                 self.catch_up(node, view, Waiting::Peer { from, incarnation, call, operation });
             }
-            ReplicaAction::Read | ReplicaAction::Digest => {
+            ReplicaAction::Read | ReplicaAction::Witness(_) | ReplicaAction::Digest => {
                 let result = self.read(node, &operation);
                 if let Some(call) = call {
                     self.answer(node, (from, incarnation, call), PeerCallResult::Answered(result));

@@ -146,7 +146,7 @@ impl World {
         // A forwarded reply was checked at the other node.
         let is_relayed = process.relayed.take().is_some_and(|relayed| relayed == reply);
         if !is_relayed {
-            self.note_for_watches(node, &pending.request, &reply, pending.has_witness);
+            self.note_for_watches(node, &pending.request, &reply);
         }
         if !is_relayed && !self.is_region() {
             // The node may have learned a layout without a member that has answered.

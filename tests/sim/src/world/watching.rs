@@ -18,7 +18,7 @@ use dynamo::{
     layout::{Layout, MemberState, View},
     operation::{Outcome, Reply},
     record,
-    replica::{ReplicaReply, WriteOperation},
+    replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
     segment::Segment,
     version::{CausalContext, Dot, Object},
     watch::{
@@ -80,10 +80,6 @@ pub(super) struct Logged {
     first_us: u64,
     /// Several if concurrent writes got the same clock.
     pub(super) dots: BTreeSet<Dot>,
-    nodes: BTreeSet<usize>,
-    has_witness: bool,
-    /// Those nodes at the acknowledgment, if the witness had only a later write.
-    sole_logs: Option<BTreeSet<usize>>,
 }
 
 #[derive(Debug)]
@@ -197,7 +193,6 @@ impl World {
             let version = (StoreKey::of(&change.bucket, &change.key), change.clock);
             let logged = watches.logged.entry(version).or_insert(Logged { first_us: self.now_us, ..Logged::default() });
             logged.dots.extend(change.lineage.as_ref().map(|lineage| lineage.dot));
-            logged.nodes.insert(node);
             if write.is_news(wall_ms) {
                 self.trace
                     .line(self.now_us, || format!("n{node} logs {}", outline(self.oracle.number(&version.0), &change)));
@@ -213,8 +208,19 @@ impl World {
         }
     }
 
+    /// Passes the announcement that a read may carry to the node's log.
+    pub(super) fn witness(&mut self, node: usize, read: &ReplicaRequest, result: &ReplicaReply) {
+        if let (ReplicaAction::Witness(id), ReplicaReply::Record(record)) = (&read.action, result)
+            && let Some(log) = self.watches.logs.get_mut(&node)
+        {
+            let last = log.last();
+            log.witness(read.store_key, record, *id, self.nodes[node].wall_ms(self.now_us));
+            self.trace.line(self.now_us, || format!("n{node} witnesses {id:?}, announced: {}", log.last() > last));
+        }
+    }
+
     /// Notes a coordinator's reply: watches owe a write that a majority of the owners has acknowledged.
-    pub(super) fn note_for_watches(&mut self, node: usize, request: &Request, reply: &Reply, has_witness: bool) {
+    pub(super) fn note_for_watches(&mut self, node: usize, request: &Request, reply: &Reply) {
         let Outcome::Stored { clock, .. } = reply.outcome else { return };
         if strips_at(&request.operation.action).is_some() {
             return;
@@ -226,23 +232,9 @@ impl World {
         let is_majority =
             reply.receipt.stand_ins == 0 && reply.receipt.answered.iter().filter(counts).count() > replicas / 2;
         let version = (request.operation.address.store_key, clock);
-        self.watches.logged.entry(version).and_modify(|it| it.has_witness |= has_witness);
         // A reply without a version of its own, as that to a delete of nothing, has no clock that was logged.
         if is_majority && let Some(logged) = self.watches.logged.get(&version) {
-            let has_skipped = |witness: usize| {
-                let has_replaced = |it: Object| {
-                    logged
-                        .dots
-                        .iter()
-                        .all(|dot| it.context.covers(*dot) && it.versions.iter().all(|one| one.dot != *dot))
-                };
-                !logged.nodes.contains(&witness)
-                    && self.object_at(witness, self.oracle.number(&version.0)).is_some_and(has_replaced)
-            };
-            let witness = reply.receipt.answered.get(1).filter(|_| logged.has_witness);
-            let is_skipped = witness.and_then(|it| self.number_at(node, *it)).is_some_and(has_skipped);
             self.watches.acknowledged.entry(version).or_insert(request.arrived_us.min(logged.first_us)..self.now_us);
-            self.watches.logged.entry(version).and_modify(|it| it.sole_logs = is_skipped.then(|| it.nodes.clone()));
         }
     }
 

@@ -56,7 +56,7 @@ pub(super) struct Observed {
     pub(super) failing_ms: BTreeMap<usize, u64>,
     /// The nodes that have lost a part of their log before it was read.
     losses: BTreeSet<usize>,
-    /// The nodes that have reported the announcement of an import which they had not logged.
+    /// The nodes that have reported the announcement of a write which they had not logged.
     announced: BTreeSet<usize>,
     /// How far the nodes' clocks were ahead, in seconds.
     offsets: BTreeSet<u64>,
@@ -239,13 +239,7 @@ impl World {
                 }
                 let mut importers = self.watches.importers.range((*version, 0)..=(*version, usize::MAX));
                 self.figures.sometimes.region_watched += u64::from(importers.next().is_some());
-                let is_unread = |node: &usize| observed.losses.contains(node) || self.nodes[*node].process.is_none();
-                let sole_logs = self.watches.logged.get(version).and_then(|it| it.sole_logs.as_ref());
-                let is_skipped = sole_logs.is_some_and(|nodes| nodes.len() == 1 && nodes.iter().all(is_unread));
-                if !observed.delivered.contains(version)
-                    && !awaits(store_key)
-                    && !Exemption::WatchOverwrittenAtWitness.excuses(is_skipped)
-                {
+                if !observed.delivered.contains(version) && !awaits(store_key) {
                     let key = self.oracle.number(store_key);
                     self.oracle.broken(Invariant::I14, || {
                         format!("{name} misses key {key} at clock {clock}, and reports no gap")
