@@ -105,6 +105,12 @@ impl Pending {
         }
     }
 
+    /// Whether [`Self::remove`] would remove any.
+    pub(super) fn contains(&self, store_key: &StoreKey, subjects: impl FnOnce() -> Vec<Subject>) -> bool {
+        let Some(writes) = self.positions.get(store_key) else { return false };
+        subjects().iter().any(|subject| writes.iter().any(|(announced, _)| announced == subject))
+    }
+
     pub(super) fn newest(&self) -> Announcement {
         self.times_ms.last_key_value().map(|(&position, &at_ms)| Announcement { position, at_ms }).unwrap_or_default()
     }

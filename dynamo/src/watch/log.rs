@@ -234,8 +234,8 @@ impl LoggedWrite {
         }
     }
 
-    /// Whether it belongs in the log. A vote on an old value does: it may be the one that makes the value take effect.
-    pub fn is_news(&self, now_ms: u64) -> bool {
+    /// Whether it is logged without an announcement. A vote on an old value is: it may make the value take effect.
+    fn is_news(&self, now_ms: u64) -> bool {
         match record::newest_clock(&self.record) {
             None | Some(0) => false,
             Some(clock) => !self.is_copy || self.is_conflict || now_ms <= hlc::wall_ms_of(clock) + LATE_MS,
@@ -373,6 +373,11 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
     /// The position of the newest write.
     pub fn last(&self) -> u64 {
         self.last
+    }
+
+    /// Whether a write belongs in the log. An announced one does at any age, however long its import has taken.
+    pub fn accepts(&self, write: &LoggedWrite, now_ms: u64) -> bool {
+        write.is_news(now_ms) || self.announcements.contains(&write.store_key, || write.subjects())
     }
 
     /// Adds a write. To be called before it is acknowledged: then a write that W nodes have acknowledged is in W logs.

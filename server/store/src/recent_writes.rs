@@ -141,17 +141,22 @@ impl RecentWrites {
     }
 
     /// Adds writes that are durable, before they are acknowledged.
-    pub(crate) fn append(&self, mut written: Vec<LoggedWrite>) {
-        let now_ms = now_ms();
-        written.retain(|write| write.is_news(now_ms));
+    pub(crate) fn append(&self, written: Vec<LoggedWrite>) {
         if written.is_empty() {
             return;
         }
-        let mut log = self.lock();
-        written.into_iter().for_each(|write| log.append(write, now_ms));
+        let (now_ms, mut log) = (now_ms(), self.lock());
+        let before = log.last();
+        for write in written {
+            if log.accepts(&write, now_ms) {
+                log.append(write, now_ms);
+            }
+        }
         let newest = log.last();
         drop(log);
-        self.newest.send_replace(newest);
+        if newest > before {
+            self.newest.send_replace(newest);
+        }
     }
 
     /// See [`WriteLog::announce`]. It wakes no reader: after a gap, a watch reads all logs again anyway.

@@ -218,3 +218,15 @@ fn a_witness_announces_only_a_write_that_it_has_not_logged() {
     assert!(!is_announced(&mut log, Actor(1)));
     assert!(is_announced(&mut log, Actor(2)), "it only has the same clock");
 }
+
+#[test]
+fn the_repair_of_an_announced_write_is_logged_once_at_any_age() {
+    let (mut log, repair, later_ms) = (log_of(&[]), write("b", "k"), NOW_MS + 10 * LATE_MS);
+    for seq in [2, 1] {
+        assert!(!log.accepts(&repair, later_ms));
+        log.announce(repair.store_key, Dot { actor: Actor(1), seq }, NOW_MS);
+    }
+    assert!(log.accepts(&repair, later_ms));
+    log.append(repair.clone(), later_ms);
+    assert!(!log.accepts(&repair, later_ms));
+}

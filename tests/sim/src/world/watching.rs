@@ -193,7 +193,7 @@ impl World {
             let version = (StoreKey::of(&change.bucket, &change.key), change.clock);
             let logged = watches.logged.entry(version).or_insert(Logged { first_us: self.now_us, ..Logged::default() });
             logged.dots.extend(change.lineage.as_ref().map(|lineage| lineage.dot));
-            if write.is_news(wall_ms) {
+            if log.accepts(&write, wall_ms) {
                 self.trace
                     .line(self.now_us, || format!("n{node} logs {}", outline(self.oracle.number(&version.0), &change)));
                 log.append(write, wall_ms);
