@@ -274,7 +274,8 @@ impl Oracle {
         let others: Vec<usize> = active_owners.into_iter().filter(|&owner| owner != node && is_sound(owner)).collect();
         if self.registers.is_some() {
             // A majority has accepted what was acknowledged. Of two owners, one may be new and have nothing yet.
-            return others.len() > 1;
+            // While a key moves away from a sole owner, all the others may have nothing.
+            return others.len() > 1 && self.oldest_owners(key) != [node];
         }
         let is_elsewhere = |number: usize| {
             let Written { dots, status, acknowledged, .. } = &self.ops[truth.minted[number].op];

@@ -527,6 +527,11 @@ fn a_removed_node_hands_nothing_to_a_peer_whose_layout_is_behind() {
 }
 
 #[test]
+fn faults_spare_the_only_copy_of_a_strong_key_while_it_gains_owners() {
+    sound(Options { is_ring: true, is_strong: true, ..options() }.plan(45_030_009));
+}
+
+#[test]
 fn a_new_leader_does_not_serve_a_reverted_leave_again() {
     sound(Options { is_ring: true, has_autopilot: true, ..options() }.plan(31_050_244));
 }
