@@ -105,7 +105,9 @@ impl Simulation {
         {
             if self.now_us > until_us {
                 let is_refusing = !self.plan.accepts_loss && self.figures.sometimes.losses_refused > refused;
-                if Exemption::RevivedLostNode.excuses(is_refusing && self.has_revived_lost_member()) {
+                if Exemption::RevivedLostNode.excuses(is_refusing && self.has_revived_lost_member())
+                    || Exemption::LostMajority.excuses(is_refusing && self.has_added_lost_member())
+                {
                     self.plan.accepts_loss = true;
                     return self.wait_until_stable();
                 }
@@ -203,6 +205,14 @@ impl World {
         };
         let lacks_majority = self.hopeless().is_some_and(|member| !self.survives_without(number(member.id)));
         lacks_majority && (0..self.plan.nodes).any(|node| self.nodes[node].is_out && was_revived(node))
+    }
+
+    /// Whether a member was destroyed before its join was decided, and an active configuration has no majority left.
+    /// The fault could not foresee that layout, and the others can't tell that the node never stored a write.
+    fn has_added_lost_member(&self) -> bool {
+        (0..self.plan.nodes).any(|node| {
+            self.nodes[node].was_lost_before_joining && self.is_member(node) && !self.survives_without(node)
+        })
     }
 
     /// Whether most acceptors are running.

@@ -354,6 +354,7 @@ impl World {
         }
         self.nodes[node].is_out = true;
         self.nodes[node].has_lost_directory = true;
+        self.nodes[node].was_lost_before_joining = !self.was_member(node);
     }
 
     /// Whether a majority of every configuration that may be active is running without a node: a greater loss is an

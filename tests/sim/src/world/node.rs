@@ -67,6 +67,8 @@ pub(super) struct Node {
     pub(super) is_out: bool,
     /// Its directory was wiped, or replaced with an old copy.
     pub(super) has_lost_directory: bool,
+    /// That happened before any layout had it as a member.
+    pub(super) was_lost_before_joining: bool,
     /// It has not been added to the ring yet.
     pub(super) is_waiting: bool,
     pub(super) ring: Arc<Ring>,
@@ -148,6 +150,7 @@ impl Node {
             slow_ms: 0,
             is_out: false,
             has_lost_directory: false,
+            was_lost_before_joining: false,
             is_waiting: at >= plan.founders,
             ring: Arc::new(Ring::new(Arc::clone(layout))),
             views: BTreeMap::new(),

@@ -532,6 +532,12 @@ fn faults_spare_the_only_copy_of_a_strong_key_while_it_gains_owners() {
 }
 
 #[test]
+fn a_move_ends_after_the_force_removal_of_a_sole_owner_that_was_destroyed_while_joining() {
+    let run = sound(Options { is_ring: true, is_extended: true, ..options() }.plan(45_011_222));
+    assert!(!run.figures.exemptions.contains_key(&Exemption::ForcedRemoval), "the former owner has every write");
+}
+
+#[test]
 fn a_new_leader_does_not_serve_a_reverted_leave_again() {
     sound(Options { is_ring: true, has_autopilot: true, ..options() }.plan(31_050_244));
 }
