@@ -155,7 +155,8 @@ impl World {
         let has_gap = |node: &usize| consumer.mirror.gaps.contains_key(node);
         let failures =
             |node: usize| consumer.observed.failures.range((node, consumer.mirror.complete_us)..(node + 1, 0));
-        let has_failed = |node: &usize| failures(*node).next().is_some();
+        // A partition that can't move yet keeps its force-removed owners, which are never called.
+        let has_failed = |node: &usize| lost.contains(node) || failures(*node).next().is_some();
         let owners = |layout: &Layout, partition| -> Vec<usize> {
             layout.owners(partition).filter_map(|it| Some(number(layout.member(it)?.id))).collect()
         };
