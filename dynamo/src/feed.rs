@@ -92,6 +92,7 @@ pub struct Feed {
     output_bytes: usize,
     sources: BTreeMap<NodeId, Source>,
     current: BTreeSet<Configuration>,
+    force_removed: BTreeSet<NodeId>,
     /// The configurations that were replaced after the epoch of `head`, once a node has named them.
     earlier: Option<Vec<Configuration>>,
     /// The keys that are being read. Overlapping reads of a key could return out of order.
@@ -140,6 +141,7 @@ impl Feed {
             output_bytes: 0,
             sources: BTreeMap::new(),
             current: BTreeSet::new(),
+            force_removed: BTreeSet::new(),
             earlier: None,
             busy: BTreeSet::new(),
             records: Cache::new(options.cache_keys, false),

@@ -169,11 +169,8 @@ pub fn history(ring: &Ring, segment: Segment, since_epoch: u64) -> History {
     if !(1..=newest.epoch).contains(&since_epoch) {
         return History::Unknown;
     }
-    let lost = |layout: &Layout| -> BTreeSet<NodeId> {
-        layout.members.iter().filter(|member| member.state == MemberState::Lost).map(|member| member.id).collect()
-    };
     let mut steps = ring.layouts().zip(ring.layouts().skip(1)).filter(|(_, next)| next.epoch > since_epoch);
-    if steps.any(|(before, next)| !lost(next).is_subset(&lost(before))) {
+    if steps.any(|(before, next)| !force_removed(next).is_subset(&force_removed(before))) {
         return History::DataLoss;
     }
     let mut earlier = BTreeSet::new();
@@ -190,4 +187,8 @@ pub fn history(ring: &Ring, segment: Segment, since_epoch: u64) -> History {
         }
     }
     History::Earlier(earlier.into_iter().collect())
+}
+
+pub(super) fn force_removed(layout: &Layout) -> BTreeSet<NodeId> {
+    layout.members.iter().filter(|member| member.state == MemberState::Lost).map(|member| member.id).collect()
 }

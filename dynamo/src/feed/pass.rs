@@ -8,11 +8,16 @@
 use alloc::{collections::BTreeSet, vec::Vec};
 use core::mem;
 
-use super::{Cursor, Event, Feed, Output, PAUSE_MS, log::Configuration, source::Source};
+use super::{
+    Cursor, Event, Feed, Output, PAUSE_MS,
+    log::{Configuration, force_removed},
+    source::Source,
+};
 use crate::{
     bug::{self, Bug},
     ident::NodeId,
     layout::{Layout, MemberState},
+    quorum,
     tick::Tick,
 };
 
@@ -33,6 +38,7 @@ impl Feed {
     pub(super) fn enter_layout(&mut self) {
         let partitions = self.options.segment.partitions(self.layout.partition_bits);
         self.current = partitions.map(|partition| configuration(&self.layout, partition)).collect();
+        self.force_removed = force_removed(&self.layout);
         let rule = self.layout.bucket(&self.options.bucket).conflict_rule as u8;
         if self.is_anchoring {
             (self.head.epoch, self.head.rule, self.pass_ended) = (self.layout.epoch, rule, None);
@@ -93,10 +99,11 @@ impl Feed {
         // An owner that is down could fill a gap, but it may never return.
         let up = self.nodes(|_, source| source.failures == 0);
         let usable = &up & &intact;
-        let is_lost = |set| !has_majority(set, if has_majority(set, &up) { &usable } else { &intact });
+        let is_lost = |set| !self.has_majority(set, if self.has_majority(set, &up) { &usable } else { &intact });
         if !gaps.is_empty()
             && self.current.iter().any(is_lost)
-            && (!self.current.iter().all(|set| has_majority(set, &intact)) || self.wait(mem::take(&mut elapsed_ms)))
+            && (!self.current.iter().all(|set| self.has_majority(set, &intact))
+                || self.wait(mem::take(&mut elapsed_ms)))
         {
             return self.reset();
         }
@@ -108,7 +115,7 @@ impl Feed {
             return;
         }
         let read = self.nodes(|node, source| source.reached.is_some() && intact.contains(&node));
-        if !self.current.iter().all(|set| has_majority(set, &read)) {
+        if !self.current.iter().all(|set| self.has_majority(set, &read)) {
             return;
         }
         // The layout lists a node as leaving until its next change, although it may have been switched off for good.
@@ -126,7 +133,7 @@ impl Feed {
             |nodes: &BTreeSet<NodeId>| earlier.iter().all(|set| set.owners.iter().any(|it| nodes.contains(it)));
         if !self.are_complete(&read) {
             let is_stable = self.head.is_stable && !self.head.is_syncing;
-            if self.is_anchoring || is_stable && earlier.iter().all(|set| has_majority(set, &read)) {
+            if self.is_anchoring || is_stable && earlier.iter().all(|set| self.has_majority(set, &read)) {
                 self.end_pass(now);
             }
         } else if has_one_of(&read) {
@@ -155,7 +162,7 @@ impl Feed {
     /// Whether the pass can't end without a node whose last call has failed.
     pub fn is_blocked(&self) -> bool {
         let healthy = self.nodes(|_, source| source.failures == 0);
-        !self.current.iter().all(|set| has_majority(set, &healthy))
+        !self.current.iter().all(|set| self.has_majority(set, &healthy))
     }
 
     /// Whether these nodes include a majority of complete owners for each partition that one of them is receiving.
@@ -164,7 +171,7 @@ impl Feed {
         read.iter().flat_map(lacks).filter(|partition| **partition < self.layout.partitions()).all(|partition| {
             let set = configuration(&self.layout, *partition);
             let complete = set.owners.iter().filter(|owner| read.contains(owner) && !lacks(owner).contains(partition));
-            has_majority(&set, &complete.copied().collect())
+            self.has_majority(&set, &complete.copied().collect())
         })
     }
 
@@ -185,6 +192,14 @@ impl Feed {
         self.output.extend([synced, Some(Output::Token(token)), caught_up].into_iter().flatten());
     }
 
+    /// A partition that can't move yet keeps its force-removed owners. Like a read, a pass does without them.
+    fn has_majority(&self, set: &Configuration, nodes: &BTreeSet<NodeId>) -> bool {
+        let lost = set.owners.iter().filter(|owner| self.force_removed.contains(owner)).count();
+        let majority = quorum::majority(set.owners.len() - lost, lost).max(1);
+        let needed = if bug::is_on(Bug::FeedPassReadsOneOwner) { 1 } else { majority };
+        set.owners.iter().filter(|owner| nodes.contains(owner)).count() >= needed
+    }
+
     fn configurations(&self) -> impl Iterator<Item = &Configuration> {
         self.current.iter().chain(self.earlier.iter().flatten())
     }
@@ -198,9 +213,4 @@ fn configuration(layout: &Layout, partition: u32) -> Configuration {
     let mut owners: Vec<NodeId> = layout.owners(partition).filter_map(|owner| Some(layout.member(owner)?.id)).collect();
     owners.sort_unstable();
     Configuration { epoch: layout.spans.of(partition).since, owners }
-}
-
-fn has_majority(set: &Configuration, nodes: &BTreeSet<NodeId>) -> bool {
-    let minority = if bug::is_on(Bug::FeedPassReadsOneOwner) { 0 } else { set.owners.len() / 2 };
-    set.owners.iter().filter(|owner| nodes.contains(owner)).count() > minority
 }
