@@ -44,6 +44,8 @@ pub(super) struct Latest {
     pub(super) is_certain: bool,
     /// Whether the last change is the result of a read.
     pub(super) is_read: bool,
+    /// Whether only lagging logs showed the last change, so that it can be of any age, whatever its clock.
+    pub(super) is_lagging: bool,
     /// The dot of the last change, if it is known, and its clock.
     pub(super) dot: Option<Dot>,
     pub(super) last_clock: u64,
@@ -144,7 +146,7 @@ impl Delivered {
         self.recent[0] = id;
     }
 
-    pub(super) fn add(&mut self, key: u64, change: &StoredChange, is_certain: bool) {
+    pub(super) fn add(&mut self, key: u64, change: &StoredChange, is_certain: bool, is_lagging: bool) {
         self.ids.insert(change.id);
         self.order.push_back([key, change.clock, change.id]);
         let latest = self.latest.entry(key).or_default();
@@ -153,6 +155,7 @@ impl Delivered {
         }
         (latest.id, latest.value) = (change.id, change.value.as_deref().map(xxh3_64));
         (latest.last_clock, latest.expires, latest.is_read) = (change.clock, change.expires, false);
+        latest.is_lagging = is_lagging;
         latest.dot = change.lineage.as_ref().map(|lineage| lineage.dot);
         change.lineage.iter().for_each(|lineage| latest.replaced.join(&lineage.replaced));
         self.highest = self.highest.max(change.clock);
@@ -171,7 +174,7 @@ impl Delivered {
     pub(super) fn add_read(&mut self, key: u64, state: &StoredChange, found: ProbeResult) {
         let is_certain = state.ballot == 0 || state.value.is_some() || self.latest(key).is_some_and(|it| it.is_certain);
         let expiring = self.latest(key).filter(|it| it.expires > 0).map(|it| (it.id, it.expires));
-        self.add(key, state, is_certain);
+        self.add(key, state, is_certain, false);
         let live = found.siblings.iter().map(|sibling| sibling.clock).collect();
         let read = Read { seen: found.context, live, expiring };
         self.latest.entry(key).and_modify(|latest| (latest.is_read, latest.read) = (true, Some(Box::new(read))));
@@ -197,7 +200,8 @@ mod tests {
         let mut delivered = Delivered::default();
         for number in 1..=DELIVERED_MAX as u64 + 1 {
             assert_eq!(delivered.horizon(), 0);
-            delivered.add(number, &StoredChange { id: number, clock: 10 * number, ..StoredChange::default() }, true);
+            let change = StoredChange { id: number, clock: 10 * number, ..StoredChange::default() };
+            delivered.add(number, &change, true, false);
         }
         assert_eq!(delivered.horizon(), 10);
         assert!(!delivered.contains(1) && delivered.latest(1).is_none());

@@ -119,7 +119,7 @@ impl Merger {
             let verify_after = own.max(unverified.take().and_then(|earlier| self.release(&earlier)?.verify_after));
             let held = &self.held[place];
             if let Verdict::Deliver { is_certain } = verdict {
-                self.delivered.add(held.key(), &held.change, is_certain);
+                self.delivered.add(held.key(), &held.change, is_certain, self.is_lagging(held));
                 ready.push(held.change.clone());
                 newest = newest.max(held.received);
             }
@@ -201,10 +201,8 @@ impl Merger {
             |last: &Latest| last.is_removal() && !found.siblings.is_empty() && !last.replaced.includes(&found.context);
         let last = self.delivered.latest(held.key()).filter(|last| !is_outlived(last));
         let last = last.and_then(|last| Some((last, last.dot?)));
-        // An old change from a fast clock looks new.
-        let may_be_old = self.is_lagging(held);
-        let is_stale =
-            last.is_some_and(|(last, dot)| self.has_missed(held, dot, last.last_clock, &last.replaced, may_be_old));
+        let is_stale = last
+            .is_some_and(|(last, dot)| self.has_missed(held, dot, last.last_clock, &last.replaced, last.is_lagging));
         // Only its age suggests that the last change was reaped, and it may come from a slow clock.
         let now = hlc::clock_of(self.live().map(|cursor| cursor.now_ms).max().unwrap_or(0));
         let is_guess = last.is_some_and(|(last, dot)| held.may_be_missed(dot) && !last.has_expired(now));

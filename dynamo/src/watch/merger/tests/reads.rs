@@ -209,3 +209,19 @@ fn a_value_that_a_read_found_expired_is_delivered_again_after_a_late_touch() {
     world.answer(&[1]);
     assert!(world.shown == [1, 0, 1] && world.merger.is_idle());
 }
+
+#[test]
+fn a_dropped_change_from_a_lagging_log_casts_no_doubt_on_the_last_event() {
+    let mut world = World::new(5);
+    world.resume();
+    world.nodes[4].is_cut = true;
+    world.poll();
+    world.log(&[3], &put(200, &[100]));
+    world.wait(UNSEEN_WAIT_MS);
+    world.answer_any(&[]);
+    world.log(&[4], &put(100, &[]));
+    world.nodes[4].is_cut = false;
+    world.poll();
+    world.answer_having_seen(0, &[]);
+    assert!(world.shown == [200] && world.merger.is_idle() && !world.merger.is_incomplete());
+}
