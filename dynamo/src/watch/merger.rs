@@ -136,6 +136,8 @@ struct Held {
     store_key: StoreKey,
     received: u64,
     received_ms: u64,
+    /// A turn by which its write had ended. Only set to wait for more holders.
+    ended: Option<u64>,
     holders: Vec<Holder>,
     probe: ProbeState,
     /// Whether it was delivered or dropped, and only waits for its key to be verified.
@@ -393,6 +395,7 @@ impl Merger {
                     change,
                     received: self.turn,
                     received_ms: self.time_ms,
+                    ended: None,
                     holders: Vec::new(),
                     probe: ProbeState::Idle { not_before_ms: 0 },
                     is_decided,

@@ -1,9 +1,9 @@
 //! Orders the changes of each key, and makes sure that the last one is what a read returns.
 //!
-//! A new change that overwrites the one before it needs nothing more, nor does a vote that every later round must adopt. After
-//! any other, the key is *verified*: it is read, and its newest value, or a delete, is delivered unless that came last
-//! anyway. The read begins after the change was received, and the logs are read again after it. Until then one of the
-//! key's changes stays held, so that no token passes it.
+//! A new change needs nothing more if a majority of the owners has logged it, and it is a vote or overwrites the one
+//! before it. After any other, the key is *verified*: it is read, and its newest value, or a delete, is delivered unless
+//! that came last anyway. The read begins after the change was received, and the logs are read again after it. Until then
+//! one of the key's changes stays held, so that no token passes it.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -154,11 +154,21 @@ impl Merger {
         match verdict {
             Verdict::Deliver { .. } | Verdict::Drop | Verdict::Wait => {}
             Verdict::AwaitWrites => self.quiet_wanted = self.quiet_wanted.max(self.held[&places[0]].received),
+            Verdict::AwaitCopies => self.await_copies(places),
             Verdict::Probe => self.start_probe(places),
             Verdict::Stuck => {
                 self.stuck_bytes += places.iter().map(|place| self.held[place].change.bytes()).sum::<usize>()
             }
             Verdict::Incomplete => self.is_incomplete = true,
+        }
+    }
+
+    fn await_copies(&mut self, places: &[Place]) {
+        for place in places {
+            if self.held[place].ended.is_none() && self.is_quiet(&self.held[place]) {
+                let turn = self.read_again();
+                self.held.entry(*place).and_modify(|held| held.ended = Some(turn));
+            }
         }
     }
 

@@ -35,6 +35,8 @@ pub(super) enum Verdict {
     Wait,
     /// It waits until the writes in flight have ended.
     AwaitWrites,
+    /// It waits until all logs were read after that.
+    AwaitCopies,
     Probe,
     /// Too few of its owners can be read.
     Stuck,
@@ -138,18 +140,17 @@ impl Merger {
 
     /// Whether a vote was delivered last, and only a vote that is yet to be decided can replace it.
     pub(super) fn is_final_vote(&self, held: &Held) -> bool {
-        let is_adopted = || self.is_on_majority(held) && !self.delivered.may_be_outdated(held.change.clock);
         held.is_vote()
             && self
                 .delivered
                 .latest(held.key())
-                .is_some_and(|it| it.id == held.change.id && (it.is_certain || is_adopted()))
+                .is_some_and(|it| it.id == held.change.id && (it.is_certain || !self.may_be_outdated(held)))
     }
 
-    /// Whether a change may have a successor that was delivered before a resume, or is older than the watch. Its clock
-    /// does not rule that out if only lagging logs show it.
+    /// Whether a change may have a successor that was delivered before a resume, or is older than the watch. No clock
+    /// rules that out. Only a majority of the owners does: one of them would have logged the change as overwritten.
     pub(super) fn may_be_outdated(&self, held: &Held) -> bool {
-        self.delivered.may_be_outdated(held.change.clock) || self.is_lagging(held)
+        self.delivered.may_be_outdated(held.change.clock) || !self.is_on_majority(held)
     }
 
     /// Whether only lagging logs show a change, so that it can be of any age.
@@ -172,6 +173,11 @@ impl Merger {
         let waits_for_live = !self.is_quiet(held) && !self.has_waited(held, CONCURRENT_WAIT_MS);
         if waits_for_live || (voters.failed > 0 && !self.has_waited(held, UNSEEN_WAIT_MS)) {
             return Verdict::Wait;
+        }
+        // The end of a write can be reported before its copies are read, which would spare it a verification.
+        let has_all_copies = held.ended.is_some_and(|turn| self.read_since(turn).is_some());
+        if !voters.have_majority(held) && self.is_quiet(held) && !has_all_copies {
+            return Verdict::AwaitCopies;
         }
         let latest = self.delivered.latest(held.key());
         let is_replaced = latest.is_some_and(|latest| latest.replaces(&held.change));

@@ -225,3 +225,27 @@ fn a_dropped_change_from_a_lagging_log_casts_no_doubt_on_the_last_event() {
     world.answer_having_seen(0, &[]);
     assert!(world.shown == [200] && world.merger.is_idle() && !world.merger.is_incomplete());
 }
+
+#[test]
+fn a_change_that_no_majority_of_owners_has_logged_is_verified_whatever_its_clock() {
+    for nodes in [&[2][..], &[3], &[2, 3]] {
+        // Version 2 was written before the watch began.
+        let mut world = World::new(4);
+        world.log(nodes, &put(1, &[]));
+        world.poll();
+        world.answer(&[2]);
+        assert!(world.shown == [1, 2] && world.merger.is_idle());
+    }
+}
+
+#[test]
+fn a_write_whose_end_is_reported_before_its_second_copy_needs_no_read() {
+    let mut world = World::new(3);
+    world.log(&[0], &put(1, &[]));
+    [0, 1, 2, 1, 2].into_iter().for_each(|node| world.read(node));
+    world.log(&[1], &put(1, &[]));
+    (0..2).for_each(|_| world.read(0));
+    assert!(world.merger.take_ready().is_empty());
+    world.poll();
+    assert!(world.shown == [1] && world.merger.is_idle());
+}
