@@ -235,7 +235,8 @@ impl Oracle {
     }
 
     /// A hint was deleted: its target must have all of it on disk, or one of the other owners if these were changed.
-    pub fn dropped(&mut self, key: KeyNumber, record: &Bytes, target: usize) {
+    /// The `sender` had the layouts up to `epoch`.
+    pub fn dropped(&mut self, key: KeyNumber, record: &Bytes, target: usize, sender: usize, epoch: u64) {
         let known = self.understand(key, record).unwrap_or_default();
         let active_owners = self.keys[key].ownership.active_owners();
         // After a change of owners, hints go to the new ones.
@@ -243,7 +244,15 @@ impl Oracle {
             false => 1 << target,
             true => active_owners.iter().fold(1 << target, |mask, holder| mask | 1 << holder),
         };
-        let is_missing = |number: &usize| self.keys[key].minted[*number].durable & mask == 0;
+        // A node that is unaware of its force-removal still delivers to owners that were force-removed too.
+        let removed_since = &self.losses.all() - &self.losses.known_at(epoch);
+        let believed = self.keys[key].ownership.between((0, epoch)).last().filter(|_| removed_since.contains(&sender));
+        let is_missing = |number: &usize| {
+            let durable = self.keys[key].minted[*number].durable;
+            let is_removed_holder = |owner: &usize| removed_since.contains(owner) && durable & 1 << owner != 0;
+            durable & mask == 0
+                && !Exemption::ForcedRemoval.excuses(believed.is_some_and(|it| it.owners.iter().any(is_removed_holder)))
+        };
         if let Some(number) = known.iter().find(is_missing) {
             let text = self.text(self.keys[key].minted[number].op);
             self.broken(Invariant::I1, || format!("a hint for n{target} was deleted, which never had {text}"));

@@ -163,7 +163,7 @@ impl World {
             let is_given_up = self.locked_out.contains(&node)
                 && self.nodes[node].tables.departures().locks_out_key(identity(node), &name.store_key);
             if !Exemption::ForcedRemoval.excuses(is_given_up) {
-                self.oracle.dropped(key, &hint, target);
+                self.oracle.dropped(key, &hint, target, node, self.nodes[node].ring.epoch());
             }
             self.part(key, self.nodes[node].ring.epoch());
         }

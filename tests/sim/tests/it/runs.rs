@@ -527,6 +527,11 @@ fn a_removed_node_hands_nothing_to_a_peer_whose_layout_is_behind() {
 }
 
 #[test]
+fn a_hint_may_pass_between_nodes_that_are_unaware_of_their_force_removal() {
+    sound(Options { is_ring: true, ..options() }.plan(46_040_997));
+}
+
+#[test]
 fn faults_spare_the_only_copy_of_a_strong_key_while_it_gains_owners() {
     sound(Options { is_ring: true, is_strong: true, ..options() }.plan(45_030_009));
 }
