@@ -55,6 +55,7 @@ mod writes;
 
 pub use dots::Dots;
 pub use judging::Request;
+pub use losses::majority;
 pub use rings::{Configuration, Demand, Kind};
 pub use updates::Minter;
 pub use writes::ClientResult;

@@ -43,7 +43,7 @@ pub(super) struct Losses {
 
 /// How many of the remaining owners of a configuration are a quorum: any two quorums intersect, and each intersects the
 /// remainder of a majority of all owners, if there is one.
-pub(super) fn majority(all: usize, left: usize) -> usize {
+pub fn majority(all: usize, left: usize) -> usize {
     let lost = all - left;
     // The fewest that can remain of a majority of all.
     let fewest = (all / 2 + 1).saturating_sub(lost).max(1);

@@ -17,7 +17,7 @@ use super::Consumer;
 use crate::{
     exemption::Exemption,
     invariant::Invariant,
-    oracle::KeyNumber,
+    oracle::{KeyNumber, majority},
     world::{World, ring::number},
 };
 
@@ -155,8 +155,7 @@ impl World {
         let has_gap = |node: &usize| consumer.mirror.gaps.contains_key(node);
         let failures =
             |node: usize| consumer.observed.failures.range((node, consumer.mirror.complete_us)..(node + 1, 0));
-        // A partition that can't move yet keeps its force-removed owners, which are never called.
-        let has_failed = |node: &usize| lost.contains(node) || failures(*node).next().is_some();
+        let has_failed = |node: &usize| failures(*node).next().is_some();
         let owners = |layout: &Layout, partition| -> Vec<usize> {
             layout.owners(partition).filter_map(|it| Some(number(layout.member(it)?.id))).collect()
         };
@@ -172,8 +171,10 @@ impl World {
                     (partition << shift..(partition + 1) << shift).filter(|it| *it < consumer.layout.partitions());
                 let has_moved = parts.any(|part| consumer.layout.spans.of(part).since > layout.epoch);
                 let owners = owners(layout, partition);
-                owners.iter().any(has_gap)
-                    && 2 * owners.iter().filter(|it| has_gap(it) || has_failed(it)).count() >= owners.len()
+                // A partition that can't move yet keeps its force-removed owners, which are never called.
+                let left = || owners.iter().filter(|it| !lost.contains(it));
+                let readable = left().filter(|it| !has_gap(it) && !has_failed(it)).count();
+                left().any(has_gap) && readable < majority(owners.len(), left().count())
                     || owners
                         .iter()
                         .all(|node| has_gap(node) || !active.contains(node) || has_moved && is_given_up(node))
