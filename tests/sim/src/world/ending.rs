@@ -16,7 +16,7 @@ use dynamo::{
 use super::{
     Simulation, World,
     operators::{Intent, Outcome},
-    ring::number,
+    ring::{identity, number},
 };
 use crate::{exemption::Exemption, invariant::Invariant, oracle::Dots};
 
@@ -207,11 +207,14 @@ impl World {
         lacks_majority && (0..self.plan.nodes).any(|node| self.nodes[node].is_out && was_revived(node))
     }
 
-    /// Whether a member was destroyed before its join was decided, and an active configuration has no majority left.
+    /// Whether a member was destroyed before its join was decided, and one of its configurations has no majority left.
     /// The fault could not foresee that layout, and the others can't tell that the node never stored a write.
     fn has_added_lost_member(&self) -> bool {
         (0..self.plan.nodes).any(|node| {
-            self.nodes[node].was_lost_before_joining && self.is_member(node) && !self.survives_without(node)
+            let Some(index) = self.newest().index_of(identity(node)) else { return false };
+            self.nodes[node].was_lost_before_joining
+                && self.is_member(node)
+                && !self.keeps_majorities(node, |owners| owners.contains(&index))
         })
     }
 

@@ -360,6 +360,11 @@ impl World {
     /// Whether a majority of every configuration that may be active is running without a node: a greater loss is an
     /// operator's decision, and nothing is guaranteed after it.
     pub(super) fn survives_without(&self, node: usize) -> bool {
+        self.keeps_majorities(node, |_| true)
+    }
+
+    /// The same for the configurations that `selects` picks by their owners.
+    pub(super) fn keeps_majorities(&self, node: usize, selects: impl Fn(&[NodeIndex]) -> bool) -> bool {
         let mut layouts = self.decided.values();
         let Some(first) = layouts.next() else { return false };
         let mut ring = Ring::new(Arc::clone(first));
@@ -383,7 +388,9 @@ impl World {
             let lo = rows.filter(|row| !row.is_moved).map(|row| row.view.lo).min().unwrap_or(1);
             let sets = ring.configurations(&key.id(), &View { lo: lo.min(settled.hi), ..settled });
             sets.is_some_and(|sets| {
-                sets.iter().all(|set| 2 * set.owners.iter().filter(|owner| is_lost(owner)).count() < set.owners.len())
+                sets.iter()
+                    .filter(|set| selects(&set.owners))
+                    .all(|set| 2 * set.owners.iter().filter(|owner| is_lost(owner)).count() < set.owners.len())
             })
         })
     }
