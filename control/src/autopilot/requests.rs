@@ -12,7 +12,7 @@ use dynamo::{
 };
 use reports::{
     autopilot::{Activity, AutopilotAction, AutopilotReport, State, refused},
-    names::{is_later_name, list},
+    names::is_later_name,
 };
 
 use super::{ask, current_leader, settings, write_entries};
@@ -53,16 +53,7 @@ pub async fn apply(host: &impl Host, action: AutopilotAction) -> Result<Autopilo
     });
     host.blocking(move |host| store(&**host, &action)).await?;
     let unconfirmed = upgrade::spread_settings(host).await;
-    // The invitations stand: one node must not keep the others out, nor a successor whose join was cancelled.
-    if !locked_out.is_empty() {
-        let message = format!(
-            "{} can't rejoin: a node that was replaced and locked out may hold deleted values. Start it on an empty \
-             directory. The request still applies to any other nodes",
-            list(&locked_out)
-        );
-        return Err(Failure::with_message(ErrorCode::InvalidRequest, message));
-    }
-    Ok(AutopilotReport { selected, unknown, unconfirmed, ..status(host).await? })
+    Ok(AutopilotReport { selected, unknown, locked_out, unconfirmed, ..status(host).await? })
 }
 
 /// The policy as this node knows it, and what the leader is doing.

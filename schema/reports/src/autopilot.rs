@@ -60,6 +60,9 @@ pub struct AutopilotReport {
     /// The names in a request to join that no recent layout has.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unknown: Vec<String>,
+    /// The names in a request to join that need an empty directory. The request stands, since a successor may start later.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub locked_out: Vec<String>,
 }
 
 /// What the autopilot is doing.

@@ -100,6 +100,9 @@ pub(crate) fn request(
             list(&report.unknown)
         );
     }
+    for name in &report.locked_out {
+        eprintln!("quorate: warning: {name} is locked out and can't rejoin until it starts on an empty directory");
+    }
     if !report.unconfirmed.is_empty() {
         eprintln!("quorate: {} did not confirm the change, and will get it later", list(&report.unconfirmed));
     }

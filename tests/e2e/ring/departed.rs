@@ -30,20 +30,20 @@ fn a_replaced_node_disappears_from_reports() {
 
 #[test]
 #[ignore = "long"]
-fn node_join_fails_for_a_locked_out_node_until_it_has_an_empty_directory() {
+fn node_join_warns_about_a_locked_out_node_until_it_has_an_empty_directory() {
     let mut fleet = Fleet::founded(3, "");
     fleet.nodes[2].kill();
     fleet.options.push("--replace=n3".to_owned());
     fleet.start([5]);
     fleet.options.pop();
     commit(&fleet.endpoints(), &["n6 "]);
-    fleet.run("node join n3").expect(0);
+    assert!(!fleet.run("node join n3").expect(0).err.contains("locked out"));
     wait_until("n3 is locked out", || fleet.run("reap --yes --only-lock-out").code == 0);
-    assert!(fleet.run("node join n1 n3").expect(8).err.contains("n3 can't rejoin"));
-    fleet.run("node join n1 n6").expect(0);
+    assert!(fleet.run("node join n1 n3").expect(0).err.contains("n3 is locked out"));
+    assert!(!fleet.run("node join n1 n6").expect(0).err.contains("locked out"));
     fleet.nodes[2].replace_disk();
     fleet.start([2]);
-    wait_until("the name stands for the new node", || fleet.run("node join n3").code == 0);
+    wait_until("the name stands for the new node", || !fleet.run("node join n3").expect(0).err.contains("locked out"));
 }
 
 #[test]
