@@ -480,3 +480,15 @@ fn a_pass_does_not_wait_for_force_removed_nodes_that_are_still_owners() {
     world.write(&[0], 0, 2);
     world.assert_mirror(&[(0, 2)], 1);
 }
+
+#[test]
+fn one_gap_resets_a_feed_only_if_the_remaining_owners_have_no_majority_without_it() {
+    for (owners, resets) in [(&[0, 1, 2, 3][..], 1), (&[0, 1, 3], 2)] {
+        let mut world = World::new();
+        world.move_to(owners, &[3]);
+        world.assert_mirror(&[(0, 1)], 1);
+        world.write(ALL, 0, 2);
+        world.trim(&[0]);
+        world.assert_mirror(&[(0, 2)], resets);
+    }
+}
