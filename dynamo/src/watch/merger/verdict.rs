@@ -55,6 +55,8 @@ struct Voters {
     unknown: Vec<u64>,
     /// How many of them do not answer.
     failed: usize,
+    /// Those with an open announcement: they may have acknowledged a write without logging it, but not a vote.
+    announced: Vec<u64>,
 }
 
 impl Merger {
@@ -287,8 +289,10 @@ impl Merger {
             (self.cursors.keys().chain(left).copied().filter(may_own).collect(), self.majority)
         };
         let has_failed = |node: &u64| self.cursors.get(node).is_some_and(|cursor| cursor.contact == Contact::Failed);
+        let announced = nodes.iter().copied().filter(|node| self.announced.contains_key(node)).collect();
         let unknown: Vec<u64> = nodes.into_iter().filter(|node| has_failed(node) || self.gaps.contains(node)).collect();
-        Voters { are_owners, majority, failed: unknown.iter().filter(|node| has_failed(node)).count(), unknown }
+        let failed = unknown.iter().filter(|node| has_failed(node)).count();
+        Voters { are_owners, majority, unknown, failed, announced }
     }
 }
 
@@ -303,7 +307,8 @@ impl Voters {
     }
 
     fn may_have_majority(&self, held: &Held) -> bool {
-        self.is_majority_with(held, &self.unknown)
+        let announced = if held.is_vote() { &[][..] } else { &self.announced };
+        self.is_majority_with(held, &[&self.unknown, announced].concat())
     }
 
     fn is_majority_with(&self, held: &Held, others: &[u64]) -> bool {

@@ -1,6 +1,6 @@
-//! A late import may be in a single log, although the other owners get it by repair.
+//! A late import or a witnessed write may be in a single log, although a majority has acknowledged it.
 
-use super::{Announcement, NOW_MS, StoredChange, World};
+use super::{Announcement, NOW_MS, StoredChange, World, conflicts::put};
 use crate::watch::announcement::IMPORT_MS;
 
 fn announced_to(nodes: &[usize]) -> World {
@@ -48,4 +48,17 @@ fn a_crash_is_no_gap_once_the_other_owners_have_logged_the_import() {
     world.nodes.iter_mut().for_each(|node| node.announcement = Announcement::default());
     world.poll();
     assert!(survives_crash(world, 0));
+}
+
+#[test]
+fn a_late_write_in_one_log_is_a_gap_if_another_owner_may_have_witnessed_it() {
+    for (witness, is_gap) in [(1, true), (0, false), (3, false)] {
+        let mut world = announced_to(&[witness]);
+        world.log(&[1, 2], &put(2, &[1]));
+        world.poll();
+        world.log(&[0], &put(1, &[]));
+        world.poll();
+        world.answer(&[2]);
+        assert_eq!((world.merger.is_incomplete(), world.shown), (is_gap, [2].into()));
+    }
 }
