@@ -15,7 +15,6 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
-    ident::OpId,
     operation::{Action, Basis, Outcome, Reply},
     quorum::ReplicaIndex,
     record,
@@ -208,11 +207,9 @@ impl Witnessing {
 
     /// The write, unless it is one of the object's versions.
     fn missing_from(&self, object: &Object, action: &Action) -> Option<WriteId> {
-        let Outcome::Stored { context, clock, .. } = &self.reply.outcome else { return None };
-        let op_id = action.op_id().filter(|_| !action.is_update()).unwrap_or(OpId::NONE);
-        let context = context.as_ref().filter(|_| op_id == OpId::NONE).and_then(|it| token::covered(it).ok());
-        let id = WriteId::new(*clock, op_id, &context.unwrap_or_default());
-        object.versions.iter().all(|it| WriteId::new(it.clock, it.op_id, &object.context) != id).then_some(id)
+        let Outcome::Stored { clock, .. } = self.reply.outcome else { return None };
+        let id = WriteId::new(clock, action.op_id()?);
+        object.versions.iter().all(|it| WriteId::new(it.clock, it.op_id) != id).then_some(id)
     }
 
     fn acknowledge(&self, state: &mut OperationState, shared: &mut Shared) -> Transition {

@@ -9,14 +9,14 @@
 use alloc::{collections::BTreeMap, vec::Vec};
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::log::LATE_MS;
 use crate::{
     hlc,
     ident::{OpId, StoreKey},
     record,
-    version::{CausalContext, Dot},
+    version::Dot,
 };
 
 /// How long after its announcement an import may still be stored: twice the timeout of a call between regions. A sweep
@@ -66,11 +66,9 @@ pub fn late_writes(store_key: &StoreKey, bytes: &Bytes, now_ms: u64) -> Option<V
 }
 
 impl WriteId {
-    /// A version of a counter, set or map has no operation id. The context of its minted record takes that place.
-    pub(crate) fn new(clock: u64, op_id: OpId, context: &CausalContext) -> Self {
-        let add = |hash, number: u64| xxh3_64_with_seed(&number.to_le_bytes(), hash);
-        let dots = context.iter().filter(|_| op_id == OpId::NONE).flat_map(|(actor, seq)| [actor.0, seq]);
-        Self { clock, hash: dots.chain([op_id.client, op_id.sequence]).fold(0, add) }
+    /// Only writes with an operation id are witnessed.
+    pub(crate) fn new(clock: u64, op_id: OpId) -> Self {
+        Self { clock, hash: xxh3_64([op_id.client, op_id.sequence].map(u64::to_le_bytes).as_flattened()) }
     }
 }
 

@@ -285,10 +285,7 @@ impl LoggedWrite {
         let subjects = self.change().and_then(|change| {
             let (dot, object) = (change.lineage?.dot, record::decode(&self.store_key, &self.record).ok()?.object);
             let version = object.versions.iter().find(|it| object.change_dot(it) == dot)?;
-            Some([
-                Subject::Import(dot),
-                Subject::Witnessed(WriteId::new(version.clock, version.op_id, &object.context)),
-            ])
+            Some([Subject::Import(dot), Subject::Witnessed(WriteId::new(version.clock, version.op_id))])
         });
         subjects.into_iter().flatten().collect()
     }

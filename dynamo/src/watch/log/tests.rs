@@ -19,12 +19,13 @@ use crate::{
 type Log = WriteLog<LoggedWrite>;
 
 const NOW_MS: u64 = 1_000_000;
+const OP_ID: OpId = OpId { client: 1, sequence: 1 };
 
 fn write(bucket: &str, key: &str) -> LoggedWrite {
     let address = Address::new(Bytes::copy_from_slice(bucket.as_bytes()), Bytes::copy_from_slice(key.as_bytes()));
     let mut object = Object::new();
     let (dot, clock) = (Dot { actor: Actor(1), seq: 1 }, hlc::clock_of(NOW_MS));
-    object.add(Version { dot, op_id: OpId::NONE, clock, expires: 0, content: Content::Tombstone });
+    object.add(Version { dot, op_id: OP_ID, clock, expires: 0, content: Content::Tombstone });
     LoggedWrite::received(address.store_key, &record::encode(&address, &object), true)
 }
 
@@ -208,15 +209,15 @@ fn an_announcement_lasts_until_its_write_is_logged_and_survives_a_restart() {
 #[test]
 fn a_witness_announces_only_a_write_that_it_has_not_logged() {
     let (mut log, write) = (log_of(&["bl"]), write("b", "k"));
-    let id = |actor| WriteId::new(hlc::clock_of(NOW_MS), OpId::NONE, &[Dot { actor, seq: 1 }].into_iter().collect());
-    let is_announced = |log: &mut Log, actor| {
-        log.witness(write.store_key, &write.record, id(actor), NOW_MS);
+    let id = |client| WriteId::new(hlc::clock_of(NOW_MS), OpId { client, ..OP_ID });
+    let is_announced = |log: &mut Log, client| {
+        log.witness(write.store_key, &write.record, id(client), NOW_MS);
         log.read(None, ReadFrom::Now).announcement.position > 0
     };
-    assert!(is_announced(&mut log, Actor(1)));
+    assert!(is_announced(&mut log, 1));
     log.append(write.clone(), NOW_MS);
-    assert!(!is_announced(&mut log, Actor(1)));
-    assert!(is_announced(&mut log, Actor(2)), "it only has the same clock");
+    assert!(!is_announced(&mut log, 1));
+    assert!(is_announced(&mut log, 2), "it only has the same clock");
 }
 
 #[test]
