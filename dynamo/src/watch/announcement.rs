@@ -11,7 +11,7 @@ use alloc::{collections::BTreeMap, vec::Vec};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::log::LATE_MS;
+use super::log::{LATE_MS, LoggedWrite};
 use crate::{
     hlc,
     ident::{OpId, StoreKey},
@@ -36,15 +36,15 @@ pub struct Announcement {
 }
 
 /// Identifies a write of a key by what a forwarding node knows of it. That node never learns the dot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteId {
     pub clock: u64,
     /// Tells it from concurrent writes with the same clock.
     pub hash: u64,
 }
 
-/// The write that an announcement is about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The write that an announcement is about. Imports sort first, then witnessed writes by clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Subject {
     Import(Dot),
     Witnessed(WriteId),
@@ -53,7 +53,7 @@ pub(super) enum Subject {
 /// The announcements of writes that a node has not logged.
 #[derive(Debug, Default)]
 pub(super) struct Pending {
-    positions: BTreeMap<StoreKey, Vec<(Subject, u64)>>,
+    positions: BTreeMap<StoreKey, BTreeMap<Subject, u64>>,
     /// By position. One that `positions` lacks stands for all earlier ones.
     times_ms: BTreeMap<u64, u64>,
 }
@@ -87,29 +87,39 @@ impl Pending {
         if self.times_ms.len() >= PENDING_MAX {
             *self = Self::up_to(self.newest());
         }
-        self.positions.entry(store_key).or_default().push((subject, position));
+        if let Some(earlier) = self.positions.entry(store_key).or_default().insert(subject, position) {
+            self.times_ms.remove(&earlier);
+        }
         self.times_ms.insert(position, at_ms);
     }
 
-    /// Calls `subjects`, which decodes a record, only for a key with announcements.
-    pub(super) fn remove(&mut self, store_key: &StoreKey, subjects: impl FnOnce() -> Vec<Subject>) {
-        let Some(writes) = self.positions.get_mut(store_key) else { return };
-        let subjects = subjects();
-        for (_, position) in writes.extract_if(.., |(announced, _)| subjects.contains(announced)) {
+    /// Removes the announcements of a write.
+    pub(super) fn remove(&mut self, write: &LoggedWrite) {
+        let Some(announced) = self.positions.get_mut(&write.store_key).filter(|it| may_include(it, write)) else {
+            return;
+        };
+        for position in write.subjects().iter().filter_map(|subject| announced.remove(subject)) {
             self.times_ms.remove(&position);
         }
-        if writes.is_empty() {
-            self.positions.remove(store_key);
+        if announced.is_empty() {
+            self.positions.remove(&write.store_key);
         }
     }
 
-    /// Whether [`Self::remove`] would remove any.
-    pub(super) fn contains(&self, store_key: &StoreKey, subjects: impl FnOnce() -> Vec<Subject>) -> bool {
-        let Some(writes) = self.positions.get(store_key) else { return false };
-        subjects().iter().any(|subject| writes.iter().any(|(announced, _)| announced == subject))
+    pub(super) fn contains(&self, write: &LoggedWrite) -> bool {
+        let announced = self.positions.get(&write.store_key).filter(|it| may_include(it, write));
+        announced.is_some_and(|announced| write.subjects().iter().any(|subject| announced.contains_key(subject)))
     }
 
     pub(super) fn newest(&self) -> Announcement {
         self.times_ms.last_key_value().map(|(&position, &at_ms)| Announcement { position, at_ms }).unwrap_or_default()
     }
+}
+
+/// Spares a hot key the decoding of each write: the announcement of a write that never arrives stays pending.
+fn may_include(announced: &BTreeMap<Subject, u64>, write: &LoggedWrite) -> bool {
+    let (lowest, highest) = write.possible_clocks().into_inner();
+    let witnessed = |clock, hash| Subject::Witnessed(WriteId { clock, hash });
+    matches!(announced.keys().next(), Some(Subject::Import(_)))
+        || announced.range(witnessed(lowest, 0)..=witnessed(highest, u64::MAX)).next().is_some()
 }

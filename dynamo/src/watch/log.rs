@@ -5,7 +5,7 @@ use alloc::{
     collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque},
     vec::Vec,
 };
-use core::cmp::Reverse;
+use core::{cmp::Reverse, ops::RangeInclusive};
 
 use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
@@ -47,7 +47,7 @@ const EMPTY_BUCKETS_MAX: usize = 4_096;
 /// A version in a record that a node has stored durably.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoggedWrite {
-    store_key: StoreKey,
+    pub(super) store_key: StoreKey,
     record: Bytes,
     /// The version's index in the record; `None` for the one with the highest clock.
     index: Option<u16>,
@@ -280,8 +280,14 @@ impl LoggedWrite {
         })
     }
 
-    /// The announcements that it closes.
-    fn subjects(&self) -> Vec<Subject> {
+    /// Bounds the version's clock without decoding the record.
+    pub(super) fn possible_clocks(&self) -> RangeInclusive<u64> {
+        let newest = record::newest_clock(&self.record).unwrap_or(0);
+        if self.index.is_some() { 0..=newest } else { newest..=newest }
+    }
+
+    /// The announcements that it closes. Decodes the record.
+    pub(super) fn subjects(&self) -> Vec<Subject> {
         let subjects = self.change().and_then(|change| {
             let (dot, object) = (change.lineage?.dot, record::decode(&self.store_key, &self.record).ok()?.object);
             let version = object.versions.iter().find(|it| object.change_dot(it) == dot)?;
@@ -374,12 +380,12 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
 
     /// Whether a write belongs in the log. An announced one does at any age, however long its import has taken.
     pub fn accepts(&self, write: &LoggedWrite, now_ms: u64) -> bool {
-        write.is_news(now_ms) || self.announcements.contains(&write.store_key, || write.subjects())
+        write.is_news(now_ms) || self.announcements.contains(write)
     }
 
     /// Adds a write. To be called before it is acknowledged: then a write that W nodes have acknowledged is in W logs.
     pub fn append(&mut self, write: LoggedWrite, now_ms: u64) {
-        self.announcements.remove(&write.store_key, || write.subjects());
+        self.announcements.remove(&write);
         self.last += 1;
         self.insert(self.last, now_ms, write);
         self.evict();
@@ -396,7 +402,7 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
         let latest = bucket.into_iter().flat_map(|bucket| bucket.entries.iter().rev().take(SEARCH_MAX));
         let is_logged = latest.map(|entry| entry.write.as_ref()).any(|write| {
             write.store_key == store_key
-                && (write.index.is_some() || record::newest_clock(&write.record) == Some(id.clock))
+                && write.possible_clocks().contains(&id.clock)
                 && write.subjects().contains(&Subject::Witnessed(id))
         });
         if !is_logged {
