@@ -146,6 +146,8 @@ bugs! {
     PutTrustsItself,
     /// A witness counts towards W with any record of the key, even one that lacks the write.
     WitnessHasAnyRecord,
+    /// A witness that has only the successor of a write does not announce the write to watches.
+    WitnessSkipsAnnouncement,
     /// A witness counts towards W although the coordinator has already counted it.
     WitnessCountsTwice,
     /// A blind put at a quorum is forwarded with W = 1, so its coordinator does not read from a majority first.
@@ -268,6 +270,8 @@ bugs! {
     OverwrittenChangeDelivered,
     /// A watch does not read a key after changes that conflict or arrive out of order.
     WatchSkipsVerification,
+    /// A watch does not verify a change with a recent clock, although only a minority of the owners has logged it.
+    WatchTrustsMinority,
     /// A replica logs only the version with the highest clock for watches.
     OlderSiblingNotLogged,
     /// A watch of strong keys continues although another region has decided them meanwhile.
@@ -499,6 +503,8 @@ bugs! {
     FeedNewLogStartsAtEnd,
     /// A feed has caught up when it has read one owner's log.
     FeedPassReadsOneOwner,
+    /// A feed's pass waits for a majority that includes force-removed owners.
+    FeedAwaitsForceRemoved,
     /// A feed reads only the current owners, which know nothing of keys that were reaped earlier.
     FeedIgnoresEarlierOwners,
     /// A feed's pass continues under a new layout, and its token takes the new epoch.

@@ -171,7 +171,7 @@ impl Witnessing {
         if state.may_mint_again(shared) && object.reveals_missed_write() && is_latest && !is_contended {
             return Transition::Restart;
         }
-        if shared.config.has_fences && self.overwritten.is_none() {
+        if shared.config.has_fences && self.overwritten.is_none() && !bug::is_on(Bug::WitnessSkipsAnnouncement) {
             self.overwritten = self.missing_from(&object, &state.operation.action);
             if self.overwritten.is_some() {
                 return self.read(state, shared);

@@ -195,6 +195,7 @@ impl Feed {
     /// A partition that can't move yet keeps its force-removed owners. Like a read, a pass does without them.
     fn has_majority(&self, set: &Configuration, nodes: &BTreeSet<NodeId>) -> bool {
         let lost = set.owners.iter().filter(|owner| self.force_removed.contains(owner)).count();
+        let lost = if bug::is_on(Bug::FeedAwaitsForceRemoved) { 0 } else { lost };
         let majority = quorum::majority(set.owners.len() - lost, lost).max(1);
         let needed = if bug::is_on(Bug::FeedPassReadsOneOwner) { 1 } else { majority };
         set.owners.iter().filter(|owner| nodes.contains(owner)).count() >= needed

@@ -475,10 +475,12 @@ fn a_corrupt_record_that_its_owners_remove_one_by_one_leaves_the_mirror() {
 
 #[test]
 fn a_pass_does_not_wait_for_force_removed_nodes_that_are_still_owners() {
-    let mut world = World::new();
-    world.move_to(&[0, 1, 2], &[1, 2]);
-    world.write(&[0], 0, 2);
-    world.assert_mirror(&[(0, 2)], 1);
+    assert_noticed(Bug::FeedAwaitsForceRemoved, || {
+        let mut world = World::new();
+        world.move_to(&[0, 1, 2], &[1, 2]);
+        world.write(&[0], 0, 2);
+        world.assert_mirror(&[(0, 2)], 1);
+    });
 }
 
 #[test]

@@ -70,24 +70,28 @@ fn a_write_is_acknowledged_once_the_witness_has_it_or_its_successor() {
 
 #[test]
 fn only_an_overwritten_write_is_announced_at_its_witness() {
-    for is_overwritten in [false, true] {
-        let (mut desk, own) = (distant(3), written(1, "v"));
-        desk.coordinator.shared.config.has_fences = true;
-        put_with_one_copy(&mut desk, 0, 4, true);
-        let held = if is_overwritten { overwritten(&own, 1, value("next")) } else { own };
-        let (read, reply) = (desk.read_at(2), ReplicaReply::Record(record_of(&held)));
-        desk.answer(read, reply.clone());
-        if is_overwritten {
+    assert_noticed(Bug::WitnessSkipsAnnouncement, || {
+        for is_overwritten in [false, true] {
+            let (mut desk, own) = (distant(3), written(1, "v"));
+            desk.coordinator.shared.config.has_fences = true;
+            put_with_one_copy(&mut desk, 0, 4, true);
+            let held = if is_overwritten { overwritten(&own, 1, value("next")) } else { own };
+            let (read, reply) = (desk.read_at(2), ReplicaReply::Record(record_of(&held)));
             desk.answer(read, reply.clone());
-            assert!(!desk.has_reply());
-            let call = desk.take(|effect| match effect {
-                Effect::Peer { call, operation, .. } if matches!(operation.action, ReplicaAction::Witness(_)) => *call,
-                _ => None,
-            });
-            desk.answer(call, reply);
+            if is_overwritten {
+                desk.answer(read, reply.clone());
+                assert!(!desk.has_reply());
+                let call = desk.take(|effect| match effect {
+                    Effect::Peer { call, operation, .. } if matches!(operation.action, ReplicaAction::Witness(_)) => {
+                        *call
+                    }
+                    _ => None,
+                });
+                desk.answer(call, reply);
+            }
+            assert_eq!(desk.reply().receipt.durable, 2);
         }
-        assert_eq!(desk.reply().receipt.durable, 2);
-    }
+    });
 }
 
 #[test]

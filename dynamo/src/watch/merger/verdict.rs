@@ -152,7 +152,8 @@ impl Merger {
     /// Whether a change may have a successor that was delivered before a resume, or is older than the watch. No clock
     /// rules that out. Only a majority of the owners does: one of them would have logged the change as overwritten.
     pub(super) fn may_be_outdated(&self, held: &Held) -> bool {
-        self.delivered.may_be_outdated(held.change.clock) || !self.is_on_majority(held)
+        let is_trusted = bug::is_on(Bug::WatchTrustsMinority) && !self.is_lagging(held);
+        self.delivered.may_be_outdated(held.change.clock) || !(self.is_on_majority(held) || is_trusted)
     }
 
     /// Whether only lagging logs show a change, so that it can be of any age.

@@ -1,7 +1,7 @@
 //! A read shows a key at one moment, and the logs can be behind or ahead of it. Neither may take the key back in time.
 
 use super::{
-    GAP_WAIT_MS, SETTLE_AFTER_MS, Span, Spans, StoredChange, UNSEEN_WAIT_MS, World, clock,
+    Bug, GAP_WAIT_MS, SETTLE_AFTER_MS, Span, Spans, StoredChange, UNSEEN_WAIT_MS, World, assert_noticed, clock,
     conflicts::{after, conflicting, delete, put},
     version,
 };
@@ -228,14 +228,16 @@ fn a_dropped_change_from_a_lagging_log_casts_no_doubt_on_the_last_event() {
 
 #[test]
 fn a_change_that_no_majority_of_owners_has_logged_is_verified_whatever_its_clock() {
-    for nodes in [&[2][..], &[3], &[2, 3]] {
-        // Version 2 was written before the watch began.
-        let mut world = World::new(4);
-        world.log(nodes, &put(1, &[]));
-        world.poll();
-        world.answer(&[2]);
-        assert!(world.shown == [1, 2] && world.merger.is_idle());
-    }
+    assert_noticed(Bug::WatchTrustsMinority, || {
+        for nodes in [&[2][..], &[3], &[2, 3]] {
+            // Version 2 was written before the watch began.
+            let mut world = World::new(4);
+            world.log(nodes, &put(1, &[]));
+            world.poll();
+            world.answer(&[2]);
+            assert!(world.shown == [1, 2] && world.merger.is_idle());
+        }
+    });
 }
 
 #[test]
