@@ -129,6 +129,10 @@ exemptions! {
     WatchOverwrittenImport: Choice,
         reason: "Regions exchange records, not logs.",
         manual: "A write from another region produces no event if it is overwritten on the way.";
+    WatchOverwrittenRetry: Gap,
+        reason: "The retry replicates only the successor, possibly after the watch has closed the first attempt's gap. \
+            A resumed watch can't tell whether it has delivered the write.",
+        manual: "A retried write may produce no event if it is overwritten before a majority has it";
 }
 
 /// How often each exemption fired.

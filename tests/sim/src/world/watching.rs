@@ -14,7 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use dynamo::{
-    ident::StoreKey,
+    ident::{OpId, StoreKey},
     layout::{Layout, MemberState, View},
     operation::{Outcome, Reply},
     record,
@@ -67,6 +67,10 @@ pub(super) struct Watches {
     pub(super) logged: BTreeMap<Version, Logged>,
     /// The writes that a majority acknowledged, each from its beginning to its acknowledgement.
     pub(super) acknowledged: BTreeMap<Version, Range<u64>>,
+    /// The clocks of the versions that each operation has minted.
+    minted: BTreeMap<(StoreKey, OpId), BTreeSet<u64>>,
+    /// The operations that a majority acknowledged with the clock of a successor.
+    overwritten_retries: BTreeSet<(StoreKey, OpId)>,
     /// The nodes that have imported a version from another region, by version and gateway.
     importers: BTreeMap<(Version, usize), BTreeSet<usize>>,
     reaped: BTreeMap<StoreKey, CausalContext>,
@@ -119,6 +123,8 @@ impl Watches {
             is_ending: false,
             logged: BTreeMap::new(),
             acknowledged: BTreeMap::new(),
+            minted: BTreeMap::new(),
+            overwritten_retries: BTreeSet::new(),
             importers: BTreeMap::new(),
             reaped: BTreeMap::new(),
             fastest_ms: 0,
@@ -147,8 +153,15 @@ impl Watches {
         }
     }
 
-    /// Notes the records that are reaped, and versions that a crash has kept out of the log: an import does not add those.
+    /// Notes what is minted or reaped, and versions that a crash has kept out of the log: an import does not add those.
     pub(super) fn applied(&mut self, operation: &WriteOperation, before: Option<&Bytes>, after: Option<&Bytes>) {
+        if let (WriteOperation::Mint { address, .. }, Some(after)) = (operation, after)
+            && let Ok(record) = record::decode(&address.store_key, after)
+        {
+            for version in record.object.versions.iter().filter(|it| !it.op_id.is_none()) {
+                self.minted.entry((address.store_key, version.op_id)).or_default().insert(version.clock);
+            }
+        }
         if let (WriteOperation::Reap { store_key, .. }, Some(before), None) = (operation, before, after)
             && let Ok(record) = record::decode(store_key, before)
         {
@@ -232,6 +245,10 @@ impl World {
         let is_majority =
             reply.receipt.stand_ins == 0 && reply.receipt.answered.iter().filter(counts).count() > replicas / 2;
         let version = (request.operation.address.store_key, clock);
+        let operation = (version.0, request.operation.action.op_id().unwrap_or(OpId::NONE));
+        if is_majority && self.watches.minted.get(&operation).is_some_and(|clocks| !clocks.contains(&clock)) {
+            self.watches.overwritten_retries.insert(operation);
+        }
         // A reply without a version of its own, as that to a delete of nothing, has no clock that was logged.
         if is_majority && let Some(logged) = self.watches.logged.get(&version) {
             self.watches.acknowledged.entry(version).or_insert(request.arrived_us.min(logged.first_us)..self.now_us);

@@ -246,6 +246,7 @@ impl World {
                     });
                 }
             }
+            self.count_missed_retries(&watcher, began_us);
             self.figures.sometimes.mirrors += 1;
             for (key, last) in &observed.mirror {
                 let shows = |stored: &[Sibling]| {
@@ -255,6 +256,21 @@ impl World {
                 self.judge_mirror(name, *key, shows, |world, stored| {
                     awaits(&world.oracle.address(*key).store_key) || world.excuses_watch(observed, *key, stored)
                 });
+            }
+        }
+    }
+
+    /// Counts the retries that were acknowledged only after they were overwritten, and of which a watch shows no version.
+    fn count_missed_retries(&mut self, watcher: &Watcher, began_us: u64) {
+        let (Watcher { name, observed, segment, .. }, watches) = (watcher, &self.watches);
+        for operation @ (store_key, op_id) in &watches.overwritten_retries {
+            let mut versions = watches.minted[operation].iter().map(|clock| (*store_key, *clock));
+            let first_us = versions.clone().filter_map(|it| watches.logged.get(&it)).map(|it| it.first_us).min();
+            let is_missed = segment.contains(&store_key.id())
+                && first_us > Some(began_us)
+                && !versions.any(|it| observed.delivered.contains(&it) || watches.acknowledged.contains_key(&it));
+            if Exemption::WatchOverwrittenRetry.excuses(is_missed) {
+                self.trace.line(self.now_us, || format!("{name} misses the retry of {op_id:?}"));
             }
         }
     }
