@@ -84,6 +84,9 @@ pub(super) struct Logged {
     first_us: u64,
     /// Several if concurrent writes got the same clock.
     pub(super) dots: BTreeSet<Dot>,
+    /// The nodes that logged it before they had its successor, and have not lost their logs since.
+    holders: BTreeSet<usize>,
+    was_on_majority: bool,
 }
 
 #[derive(Debug)]
@@ -150,6 +153,10 @@ impl Watches {
             let mut bytes = Vec::new();
             log.encode(&mut bytes);
             self.logs.insert(node, WriteLog::decode(&bytes, self.log_bytes).expect("a saved log can be loaded"));
+        } else {
+            for logged in self.logged.values_mut() {
+                logged.holders.remove(&node);
+            }
         }
     }
 
@@ -207,8 +214,12 @@ impl World {
             let logged = watches.logged.entry(version).or_insert(Logged { first_us: self.now_us, ..Logged::default() });
             logged.dots.extend(change.lineage.as_ref().map(|lineage| lineage.dot));
             if log.accepts(&write, wall_ms) {
-                self.trace
-                    .line(self.now_us, || format!("n{node} logs {}", outline(self.oracle.number(&version.0), &change)));
+                let key = self.oracle.number(&version.0);
+                self.trace.line(self.now_us, || format!("n{node} logs {}", outline(key, &change)));
+                if !logged.was_on_majority && change.lineage.is_some_and(|lineage| !lineage.is_overwritten) {
+                    logged.holders.insert(node);
+                    logged.was_on_majority = self.oracle.is_joint_majority(key, &logged.holders);
+                }
                 log.append(write, wall_ms);
             }
         }

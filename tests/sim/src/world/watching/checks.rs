@@ -246,7 +246,7 @@ impl World {
                     });
                 }
             }
-            self.count_missed_retries(&watcher, began_us);
+            self.check_retries(&watcher, began_us, awaits);
             self.figures.sometimes.mirrors += 1;
             for (key, last) in &observed.mirror {
                 let shows = |stored: &[Sibling]| {
@@ -260,17 +260,21 @@ impl World {
         }
     }
 
-    /// Counts the retries that were acknowledged only after they were overwritten, and of which a watch shows no version.
-    fn count_missed_retries(&mut self, watcher: &Watcher, began_us: u64) {
+    /// Checks the retries that were acknowledged only after they were overwritten.
+    fn check_retries(&mut self, watcher: &Watcher, began_us: u64, awaits: impl Fn(&StoreKey) -> bool) {
         let (Watcher { name, observed, segment, .. }, watches) = (watcher, &self.watches);
         for operation @ (store_key, op_id) in &watches.overwritten_retries {
             let mut versions = watches.minted[operation].iter().map(|clock| (*store_key, *clock));
-            let first_us = versions.clone().filter_map(|it| watches.logged.get(&it)).map(|it| it.first_us).min();
+            let mut logged = versions.clone().filter_map(|it| watches.logged.get(&it));
+            let first_us = logged.clone().map(|it| it.first_us).min();
             let is_missed = segment.contains(&store_key.id())
                 && first_us > Some(began_us)
                 && !versions.any(|it| observed.delivered.contains(&it) || watches.acknowledged.contains_key(&it));
-            if Exemption::WatchOverwrittenRetry.excuses(is_missed) {
-                self.trace.line(self.now_us, || format!("{name} misses the retry of {op_id:?}"));
+            let miss = || format!("{name} misses the retry of {op_id:?}");
+            if Exemption::WatchOverwrittenRetry.excuses(is_missed && !logged.any(|it| it.was_on_majority)) {
+                self.trace.line(self.now_us, miss);
+            } else if is_missed && !awaits(store_key) {
+                self.oracle.broken(Invariant::I14, miss);
             }
         }
     }
