@@ -36,7 +36,7 @@ pub(crate) struct MemberReports {
     /// The nodes that did not answer, without those that have left the ring; sorted by their names. By node identity, because a node that
     /// replaces another may have its name.
     pub(crate) away: Vec<(String, NodeId)>,
-    /// The nodes that have left the ring.
+    /// The nodes that had left the ring at the time of the survey. See [`Self::departures_under`].
     pub(crate) departures: Departures,
     /// How the clocks of the other nodes differ from this node's.
     pub(crate) clocks: BTreeMap<NodeId, ClockOffset>,
@@ -72,13 +72,22 @@ impl MemberReports {
 
     /// Whether a node answered that may have records which no other node has: one that has left handed over all of them, and those of a
     /// rejected one are refused whatever happens.
-    pub(crate) fn may_have_sole_copies(&self, node: NodeId) -> bool {
-        self.has_answered(node) && !matches!(self.departures.of(node), Some(Departure::Left | Departure::Rejected))
+    pub(crate) fn may_have_sole_copies(&self, layout: &Layout, node: NodeId) -> bool {
+        self.has_answered(node)
+            && !matches!(self.departures_under(layout).of(node), Some(Departure::Left | Departure::Rejected))
     }
 
     /// Roughly how many bytes of records the nodes that answered have.
     pub(crate) fn bytes(&self) -> u64 {
         self.answers.iter().map(|(_, answer)| answer.bytes).sum()
+    }
+
+    /// The departures that still hold under a layout. It may be newer than the survey, and a node that had left may
+    /// have rejoined and stored writes in between.
+    pub(crate) fn departures_under(&self, layout: &Layout) -> Departures {
+        let mut departures = self.departures.clone();
+        departures.follow(layout);
+        departures
     }
 
     /// The partitions that are confirmed to be stable under a layout, by the reports of the nodes that answered.
@@ -91,7 +100,8 @@ impl MemberReports {
         }
         // A node that has left reported that it has no data before it was switched off.
         let is_empty = |departure| matches!(departure, Departure::Left | Departure::Rejected);
-        let left = self.departures.iter().filter(|(_, departure)| is_empty(*departure));
+        let departures = self.departures_under(layout);
+        let left = departures.iter().filter(|(_, departure)| is_empty(*departure));
         left.filter_map(|(id, _)| layout.index_of(id)).for_each(|node| reported.trust_empty(node));
         RebalanceProgress::Reported(reported)
     }

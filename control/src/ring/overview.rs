@@ -28,6 +28,7 @@ fn summarize(host: &impl Host, survey: &MemberReports, absent: Vec<Vec<NodeId>>)
     let ring = host.ring();
     let layout = ring.newest();
     let progress = survey.rebalance_progress(layout);
+    let departures = survey.departures_under(layout);
     let needed = active_owners(&*ring, &progress);
     let answered: BTreeSet<NodeId> = survey.answers.iter().map(|(id, _)| *id).collect();
     let members = (0..).map(NodeIndex).zip(&layout.members).filter(|(_, member)| is_present(member.state));
@@ -36,7 +37,7 @@ fn summarize(host: &impl Host, survey: &MemberReports, absent: Vec<Vec<NodeId>>)
         NodeOverview {
             id: member.id,
             answered: answered.contains(&member.id),
-            departure: survey.departures.of(member.id),
+            departure: departures.of(member.id),
             // If layouts are missing that could tell, the node may be needed.
             is_needed: needed.as_ref().is_none_or(|needed| needed.contains(&index)),
             clock_ahead_ms: clock.ahead_ms,

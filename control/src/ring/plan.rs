@@ -176,7 +176,7 @@ fn warnings(old: &Layout, survey: &MemberReports, layout: &Layout, unreachable: 
     for member in &old.members {
         let after = layout.members.iter().find(|after| after.id == member.id).map(|after| after.state);
         match after {
-            Some(MemberState::Lost) if is_present(member.state) && survey.may_have_sole_copies(member.id) => {
+            Some(MemberState::Lost) if is_present(member.state) && survey.may_have_sole_copies(old, member.id) => {
                 warnings.push(format!("{} answers, but is force-removed: data that only it has is lost", member.name))
             }
             Some(MemberState::Active) if silent(member) => {
@@ -248,6 +248,7 @@ mod tests {
         new.members.iter_mut().skip(1).for_each(|member| member.state = MemberState::Lost);
         let named = |answered: &[NodeId], away: &[(&str, NodeId)], departed: &[(NodeId, Departure)]| -> String {
             let mut departures = Departures::default();
+            departures.follow(&old);
             departed.iter().for_each(|(node, how)| assert!(departures.note(*node, *how)));
             let warnings = warnings(&old, &reports(answered, away, departures), &new, &[]);
             let warnings = warnings
@@ -262,6 +263,22 @@ mod tests {
         // Those that run on: one handed over everything, one may still have to, one is rejected.
         let departed = [(ids[1], Departure::Left), (ids[2], Departure::Replaced), (ids[3], Departure::Rejected)];
         assert_eq!(named(&ids, &[], &departed), "n2");
+    }
+
+    #[test]
+    fn an_old_survey_does_not_vouch_for_a_node_that_may_have_rejoined_since() {
+        let mut layout = Layout { epoch: 10, ..ring() };
+        layout.members[3].state = MemberState::Leaving;
+        let (node, mut departures) = (layout.members[3].id, Departures::default());
+        departures.follow(&layout);
+        departures.note(node, Departure::Left);
+        let (survey, index) = (reports(&[node], &[], departures), layout.index_of(node).unwrap());
+        // A node that is leaving in layouts 10 and 12 may have been active in 11.
+        for (epoch, is_empty) in [(10, true), (11, true), (12, false)] {
+            layout.epoch = epoch;
+            assert_eq!(survey.rebalance_progress(&layout).has_handed_over(index), is_empty);
+            assert_eq!(survey.may_have_sole_copies(&layout, node), !is_empty);
+        }
     }
 
     #[test]
