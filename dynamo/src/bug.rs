@@ -40,6 +40,8 @@ bugs! {
     ContextSkipsGuard,
     /// A record is reaped together with its fence.
     ReapForgetsFence,
+    /// A slow clock writes below a tombstone that its node has reaped, and that another owner still has.
+    ClockBelowReaped,
     /// A merge drops every twin of an overwritten operation, even the newest version.
     TwinsCancelEachOther,
     /// A client accepts the acknowledgement of an attempt although it has sent another since.

@@ -356,6 +356,8 @@ pub struct Replica {
     /// be read again for every batch.
     partitions: BTreeMap<PartitionId, PartitionRow>,
     limits: Limits,
+    /// The highest clock that this process has reaped, capped at the audit's horizon so that no fast clock spreads.
+    reaped_clock: u64,
     /// Of the operation that is being applied.
     report: MergeReport,
 }
@@ -364,7 +366,13 @@ impl Replica {
     /// A replica for one shard. `nonce` is randomness drawn for this process start and this shard alone; new actors are
     /// derived from it.
     pub fn new(nonce: Nonce, limits: Limits) -> Self {
-        Self { actors: Actors::new(nonce), partitions: BTreeMap::new(), limits, report: MergeReport::default() }
+        Self {
+            actors: Actors::new(nonce),
+            partitions: BTreeMap::new(),
+            limits,
+            reaped_clock: 0,
+            report: MergeReport::default(),
+        }
     }
 
     /// Starts a batch in a new write transaction.

@@ -61,6 +61,8 @@ impl<R: Rows> Work<'_, R> {
             row.sum = row.sum.wrapping_sub(before.digest);
             row.floor.raise(&stored.record.object);
         }
+        let clocks = stored.record.object.versions.iter().map(|version| version.clock.min(clock));
+        self.replica.reaped_clock = clocks.fold(self.replica.reaped_clock, u64::max);
         self.rows.remove_record(&self.store_key)?;
         self.feed(Some(before.digest), None)?;
         Ok(ReplicaReply::Stored)

@@ -40,6 +40,11 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             (plan.keys, plan.mix.delete, plan.think_ms, plan.reaping.operator_every_ms) = (8, 100, 2_000, Some(500));
             plan.faults.set(Fault::ClockJump, 1_000);
         }
+        // Caches reap within seconds, which a clock can lag by.
+        Bug::ClockBelowReaped => {
+            plan = Plan::new(seed).extend().with_retries().with_caches();
+            return Some(plan.with_application().with_low_thresholds().with_feed());
+        }
         // A key's only owner changes while a stalled write is on its way.
         Bug::FloorNotHandedOver => {
             plan = Plan { replicas: 1, keys: 40, clients: 6, faults: Faults::NONE, ..Plan::strong(seed, false) };

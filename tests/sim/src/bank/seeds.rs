@@ -173,6 +173,7 @@ const SEEDS: &[(Bug, u64)] = &[
     (Bug::EarlierAttemptAcknowledged, 3),
     (Bug::ClockBelowFence, 84),
     (Bug::ReapForgetsFence, 0),
+    (Bug::ClockBelowReaped, 49_050_488),
     (Bug::TwinsCancelEachOther, 78),
     (Bug::ReturnedOwnerTrustsItself, 3),
     (Bug::LateAttemptMinted, 0),
