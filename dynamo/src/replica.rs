@@ -356,7 +356,7 @@ pub struct Replica {
     /// be read again for every batch.
     partitions: BTreeMap<PartitionId, PartitionRow>,
     limits: Limits,
-    /// The highest clock that this process has reaped, capped at the audit's horizon so that no fast clock spreads.
+    /// The highest clock that this process has reaped, capped at each reap's horizon.
     reaped_clock: u64,
     /// Of the operation that is being applied.
     report: MergeReport,
