@@ -74,6 +74,8 @@ pub(super) struct Watches {
     /// The nodes that have imported a version from another region, by version and gateway.
     importers: BTreeMap<(Version, usize), BTreeSet<usize>>,
     reaped: BTreeMap<StoreKey, CausalContext>,
+    /// What the logged changes of each key have overwritten.
+    replaced: BTreeMap<StoreKey, CausalContext>,
     /// The latest time that any clock has shown.
     pub(super) fastest_ms: u64,
 }
@@ -84,7 +86,7 @@ pub(super) struct Logged {
     first_us: u64,
     /// Several if concurrent writes got the same clock.
     pub(super) dots: BTreeSet<Dot>,
-    /// The nodes that logged it before they had its successor, and have not lost their logs since.
+    /// The nodes that logged it before any node had its successor, and have not lost their logs since.
     holders: BTreeSet<usize>,
     was_on_majority: bool,
 }
@@ -130,6 +132,7 @@ impl Watches {
             overwritten_retries: BTreeSet::new(),
             importers: BTreeMap::new(),
             reaped: BTreeMap::new(),
+            replaced: BTreeMap::new(),
             fastest_ms: 0,
         }
     }
@@ -216,7 +219,10 @@ impl World {
             if log.accepts(&write, wall_ms) {
                 let key = self.oracle.number(&version.0);
                 self.trace.line(self.now_us, || format!("n{node} logs {}", outline(key, &change)));
-                if !logged.was_on_majority && change.lineage.is_some_and(|lineage| !lineage.is_overwritten) {
+                let replaced = watches.replaced.entry(version.0).or_default();
+                change.lineage.iter().for_each(|lineage| replaced.join(&lineage.replaced));
+                let is_current = change.lineage.is_some_and(|it| !it.is_overwritten && !replaced.covers(it.dot));
+                if is_current && !logged.was_on_majority {
                     logged.holders.insert(node);
                     logged.was_on_majority = self.oracle.is_joint_majority(key, &logged.holders);
                 }
