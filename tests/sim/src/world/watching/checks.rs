@@ -79,9 +79,12 @@ impl Observed {
         self.failing_ms.clear();
     }
 
+    fn may_be_old(&self, change: &StoredChange) -> bool {
+        change.clock <= self.start.horizon || self.backlog.contains(&change.id)
+    }
+
     pub(super) fn note_probe(&mut self, key: KeyNumber, store_key: StoreKey, found: &CausalContext) {
-        let last =
-            self.mirror.get(&key).filter(|last| last.clock <= self.start.horizon || self.backlog.contains(&last.id));
+        let last = self.mirror.get(&key).filter(|last| self.may_be_old(last));
         if last.and_then(|last| last.lineage.as_ref()).is_some_and(|lineage| !found.covers(lineage.dot)) {
             self.unconfirmed.insert(store_key);
         }
@@ -193,12 +196,21 @@ impl World {
             changes.iter().any(|change| (change.position > passed || lost.contains(node)) && is_late(change))
         });
         // A key's last event may be older than the watch, and is either reaped or has yet to reach its owners.
-        let is_unconfirmed = !merger.is_idle() && !observed.unconfirmed.is_empty();
+        // The watch withholds that event if the same step ends it.
+        let withholds = token.nodes.iter().filter(|[id, ..]| token.needed.contains(id)).any(|[id, _, passed]| {
+            let read = observed.read.iter().filter(|(node, _)| identity(**node).0 as u64 == *id).flat_map(|(_, it)| it);
+            read.filter(|it| it.position > *passed && observed.may_be_old(it)).any(|change| {
+                let found = observed.probed.get(&StoreKey::of(&change.bucket, &change.key));
+                found.zip(change.lineage.as_ref()).is_some_and(|(found, lineage)| !found.covers(lineage.dot))
+            })
+        });
+        let is_unconfirmed = !merger.is_idle() && (withholds || !observed.unconfirmed.is_empty());
         let is_given_up = observed.failing_ms.iter().any(|(node, since_ms)| {
             [&observed.start, &token].iter().all(|it| it.needed.contains(&(identity(*node).0 as u64)))
                 && now_us >= 1_000 * since_ms + GAP_REPORTED_US
         });
         if !(is_lost || is_given_up || holds_late || observed.has_primary_moved || is_unconfirmed) {
+            self.trace.line(self.now_us, || format!("{merger:?}"));
             self.oracle.broken(Invariant::I34, || format!("{name} reports a gap without a cause; lost logs: {lost:?}"));
         }
     }
