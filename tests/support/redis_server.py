@@ -1,4 +1,4 @@
-"""A real Redis or Valkey on loopback, as the source of imports in tests and benchmarks."""
+"""A real Redis or Valkey on loopback, as the source of imports in tests."""
 
 import os
 import shutil
