@@ -12,7 +12,7 @@ use alloc::{format, string::String};
 use core::fmt;
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::{Xxh3, xxh3_128};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_128};
 
 /// Longest key in bytes. A longer "key" is data and belongs in the value.
 pub const KEY_BYTES_MAX: usize = 1024;
@@ -353,6 +353,21 @@ impl fmt::Display for NodeId {
 impl fmt::Debug for OpId {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{:016x}-{}", self.client, self.sequence)
+    }
+}
+
+/// Identifies a write of a key by what a forwarding node knows of it. That node never learns the dot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WriteId {
+    pub clock: u64,
+    /// Tells it from concurrent writes with the same clock.
+    pub hash: u64,
+}
+
+impl WriteId {
+    /// Only writes with an operation id are witnessed.
+    pub(crate) fn new(clock: u64, op_id: OpId) -> Self {
+        Self { clock, hash: xxh3_64([op_id.client, op_id.sequence].map(u64::to_le_bytes).as_flattened()) }
     }
 }
 

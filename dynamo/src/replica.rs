@@ -12,14 +12,13 @@ use bytes::Bytes;
 
 use crate::{
     crdt::update::Bounds,
-    ident::{NodeId, OpId, StoreKey},
+    ident::{NodeId, OpId, StoreKey, WriteId},
     layout::{ConflictRule, View},
     operation::{Address, Basis, Failure},
     peer::PartitionStatus,
     record,
     region_role::RegionRole,
     version::{Content, Dot, Object, SIBLINGS_MAX, guard::Memory, put::ReadContext},
-    watch::WriteId,
 };
 
 mod actors;

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-pub use announcement::{Announcement, WriteId, late_writes};
+pub use announcement::{Announcement, late_writes};
 pub use merger::{Merger, Probe, ProbeResult, Request};
 pub use token::Token;
 

@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
+    ident::WriteId,
     operation::{Action, Basis, Outcome, Reply},
     quorum::ReplicaIndex,
     record,
@@ -22,7 +23,6 @@ use crate::{
     tick::Tick,
     token,
     version::{Content, Object, guard::CONTENDED_PINS, put::DuplicateCheck},
-    watch::WriteId,
 };
 
 /// The coordinator's copy and the witness's.

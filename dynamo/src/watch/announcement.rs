@@ -9,12 +9,11 @@
 use alloc::{collections::BTreeMap, vec::Vec};
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::log::{LATE_MS, LoggedWrite};
 use crate::{
     hlc,
-    ident::{OpId, StoreKey},
+    ident::{StoreKey, WriteId},
     record,
     version::Dot,
 };
@@ -33,14 +32,6 @@ pub struct Announcement {
     pub position: u64,
     /// By the node's wall clock.
     pub at_ms: u64,
-}
-
-/// Identifies a write of a key by what a forwarding node knows of it. That node never learns the dot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct WriteId {
-    pub clock: u64,
-    /// Tells it from concurrent writes with the same clock.
-    pub hash: u64,
 }
 
 /// The write that an announcement is about. Imports sort first, then witnessed writes by clock.
@@ -63,13 +54,6 @@ pub fn late_writes(store_key: &StoreKey, bytes: &Bytes, now_ms: u64) -> Option<V
     record::newest_clock(bytes).filter(|clock| now_ms > hlc::wall_ms_of(*clock) + LATE_MS)?;
     let object = record::decode(store_key, bytes).ok()?.object;
     object.register.is_none().then(|| object.versions.iter().map(|version| object.change_dot(version)).collect())
-}
-
-impl WriteId {
-    /// Only writes with an operation id are witnessed.
-    pub(crate) fn new(clock: u64, op_id: OpId) -> Self {
-        Self { clock, hash: xxh3_64([op_id.client, op_id.sequence].map(u64::to_le_bytes).as_flattened()) }
-    }
 }
 
 impl Pending {

@@ -11,7 +11,7 @@ use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    Announcement, Lineage, StoredChange, WriteId,
+    Announcement, Lineage, StoredChange,
     announcement::{Pending, Subject},
 };
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
     crdt::{codec::for_clients, siblings::Joined},
     hint::HintOperation,
     hlc,
-    ident::StoreKey,
+    ident::{StoreKey, WriteId},
     record,
     replica::{MergeReport, Minted, ReplicaReply, WriteOperation},
     version::{CausalContext, Dot, Object, Version},

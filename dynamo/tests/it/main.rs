@@ -12,6 +12,7 @@ mod moves;
 mod planner;
 mod protocol;
 mod pruning;
+mod reaped_clocks;
 mod replica;
 mod replicas;
 mod rows;

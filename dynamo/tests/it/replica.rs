@@ -540,20 +540,6 @@ fn digest(node: &Node, address: &Address) -> u128 {
     record::verify(&address.store_key, &node.record(address).unwrap()).unwrap()
 }
 
-#[test]
-fn a_slow_clock_outranks_what_its_node_has_reaped_up_to_the_horizon() {
-    for horizon_lag in [0, hlc::clock_of(100)] {
-        let (key, mut node) = key_and_node();
-        let horizon = node.mint(delete(&key)).clock - horizon_lag;
-        assert_eq!(node.apply(reap(&key, digest(&node, &key), horizon)), ReplicaReply::Stored);
-        for count in 1..=2 {
-            let slow =
-                Write { wall_ms: 1, rule: ConflictRule::LastWriterWins, ..write(value("new"), MintBasis::Local) };
-            assert_eq!(node.mint(mint(&key, slow)).clock, horizon + count);
-        }
-    }
-}
-
 /// Flips a bit of the record under a key.
 fn damage(node: &mut Node, address: &Address) {
     let mut record = node.record(address).unwrap().to_vec();

@@ -1,11 +1,10 @@
 //! Requests to replicas and their replies, in batches between nodes.
 
 use dynamo::{
-    ident::{NodeId, StoreKey},
+    ident::{NodeId, StoreKey, WriteId},
     layout::View,
     operation::{ErrorCode, Failure},
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
-    watch::WriteId,
 };
 
 use super::{

@@ -5,14 +5,13 @@ use capnp::message::{Builder, HeapAllocator};
 use dynamo::{
     command::{Attempt, Command},
     group::{Detail, Item, OwnerList, PAGE_ITEMS_MAX, Query, ranking::Standing},
-    ident::{NodeId, OpId, StoreKey},
+    ident::{NodeId, OpId, StoreKey, WriteId},
     layout::{BucketProperties, ConflictRule, Layout, Level, Member, MemberState, NodeIndex, View},
     operation::{
         Action, Address, Basis, Consistency, ErrorCode, Failure, Increment, Operation, Outcome, Receipt, Reply,
         Sibling, Waiter,
     },
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
-    watch::WriteId,
 };
 use proptest::{collection::vec, option, prelude::*};
 use schema::{

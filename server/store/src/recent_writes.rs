@@ -12,11 +12,11 @@ use std::{
 
 use dynamo::{
     hint::HintOperation,
-    ident::StoreKey,
+    ident::{StoreKey, WriteId},
     replica::{MergeReport, ReplicaReply, WriteOperation},
     version::Dot,
     watch::{
-        StoredChange, WriteId,
+        StoredChange,
         log::{Excerpt, LoggedWrite, ReadFrom, WriteLog},
     },
 };

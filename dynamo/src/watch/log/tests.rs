@@ -7,13 +7,13 @@ use bytes::Bytes;
 use super::{EMPTY_BUCKETS_MAX, LATE_MS, LoggedWrite, READ_MAX, ReadFrom, WriteLog};
 use crate::{
     hlc,
-    ident::OpId,
+    ident::{OpId, WriteId},
     layout::View,
     operation::Address,
     record,
     replica::{MergeReport, Minted, ReplicaReply, WriteOperation},
     version::{Actor, Content, Dot, Object, Version},
-    watch::{WriteId, late_writes},
+    watch::late_writes,
 };
 
 type Log = WriteLog<LoggedWrite>;
