@@ -545,6 +545,17 @@ struct Change @0x95a8fc05897df534 {
   # It has siblings, or has replaced a version with a higher clock.
   isOverwritten @11 :Bool;
   # The node already had a write that replaces it.
+  operation @12 :UInt64;
+  # The same for all attempts of a put or delete. 0 for other writes, and without a `lineage`.
+}
+
+struct Notice @0xd6b83f1a47c2e905 {
+  # The node has stored a retry whose write was already overwritten. If a majority has, a watch that has not delivered
+  # that write has a gap.
+  storeKey @0 :Data;
+  # 32 bytes, as in peer.capnp.
+  operation @1 :UInt64;
+  position @2 :UInt64;
 }
 
 struct ChangesReply @0xaebd137467ff1661 {
@@ -582,6 +593,7 @@ struct ChangesReply @0xaebd137467ff1661 {
   announcedPosition @16 :UInt64;
   announcedMs @17 :UInt64;
   # The newest announcement of an old write from another region that the node has not logged; otherwise 0.
+  notices @18 :List(Notice);
 }
 
 # ---- the change feed

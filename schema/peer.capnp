@@ -290,6 +290,9 @@ struct PeerOperation @0xd91e3f70b2a8c654 {
   isWrite @8 :Bool;
   # With `merge`: it replicates a client's write and is no repair, so the replica logs it for watches at any age.
   # It is confirmed by `digest` instead of `stored` if the merge reveals that it has missed another write.
+  retryOf @10 :UInt64;
+  # With `isWrite`, unless 0: the tag of a retried operation whose value the record no longer has. The replica logs a
+  # notice for watches. Needs cluster version 4.
 }
 
 struct WriteId @0xc4a71e58d3f9026b {

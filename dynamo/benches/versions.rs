@@ -15,7 +15,7 @@ use dynamo::{
     layout::{ConflictRule, View},
     operation::Address,
     record,
-    replica::{Limits, MintBasis, Nonce, Replica, Write, WriteOperation},
+    replica::{Limits, MergeKind, MintBasis, Nonce, Replica, Write, WriteOperation},
     token::{self, TokenKey},
     version::{Actor, Content, Dot, Object, Version, put::ReadContext},
 };
@@ -165,5 +165,10 @@ fn put(address: &Address, sequence: u64) -> WriteOperation {
 }
 
 fn merge(address: &Address, record: &Bytes) -> WriteOperation {
-    WriteOperation::Merge { view: view(address), store_key: address.store_key, record: record.clone(), is_write: false }
+    WriteOperation::Merge {
+        view: view(address),
+        store_key: address.store_key,
+        record: record.clone(),
+        kind: MergeKind::Repair,
+    }
 }

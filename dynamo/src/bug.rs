@@ -150,6 +150,8 @@ bugs! {
     WitnessHasAnyRecord,
     /// A witness that has only the successor of a write does not announce the write to watches.
     WitnessSkipsAnnouncement,
+    /// A retry whose write was overwritten leaves no notice for watches.
+    OverwrittenRetryNotLogged,
     /// A witness counts towards W although the coordinator has already counted it.
     WitnessCountsTwice,
     /// A blind put at a quorum is forwarded with W = 1, so its coordinator does not read from a majority first.

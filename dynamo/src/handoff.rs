@@ -17,7 +17,7 @@ use crate::{
     layout::{NodeIndex, View},
     local_partitions::LocalPartitions,
     record,
-    replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
+    replica::{MergeKind, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
     round::{Hint, HintPage, MergeResult, RoundAnswer, RoundRequest, TaskResult, TaskStep, merge_result},
 };
 
@@ -180,12 +180,12 @@ impl Handoff {
 fn merge(to: NodeIndex, is_here: bool, view: View, store_key: StoreKey, record: Bytes) -> RoundRequest {
     if is_here {
         return RoundRequest::LocalWrite {
-            operation: WriteOperation::Merge { view, store_key, record, is_write: false },
+            operation: WriteOperation::Merge { view, store_key, record, kind: MergeKind::Repair },
         };
     }
     RoundRequest::Peer {
         to,
-        operation: ReplicaRequest { view, store_key, action: ReplicaAction::Merge { record, is_write: false } },
+        operation: ReplicaRequest { view, store_key, action: ReplicaAction::Merge { record, kind: MergeKind::Repair } },
     }
 }
 

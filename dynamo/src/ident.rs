@@ -364,6 +364,27 @@ pub struct WriteId {
     pub hash: u64,
 }
 
+/// Identifies an operation among those of one key. It is never 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OpTag(core::num::NonZeroU64);
+
+impl OpTag {
+    /// What a saved watch log has room for.
+    pub(crate) const BITS: u32 = 43;
+
+    pub fn of(op_id: OpId) -> Option<Self> {
+        Self::from_bits(WriteId::new(0, op_id).hash | 1).filter(|_| !op_id.is_none())
+    }
+
+    pub fn from_bits(bits: u64) -> Option<Self> {
+        core::num::NonZeroU64::new(bits % (1 << Self::BITS)).map(Self)
+    }
+
+    pub fn bits(self) -> u64 {
+        self.0.get()
+    }
+}
+
 impl WriteId {
     /// Only writes with an operation id are witnessed.
     pub(crate) fn new(clock: u64, op_id: OpId) -> Self {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use crate::{
     crdt::update::Bounds,
-    ident::{NodeId, OpId, StoreKey, WriteId},
+    ident::{NodeId, OpId, OpTag, StoreKey, WriteId},
     layout::{ConflictRule, View},
     operation::{Address, Basis, Failure},
     peer::PartitionStatus,
@@ -77,7 +77,7 @@ pub trait Rows {
 #[allow(clippy::large_enum_variant, reason = "boxing a mint would cost each put an allocation")]
 pub enum WriteOperation {
     /// Merge a whole object from another replica. See [`ReplicaAction::Merge`].
-    Merge { view: View, store_key: StoreKey, record: Bytes, is_write: bool },
+    Merge { view: View, store_key: StoreKey, record: Bytes, kind: MergeKind },
     /// Merge a whole object from another region. The reply is the merged record if it has a new version, else `Stored`.
     Import { view: View, store_key: StoreKey, record: Bytes },
     /// Vote on a proposal for the register of a strong bucket, given as a record ([`crate::version::register`]).
@@ -240,6 +240,8 @@ pub struct Fencing {
     pub may_mint_again: bool,
     /// The version that this attempt has already minted.
     pub minted: Option<Dot>,
+    /// Set if watches must learn that the write was retried after its value was gone.
+    pub tag: Option<OpTag>,
     /// The arguments of a [`crate::token::undelete`].
     pub undeletes: Option<(crate::token::Undelete, u64)>,
 }
@@ -291,7 +293,28 @@ pub struct Minted {
     pub is_held: bool,
 }
 
+/// Why a record is merged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MergeKind {
+    Repair,
+    /// It has a client's write.
+    Write,
+    /// It confirms a retry whose value it no longer has. The replica logs a [`crate::watch::Notice`].
+    Retry(OpTag),
+}
+
 impl Minted {
+    /// How the record is sent to the other owners. `tag` is [`Fencing::tag`].
+    pub(crate) fn kind(&self, store_key: &StoreKey, tag: Option<OpTag>) -> MergeKind {
+        let has_value = || {
+            record::decode(store_key, &self.record).is_ok_and(|record| {
+                let object = record.object;
+                object.versions.iter().any(|it| Some(object.change_dot(it)) == self.dot && !it.is_stripped())
+            })
+        };
+        tag.filter(|_| self.retried && !has_value()).map_or(MergeKind::Write, MergeKind::Retry)
+    }
+
     pub fn is_sole(&self) -> bool {
         self.seen.is_some()
     }
@@ -405,9 +428,9 @@ pub enum ReplicaAction {
     Witness(WriteId),
     /// Return only the record's digest.
     Digest,
-    /// Merge a whole object, given as a record, into the replica's. `is_write` tells a client's write from a repair.
+    /// Merge a whole object, given as a record, into the replica's.
     /// A write is confirmed by `Digest` instead of `Stored` if the merge reveals that it has missed another.
-    Merge { record: Bytes, is_write: bool },
+    Merge { record: Bytes, kind: MergeKind },
     /// Vote on a proposal for the register of a strong bucket. The reply is `Stored` if its value was accepted, else the
     /// replica's record with what it has promised.
     Vote(Bytes),

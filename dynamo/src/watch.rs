@@ -18,6 +18,7 @@ pub use token::Token;
 
 use crate::{
     bug::{self, Bug},
+    ident::StoreKey,
     layout::{Layout, MemberState, NodeIndex, View},
     ring::Ring,
     version::{CausalContext, Dot},
@@ -46,12 +47,25 @@ pub struct StoredChange {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lineage {
     pub dot: Dot,
+    /// The same for all attempts of a put or delete; otherwise 0.
+    pub operation: u64,
     /// Versions that it or its siblings have overwritten.
     pub replaced: CausalContext,
     /// Whether it has siblings, or has replaced a version with a higher clock.
     pub is_conflict: bool,
     /// Whether the node already had a write that replaces it.
     pub is_overwritten: bool,
+}
+
+/// A node has stored a retry whose write was already overwritten or stripped. That write may be in no log that is left,
+/// yet it counts as acknowledged once a majority has the notice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Notice {
+    pub store_key: StoreKey,
+    /// See [`Lineage::operation`].
+    pub operation: u64,
+    /// Its position in the node's log.
+    pub position: u64,
 }
 
 /// A node's reply to a [`Request`].
@@ -83,9 +97,15 @@ pub struct Page {
     /// The newest announcement of a write that the node has not logged.
     pub announcement: Announcement,
     pub changes: Vec<StoredChange>,
+    pub notices: Vec<Notice>,
 }
 
 impl StoredChange {
+    /// See [`Lineage::operation`].
+    pub fn operation(&self) -> u64 {
+        self.lineage.as_ref().map_or(0, |lineage| lineage.operation)
+    }
+
     /// The size of its key, value and lineage.
     pub fn bytes(&self) -> usize {
         let dots = self.lineage.as_ref().map_or(0, |lineage| lineage.replaced.len());

@@ -27,7 +27,7 @@ use crate::{
         get::{Contents, ReadAnswer},
     },
     record,
-    replica::{MintBasis, ReplicaReply, Write, WriteOperation},
+    replica::{MergeKind, MintBasis, ReplicaReply, Write, WriteOperation},
 };
 
 /// A write that can do without catching up waits for it for a third of its time, and at most this long.
@@ -226,7 +226,7 @@ impl CatchingUp {
         self.merging = self.fetched.len();
         for (_, record) in self.fetched.drain(..) {
             let (view, store_key) = (state.route.view, state.operation.address.store_key);
-            let operation = WriteOperation::Merge { view, store_key, record, is_write: false };
+            let operation = WriteOperation::Merge { view, store_key, record, kind: MergeKind::Repair };
             let call = Some(state.call(ReplicaIndex::FIRST, Ask::Whole));
             shared.effects.push(Effect::LocalWrite { call, operation });
         }

@@ -26,7 +26,7 @@ use crate::{
     quorum::{ReplicaIndex, ReplicaSet, Verdict, get::ReadAnswer},
     record::{self, RecordError},
     replica::{
-        Fencing, MintBasis, ReplicaAction, ReplicaReply, ReplicaRequest, UpdateTerms, Write, WriteOperation,
+        Fencing, MergeKind, MintBasis, ReplicaAction, ReplicaReply, ReplicaRequest, UpdateTerms, Write, WriteOperation,
         check_limit,
     },
     token,
@@ -405,11 +405,14 @@ impl Reading {
             shared.effects.push(if state.route.is_me(replica) {
                 Effect::LocalWrite {
                     call: None,
-                    operation: WriteOperation::Merge { view, store_key, record, is_write: false },
+                    operation: WriteOperation::Merge { view, store_key, record, kind: MergeKind::Repair },
                 }
             } else {
-                let operation =
-                    ReplicaRequest { view, store_key, action: ReplicaAction::Merge { record, is_write: false } };
+                let operation = ReplicaRequest {
+                    view,
+                    store_key,
+                    action: ReplicaAction::Merge { record, kind: MergeKind::Repair },
+                };
                 Effect::Peer { to: state.route.node(replica), call: None, operation }
             });
         }

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     bug::{self, Bug},
     hint::HintOperation,
-    ident::NodeId,
+    ident::{NodeId, OpTag},
     layout::View,
     operation::{ErrorCode, Failure, Outcome, Reply},
     quorum::{
@@ -26,8 +26,8 @@ use crate::{
         put::{WriteAnswer, WriteTally},
     },
     record,
-    replica::{Minted, Pinning, ReplicaAction, ReplicaReply, ReplicaRequest, Write, WriteOperation},
-    token,
+    replica::{MergeKind, Minted, Pinning, ReplicaAction, ReplicaReply, ReplicaRequest, Write, WriteOperation},
+    token::{self, Undelete},
     version::{Dot, put::ReadContext},
 };
 
@@ -39,6 +39,9 @@ pub(super) struct Writing {
     /// The object with the minted version, as a record; `None` before it is minted.
     record: Option<Bytes>,
     version: Option<MintedVersion>,
+    /// See [`crate::replica::Fencing::tag`].
+    tag: Option<OpTag>,
+    kind: MergeKind,
     fallbacks: FallbackAssignments,
     failure_reason: FailureReason,
     /// Whether it continues with a version that was minted under an earlier view.
@@ -84,7 +87,12 @@ impl Writing {
             write.fencing.is_caught_up = state.route.majorities().is_ok_and(is_sole);
         }
         let quorums = state.route.write_quorums(&state.consistency)?;
-        let mut writing = Self::new(quorums, shared.unreachable(&state.route));
+        let has_own_version =
+            write.update.is_none() && !matches!(write.fencing.undeletes, Some((Undelete::Current, _)));
+        if shared.config.has_fences && has_own_version && !bug::is_on(Bug::OverwrittenRetryNotLogged) {
+            write.fencing.tag = OpTag::of(write.op_id);
+        }
+        let mut writing = Self { tag: write.fencing.tag, ..Self::new(quorums, shared.unreachable(&state.route)) };
         let call = Some(state.call(ReplicaIndex::FIRST, Ask::Whole));
         let (view, address) = (state.route.view, state.operation.address.clone());
         let local = match writing.local_target(state, shared)? {
@@ -101,6 +109,8 @@ impl Writing {
             pending: ReplicaSet::NONE,
             record: None,
             version: None,
+            tag: None,
+            kind: MergeKind::Write,
             fallbacks: FallbackAssignments::new(),
             failure_reason: FailureReason::default(),
             is_resumed: false,
@@ -338,6 +348,7 @@ impl Writing {
             shared.counters.pin_overflows += 1;
             shared.overflowed = Some(state.operation.address.clone());
         }
+        self.kind = minted.kind(&state.operation.address.store_key, self.tag);
         self.send_out(minted.record, state, shared);
         let context =
             minted.seen.map(|seen| token::seal(&shared.config.token_key, &state.operation.address.store_key, &seen));
@@ -357,7 +368,7 @@ impl Writing {
     fn send(&self, replica: ReplicaIndex, call: Option<CallId>, state: &OperationState, shared: &mut Shared) {
         let Some(record) = self.record.clone() else { return };
         let action = if state.route.owners().contains(replica) {
-            ReplicaAction::Merge { record, is_write: true }
+            ReplicaAction::Merge { record, kind: self.kind }
         } else {
             let owner = state.route.node(self.fallbacks.target(replica));
             let Some(target) = shared.id_of(owner, &state.route) else { return };
@@ -539,6 +550,7 @@ fn answer_of_refusal(refused: &ReplicaReply) -> WriteAnswer {
 pub(super) struct MintedWrite {
     record: Bytes,
     version: MintedVersion,
+    kind: MergeKind,
 }
 
 impl Writing {
@@ -551,18 +563,17 @@ impl Writing {
     ) -> Result<Self, Failure> {
         let store_key = state.operation.address.store_key;
         let quorums = state.route.write_quorums(&state.consistency)?;
-        let mut writing = Self { is_resumed: true, ..Self::new(quorums, shared.unreachable(&state.route)) };
-        let MintedWrite { record, version } = minted;
+        let MintedWrite { record, version, kind } = minted;
+        let mut writing = Self { is_resumed: true, kind, ..Self::new(quorums, shared.unreachable(&state.route)) };
         let (call, view) = (Some(state.call(ReplicaIndex::FIRST, Ask::Whole)), state.route.view);
         let kept = record.clone();
         let local = match writing.local_target(state, shared)? {
             Some(target) => {
                 Effect::LocalHint { call, operation: HintOperation::Keep { view, target, store_key, record: kept } }
             }
-            None => Effect::LocalWrite {
-                call,
-                operation: WriteOperation::Merge { view, store_key, record: kept, is_write: true },
-            },
+            None => {
+                Effect::LocalWrite { call, operation: WriteOperation::Merge { view, store_key, record: kept, kind } }
+            }
         };
         writing.start(local, state, shared)?;
         writing.send_out(record, state, shared);
@@ -572,7 +583,7 @@ impl Writing {
 
     /// Takes the minted version out of a write that restarts.
     pub(super) fn take_minted(&mut self) -> Option<MintedWrite> {
-        Some(MintedWrite { record: self.record.take()?, version: self.version.take()? })
+        Some(MintedWrite { record: self.record.take()?, version: self.version.take()?, kind: self.kind })
     }
 
     /// A failpoint: counts what was acknowledged under the old view.

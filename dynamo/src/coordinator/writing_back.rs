@@ -15,7 +15,7 @@ use crate::{
     bug::{self, Bug},
     operation::{ErrorCode, Failure, Outcome, Receipt, Reply},
     quorum::{Quorums, ReplicaIndex, ReplicaSet, Verdict},
-    replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
+    replica::{MergeKind, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
 };
 
 /// What a read has found, and too few owners have.
@@ -69,11 +69,14 @@ impl WritingBack {
             shared.effects.push(if state.route.is_me(replica) {
                 Effect::LocalWrite {
                     call,
-                    operation: WriteOperation::Merge { view, store_key, record, is_write: false },
+                    operation: WriteOperation::Merge { view, store_key, record, kind: MergeKind::Repair },
                 }
             } else {
-                let operation =
-                    ReplicaRequest { view, store_key, action: ReplicaAction::Merge { record, is_write: false } };
+                let operation = ReplicaRequest {
+                    view,
+                    store_key,
+                    action: ReplicaAction::Merge { record, kind: MergeKind::Repair },
+                };
                 Effect::Peer { to: state.route.node(replica), call, operation }
             });
         }

@@ -14,7 +14,7 @@ use crate::{
     layout::{NodeIndex, View},
     operation::ErrorCode,
     record,
-    replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
+    replica::{MergeKind, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
     round::{MergeResult, RoundAnswer, RoundRequest, TaskResult, TaskStep, merge_result},
 };
 
@@ -128,11 +128,13 @@ impl Transfer {
                         let before = here.filter(|_| self.direction == Direction::Both);
                         let merge = before.map(|before| Merge { store_key, before, there: record.clone() });
                         moves.push(Move::Pull(merge));
-                        let operation = WriteOperation::Merge { view: self.view, store_key, record, is_write: false };
+                        let operation =
+                            WriteOperation::Merge { view: self.view, store_key, record, kind: MergeKind::Repair };
                         asks.push(RoundRequest::LocalWrite { operation });
                     } else if !is_on(Bug::ExchangeOnlyPulls) {
                         moves.push(Move::Push);
-                        let operation = self.operation(store_key, ReplicaAction::Merge { record, is_write: false });
+                        let operation =
+                            self.operation(store_key, ReplicaAction::Merge { record, kind: MergeKind::Repair });
                         asks.push(RoundRequest::Peer { to: self.peer, operation });
                     }
                 }
@@ -199,7 +201,8 @@ impl Transfer {
                     if record == merge.there || is_on(Bug::ExchangeOnlyPulls) {
                         continue;
                     }
-                    let operation = self.operation(merge.store_key, ReplicaAction::Merge { record, is_write: false });
+                    let operation =
+                        self.operation(merge.store_key, ReplicaAction::Merge { record, kind: MergeKind::Repair });
                     asks.push(RoundRequest::Peer { to: self.peer, operation });
                 }
                 RoundAnswer::Peer(ReplicaReply::Corrupt) => report.corrupt.push(merge.store_key),

@@ -17,7 +17,7 @@ use crate::{
     layout::{NodeIndex, View},
     local_partitions::LocalPartitions,
     peer::{MoveAnswer, MoveQuery, MoveRequest, PartitionStatus, TreePath},
-    replica::{MoveOperation, ReplicaReply, WriteOperation},
+    replica::{MergeKind, MoveOperation, ReplicaReply, WriteOperation},
     round::{MergeResult, RoundAnswer, RoundRequest, TaskResult, TaskStep, merge_result},
     tick::Tick,
 };
@@ -155,7 +155,7 @@ impl CopyStep {
                 view: row.view,
                 store_key: *store_key,
                 record: record.clone(),
-                is_write: false,
+                kind: MergeKind::Repair,
             };
             RoundRequest::LocalWrite { operation }
         };

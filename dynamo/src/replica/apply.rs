@@ -10,7 +10,7 @@ use alloc::collections::{BTreeSet, btree_map::Entry};
 use bytes::Bytes;
 
 use super::{
-    PartitionId, PartitionRow, Refusal, Replica, ReplicaReply, Rows, WriteOperation,
+    MergeKind, PartitionId, PartitionRow, Refusal, Replica, ReplicaReply, Rows, WriteOperation,
     merge::{Source, StoredRecord},
     read::{check_bits, check_place, check_view, is_behind, other_bits, unknown},
 };
@@ -67,7 +67,9 @@ impl Replica {
             return work.apply_to_unreadable(&operation);
         };
         match operation {
-            WriteOperation::Merge { record, is_write: true, .. } => work.merge(stored, &record, Source::Write),
+            WriteOperation::Merge { record, kind: MergeKind::Write | MergeKind::Retry(_), .. } => {
+                work.merge(stored, &record, Source::Write)
+            }
             WriteOperation::Merge { record, .. } | WriteOperation::Rebuild { record: Some(record), .. } => {
                 work.merge(stored, &record, Source::Repair)
             }

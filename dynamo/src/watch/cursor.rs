@@ -94,6 +94,13 @@ impl Cursor {
         is_gap
     }
 
+    /// Lets tokens pass a position, unless it has become that of another change after a crash.
+    pub(super) fn close(&mut self, position: u64, place: &Place) {
+        if self.open.get(&position) == Some(place) {
+            self.open.remove(&position);
+        }
+    }
+
     /// The position after which another watch has to read.
     pub(super) fn resume_after(&self) -> u64 {
         self.open.keys().next().map_or(self.next, |first| first.saturating_sub(1))

@@ -20,8 +20,8 @@ const DELIVERED_MAX: usize = 200_000;
 #[derive(Debug, Default)]
 pub(super) struct Delivered {
     ids: BTreeSet<u64>,
-    /// The hash of the key, the clock and the id of each change, oldest first.
-    order: VecDeque<[u64; 3]>,
+    /// The hash of the key, the clock, the id and the operation of each change, oldest first.
+    order: VecDeque<[u64; 4]>,
     /// By the hash of the key.
     latest: BTreeMap<u64, Latest>,
     /// Changes up to this clock may have been forgotten, or be older than the watch.
@@ -123,6 +123,11 @@ impl Delivered {
         self.ids.contains(&id)
     }
 
+    /// Notices are rare and follow their writes closely, so they are not worth an index.
+    pub(super) fn has_operation(&self, operation: u64) -> bool {
+        self.order.iter().rev().any(|[.., delivered]| *delivered == operation)
+    }
+
     pub(super) fn is_inherited(&self, id: u64) -> bool {
         id != 0 && self.inherited.contains(&id)
     }
@@ -148,7 +153,7 @@ impl Delivered {
 
     pub(super) fn add(&mut self, key: u64, change: &StoredChange, is_certain: bool, is_lagging: bool) {
         self.ids.insert(change.id);
-        self.order.push_back([key, change.clock, change.id]);
+        self.order.push_back([key, change.clock, change.id, change.operation()]);
         let latest = self.latest.entry(key).or_default();
         if latest.clock <= change.clock || !latest.is_certain || latest.is_replaced_by(change) {
             (latest.clock, latest.is_certain) = (change.clock, is_certain);
@@ -160,7 +165,7 @@ impl Delivered {
         change.lineage.iter().for_each(|lineage| latest.replaced.join(&lineage.replaced));
         self.highest = self.highest.max(change.clock);
         if self.order.len() > DELIVERED_MAX
-            && let Some([key, clock, id]) = self.order.pop_front()
+            && let Some([key, clock, id, _]) = self.order.pop_front()
         {
             self.ids.remove(&id);
             self.horizon = self.horizon.max(clock);

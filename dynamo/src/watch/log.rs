@@ -11,7 +11,7 @@ use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    Announcement, Lineage, StoredChange,
+    Announcement, Lineage, Notice, StoredChange,
     announcement::{Pending, Subject},
 };
 use crate::{
@@ -19,9 +19,9 @@ use crate::{
     crdt::{codec::for_clients, siblings::Joined},
     hint::HintOperation,
     hlc,
-    ident::{StoreKey, WriteId},
+    ident::{OpTag, StoreKey, WriteId},
     record,
-    replica::{MergeReport, Minted, ReplicaReply, WriteOperation},
+    replica::{MergeKind, MergeReport, Minted, ReplicaReply, WriteOperation},
     version::{CausalContext, Dot, Object, Version},
 };
 
@@ -59,6 +59,8 @@ pub struct LoggedWrite {
     has_siblings: bool,
     /// Whether the replica already had a write that replaces it.
     is_overwritten: bool,
+    /// Set if it is no change, but the [`Notice`] of this operation.
+    retry: Option<OpTag>,
 }
 
 /// Where a reader begins.
@@ -131,17 +133,18 @@ impl LoggedWrite {
     /// Adds what an operation on records has written to `writes`.
     pub fn of_record(operation: &WriteOperation, outcome: &ReplicaReply, report: &MergeReport, writes: &mut Vec<Self>) {
         match (operation, outcome) {
-            (WriteOperation::Mint { address, .. }, ReplicaReply::Minted(minted)) => {
-                writes.push(Self::minted(address.store_key, minted));
+            (WriteOperation::Mint { address, write, .. }, ReplicaReply::Minted(minted)) => {
+                let logged = Self::minted(address.store_key, minted);
+                writes.extend(logged.as_notice(minted.kind(&address.store_key, write.fencing.tag)));
+                writes.push(logged);
             }
-            (
-                WriteOperation::Merge { store_key, record, is_write, .. },
-                ReplicaReply::Stored | ReplicaReply::Digest(_),
-            ) => {
+            (WriteOperation::Merge { store_key, record, kind, .. }, ReplicaReply::Stored | ReplicaReply::Digest(_)) => {
+                let is_copy = *kind == MergeKind::Repair;
                 let write = match report.adopted.clone() {
-                    Some(adopted) => Self { is_copy: !is_write, ..Self::new(*store_key, adopted) },
-                    None => Self::received(*store_key, record, !is_write),
+                    Some(adopted) => Self { is_copy, ..Self::new(*store_key, adopted) },
+                    None => Self::received(*store_key, record, is_copy),
                 };
+                writes.extend(write.as_notice(*kind));
                 write.split(report, writes);
             }
             // An import that is retried afterwards finds nothing new, yet counts this replica toward its quorum.
@@ -184,7 +187,24 @@ impl LoggedWrite {
             is_conflict: false,
             has_siblings: false,
             is_overwritten: false,
+            retry: None,
         }
+    }
+
+    fn as_notice(&self, kind: MergeKind) -> Option<Self> {
+        let MergeKind::Retry(tag) = kind else { return None };
+        Some(Self { retry: Some(tag), ..Self::new(self.store_key, self.record.clone()) })
+    }
+
+    /// The notice that it is, if its bucket and key are wanted.
+    pub fn notice(&self, position: u64, is_wanted: impl Fn(&[u8], &[u8]) -> bool) -> Option<Notice> {
+        let (store_key, operation) = (self.store_key, self.operation(self.retry?));
+        let record = record::decode(&store_key, &self.record).ok()?;
+        is_wanted(&record.bucket, &record.key).then_some(Notice { store_key, operation, position })
+    }
+
+    fn operation(&self, tag: OpTag) -> u64 {
+        tag.bits() ^ xxh3_64(&self.store_key.0)
     }
 
     /// After a retry, or with clock skew, the minted version need not be the newest.
@@ -237,17 +257,17 @@ impl LoggedWrite {
     /// Whether it is logged without an announcement. A vote on an old value is: it may make the value take effect.
     fn is_news(&self, now_ms: u64) -> bool {
         match record::newest_clock(&self.record) {
-            None | Some(0) => false,
+            None | Some(0) => self.retry.is_some(),
             Some(clock) => !self.is_copy || self.is_conflict || now_ms <= hlc::wall_ms_of(clock) + LATE_MS,
         }
     }
 
-    /// The version, without a position. `None` if the record is damaged, is a copy of a register,
+    /// The version, without a position. `None` for a notice, and if the record is damaged, is a copy of a register,
     /// which is no vote, or has expired and was stripped, and has no [`Self::survivor`].
     pub fn change(&self) -> Option<StoredChange> {
         let record = record::decode(&self.store_key, &self.record).ok()?;
         let is_register = record.object.register.is_some();
-        if is_register && self.is_copy {
+        if is_register && self.is_copy || self.retry.is_some() {
             return None;
         }
         let (object, versions) = (&record.object, &record.object.versions);
@@ -273,6 +293,9 @@ impl LoggedWrite {
             position: 0,
             lineage: (!is_register).then(|| Lineage {
                 dot: object.change_dot(version),
+                operation: OpTag::of(version.op_id)
+                    .filter(|_| !version.is_stripped())
+                    .map_or(0, |tag| self.operation(tag)),
                 replaced: replaced(object),
                 is_conflict: self.is_conflict || self.has_siblings || versions.len() > 1,
                 is_overwritten: self.is_overwritten,
@@ -313,16 +336,18 @@ impl LoggedWrite {
             | u64::from(self.is_overwritten) << 2
             | u64::from(self.has_siblings) << 3
             | index << 4
+            | self.retry.map_or(0, OpTag::bits) << (u64::BITS - OpTag::BITS)
     }
 
     fn with_flags(self, flags: u64) -> Self {
-        let index = (flags >> 4).checked_sub(1).map(|index| index as u16);
+        let index = ((flags & u64::MAX >> OpTag::BITS) >> 4).checked_sub(1).map(|index| index as u16);
         Self {
             index,
             is_copy: flags & 1 != 0,
             is_conflict: flags & 2 != 0,
             is_overwritten: flags & 4 != 0,
             has_siblings: flags & 8 != 0,
+            retry: OpTag::from_bits(flags >> (u64::BITS - OpTag::BITS)),
             ..self
         }
     }

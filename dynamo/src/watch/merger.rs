@@ -7,6 +7,7 @@
 //! [`scope`] which nodes the watch of a segment reads.
 
 mod delivery;
+mod notices;
 mod probes;
 mod scope;
 mod verdict;
@@ -115,6 +116,8 @@ pub struct Merger {
     probes: Vec<Probe>,
     probes_in_flight: usize,
     delivered: Delivered,
+    /// By operation.
+    owed: BTreeMap<u64, notices::Owed>,
     /// Whether the watch has begun, or continues one that had.
     is_running: bool,
     is_incomplete: bool,
@@ -225,6 +228,7 @@ impl Merger {
             probes: Vec::new(),
             probes_in_flight: 0,
             delivered: Delivered::default(),
+            owed: BTreeMap::new(),
             is_running: token.is_some(),
             is_incomplete: false,
         };
@@ -386,6 +390,7 @@ impl Merger {
             if let Some(held) = self.held.get_mut(&place).filter(|held| held.change.value.is_none()) {
                 self.held_bytes += change.value.as_ref().map_or(0, Bytes::len);
                 (held.change.value, held.change.expires) = (change.value.clone(), change.expires);
+                held.change.lineage.iter_mut().for_each(|it| it.operation = it.operation.max(change.operation()));
             }
             let held = self.held.entry(place).or_insert_with(|| {
                 self.held_bytes += change.bytes();
@@ -408,6 +413,9 @@ impl Merger {
                 lineage.is_overwritten |= is_overwritten;
                 held.verify_after = Some(self.turn);
             }
+        }
+        if self.is_running {
+            page.notices.into_iter().for_each(|notice| self.receive_notice(node, notice));
         }
         self.note_announcement(node, page.from, page.announcement, page.now_ms);
         if is_gap && self.is_running {
@@ -489,7 +497,7 @@ impl Merger {
 
     /// Whether no change is held back. Otherwise the passing of time alone can make one ready.
     pub fn is_idle(&self) -> bool {
-        self.held.is_empty()
+        self.held.is_empty() && self.owed.is_empty()
     }
 
     /// Whether so much is held back that nodes which are not needed should not be read.
@@ -520,7 +528,7 @@ impl Merger {
 
     /// Whether every change that was received up to a turn has been delivered or dropped.
     pub fn has_decided(&self, turn: u64) -> bool {
-        self.held.values().all(|held| held.received > turn)
+        self.held.values().all(|held| held.received > turn) && self.owed.values().all(|owed| owed.received > turn)
     }
 
     /// The changes that can be delivered, in order.
@@ -529,6 +537,9 @@ impl Merger {
         self.check_clocks();
         self.check_gaps();
         self.check_needed_logs();
+        if self.is_layout_current() {
+            self.check_notices();
+        }
         if self.is_incomplete || !self.is_layout_current() {
             return Vec::new();
         }
@@ -569,12 +580,7 @@ impl Merger {
         let held = self.held.remove(place)?;
         self.held_bytes -= held.change.bytes();
         for Holder { node, position, .. } in &held.holders {
-            // After a crash the position may be that of another change.
-            if let Some(cursor) = self.cursors.get_mut(node)
-                && cursor.open.get(position) == Some(place)
-            {
-                cursor.open.remove(position);
-            }
+            self.cursors.entry(*node).and_modify(|cursor| cursor.close(*position, place));
         }
         Some(held)
     }

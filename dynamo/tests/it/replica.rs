@@ -8,7 +8,8 @@ use dynamo::{
     operation::{Address, ErrorCode},
     record,
     replica::{
-        MintBasis, PartitionRow, ReplicaAction, ReplicaReply, ReplicaRequest, Write, WriteOperation, answer_read,
+        MergeKind, MintBasis, PartitionRow, ReplicaAction, ReplicaReply, ReplicaRequest, Write, WriteOperation,
+        answer_read,
     },
     token::Undelete,
     version::{
@@ -69,7 +70,7 @@ fn an_import_that_only_removes_a_sibling_is_logged_for_watches() {
 fn under(view: View, operation: WriteOperation) -> WriteOperation {
     match operation {
         WriteOperation::Merge { store_key, record, .. } => {
-            WriteOperation::Merge { view, store_key, record, is_write: false }
+            WriteOperation::Merge { view, store_key, record, kind: MergeKind::Repair }
         }
         WriteOperation::Import { store_key, record, .. } => WriteOperation::Import { view, store_key, record },
         WriteOperation::Vote { store_key, record, .. } => WriteOperation::Vote { view, store_key, record },

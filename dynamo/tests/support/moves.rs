@@ -20,7 +20,8 @@ use dynamo::{
     operation::Address,
     record,
     replica::{
-        Adoption, MoveOperation, PartitionRow, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation, answer_read,
+        Adoption, MergeKind, MoveOperation, PartitionRow, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation,
+        answer_read,
     },
     ring::Ring,
     version::{Actor, Content, Dot},
@@ -404,7 +405,7 @@ impl World {
 pub(crate) fn under(view: View, operation: WriteOperation) -> WriteOperation {
     match operation {
         WriteOperation::Merge { store_key, record, .. } => {
-            WriteOperation::Merge { view, store_key, record, is_write: false }
+            WriteOperation::Merge { view, store_key, record, kind: MergeKind::Repair }
         }
         WriteOperation::Import { store_key, record, .. } => WriteOperation::Import { view, store_key, record },
         WriteOperation::Vote { store_key, record, .. } => WriteOperation::Vote { view, store_key, record },

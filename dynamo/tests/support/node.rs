@@ -14,7 +14,8 @@ use dynamo::{
     operation::Address,
     record,
     replica::{
-        Limits, MintBasis, Minted, Nonce, PartitionCounts, PartitionRow, Replica, ReplicaReply, Write, WriteOperation,
+        Limits, MergeKind, MintBasis, Minted, Nonce, PartitionCounts, PartitionRow, Replica, ReplicaReply, Write,
+        WriteOperation,
     },
     version::{Content, Object, put::ReadContext},
 };
@@ -208,7 +209,12 @@ pub(crate) fn named(operation: WriteOperation, sequence: u64) -> WriteOperation 
 }
 
 pub(crate) fn merge(address: &Address, record: &Bytes) -> WriteOperation {
-    WriteOperation::Merge { view: view(address), store_key: address.store_key, record: record.clone(), is_write: false }
+    WriteOperation::Merge {
+        view: view(address),
+        store_key: address.store_key,
+        record: record.clone(),
+        kind: MergeKind::Repair,
+    }
 }
 
 /// The values an object shows, in order.

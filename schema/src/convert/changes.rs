@@ -2,18 +2,18 @@
 
 use bytes::Bytes;
 use dynamo::{
-    ident::{KEY_BYTES_MAX, is_stored_name},
+    ident::{KEY_BYTES_MAX, StoreKey, is_stored_name},
     operation::Failure,
     segment::Segment,
     version::{Actor, CausalContext, Dot},
-    watch::{Announcement, Lineage, Page},
+    watch::{Announcement, Lineage, Notice, Page},
 };
 
 use dynamo::layout::{NODES_MAX, NodeIndex};
 
 use super::{
-    ReplyHeader, bounded_data, decode_optional_failure, encode_failure, failure::encode_nodes, invalid, lenient_text,
-    list_length, malformed, strict_text,
+    ReplyHeader, bounded_data, decode_fixed, decode_optional_failure, encode_failure, failure::encode_nodes, invalid,
+    lenient_text, list_length, malformed, strict_text,
 };
 use crate::kv_capnp as wire;
 
@@ -71,6 +71,7 @@ pub struct ChangesPage {
     pub replicated_since: u64,
     pub announcement: Announcement,
     pub changes: Vec<StoredChange>,
+    pub notices: Vec<Notice>,
 }
 
 impl From<ChangesPage> for Page {
@@ -90,6 +91,7 @@ impl From<ChangesPage> for Page {
             replicated_since: page.replicated_since,
             announcement: page.announcement,
             changes: page.changes,
+            notices: page.notices,
         }
     }
 }
@@ -151,6 +153,13 @@ pub fn encode_changes_page(mut wire: wire::changes_reply::Builder<'_>, page: &Re
     if !page.departed.is_empty() {
         encode_nodes(wire.reborrow().init_departed(list_length(page.departed.len())), &page.departed);
     }
+    let mut list = wire.reborrow().init_notices(list_length(page.notices.len()));
+    for (at, notice) in (0..).zip(&page.notices) {
+        let mut entry = list.reborrow().get(at);
+        entry.set_store_key(&notice.store_key.0);
+        entry.set_operation(notice.operation);
+        entry.set_position(notice.position);
+    }
     let mut list = wire.init_changes(list_length(page.changes.len()));
     for (at, change) in (0..).zip(&page.changes) {
         let mut entry = list.reborrow().get(at);
@@ -165,7 +174,8 @@ pub fn encode_changes_page(mut wire: wire::changes_reply::Builder<'_>, page: &Re
         entry.set_id(change.id);
         entry.set_ballot(change.ballot);
         entry.set_position(change.position);
-        if let Some(Lineage { dot, replaced, is_conflict, is_overwritten }) = &change.lineage {
+        if let Some(Lineage { dot, operation, replaced, is_conflict, is_overwritten }) = &change.lineage {
+            entry.set_operation(*operation);
             entry.set_is_conflict(*is_conflict);
             entry.set_is_overwritten(*is_overwritten);
             let mut numbers = entry.init_lineage(list_length(2 + 2 * replaced.len()));
@@ -181,6 +191,7 @@ fn decode_lineage(entry: wire::change::Reader<'_>) -> Option<Lineage> {
     Some(Lineage {
         dot: pairs.next().map(|(actor, seq)| Dot { actor, seq })?,
         replaced: CausalContext::from_entries(pairs.collect())?,
+        operation: entry.get_operation(),
         is_conflict: entry.get_is_conflict(),
         is_overwritten: entry.get_is_overwritten(),
     })
@@ -207,6 +218,11 @@ pub fn decode_changes_page(
             lineage: decode_lineage(entry),
         })
     };
+    let notices = wire.get_notices().map_err(|error| malformed("notices", error))?;
+    let notice = |entry: wire::notice::Reader<'_>| {
+        let store_key = StoreKey(decode_fixed("storeKey", entry.get_store_key())?);
+        Ok(Notice { store_key, operation: entry.get_operation(), position: entry.get_position() })
+    };
     Ok(ChangesPage {
         header: ReplyHeader::decode(wire.get_header()),
         log: wire.get_log(),
@@ -223,6 +239,7 @@ pub fn decode_changes_page(
         has_primary_moved: wire.get_has_primary_moved(),
         replicated_since: wire.get_replicated_since(),
         announcement: Announcement { position: wire.get_announced_position(), at_ms: wire.get_announced_ms() },
+        notices: notices.iter().take(CHANGES_MAX).map(notice).collect::<Result<_, Failure>>()?,
         changes: list.iter().take(CHANGES_MAX).map(change).collect::<Result<_, Failure>>()?,
     })
 }

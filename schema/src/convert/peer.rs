@@ -1,10 +1,10 @@
 //! Requests to replicas and their replies, in batches between nodes.
 
 use dynamo::{
-    ident::{NodeId, StoreKey, WriteId},
+    ident::{NodeId, OpTag, StoreKey, WriteId},
     layout::View,
     operation::{ErrorCode, Failure},
-    replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
+    replica::{MergeKind, ReplicaAction, ReplicaReply, ReplicaRequest},
 };
 
 use super::{
@@ -44,7 +44,7 @@ pub fn decode_peer_operations(
             DraftAction::Read => ReplicaAction::Read,
             DraftAction::Witness(id) => ReplicaAction::Witness(id),
             DraftAction::Digest => ReplicaAction::Digest,
-            DraftAction::Merge(record, is_write) => ReplicaAction::Merge { record: bytes.slice(record), is_write },
+            DraftAction::Merge(record, kind) => ReplicaAction::Merge { record: bytes.slice(record), kind },
             DraftAction::Vote(record) => ReplicaAction::Vote(bytes.slice(record)),
             DraftAction::ReadHint => ReplicaAction::ReadHint,
             DraftAction::Hint(target, record) => ReplicaAction::Hint { target, record: bytes.slice(record) },
@@ -101,8 +101,11 @@ pub fn encode_peer_operations<'a>(
                 wire.set_hash(id.hash);
             }
             ReplicaAction::Digest => wire.set_digest(()),
-            ReplicaAction::Merge { record, is_write } => {
-                wire.set_is_write(*is_write);
+            ReplicaAction::Merge { record, kind } => {
+                wire.set_is_write(*kind != MergeKind::Repair);
+                if let MergeKind::Retry(tag) = kind {
+                    wire.set_retry_of(tag.bits());
+                }
                 wire.set_merge(record);
             }
             ReplicaAction::Vote(record) => wire.set_vote(record),
@@ -177,7 +180,7 @@ pub fn peer_operation_bytes(operation: &ReplicaRequest) -> usize {
 enum DraftAction {
     Read,
     Digest,
-    Merge(Span, bool),
+    Merge(Span, MergeKind),
     Vote(Span),
     ReadHint,
     Witness(WriteId),
@@ -205,7 +208,11 @@ fn peer_operation(
         Ok(wire::peer_operation::Digest(())) => DraftAction::Digest,
         Ok(wire::peer_operation::Merge(record)) => {
             let record = record.map_err(|error| malformed("merge", error))?;
-            DraftAction::Merge(gather_record(gather, "merge", record, record_bytes_max)?, operation.get_is_write())
+            let kind = match operation.get_is_write() {
+                true => OpTag::from_bits(operation.get_retry_of()).map_or(MergeKind::Write, MergeKind::Retry),
+                false => MergeKind::Repair,
+            };
+            DraftAction::Merge(gather_record(gather, "merge", record, record_bytes_max)?, kind)
         }
         Ok(wire::peer_operation::Vote(record)) => {
             let record = record.map_err(|error| malformed("vote", error))?;

@@ -11,7 +11,7 @@ use dynamo::{
         Action, Address, Basis, Consistency, ErrorCode, Failure, Increment, Operation, Outcome, Receipt, Reply,
         Sibling, Waiter,
     },
-    replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
+    replica::{MergeKind, ReplicaAction, ReplicaReply, ReplicaRequest},
 };
 use proptest::{collection::vec, option, prelude::*};
 use schema::{
@@ -199,7 +199,10 @@ fn peer_operation() -> impl Strategy<Value = ReplicaRequest> {
     let action = prop_oneof![
         Just(ReplicaAction::Read),
         Just(ReplicaAction::Digest),
-        (bytes(1..300), any::<bool>()).prop_map(|(record, is_write)| ReplicaAction::Merge { record, is_write }),
+        (bytes(1..300), option::of(0..3_u64)).prop_map(|(record, tag)| {
+            let write = |tag| dynamo::ident::OpTag::from_bits(tag).map_or(MergeKind::Write, MergeKind::Retry);
+            ReplicaAction::Merge { record, kind: tag.map_or(MergeKind::Repair, write) }
+        }),
         bytes(1..300).prop_map(ReplicaAction::Vote),
         Just(ReplicaAction::ReadHint),
         any::<(u64, u64)>().prop_map(|(clock, hash)| ReplicaAction::Witness(WriteId { clock, hash })),
@@ -430,6 +433,7 @@ fn stored_change() -> impl Strategy<Value = convert::StoredChange> {
         let dot = |actor, seq: u64| dynamo::version::Dot { actor: dynamo::version::Actor(actor), seq: seq | 1 };
         let lineage = (id & 1 == 0).then(|| dynamo::watch::Lineage {
             dot: dot(id, clock),
+            operation: !id,
             replaced: [dot(id, expires), dot(ballot, position)].into_iter().collect(),
             is_conflict: id & 2 == 0,
             is_overwritten: id & 4 == 0,
@@ -461,7 +465,8 @@ proptest! {
         let [log, from, next, last, since_ms, now_ms, writes_begun, writes_ended, rebalanced_epoch] = numbers;
         // The header is written separately; an absent one says this.
         let header = ReplyHeader { coordinator: Some(NodeIndex(0)), ..ReplyHeader::default() };
-        let page = convert::ChangesPage { header, log, from, next, last, since_ms, now_ms, writes_begun, writes_ended, is_fenced, rebalanced_epoch, departed: vec![NodeIndex(7); usize::from(is_fenced)], has_primary_moved: !is_fenced, replicated_since: !log, announcement: dynamo::watch::Announcement { position: !last, at_ms: !now_ms }, changes };
+        let notices = vec![dynamo::watch::Notice { store_key: StoreKey::of(b"b", b"k"), operation: log, position: last }];
+        let page = convert::ChangesPage { header, log, from, next, last, since_ms, now_ms, writes_begun, writes_ended, is_fenced, rebalanced_epoch, departed: vec![NodeIndex(7); usize::from(is_fenced)], has_primary_moved: !is_fenced, replicated_since: !log, announcement: dynamo::watch::Announcement { position: !last, at_ms: !now_ms }, changes, notices };
         let mut message = Builder::new_default();
         convert::encode_changes_page(message.init_root(), &Ok(page.clone()));
         let wire = message.get_root_as_reader::<kv_capnp::changes_reply::Reader<'_>>().unwrap();

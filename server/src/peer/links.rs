@@ -661,7 +661,7 @@ mod tests {
 
     #[test]
     fn single_writes_leave_in_calls_of_their_own() {
-        let write = ReplicaAction::Merge { record: Bytes::new(), is_write: false };
+        let write = ReplicaAction::Merge { record: Bytes::new(), kind: dynamo::replica::MergeKind::Repair };
         let kinds = [Urgency::Single, Urgency::Awaited, Urgency::Repair].map(|urgency| CallKind::of(&write, urgency));
         assert_eq!(kinds, [CallKind::SingleWrite, CallKind::Write, CallKind::Write]);
         assert_eq!(CallKind::of(&ReplicaAction::Read, Urgency::Single), CallKind::Read);

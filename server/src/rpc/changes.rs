@@ -72,7 +72,8 @@ pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Resul
         };
         fill(&mut page, &writes, asked)?;
         page.changes.retain(|change| watch::is_served(change, role.is_primary));
-        let is_wanted = !page.changes.is_empty() || asked.log != log || page.from > asked.after;
+        let is_wanted =
+            !page.changes.is_empty() || !page.notices.is_empty() || asked.log != log || page.from > asked.after;
         (from, reached) = (ReadFrom::After(page.next), page.next);
         if is_wanted || (page.next >= last && !is_appended(&mut newest, &mut rings, until).await) {
             return Ok(page);
@@ -135,14 +136,17 @@ pub(crate) fn check(watch_bytes: u64) -> Result<(), Failure> {
 
 /// Adds the writes that match, and ends the page early if they exceed the size of a reply.
 fn fill(page: &mut ChangesPage, writes: &[(u64, RecentWrite)], asked: &ChangesRequest) -> Result<(), Failure> {
-    let matches = |change: &&StoredChange| match &asked.bucket {
-        Some(bucket) => *bucket.as_bytes() == *change.bucket && change.key.starts_with(&asked.prefix),
-        None => user_key(&change.bucket, &change.key).starts_with(&asked.prefix),
+    let matches = |bucket: &[u8], key: &[u8]| {
+        let has_prefix = match &asked.bucket {
+            Some(name) => name.as_bytes() == bucket && key.starts_with(&asked.prefix),
+            None => user_key(bucket, key).starts_with(&asked.prefix),
+        };
+        has_prefix && asked.segment.contains_key(bucket, key)
     };
-    let is_in_segment = |change: &&StoredChange| asked.segment.contains_key(&change.bucket, &change.key);
     let mut bytes = 0;
     for (position, write) in writes {
-        let Some(change) = write.change().filter(matches).filter(is_in_segment) else { continue };
+        page.notices.extend(write.as_ref().notice(*position, matches));
+        let Some(change) = write.change().filter(|it| matches(&it.bucket, &it.key)) else { continue };
         if asked.bucket.is_none() && !asked.with_groups && is_items_name(&change.bucket) {
             return Err(needs_groups("watch"));
         }

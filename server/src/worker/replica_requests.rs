@@ -181,8 +181,8 @@ impl ReplicaRequests {
                     self.node.reaping.progress().totals.refused_writes += 1;
                     waiting.put(ticket, ReplicaReply::Failed(reap::refusal()));
                 }
-                ReplicaRequest { view, store_key, action: ReplicaAction::Merge { record, is_write } } => {
-                    submit(ticket, WriteOperation::Merge { view, store_key, record, is_write });
+                ReplicaRequest { view, store_key, action: ReplicaAction::Merge { record, kind } } => {
+                    submit(ticket, WriteOperation::Merge { view, store_key, record, kind });
                 }
                 ReplicaRequest { view, store_key, action: ReplicaAction::Vote(record) } => {
                     submit(ticket, WriteOperation::Vote { view, store_key, record });

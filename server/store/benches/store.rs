@@ -20,7 +20,7 @@ use dynamo::{
     operation::Address,
     random::Random,
     record,
-    replica::{MintBasis, ReplicaAction, ReplicaReply, ReplicaRequest, Write, WriteOperation},
+    replica::{MergeKind, MintBasis, ReplicaAction, ReplicaReply, ReplicaRequest, Write, WriteOperation},
     version::{Actor, Content, Dot, Object, Version, put::ReadContext},
 };
 use store::{CompletionQueue, HintSubmission, OpenError, Progress, RawEngine, Store, StoreConfig, Submission};
@@ -171,7 +171,12 @@ impl<'s> Worker<'s> {
     fn merge(&self, keys: &[u64]) -> usize {
         self.write(keys.iter().map(|key| {
             let (address, record) = self.record(*key);
-            WriteOperation::Merge { view: view(&address), store_key: address.store_key, record, is_write: false }
+            WriteOperation::Merge {
+                view: view(&address),
+                store_key: address.store_key,
+                record,
+                kind: MergeKind::Repair,
+            }
         }))
     }
 

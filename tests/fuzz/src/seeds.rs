@@ -17,7 +17,7 @@ use dynamo::{
     planner::{Desired, plan},
     reap::{self, Horizon, Notes, Scope, Step, Ticket},
     record,
-    replica::{PartitionRow, ReplicaAction, ReplicaRequest},
+    replica::{MergeKind, PartitionRow, ReplicaAction, ReplicaRequest},
     staging::{Change, StagedChanges},
     token,
     version::{
@@ -167,7 +167,7 @@ pub fn structs() -> Seeds {
                 let operation = |action| ReplicaRequest { view, store_key, action };
                 let operations = [
                     operation(ReplicaAction::Read),
-                    operation(ReplicaAction::Merge { record: record.clone(), is_write: false }),
+                    operation(ReplicaAction::Merge { record: record.clone(), kind: MergeKind::Repair }),
                     operation(ReplicaAction::Hint { target: NodeId(7), record }),
                 ];
                 convert::encode_peer_operations(wire.init_operations(3), &operations);

@@ -129,10 +129,6 @@ exemptions! {
     WatchOverwrittenImport: Choice,
         reason: "Regions exchange records, not logs.",
         manual: "A write from another region produces no event if it is overwritten on the way.";
-    WatchOverwrittenRetry: Gap,
-        reason: "Its only copy may be gone, and a gap would end watches after a single crash. If successors carried their \
-            unconfirmed predecessors, most cases would be delivered, but not those that another node has overwritten.",
-        manual: "A retried write may produce no event if it is overwritten before a majority has it";
 }
 
 /// How often each exemption fired.

@@ -76,7 +76,8 @@ impl Owners {
                 Effect::LocalWrite { call: Some(call), operation: WriteOperation::Merge { record, .. } } => {
                     Input::LocalWrite {
                         call,
-                        outcome: self.serve(me, ReplicaAction::Merge { record, is_write: false }),
+                        outcome: self
+                            .serve(me, ReplicaAction::Merge { record, kind: crate::replica::MergeKind::Repair }),
                     }
                 }
                 Effect::LocalWrite { call: Some(call), operation: WriteOperation::Mint { write, .. } } => {
@@ -101,9 +102,9 @@ impl Owners {
     fn serve(&mut self, node: usize, action: ReplicaAction) -> ReplicaReply {
         let object = &mut self.nodes[node].2;
         match action {
-            ReplicaAction::Merge { record, is_write } => {
+            ReplicaAction::Merge { record, kind } => {
                 object.merge(&record::decode_of(&address(), &record).unwrap());
-                match is_write && object.reveals_missed_write() {
+                match kind != crate::replica::MergeKind::Repair && object.reveals_missed_write() {
                     true => ReplicaReply::Digest(digest_of(object)),
                     false => ReplicaReply::Stored,
                 }

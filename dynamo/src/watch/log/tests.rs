@@ -7,11 +7,11 @@ use bytes::Bytes;
 use super::{EMPTY_BUCKETS_MAX, LATE_MS, LoggedWrite, READ_MAX, ReadFrom, WriteLog};
 use crate::{
     hlc,
-    ident::{OpId, WriteId},
+    ident::{OpId, OpTag, WriteId},
     layout::View,
     operation::Address,
     record,
-    replica::{MergeReport, Minted, ReplicaReply, WriteOperation},
+    replica::{MergeKind, MergeReport, Minted, ReplicaReply, WriteOperation},
     version::{Actor, Content, Dot, Object, Version},
     watch::late_writes,
 };
@@ -102,11 +102,23 @@ fn a_copy_with_which_a_node_catches_up_is_no_news() {
 }
 
 #[test]
+fn a_notice_names_the_operation_of_its_write_and_survives_a_restart() {
+    let (write, mut log, mut saved) = (write("b", "k"), log_of(&[]), Vec::new());
+    log.append(write.as_notice(MergeKind::Retry(OpTag::of(OP_ID).unwrap())).unwrap(), NOW_MS);
+    log.encode(&mut saved);
+    let (position, loaded) =
+        Log::decode(&saved, 1 << 20).unwrap().read(Some(b"b"), ReadFrom::After(0)).writes.remove(0);
+    let notice = loaded.notice(position, |_, key| key == b"k").unwrap();
+    assert_eq!(notice.operation, write.change().unwrap().operation());
+    assert_eq!((loaded.change(), loaded.notice(position, |_, _| false)), (None, None));
+}
+
+#[test]
 fn a_write_that_reaches_a_replica_late_is_logged_and_a_repair_is_not() {
-    for is_write in [true, false] {
+    for (kind, is_write) in [(MergeKind::Write, true), (MergeKind::Repair, false)] {
         let (LoggedWrite { store_key, record, .. }, mut writes) = (write("b", "k"), Vec::new());
         let view = View { bits: 0, prefix: 0, lo: 1, hi: 1 };
-        let merge = WriteOperation::Merge { view, store_key, record, is_write };
+        let merge = WriteOperation::Merge { view, store_key, record, kind };
         LoggedWrite::of_record(&merge, &ReplicaReply::Stored, &MergeReport::default(), &mut writes);
         assert_eq!(writes[0].is_news(NOW_MS + LATE_MS + 1), is_write);
     }

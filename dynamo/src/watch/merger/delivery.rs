@@ -117,6 +117,10 @@ impl Merger {
             let own = held.verify_after.or(self.is_irregular(held, verdict).then_some(held.received));
             // A busy key is verified once, after its last change.
             let verify_after = own.max(unverified.take().and_then(|earlier| self.release(&earlier)?.verify_after));
+            let change = &self.held[place].change;
+            if verdict != Verdict::Drop || self.delivered.is_inherited(change.id) {
+                self.release_notices(change.operation());
+            }
             let held = &self.held[place];
             if let Verdict::Deliver { is_certain } = verdict {
                 self.delivered.add(held.key(), &held.change, is_certain, self.is_lagging(held));

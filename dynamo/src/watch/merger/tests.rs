@@ -2,6 +2,7 @@
 
 mod announcements;
 mod conflicts;
+mod notices;
 mod reads;
 mod segments;
 
@@ -31,6 +32,7 @@ const NOW_MS: u64 = 1_000_000;
 struct Node {
     log: u64,
     changes: Vec<StoredChange>,
+    notices: Vec<crate::watch::Notice>,
     is_cut: bool,
     is_writing: bool,
     is_fenced: bool,
@@ -122,6 +124,7 @@ impl World {
             has_primary_moved: false,
             replicated_since: node.replicated_since,
             announcement: node.announcement,
+            notices: node.notices.iter().filter(|it| it.position > from).copied().collect(),
             writes_begun: 1,
             writes_ended: u64::from(!node.is_writing),
             is_fenced: node.is_fenced,

@@ -6,6 +6,7 @@ use alloc::{collections::BTreeSet, vec::Vec};
 use super::{Contact, Held, Merger, Place, ProbeResult, ProbeState};
 use crate::{
     bug::{self, Bug},
+    ident::StoreKey,
     version::{CausalContext, Dot},
 };
 
@@ -275,6 +276,12 @@ impl Merger {
             self.behind_gap_ms = is_behind.then(|| self.behind_gap_ms.unwrap_or(self.time_ms));
             self.is_incomplete |= self.behind_gap_ms.is_some_and(|since_ms| self.time_ms >= since_ms + GAP_WAIT_MS);
         }
+    }
+
+    /// Whether a majority may have stored what these nodes have. An owner that does not respond may still be sending it.
+    pub(super) fn may_be_acknowledged(&self, store_key: &StoreKey, holders: impl Iterator<Item = u64>) -> bool {
+        let Voters { failed, unknown, majority, .. } = self.voters(self.layout.partition(&store_key.id()));
+        failed > 0 || holders.chain(unknown).collect::<BTreeSet<u64>>().len() >= majority
     }
 
     fn voters(&self, partition: u32) -> Voters {

@@ -8,8 +8,8 @@ use dynamo::{
     peer::PartitionStatus,
     record,
     replica::{
-        Limits, MoveOperation, Nonce, PartitionRow, Replica, ReplicaAction, ReplicaReply, ReplicaRequest, Rows,
-        WriteOperation, answer_read,
+        Limits, MergeKind, MoveOperation, Nonce, PartitionRow, Replica, ReplicaAction, ReplicaReply, ReplicaRequest,
+        Rows, WriteOperation, answer_read,
     },
     version::{Actor, CausalContext, Content, Dot, Object, Version},
 };
@@ -103,7 +103,8 @@ impl Owner {
     pub(crate) fn merge(&mut self, register: &Register, view: View, known: Known) -> Option<Result<(), View>> {
         for write in (0..WRITES_MAX).filter(|write| known & 1 << write != 0) {
             let record = register.records[write].clone();
-            match self.apply(WriteOperation::Merge { view, store_key: register.key(), record, is_write: false }) {
+            match self.apply(WriteOperation::Merge { view, store_key: register.key(), record, kind: MergeKind::Repair })
+            {
                 ReplicaReply::Stored => {}
                 ReplicaReply::Stale(mine) => return Some(Err(mine)),
                 _ => return None,

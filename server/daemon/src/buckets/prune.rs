@@ -11,7 +11,7 @@ use dynamo::{
     layout::{ConflictRule, bucket_of},
     operation::{Action, Address, Consistency, ErrorCode, Failure, Operation, TTL_IS_CLOCK_FROM},
     record::{self, Record},
-    replica::{ReplicaReply, WriteOperation},
+    replica::{MergeKind, ReplicaReply, WriteOperation},
     version::Object,
 };
 use schema::bucket_report::{Cursor, DropPage};
@@ -51,7 +51,12 @@ impl BucketPages {
                 // The replica's view is newer than the layout's once a move has finished.
                 let status = store.partition_status(layout.partition_bits, partition);
                 let view = status.map_or_else(|| layout.view(partition), |status| status.view);
-                page.merges.push(WriteOperation::Merge { view, store_key: address.store_key, record, is_write: false });
+                page.merges.push(WriteOperation::Merge {
+                    view,
+                    store_key: address.store_key,
+                    record,
+                    kind: MergeKind::Repair,
+                });
             }
             // An earlier call may have pruned the record here, and failed before it reached another region.
             if has_losers || has_regions {

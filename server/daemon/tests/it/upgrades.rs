@@ -6,7 +6,7 @@ use dynamo::{
     layout::{BucketProperties, ConflictRule, NodeIndex},
     operation::{ErrorCode, Failure},
     record,
-    replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
+    replica::{MergeKind, ReplicaAction, ReplicaReply, ReplicaRequest},
     settings::Settings,
     upgrade::{ClusterVersion, NodeVersions},
     version::{Actor, Content, Dot, Object, Version, revision::Revision},
@@ -184,7 +184,7 @@ fn an_unlisted_peers_record_waits_for_the_layout_that_shows_whether_it_was_remov
         let layout = first_layout(&cluster.source(0).load().unwrap(), client.hello.node).unwrap();
         let peer = Peer::connect(&cluster, 0, STRANGER, Release::Reporting(NEWEST)).await.unwrap();
         let (store_key, record) = (address("k").store_key, record::encode(&address("k"), &Object::new()).into());
-        let action = ReplicaAction::Merge { record, is_write: false };
+        let action = ReplicaAction::Merge { record, kind: MergeKind::Repair };
         let merge = ReplicaRequest { view: layout.view(layout.partition(&store_key.id())), store_key, action };
         assert_eq!(peer.execute(&merge, 2, 0).await, Some(ErrorCode::StaleView), "no node has that layout");
         assert_eq!(make_strong(&client).await.unwrap().epoch, 2);
@@ -215,7 +215,8 @@ fn a_lagging_owner_exports_a_shortened_ttl_to_an_older_backup() {
         let store = async |node, object: &Object| {
             let peer = Peer::connect(&cluster, node, absent, release).await.unwrap();
             peer.exchange(&settings, None).await.unwrap();
-            let action = ReplicaAction::Merge { record: record::encode(&address("k"), object).into(), is_write: false };
+            let action =
+                ReplicaAction::Merge { record: record::encode(&address("k"), object).into(), kind: MergeKind::Repair };
             assert_eq!(peer.execute(&ReplicaRequest { view, store_key, action }, 1, 0).await, None);
         };
         let (mut object, dot) = (Object::new(), Dot { actor: Actor(1), seq: 1 });

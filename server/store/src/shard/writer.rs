@@ -381,7 +381,7 @@ mod tests {
         operation::Address,
         record,
         replica::UpdateTerms,
-        replica::{MintBasis, Write, WriteOperation},
+        replica::{MergeKind, MintBasis, Write, WriteOperation},
         version::{
             Actor, Content, Dot, Object, Version,
             put::ReadContext,
@@ -416,7 +416,7 @@ mod tests {
             let version = Version { dot, op_id: OpId::NONE, clock: 0, expires: 0, content: content.clone() };
             object.put(&ReadContext::default(), version);
             let record = Bytes::from(record::encode(&address, &object));
-            WriteOperation::Merge { view, store_key: address.store_key, record, is_write: false }
+            WriteOperation::Merge { view, store_key: address.store_key, record, kind: MergeKind::Repair }
         };
         let admitted = |operation: &WriteOperation| {
             [Pressure::Free, Pressure::Soft, Pressure::Hard].map(|pressure| is_admitted(pressure, operation))

@@ -132,7 +132,12 @@ fn under_pressure_peers_may_still_replicate_until_only_deletes_are_left() {
     };
     let store_key = crate::support::address("from a peer").store_key;
     let view = crate::support::view_of(&store_key);
-    let merge = dynamo::replica::WriteOperation::Merge { view, store_key, record: minted.record, is_write: false };
+    let merge = dynamo::replica::WriteOperation::Merge {
+        view,
+        store_key,
+        record: minted.record,
+        kind: dynamo::replica::MergeKind::Repair,
+    };
     let outcome = Worker::new(&store).one(merge);
     assert_eq!(outcome, ReplicaReply::Stored, "{} writes filled it", stored.len());
 }

@@ -14,7 +14,7 @@ use dynamo::{
     merkle,
     peer::{MoveAnswer, PartitionStatus, TreeAnswer, TreePath, TreeQuery, TreeRequest, TreeSum},
     record,
-    replica::{MoveOperation, Refusal, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
+    replica::{MergeKind, MoveOperation, Refusal, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
     ring::Ring,
 };
 use store::{Store, StoreConfig};
@@ -161,7 +161,7 @@ fn a_partition_goes_is_deleted_in_pieces_and_comes_back_as_a_learners() {
     let status = store.partition_status(BITS, lost).unwrap();
     assert_eq!((status.view, status.is_moved, status.full_epoch), (away, false, 0));
     let record = dynamo_record(&store);
-    let merge = WriteOperation::Merge { view: away, store_key: record.0, record: record.1, is_write: false };
+    let merge = WriteOperation::Merge { view: away, store_key: record.0, record: record.1, kind: MergeKind::Repair };
     if record.0.id().prefix(BITS) == lost {
         assert!(is_stored(&Worker::new(&store).one(merge)));
     }

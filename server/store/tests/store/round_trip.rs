@@ -8,7 +8,7 @@ use dynamo::{
     layout::View,
     operation::ErrorCode,
     record,
-    replica::{MintBasis, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
+    replica::{MergeKind, MintBasis, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
     version::{Actor, Content, Dot, Object, Version, put::ReadContext},
 };
 use proptest::prelude::{Just, ProptestConfig, Strategy, any, prop_oneof, proptest};
@@ -57,7 +57,12 @@ fn foreign(key: &str, number: u64, content: Content) -> WriteOperation {
     let dot = Dot { actor: Actor(0xf000_0000_0000_0000 | number), seq: 1 };
     object.put(&ReadContext::default(), Version { dot, op_id: OpId::NONE, clock: 1, expires: 0, content });
     let record = Bytes::from(record::encode(&address, &object));
-    WriteOperation::Merge { view: view_of(&address.store_key), store_key: address.store_key, record, is_write: false }
+    WriteOperation::Merge {
+        view: view_of(&address.store_key),
+        store_key: address.store_key,
+        record,
+        kind: MergeKind::Repair,
+    }
 }
 
 proptest! {
@@ -196,7 +201,7 @@ fn a_digest_is_the_records_checksum_and_a_merge_of_it_changes_nothing() {
     assert_eq!(store.snapshot().read(&digest), ReplicaReply::Digest(expected));
     assert_eq!(store.snapshot().read(&read_of("k")), ReplicaReply::Record(minted.record.clone()));
     let commits = store.status().shards[0].commits;
-    let merge = WriteOperation::Merge { view, store_key, record: minted.record, is_write: false };
+    let merge = WriteOperation::Merge { view, store_key, record: minted.record, kind: MergeKind::Repair };
     assert_eq!(worker.one(merge), ReplicaReply::Stored);
     assert_eq!(store.status().shards[0].commits, commits, "what stands there already costs no flush");
 }

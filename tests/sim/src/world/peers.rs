@@ -99,9 +99,9 @@ impl World {
                     self.answer(node, (from, incarnation, call), PeerCallResult::Answered(result));
                 }
             }
-            ReplicaAction::Merge { record, is_write } => {
+            ReplicaAction::Merge { record, kind } => {
                 let (view, store_key, record) = (operation.view, operation.store_key, record.clone());
-                let write = WriteOperation::Merge { view, store_key, record, is_write: *is_write };
+                let write = WriteOperation::Merge { view, store_key, record, kind: *kind };
                 self.submit(node, Origin::Peer { node: from, incarnation, call, doubled }, write);
             }
             ReplicaAction::Vote(record) => {

@@ -13,7 +13,7 @@ use dynamo::{
     maintenance::MaintenanceScheduler,
     operation::{Action, Address, Basis, Consistency, Operation, Reply},
     record,
-    replica::{MintBasis, Write, WriteOperation},
+    replica::{MergeKind, MintBasis, Write, WriteOperation},
     staging::Change,
     version::Content,
 };
@@ -98,7 +98,7 @@ impl Simulation {
                 self.submit(
                     *node,
                     Origin::Here(None),
-                    WriteOperation::Merge { view, store_key, record, is_write: false },
+                    WriteOperation::Merge { view, store_key, record, kind: MergeKind::Repair },
                 );
             }
         }

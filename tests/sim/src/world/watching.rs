@@ -74,8 +74,6 @@ pub(super) struct Watches {
     /// The nodes that have imported a version from another region, by version and gateway.
     importers: BTreeMap<(Version, usize), BTreeSet<usize>>,
     reaped: BTreeMap<StoreKey, CausalContext>,
-    /// What the logged changes of each key have overwritten.
-    replaced: BTreeMap<StoreKey, CausalContext>,
     /// The latest time that any clock has shown.
     pub(super) fastest_ms: u64,
 }
@@ -86,9 +84,6 @@ pub(super) struct Logged {
     first_us: u64,
     /// Several if concurrent writes got the same clock.
     pub(super) dots: BTreeSet<Dot>,
-    /// The nodes that logged it before any node had its successor, and have not lost their logs since.
-    holders: BTreeSet<usize>,
-    was_on_majority: bool,
 }
 
 #[derive(Debug)]
@@ -132,7 +127,6 @@ impl Watches {
             overwritten_retries: BTreeSet::new(),
             importers: BTreeMap::new(),
             reaped: BTreeMap::new(),
-            replaced: BTreeMap::new(),
             fastest_ms: 0,
         }
     }
@@ -156,10 +150,6 @@ impl Watches {
             let mut bytes = Vec::new();
             log.encode(&mut bytes);
             self.logs.insert(node, WriteLog::decode(&bytes, self.log_bytes).expect("a saved log can be loaded"));
-        } else {
-            for logged in self.logged.values_mut() {
-                logged.holders.remove(&node);
-            }
         }
     }
 
@@ -212,6 +202,11 @@ impl World {
         let (wall_ms, watches) = (self.nodes[node].wall_ms(self.now_us), &mut self.watches);
         let Some(log) = watches.logs.get_mut(&node) else { return };
         for write in writes {
+            if let Some(notice) = write.notice(log.last() + 1, |_, _| true) {
+                self.trace.line(self.now_us, || format!("n{node} logs {notice:x?}"));
+                log.append(write, wall_ms);
+                continue;
+            }
             let Some(change) = write.change() else { continue };
             let version = (StoreKey::of(&change.bucket, &change.key), change.clock);
             let logged = watches.logged.entry(version).or_insert(Logged { first_us: self.now_us, ..Logged::default() });
@@ -219,13 +214,6 @@ impl World {
             if log.accepts(&write, wall_ms) {
                 let key = self.oracle.number(&version.0);
                 self.trace.line(self.now_us, || format!("n{node} logs {}", outline(key, &change)));
-                let replaced = watches.replaced.entry(version.0).or_default();
-                change.lineage.iter().for_each(|lineage| replaced.join(&lineage.replaced));
-                let is_current = change.lineage.is_some_and(|it| !it.is_overwritten && !replaced.covers(it.dot));
-                if is_current && !logged.was_on_majority {
-                    logged.holders.insert(node);
-                    logged.was_on_majority = self.oracle.is_joint_majority(key, &logged.holders);
-                }
                 log.append(write, wall_ms);
             }
         }
@@ -466,6 +454,7 @@ impl World {
             has_primary_moved: watch::has_primary_moved(request.log, self.served_log(node)),
             replicated_since: watch::replicated_since(&state.ring),
             announcement: excerpt.announcement,
+            notices: excerpt.writes.iter().filter_map(|(at, write)| write.notice(*at, |_, _| true)).collect(),
             changes: excerpt.writes.iter().filter_map(change).filter(is_served).collect(),
         }
     }

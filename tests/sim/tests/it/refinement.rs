@@ -17,7 +17,10 @@ use dynamo::{
     operation::Address,
     peer::{TreePath, TreeQuery, TreeRequest},
     record,
-    replica::{Limits, MintBasis, Nonce, Replica, ReplicaAction, ReplicaReply, ReplicaRequest, Write, WriteOperation},
+    replica::{
+        Limits, MergeKind, MintBasis, Nonce, Replica, ReplicaAction, ReplicaReply, ReplicaRequest, Write,
+        WriteOperation,
+    },
     version::Content,
 };
 use sim::{
@@ -132,13 +135,13 @@ fn draw(random: &mut Random, source: &mut [Simulated], disk: &Disk) -> WriteOper
             let mut damaged = record.to_vec();
             let at = random.index(damaged.len());
             damaged[at] ^= 1;
-            WriteOperation::Merge { view, store_key, record: Bytes::from(damaged), is_write: false }
+            WriteOperation::Merge { view, store_key, record: Bytes::from(damaged), kind: MergeKind::Repair }
         }
         _ => WriteOperation::Merge {
             view,
             store_key,
             record: minted_elsewhere(random, source, &address, view),
-            is_write: false,
+            kind: MergeKind::Repair,
         },
     }
 }

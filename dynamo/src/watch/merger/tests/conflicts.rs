@@ -5,7 +5,7 @@ use crate::watch::Lineage;
 
 pub(super) fn put(id: u64, replaced: &[u64]) -> StoredChange {
     let replaced = replaced.iter().copied().map(dot).collect();
-    let lineage = Lineage { dot: dot(id), replaced, is_conflict: false, is_overwritten: false };
+    let lineage = Lineage { dot: dot(id), operation: id, replaced, is_conflict: false, is_overwritten: false };
     StoredChange { lineage: Some(lineage), ..version(id, 0) }
 }
 

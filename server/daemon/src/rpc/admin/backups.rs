@@ -16,7 +16,7 @@ use dynamo::{
     operation::{ErrorCode, Failure},
     record,
     region_role::SETTING_TAKEOVERS,
-    replica::{ReplicaReply, WriteOperation},
+    replica::{MergeKind, ReplicaReply, WriteOperation},
     upgrade::Feature,
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -130,7 +130,7 @@ impl Admin {
                 view: layout.settled_view(partition),
                 store_key,
                 record,
-                is_write: false,
+                kind: MergeKind::Repair,
             });
         }
         let moving =

@@ -13,7 +13,7 @@ use dynamo::{
     ident::{GROUP_BITS, OpId, user_key},
     operation::{Address, ErrorCode, Failure},
     record::{self, Record},
-    replica::WriteOperation,
+    replica::{MergeKind, WriteOperation},
     version::{Actor, Dot, Object, Version},
 };
 
@@ -39,7 +39,7 @@ impl Fixture {
         let (content, store_key) = (value(state.encode()), address.store_key);
         object.add(Version { dot, op_id: OpId::NONE, clock: self.now(), expires: self.expiry(ttl_ms), content });
         let record = record::encode(address, &object).into();
-        WriteOperation::Merge { view: view(store_key.id().prefix(BITS)), store_key, record, is_write: false }
+        WriteOperation::Merge { view: view(store_key.id().prefix(BITS)), store_key, record, kind: MergeKind::Repair }
     }
 
     pub(super) fn is_pending(&self, query: &Query) -> bool {

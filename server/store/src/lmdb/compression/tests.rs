@@ -14,7 +14,7 @@ use dynamo::{
     operation::Address,
     random::Random,
     record,
-    replica::{ReplicaReply, WriteOperation},
+    replica::{MergeKind, ReplicaReply, WriteOperation},
     upgrade::ClusterVersion,
     version::{
         Actor, Content, Dot, Object, Version,
@@ -141,8 +141,12 @@ fn merge(store: &Store, number: u64, actor: u64, length: Option<usize>) -> Repli
     object.add(Version { dot, op_id: OpId::NONE, clock: 1, expires: 0, content });
     let (view, record) = (view(store_key.id().prefix(BITS)), encode(number, &object));
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    let replies =
-        runtime.block_on(store.write_all(vec![WriteOperation::Merge { view, store_key, record, is_write: false }]));
+    let replies = runtime.block_on(store.write_all(vec![WriteOperation::Merge {
+        view,
+        store_key,
+        record,
+        kind: MergeKind::Repair,
+    }]));
     store.shard(0).queue.wait_for_checkpoint();
     assert!(store.shard(0).tables.overlays.active(|changes| changes.get(RECORDS, &store_key.0).is_none()));
     replies.into_iter().next().unwrap().unwrap_or_else(ReplicaReply::Failed)

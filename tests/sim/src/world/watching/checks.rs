@@ -12,7 +12,7 @@ use dynamo::{
     layout::MemberState,
     operation::Sibling,
     version::{CausalContext, Dot, Object},
-    watch::{Merger, Page, Request, StoredChange, Token, log::LATE_MS},
+    watch::{Merger, Notice, Page, Request, StoredChange, Token, log::LATE_MS},
 };
 
 use super::{LAST_STEPS, STEP_US, Version, Watcher, outline};
@@ -49,6 +49,9 @@ pub(super) struct Observed {
     shown_reads: BTreeMap<StoreKey, (CausalContext, Option<u64>)>,
     /// Since then, by node: the changes that were read.
     read: BTreeMap<usize, Vec<StoredChange>>,
+    /// Since then: the notices that were read, with their nodes, and the operations that were delivered.
+    notices: Vec<(usize, Notice)>,
+    operations: BTreeSet<u64>,
     /// Since then: the nodes whose logs were read to their ends, and the ids of the changes that were read until then.
     caught_up: BTreeSet<usize>,
     backlog: BTreeSet<u64>,
@@ -74,6 +77,8 @@ impl Observed {
         self.latest.clear();
         self.shown_reads.clear();
         self.read.clear();
+        self.notices.clear();
+        self.operations.clear();
         self.caught_up.clear();
         self.backlog.clear();
         self.failing_ms.clear();
@@ -105,6 +110,7 @@ impl Observed {
         self.announced.extend((page.announcement.position > page.from).then_some(node));
         self.has_primary_moved |= page.has_primary_moved;
         self.offsets.insert((page.now_ms - now_us / 1_000) / 1_000);
+        self.notices.extend(page.notices.iter().map(|notice| (node, *notice)));
         self.read.entry(node).or_default().extend(page.changes.iter().cloned());
     }
 }
@@ -128,6 +134,7 @@ impl World {
         }
         *highest = change.clock.max(*highest);
         change.lineage.iter().for_each(|lineage| replaced.join(&lineage.replaced));
+        observed.operations.insert(change.operation());
         observed.delivered.insert((store_key, change.clock));
         observed.sources.insert(key, observed.probed.get(&store_key).cloned().unwrap_or_default());
         if change.lineage.is_none() {
@@ -191,9 +198,21 @@ impl World {
                 },
             )
         };
-        let holds_late = observed.read.iter().any(|(node, changes)| {
-            let passed = token.nodes.iter().find(|it| it[0] == identity(*node).0 as u64).map_or(0, |it| it[2]);
-            changes.iter().any(|change| (change.position > passed || lost.contains(node)) && is_late(change))
+        let is_pending = |node: usize, position: u64| {
+            let passed = token.nodes.iter().find(|it| it[0] == identity(node).0 as u64).map_or(0, |it| it[2]);
+            position > passed || lost.contains(&node)
+        };
+        let holds_late = observed
+            .read
+            .iter()
+            .any(|(node, read)| read.iter().any(|it| is_pending(*node, it.position) && is_late(it)));
+        let lacks_retry = observed.notices.iter().any(|(node, notice)| {
+            let holders = observed.notices.iter().filter(|(_, it)| it.operation == notice.operation);
+            let holders: BTreeSet<usize> = holders.map(|(node, _)| *node).chain(lost.iter().copied()).collect();
+            is_pending(*node, notice.position)
+                && watcher.segment.contains(&notice.store_key.id())
+                && !observed.operations.contains(&notice.operation)
+                && (holders.len() >= majority || !observed.failing_ms.is_empty())
         });
         // A key's last event may be older than the watch, and is either reaped or has yet to reach its owners.
         // The watch withholds that event if the same step ends it.
@@ -209,7 +228,7 @@ impl World {
             [&observed.start, &token].iter().all(|it| it.needed.contains(&(identity(*node).0 as u64)))
                 && now_us >= 1_000 * since_ms + GAP_REPORTED_US
         });
-        if !(is_lost || is_given_up || holds_late || observed.has_primary_moved || is_unconfirmed) {
+        if !(is_lost || is_given_up || holds_late || lacks_retry || observed.has_primary_moved || is_unconfirmed) {
             self.trace.line(self.now_us, || format!("{merger:?}"));
             self.oracle.broken(Invariant::I34, || format!("{name} reports a gap without a cause; lost logs: {lost:?}"));
         }
@@ -277,16 +296,12 @@ impl World {
         let (Watcher { name, observed, segment, .. }, watches) = (watcher, &self.watches);
         for operation @ (store_key, op_id) in &watches.overwritten_retries {
             let mut versions = watches.minted[operation].iter().map(|clock| (*store_key, *clock));
-            let mut logged = versions.clone().filter_map(|it| watches.logged.get(&it));
-            let first_us = logged.clone().map(|it| it.first_us).min();
+            let first_us = versions.clone().filter_map(|it| watches.logged.get(&it)).map(|it| it.first_us).min();
             let is_missed = segment.contains(&store_key.id())
                 && first_us > Some(began_us)
                 && !versions.any(|it| observed.delivered.contains(&it) || watches.acknowledged.contains_key(&it));
-            let miss = || format!("{name} misses the retry of {op_id:?}");
-            if Exemption::WatchOverwrittenRetry.excuses(is_missed && !logged.any(|it| it.was_on_majority)) {
-                self.trace.line(self.now_us, miss);
-            } else if is_missed && !awaits(store_key) {
-                self.oracle.broken(Invariant::I14, miss);
+            if is_missed && !awaits(store_key) {
+                self.oracle.broken(Invariant::I14, || format!("{name} misses the retry of {op_id:?}"));
             }
         }
     }

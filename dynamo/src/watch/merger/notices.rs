@@ -1,0 +1,62 @@
+//! Ends a watch that has missed the write of a [`Notice`].
+
+use alloc::vec::Vec;
+
+use super::Merger;
+use crate::{ident::StoreKey, watch::Notice};
+
+/// The notices of an operation that the watch is not known to have delivered. No token passes them.
+#[derive(Debug)]
+pub(super) struct Owed {
+    store_key: StoreKey,
+    /// The turn in which the first was received.
+    pub(super) received: u64,
+    /// The same for the last, and a turn by which its retry had ended.
+    renewed: u64,
+    ended: Option<u64>,
+    /// The nodes that have logged them, with their positions.
+    holders: Vec<(u64, u64)>,
+}
+
+impl Merger {
+    pub(super) fn receive_notice(&mut self, node: u64, Notice { store_key, operation, position }: Notice) {
+        if !self.segment.contains(&store_key.id()) || self.delivered.has_operation(operation) {
+            return;
+        }
+        let first = Owed { store_key, received: self.turn, renewed: 0, ended: None, holders: Vec::new() };
+        let owed = self.owed.entry(operation).or_insert(first);
+        owed.holders.push((node, position));
+        (owed.renewed, owed.ended, self.quiet_wanted) = (self.turn, None, self.turn);
+        if let Some(cursor) = self.cursors.get_mut(&node) {
+            cursor.open.insert(position, (0, operation));
+        }
+    }
+
+    pub(super) fn release_notices(&mut self, operation: u64) {
+        for (node, position) in self.owed.remove(&operation).into_iter().flat_map(|owed| owed.holders) {
+            self.cursors.entry(node).and_modify(|cursor| cursor.close(position, &(0, operation)));
+        }
+    }
+
+    /// Once a retry has ended and the logs were read again, its write is either held or missed.
+    pub(super) fn check_notices(&mut self) {
+        for operation in self.owed.keys().copied().collect::<Vec<u64>>() {
+            let owed = &self.owed[&operation];
+            let is_held = || self.held.values().any(|it| !it.is_decided && it.change.operation() == operation);
+            match owed.ended {
+                None if self.reachable().all(|(_, cursor)| cursor.quiet_until > owed.renewed) => {
+                    let turn = self.read_again();
+                    self.owed.entry(operation).and_modify(|owed| owed.ended = Some(turn));
+                }
+                Some(turn) if self.read_since(turn).is_some() && !is_held() => {
+                    if self.may_be_acknowledged(&owed.store_key, owed.holders.iter().map(|(node, _)| *node)) {
+                        self.is_incomplete = true;
+                    } else {
+                        self.release_notices(operation);
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Retries that are acknowledged after their writes were overwritten.
+
+use super::{
+    UNSEEN_WAIT_MS, World,
+    conflicts::{after, put},
+};
+use crate::{ident::StoreKey, watch::Notice};
+
+/// These nodes store a retry of write 1.
+fn retry(world: &mut World, nodes: &[usize]) {
+    world.log(nodes, &Default::default());
+    for node in nodes {
+        let node = &mut world.nodes[*node];
+        let position = node.changes.len() as u64;
+        node.notices.push(Notice { store_key: StoreKey::of(b"b", b"k"), operation: 1, position });
+    }
+    world.poll();
+}
+
+#[test]
+fn the_retry_of_a_delivered_write_changes_nothing() {
+    let mut world = after(&[put(1, &[]), put(2, &[1])]);
+    retry(&mut world, &[0, 1]);
+    world.resume();
+    world.poll();
+    assert_eq!(world.shown, [1, 2]);
+    assert!(world.merger.is_idle() && !world.merger.is_incomplete());
+}
+
+#[test]
+fn a_notice_waits_for_its_held_write() {
+    let mut world = World::new(3);
+    world.nodes[2].is_cut = true;
+    world.log(&[0, 1], &put(1, &[]));
+    world.log(&[0, 1], &put(2, &[1]));
+    retry(&mut world, &[0, 1]);
+    assert!(world.shown.is_empty());
+    world.wait(UNSEEN_WAIT_MS);
+    assert_eq!(world.shown, [1, 2]);
+    assert!(world.merger.is_idle() && !world.merger.is_incomplete());
+}
+
+#[test]
+fn a_missed_write_is_a_gap_if_a_majority_may_have_acknowledged_its_retry() {
+    for (nodes, is_cut, is_gap) in [(&[0, 1][..], false, true), (&[0], true, true), (&[0], false, false)] {
+        let mut world = after(&[put(2, &[1])]);
+        world.nodes[2].is_cut = is_cut;
+        retry(&mut world, nodes);
+        assert_eq!((world.merger.is_incomplete(), world.merger.is_idle()), (is_gap, !is_gap));
+    }
+}
+
+#[test]
+fn no_token_passes_the_notice_of_a_retry_in_flight() {
+    let mut world = after(&[put(2, &[1])]);
+    world.nodes[0].is_writing = true;
+    retry(&mut world, &[0]);
+    assert!(!world.merger.is_incomplete());
+    world.resume();
+    world.nodes[0].is_writing = false;
+    retry(&mut world, &[1]);
+    assert!(world.merger.is_incomplete());
+}
