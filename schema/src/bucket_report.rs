@@ -75,6 +75,11 @@ pub enum DropRequest {
         prune: String,
         cursor: Cursor,
     },
+    /// Merges the owners' records of the bucket `merge`. Every owner must finish this before any discards losers.
+    Merge {
+        merge: String,
+        cursor: Cursor,
+    },
     /// Waits until the other regions have sent their writes, before the bucket `flush` stops being `lww`.
     Flush {
         flush: String,

@@ -48,14 +48,6 @@ pub async fn prepare_change(client: &Client, name: &str, after: &BucketPropertie
         survey.check_owners(&layout, Level::All)?;
         survey.check_hints(&layout, Some(name), Level::Quorum)
     };
-    let visit = async |owner: NodeIndex, start: Cursor| -> Result<(), Error> {
-        let (node, mut next) = (client.node(owner).timeout(timeout(client).max(NODE_TIMEOUT_MIN)), Some(start));
-        while let Some(cursor) = next {
-            let call = DropRequest::Losers { prune: name.to_owned(), cursor };
-            next = node.call_serialized::<DropPage>(JsonMethod::DropBucket, &call).await?.next;
-        }
-        Ok(())
-    };
     let unchanged = |error: Error| {
         error.in_context(&format!(
             "{name} keeps its conflict rule; to discard its hidden values, every node must be up and run version 0.3 or later"
@@ -63,8 +55,22 @@ pub async fn prepare_change(client: &Client, name: &str, after: &BucketPropertie
     };
     await_regions(client, name).await.map_err(unchanged)?;
     retrying(client, check).await.map_err(unchanged)?;
+    visit_owners(client, |cursor| DropRequest::Merge { merge: name.to_owned(), cursor }).await.map_err(unchanged)?;
+    visit_owners(client, |cursor| DropRequest::Losers { prune: name.to_owned(), cursor }).await.map_err(unchanged)
+}
+
+/// Sends a request for each page of every owner.
+async fn visit_owners(client: &Client, request: impl Fn(Cursor) -> DropRequest) -> Result<(), Error> {
+    let visit = async |owner: NodeIndex, start: Cursor| -> Result<(), Error> {
+        let (node, mut next) = (client.node(owner).timeout(timeout(client).max(NODE_TIMEOUT_MIN)), Some(start));
+        while let Some(cursor) = next {
+            let call = request(cursor);
+            next = node.call_serialized::<DropPage>(JsonMethod::DropBucket, &call).await?.next;
+        }
+        Ok(())
+    };
     let concurrency = Concurrency { groups: client.cached_ring().members.len(), owners: 1 };
-    Tour::new(client, Required::All).run(concurrency, visit, drop, drop).await.map_err(unchanged)
+    Tour::new(client, Required::All).run(concurrency, visit, drop, drop).await
 }
 
 /// Waits for the writes that other regions have yet to send, since they may have lost to a write in this one. Returns

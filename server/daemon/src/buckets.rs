@@ -100,6 +100,7 @@ impl BucketPages {
     pub(crate) async fn delete(&self, request: DropRequest) -> Result<DropPage, Failure> {
         match request {
             DropRequest::Keys(request) => self.delete_keys(request).await,
+            DropRequest::Merge { merge, cursor } => self.merge(merge, &cursor).await,
             DropRequest::Losers { prune, cursor } => self.prune(prune, &cursor).await,
             DropRequest::Flush { flush } => {
                 self.check(Role::Owner, &flush)?;

@@ -67,6 +67,23 @@ def test_hidden_values_do_not_return(ring: Region, name: str, command: str, winn
 
 
 @pytest.mark.long
+def test_a_value_does_not_return_if_no_owner_has_both_it_and_the_winner() -> None:
+    keys = [f"k{number}" for number in range(100)]
+    with Regions() as regions:
+        ring = regions.start("eu", 3, {"buckets.b.conflict_rule": "lww"})
+        for node, value in zip(ring.nodes, ("hidden", "also hidden", "winner"), strict=True):
+            ring.kill()
+            node.start()
+            node.wait_for_log("serving")
+            ring.connect().bucket("b", level="one").put_many(dict.fromkeys(keys, value))
+        ring.revive()
+        ring.run("bucket set b --conflict-rule siblings")
+        wait_for_rule_change(ring, "b")
+        bucket = ring.db.bucket("b", level="all")
+        assert [found and list(found.values) for found in map(bucket.get, keys)] == [[b"winner"]] * len(keys)
+
+
+@pytest.mark.long
 def test_hidden_values_do_not_return_in_another_region() -> None:
     with Regions() as regions:
         eu, us = regions.linked({"buckets.b.conflict_rule": "lww"}, eu=1, us=1)

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dynamo::{
     access::Role,
-    layout::{ConflictRule, bucket_of},
+    layout::{ConflictRule, Level, bucket_of},
     operation::{Action, Address, Consistency, ErrorCode, Failure, Operation, TTL_IS_CLOCK_FROM},
     record::{self, Record},
     replica::{MergeKind, ReplicaReply, WriteOperation},
@@ -29,6 +29,25 @@ struct Page {
 }
 
 impl BucketPages {
+    /// Reads the keys of a page from all owners, and stores the result on a majority. Until then, a value may have lost
+    /// to a write that none of its replicas has.
+    pub(super) async fn merge(&self, bucket: String, cursor: &Cursor) -> Result<DropPage, Failure> {
+        self.check(Role::Owner, &bucket)?;
+        let (_turn, scanned) = (self.turn.lock().await, Some(bucket.clone()));
+        let collect = move |page: &mut Page, _: u32, record: Record, stored: &Bytes| {
+            if bucket_of(&record.bucket) == bucket.as_bytes() {
+                page.bytes += stored.len();
+                page.addresses.push(address_of(&record));
+            }
+            continue_if(page.has_room())
+        };
+        let (page, next) = self.read_page(scanned, cursor, collect).await?;
+        let consistency = Consistency { level: Some(Level::All), ..Consistency::ATOMIC };
+        let read = |address| Operation { address, consistency, action: Action::Get { without_values: true } };
+        self.operations.execute(page.addresses.into_iter().map(read).collect()).await?;
+        Ok(DropPage { deleted: 0, covers_losers: true, pause_ms: 0, next })
+    }
+
     /// Prunes the records of a page, here and on a majority of the owners in every region.
     pub(super) async fn prune(&self, bucket: String, cursor: &Cursor) -> Result<DropPage, Failure> {
         self.check(Role::Owner, &bucket)?;
@@ -44,7 +63,7 @@ impl BucketPages {
             if bucket_of(&record.bucket) != name.as_bytes() {
                 return continue_if(true);
             }
-            let address = Address::new(Bytes::copy_from_slice(&record.bucket), Bytes::copy_from_slice(&record.key));
+            let address = address_of(&record);
             let has_losers = discard_losers(&mut record.object);
             if has_losers {
                 let record = Bytes::from(record::encode(&address, &record.object));
@@ -63,7 +82,7 @@ impl BucketPages {
                 page.bytes += stored.len();
                 page.addresses.push(address);
             }
-            continue_if(page.addresses.len() < PAGE_DELETES_MAX && page.bytes < PAGE_BYTES)
+            continue_if(page.has_room())
         };
         let (page, next) = self.read_page(Some(bucket.clone()), cursor, collect).await?;
         // Under another rule, the page may have real siblings.
@@ -81,6 +100,16 @@ impl BucketPages {
         self.operations.execute(copies.collect()).await?;
         Ok(DropPage { deleted: 0, covers_losers: true, pause_ms: 0, next })
     }
+}
+
+impl Page {
+    fn has_room(&self) -> bool {
+        self.addresses.len() < PAGE_DELETES_MAX && self.bytes < PAGE_BYTES
+    }
+}
+
+fn address_of(record: &Record) -> Address {
+    Address::new(Bytes::copy_from_slice(&record.bucket), Bytes::copy_from_slice(&record.key))
 }
 
 /// Returns whether there were any. A counter, set or map loses only to a plain value that never expires.
