@@ -48,6 +48,10 @@ pub struct Departures {
 }
 
 impl Departures {
+    pub fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
     pub fn of(&self, node: NodeId) -> Option<Departure> {
         self.nodes.get(&node).copied()
     }

@@ -20,14 +20,18 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether this node is leaving and must keep running until a peer confirms its departure.
 pub fn is_unconfirmed(node: &impl ClusterState) -> bool {
-    is_leaving(node.id(), &node.layout()) && !node.state().is_departure_confirmed()
+    let layout = node.layout();
+    is_leaving(node.id(), &layout) && !(node.state().is_departure_confirmed() && has_departed(node, &layout))
 }
 
 /// Reports this node's departure whenever it has finished leaving. Never returns.
 pub async fn run(host: &impl Host) {
     let (state, me) = (host.state(), host.id());
     loop {
-        host.wait_for_layout(|layout| is_leaving(me, layout)).await;
+        if !is_leaving(me, &host.layout()) {
+            state.refuses_hints.store(false, Ordering::Relaxed);
+            host.wait_for_layout(|layout| is_leaving(me, layout)).await;
+        }
         while is_unconfirmed(&**host) {
             let layout = host.layout();
             // Hints that were in flight when this node began to refuse them have arrived by the next check.
@@ -42,11 +46,10 @@ pub async fn run(host: &impl Host) {
             }
             host.sleep(POLL_INTERVAL).await;
         }
-        if is_leaving(me, &host.layout()) {
+        if has_departed(&**host, &host.layout()) {
             tracing::info!(target: LOG, "{}", describe_departure(me, &host.departures()));
         }
-        host.wait_for_layout(|layout| !is_leaving(me, layout)).await;
-        state.refuses_hints.store(false, Ordering::Relaxed);
+        host.wait_for_layout(|layout| !has_departed(&**host, layout)).await;
         state.is_departure_confirmed.store(false, Ordering::Relaxed);
     }
 }
@@ -65,6 +68,11 @@ fn is_leaving(node: NodeId, layout: &Layout) -> bool {
     member.is_some_and(|member| member.state == MemberState::Leaving)
 }
 
+/// A task may never see the layout in which this node was active again, but that layout drops the recorded departure.
+fn has_departed(node: &impl ClusterState, layout: &Layout) -> bool {
+    is_leaving(node.id(), layout) && node.departure_of(node.id()) >= Some(Departure::Left)
+}
+
 /// A departure that counts only under this layout. The next one may make the node active again, and audits must then
 /// include it.
 fn departure_under(node: NodeId, layout: &Layout) -> Departures {
@@ -79,21 +87,35 @@ fn departure_under(node: NodeId, layout: &Layout) -> Departures {
 /// Records that this node has left, and reports it to the other nodes. One that remembers it is enough, because they exchange their
 /// records.
 async fn report_departure(host: &impl Host, departure: Departures) -> Result<(), Failure> {
+    let epoch = departure.epoch();
     host.offload(move |host| host.join_departures(&departure)).await?;
     let survey = collect_reports(host).await?;
     let mut others = survey.answers.iter().filter(|(id, _)| *id != host.id()).map(|(_, answer)| &answer.departures);
     // Nodes of earlier versions remember no departures; if all others are such nodes, their answer is enough.
     let can_remember = others.clone().any(|theirs| *theirs != Departures::default());
-    let is_confirmed = others.any(|theirs| theirs.of(host.id()) == Some(Departure::Left));
+    let is_confirmed = others.any(|theirs| confirms(theirs, host.id(), epoch));
     let is_answered = survey.answers.len() > 1;
-    (is_confirmed || is_answered && !can_remember)
+    (has_departed(&**host, &host.layout()) && (is_confirmed || is_answered && !can_remember))
         .then_some(())
         .ok_or_else(|| Failure::new(ErrorCode::Unavailable, "no member confirmed the departure; retrying"))
 }
 
+/// A peer with an older layout may remember an earlier departure of the node.
+fn confirms(theirs: &Departures, node: NodeId, epoch: u64) -> bool {
+    theirs.epoch() >= epoch && theirs.of(node) == Some(Departure::Left)
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{Departure, Departures, Layout, MemberState, departure_under, describe_departure};
+    use super::{Departure, Departures, Layout, MemberState, confirms, departure_under, describe_departure};
+
+    #[test]
+    fn an_earlier_departure_does_not_confirm_a_later_one() {
+        let mut layout = Layout { epoch: 4, ..Layout::round_robin(3, 0, 1) };
+        layout.members[0].state = MemberState::Leaving;
+        let node = layout.members[0].id;
+        assert_eq!([3, 4, 6].map(|epoch| confirms(&departure_under(node, &layout), node, epoch)), [true, true, false]);
+    }
 
     #[test]
     fn a_partly_locked_out_node_does_not_claim_to_have_handed_over_everything() {

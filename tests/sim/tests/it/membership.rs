@@ -182,6 +182,23 @@ fn a_bar_that_lost_to_a_rejoin_does_not_prevent_the_next_one() {
 }
 
 #[test]
+fn a_node_that_learns_of_its_rejoin_and_its_next_leave_at_once_departs_again() {
+    let mut world = Simulation::scripted(Plan::quiet((5, 4), 4, 1));
+    let (rejoin, leave) = ([Change::Join(world.newest().members[3].clone())], [Change::Leave(id(3))]);
+    assert_eq!(world.change_ring(0, &leave), Outcome::Committed);
+    world.pass(15_000);
+    assert_eq!(world.departure(0, 3), Some(Departure::Left));
+    world.pause_for(3, 60_000);
+    for change in [rejoin, leave] {
+        assert_eq!(world.change_ring(0, &change), Outcome::Committed);
+    }
+    assert_eq!((world.departure(0, 3), world.epoch(3) + 2), (None, world.epoch(0)));
+    world.deliver_layouts(3);
+    world.pass(90_000);
+    assert_eq!(world.departure(0, 3), Some(Departure::Left));
+}
+
+#[test]
 fn a_stalled_rejoin_fails_after_a_lock_out() {
     let mut world = rejoin_until(|world| world.is_sealed(1) || world.has_accepted(1));
     world.pause_for(1, 500);
