@@ -40,7 +40,7 @@ pub struct Attempt {
     pub catches_up: bool,
     /// Whether the caller can retry at a majority of the owners that does not include this node.
     pub has_alternative: bool,
-    /// For a write that is forwarded with W = 1: the owner at which the sender will confirm the second copy.
+    /// For a write that is forwarded with W = 1: the sender, an owner that will confirm the second copy.
     /// From cluster version 4, the receipt's `repaired` then says whether a put without a context has read first.
     pub witness: Option<NodeIndex>,
 }

@@ -45,8 +45,8 @@ pub(super) struct Forwarding {
     pub(super) awaited_reads: ReplicaSet,
     /// This node is an owner, and coordinates the operation itself if none of the preferred owners accepts it.
     can_coordinate: bool,
-    /// If the write was last forwarded with W = 1: the owner that must confirm the second copy.
-    witness: Option<ReplicaIndex>,
+    /// Whether the write was last forwarded with W = 1, so that this node must confirm the second copy.
+    is_witness: bool,
     /// Set once that write is acknowledged.
     witnessing: Option<Box<Witnessing>>,
 }
@@ -58,7 +58,7 @@ impl Forwarding {
             at: ReplicaIndex::FIRST,
             awaited_reads: ReplicaSet::NONE,
             can_coordinate,
-            witness: None,
+            is_witness: false,
             witnessing: None,
         }
     }
@@ -157,8 +157,8 @@ impl Forwarding {
                 }
             }
             Ok(reply) => {
-                if let (Some(witness), Outcome::Stored { .. }) = (self.witness, &reply.outcome) {
-                    let witnessing = Box::new(Witnessing::new(witness, reply, shared.now));
+                if self.is_witness && matches!(reply.outcome, Outcome::Stored { .. }) {
+                    let witnessing = Box::new(Witnessing::new(reply, shared.now));
                     return self.witnessing.insert(witnessing).begin(state, shared);
                 }
                 state.reply(reply.outcome, reply.receipt, shared);
@@ -246,11 +246,11 @@ impl Forwarding {
         shared.counters.forwarded += 1;
         let (call, to) = (state.call(replica, Ask::Whole), state.route.node(replica));
         let mut operation = state.operation.clone();
-        self.witness = witnessing::choose(replica, state, shared);
-        if self.witness.is_some() {
+        self.is_witness = witnessing::applies(replica, state, shared);
+        if self.is_witness {
             operation.consistency.w = WriteQuorum::Count(1);
         }
-        let attempt = Attempt { witness: self.witness.map(|witness| state.route.node(witness)), ..state.attempt };
+        let attempt = Attempt { witness: shared.config.me.filter(|_| self.is_witness), ..state.attempt };
         let operation = Box::new(Command { operation, attempt });
         shared.effects.push(Effect::Forward { call, to, operation, deadline: state.deadline });
     }

@@ -1,12 +1,13 @@
 //! Acknowledges a write that was forwarded to a distant coordinator after one round trip instead of two.
 //!
-//! The coordinator is asked for W = 1 and replicates as usual, so its record reaches the owner in this zone, the
-//! *witness*, at about the same time as its reply reaches this node. Reads return only what is durable, so finding the
+//! The coordinator is asked for W = 1 and replicates as usual, so its record reaches the owner that forwarded the
+//! write, the *witness*, at about the same time as its reply. Reads return only what is durable, so finding the
 //! version at the witness proves the second copy. The witness mints nothing: the key keeps its one coordinator, and
 //! blind puts from different zones overwrite each other. Without that proof, the write is retried with its real W.
 //!
 //! A successor of the version proves the copy too, but not that the witness has logged the write. So a second read
-//! [announces](crate::watch::Announcement) it there.
+//! [announces](crate::watch::Announcement) it there. The witness is always this node, because the watch of a segment
+//! waits only for the writes in flight on its owners.
 
 use super::{
     Effect, PeerCallResult,
@@ -28,6 +29,9 @@ use crate::{
 /// The coordinator's copy and the witness's.
 pub(super) const COPIES: u8 = 2;
 
+/// An owner's route begins with itself.
+const WITNESS: ReplicaIndex = ReplicaIndex::FIRST;
+
 /// How long the witness may take beyond one round trip: several flushes of a hard disk.
 const PATIENCE_MS: u64 = 100;
 
@@ -39,7 +43,6 @@ const SUSPENSION_MS: u64 = 2_000;
 
 #[derive(Debug)]
 pub(super) struct Witnessing {
-    witness: ReplicaIndex,
     /// The coordinator's acknowledgement, and when it arrived.
     reply: Reply,
     replied: Tick,
@@ -50,11 +53,12 @@ pub(super) struct Witnessing {
     overwritten: Option<WriteId>,
 }
 
-/// The witness for a write that is about to be forwarded to `coordinator`, if one would save a round trip.
-pub(super) fn choose(coordinator: ReplicaIndex, state: &OperationState, shared: &Shared) -> Option<ReplicaIndex> {
+/// Whether this node can save a round trip as the witness of a write that it forwards to `coordinator`.
+pub(super) fn applies(coordinator: ReplicaIndex, state: &OperationState, shared: &Shared) -> bool {
     let OperationState { route, consistency, operation, .. } = state;
-    if shared.distances.to(route.node(coordinator)) == 0 || shared.now < shared.witnesses_resume {
-        return None;
+    let is_owner = route.is_local() && !route.is_fallback();
+    if !is_owner || shared.distances.to(route.node(coordinator)) == 0 || shared.now < shared.witnesses_resume {
+        return false;
     }
     let is_plain = state.writes() && !consistency.is_strong && !operation.action.is_conditional();
     // With W = 1, the coordinator would not read from a majority first.
@@ -75,22 +79,18 @@ pub(super) fn choose(coordinator: ReplicaIndex, state: &OperationState, shared: 
         || state.attempt.is_retry()
         || state.is_unrepeatable()
     {
-        return None;
+        return false;
     }
-    let needs_two = route.write_quorums(consistency).ok()?.need() == COPIES && !operation.consistency.is_each_quorum();
-    if !needs_two || !route.owners().contains(coordinator) {
-        return None;
-    }
-    route.owners().without(shared.unreachable(route)).iter().find(|&owner| {
-        let is_close = route.is_me(owner) || shared.distances.to(route.node(owner)) == 0;
-        is_close && !shared.is_disk_slow(route.node(owner), route.node(coordinator))
-    })
+    route.write_quorums(consistency).is_ok_and(|it| it.need() == COPIES)
+        && !operation.consistency.is_each_quorum()
+        && route.owners().contains(coordinator)
+        && !shared.is_disk_slow(route.node(WITNESS), route.node(coordinator))
 }
 
 impl Witnessing {
-    pub(super) fn new(witness: ReplicaIndex, mut reply: Reply, now: Tick) -> Self {
+    pub(super) fn new(mut reply: Reply, now: Tick) -> Self {
         let has_read_first = core::mem::take(&mut reply.receipt.repaired);
-        Self { witness, reply, replied: now, has_read_first, is_reading: false, overwritten: None }
+        Self { reply, replied: now, has_read_first, is_reading: false, overwritten: None }
     }
 
     /// Examines the coordinator's acknowledgement.
@@ -105,7 +105,7 @@ impl Witnessing {
             return self.acknowledge(state, shared);
         }
         // The coordinator's own disk is slow or full.
-        if receipt.answered.contains(&state.route.node(self.witness)) && !bug::is_on(Bug::WitnessCountsTwice) {
+        if receipt.answered.contains(&state.route.node(WITNESS)) && !bug::is_on(Bug::WitnessCountsTwice) {
             return Transition::Restart;
         }
         self.poll(state, shared)
@@ -124,21 +124,12 @@ impl Witnessing {
 
     fn read(&mut self, state: &OperationState, shared: &mut Shared) -> Transition {
         if !core::mem::replace(&mut self.is_reading, true) {
-            let call = self.call(state);
-            let mut operation = state.route.read(state.operation.address.store_key, self.witness, Ask::Whole);
+            let call = state.call(WITNESS, Ask::Whole);
+            let mut operation = state.route.read(state.operation.address.store_key, WITNESS, Ask::Whole);
             operation.action = self.overwritten.map_or(operation.action, ReplicaAction::Witness);
-            shared.effects.push(if state.route.is_me(self.witness) {
-                Effect::LocalRead { call, operation }
-            } else {
-                Effect::Peer { to: state.route.node(self.witness), call: Some(call), operation }
-            });
+            shared.effects.push(Effect::LocalRead { call, operation });
         }
         Transition::Wait
-    }
-
-    /// The announcement has its own id, so that a duplicate reply to an earlier read can't confirm it.
-    fn call(&self, state: &OperationState) -> CallId {
-        state.call(self.witness, if self.overwritten.is_some() { Ask::Digest } else { Ask::Whole })
     }
 
     pub(super) fn on_answer(
@@ -148,7 +139,7 @@ impl Witnessing {
         state: &mut OperationState,
         shared: &mut Shared,
     ) -> Transition {
-        if call != self.call(state) {
+        if call != state.call(WITNESS, Ask::Whole) {
             return Transition::Unmatched;
         }
         self.is_reading = false;
@@ -178,7 +169,7 @@ impl Witnessing {
             }
         }
         shared.counters.witnessed += 1;
-        self.reply.receipt.answered.push(state.route.node(self.witness));
+        self.reply.receipt.answered.push(state.route.node(WITNESS));
         self.reply.receipt.durable += 1;
         self.acknowledge(state, shared)
     }

@@ -50,13 +50,13 @@ fn put_with_one_copy(desk: &mut TestCoordinator, holder: u16, epoch: u64, has_co
 #[test]
 fn a_write_is_acknowledged_once_the_witness_has_it_or_its_successor() {
     assert_noticed(Bug::WitnessHasAnyRecord, || {
-        for (me, has_context) in [(2, true), (2, false), (3, true)] {
+        for has_context in [true, false] {
             for object in [written(1, "v"), overwritten(&written(1, "v"), 1, value("next"))] {
-                let mut desk = distant(me);
+                let mut desk = distant(2);
                 put_with_one_copy(&mut desk, 0, 4, has_context);
                 for held in [written(7, "older"), object] {
                     assert!(!desk.has_reply());
-                    let read = if me == 2 { desk.local_read() } else { desk.read_at(2) };
+                    let read = desk.local_read();
                     desk.answer(read, ReplicaReply::Record(record_of(&held)));
                     desk.pass(1);
                 }
@@ -69,21 +69,27 @@ fn a_write_is_acknowledged_once_the_witness_has_it_or_its_successor() {
 }
 
 #[test]
+fn a_node_that_is_no_owner_forwards_a_write_with_its_real_w() {
+    for (me, w) in [(2, 1), (3, 0)] {
+        assert_eq!(submit(&mut distant(me), Level::Quorum, put_of("v", Basis::Beside)).1, w);
+    }
+}
+
+#[test]
 fn only_an_overwritten_write_is_announced_at_its_witness() {
     assert_noticed(Bug::WitnessSkipsAnnouncement, || {
         for is_overwritten in [false, true] {
-            let (mut desk, own) = (distant(3), written(1, "v"));
+            let (mut desk, own) = (distant(2), written(1, "v"));
             desk.coordinator.shared.config.has_fences = true;
             put_with_one_copy(&mut desk, 0, 4, true);
             let held = if is_overwritten { overwritten(&own, 1, value("next")) } else { own };
-            let (read, reply) = (desk.read_at(2), ReplicaReply::Record(record_of(&held)));
+            let (read, reply) = (desk.local_read(), ReplicaReply::Record(record_of(&held)));
             desk.answer(read, reply.clone());
             if is_overwritten {
-                desk.answer(read, reply.clone());
                 assert!(!desk.has_reply());
                 let call = desk.take(|effect| match effect {
-                    Effect::Peer { call, operation, .. } if matches!(operation.action, ReplicaAction::Witness(_)) => {
-                        *call
+                    Effect::LocalRead { call, operation } if matches!(operation.action, ReplicaAction::Witness(_)) => {
+                        Some(*call)
                     }
                     _ => None,
                 });
@@ -179,10 +185,10 @@ fn a_put_is_retried_if_the_witness_has_a_write_that_it_missed() {
 }
 
 #[test]
-fn a_frozen_witness_suspends_the_shortcut() {
-    let mut desk = distant(3);
+fn a_slow_witness_suspends_the_shortcut() {
+    let mut desk = distant(2);
     put_with_one_copy(&mut desk, 0, 4, true);
-    desk.read_at(2);
+    desk.local_read();
     desk.pass(319);
     assert!(desk.effects.is_empty());
     desk.pass(80);
