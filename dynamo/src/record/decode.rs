@@ -16,7 +16,7 @@ use crate::{
     version::{
         Actor, CausalContext, Content, Dot, Object, OverwrittenOperation, SPENT_RECENT_MAX, STATE_MAGICS, Version,
         applied,
-        guard::{Guard, PINS_MAX, Pin},
+        guard::{Guard, PINS_MAX, PRESENT_PINS_MAX, Pin},
         register::{Ballot, Register},
         revision::Revision,
     },
@@ -211,7 +211,8 @@ impl<'r> RawGuard<'r> {
         let head: &[u8; GUARD_HEAD_BYTES] = take(rest)?;
         let [fence, released, overflow] = [0, 8, 16].map(|at| u64::from_le_bytes(chunk(&head[at..at + 8])));
         let flagged = u16::from_le_bytes(chunk(&head[24..]));
-        let count = Some(usize::from(flagged & !HAS_REVISIONS)).filter(|count| *count <= 2 * PINS_MAX)?;
+        let count =
+            Some(usize::from(flagged & !HAS_REVISIONS)).filter(|count| *count <= 2 * PINS_MAX + PRESENT_PINS_MAX)?;
         let pins = rest.split_off(..count * PIN_BYTES)?.as_chunks().0;
         let count = match flagged & HAS_REVISIONS {
             0 => 0,

@@ -25,7 +25,7 @@ use crate::{
     layout::ConflictRule,
     operation::{Address, ErrorCode, Failure},
     record,
-    version::{Actor, CausalContext, Content, Dot, Object, Version, prune::NewVersion},
+    version::{Actor, CausalContext, Content, Dot, Object, Version, guard::Memory, prune::NewVersion},
 };
 
 /// No update grows a state beyond this, since each one rewrites and replicates all of it.
@@ -149,6 +149,7 @@ pub(super) fn mint(
     let siblings = u16::from(!version.is_expired(now));
     object.add(version);
     object.settle();
+    object.forget(Memory { pins_max: limits.memory.pins_max, ..Memory::DEFAULT });
     let (record, seen) = (Bytes::from(record::encode(address, &object)), Some(object.seen()));
     let minted = Minted {
         record,

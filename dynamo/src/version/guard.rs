@@ -8,7 +8,10 @@ use alloc::{collections::BTreeMap, vec::Vec};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Content, Dot, Object, SPENT_RECENT_MAX, Version, fingerprint, revision::Revision, stripped_fingerprint};
+use super::{
+    Content, Dot, Object, SIBLINGS_MAX, SPENT_RECENT_MAX, Version, fingerprint, revision::Revision,
+    stripped_fingerprint,
+};
 use crate::{
     bug::{self, Bug},
     hlc,
@@ -17,6 +20,10 @@ use crate::{
 
 /// Most pins of each kind, in 17 KiB: enough for a thousand writers of one key that retry at once.
 pub const PINS_MAX: usize = 1_024;
+
+/// Most pins that stay beyond that bound because their versions are present. Reaching it would take 128 disconnected
+/// replicas, each full of retried siblings.
+pub(crate) const PRESENT_PINS_MAX: usize = 128 * SIBLINGS_MAX;
 
 /// From this many pins, a put without a context always reads first. Being minted again would add a pin, and concurrent
 /// puts in two regions must leave room for those of retries.
@@ -119,9 +126,13 @@ impl Object {
         pins.get(pins.partition_point(|pin| pin.hash < hash & !ignored)).filter(|pin| pin.hash ^ hash <= ignored)
     }
 
+    fn present_pins(&self) -> impl Iterator<Item = &Pin> {
+        self.versions.iter().filter_map(|version| self.pin_of(version))
+    }
+
     /// Marks the pins that have no version left.
     pub(super) fn spend_pins(&mut self) {
-        let live: Vec<u64> = self.versions.iter().filter_map(|version| Some(self.pin_of(version)?.hash)).collect();
+        let live: Vec<u64> = self.present_pins().map(|pin| pin.hash).collect();
         for pin in self.guard.iter_mut().flat_map(|guard| &mut guard.pins).filter(|pin| !pin.is_spent) {
             pin.is_spent = !live.contains(&pin.hash);
         }
@@ -144,10 +155,16 @@ impl Object {
     /// Applies bounds. The oldest pins stay: a twin usually dates from the start of an outage. Each kind has its own
     /// bound, so that older clients, which pin far more, can't crowd out the others. Most of their pins are
     /// mere guesses, so half of that room goes to the newest ones.
+    ///
+    /// A fenced pin also stays while its version does, because [`Self::settle`] knows a retry only by its pin.
     pub fn forget(&mut self, memory: Memory) {
         self.spent.truncate(memory.spent_max);
         self.forget_revisions();
-        let Some(guard) = self.guard.as_mut().filter(|guard| guard.pins.len() > memory.pins_max) else { return };
+        if self.guard.as_ref().is_none_or(|guard| guard.pins.len() <= memory.pins_max) {
+            return;
+        }
+        let kept: Vec<Pin> = self.present_pins().filter(|pin| pin.is_fenced).take(PRESENT_PINS_MAX).copied().collect();
+        let Some(guard) = &mut self.guard else { return };
         for is_fenced in [false, true] {
             let of_kind = guard.pins.iter().filter(|pin| pin.is_fenced == is_fenced);
             let mut ages: Vec<(u64, u64)> = of_kind.map(|pin| (pin.clock, pin.hash)).collect();
@@ -157,7 +174,9 @@ impl Object {
             let newest = if is_fenced { 0 } else { memory.pins_max / 2 };
             let (first, last) = (memory.pins_max - newest, ages.len() - 1 - newest);
             let dropped = *ages.select_nth_unstable(first).1..=*ages.select_nth_unstable(last).1;
-            guard.pins.retain(|pin| pin.is_fenced != is_fenced || !dropped.contains(&(pin.clock, pin.hash)));
+            guard.pins.retain(|pin| {
+                pin.is_fenced != is_fenced || !dropped.contains(&(pin.clock, pin.hash)) || kept.contains(pin)
+            });
             if is_fenced {
                 guard.overflow = ages.iter().map(|(clock, _)| *clock).fold(guard.overflow, u64::max);
             }

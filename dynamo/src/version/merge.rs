@@ -1,10 +1,10 @@
 //! Merges two replicas' objects of one key.
 //!
 //! There are two operations, because they obey different laws. [`Object::join`] is the least upper bound of a lattice:
-//! commutative, associative and idempotent for all objects. [`Object::settle`] drops the versions whose operation is
-//! remembered as overwritten. That memory is bounded, so whether a twin is dropped can depend on the order of merges;
+//! commutative, associative and idempotent until pins overflow. [`Object::settle`] drops the versions whose operation
+//! is remembered as overwritten. That memory is bounded, so whether a twin is dropped can depend on the merge order;
 //! [`Object::merge`], which does both, is therefore associative only as long as nothing was dropped from the memory
-//! and no twin had to stay. Beyond that, two orders may differ in a twin and in nothing else, and merging their results
+//! and no twin had to stay. Beyond that, two orders may differ only in a twin or its pin, and merging their results
 //! makes them equal again: a dot that is covered but has no version wins.
 
 use alloc::vec::Vec;
@@ -25,12 +25,14 @@ impl Object {
         self.unite(other);
         self.settle();
         self.make_mistakes();
+        self.forget(Memory::DEFAULT);
         self.forget_spent();
     }
 
     /// The least upper bound: the versions that both have, and those of either side that the other has not seen.
     pub fn join(&mut self, other: &Self) {
         self.unite(other);
+        self.forget(Memory::DEFAULT);
         self.forget_spent();
     }
 
@@ -99,7 +101,7 @@ impl Object {
     fn is_spent_twin(&self, version: &Version) -> bool {
         let entry = version.fingerprint().and_then(|hash| self.spent.iter().find(|known| known.hash == hash));
         let pin = self.pin_of(version);
-        let is_fenced = pin.map_or(self.has_overflowed(), |pin| pin.is_fenced);
+        let is_fenced = pin.is_some_and(|pin| pin.is_fenced);
         let clocks = [entry.map(|entry| entry.clock), pin.filter(|pin| pin.is_spent).map(|pin| pin.clock)];
         let Some(overwritten) = clocks.into_iter().flatten().max() else { return false };
         let is_later = |other: &Version| other.clock > version.clock && other.op_id != version.op_id;
@@ -168,7 +170,6 @@ impl Object {
     /// of the latest, up to [`SPENT_RECENT_MAX`]. Keeping the greatest of a union by a total order is itself a join,
     /// and so is keeping what is near its greatest; so the order of merges does not matter.
     pub(super) fn forget_spent(&mut self) {
-        self.forget(Memory::DEFAULT);
         let Some(latest) = self.spent.first() else { return };
         let since = hlc::wall_ms_of(latest.clock).saturating_sub(SPENT_RECENT_MS);
         let recent = self.spent.partition_point(|spent| hlc::wall_ms_of(spent.clock) >= since);

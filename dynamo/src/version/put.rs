@@ -72,6 +72,8 @@ impl Object {
         if !bug::is_on(Bug::ForgetSpent) {
             self.versions.retain(|twin| twin.fingerprint().is_none_or(|hash| !spent.contains(&hash)));
         }
+        // Pins are cut later, because the caller may have set versions aside.
+        self.forget_revisions();
         self.forget_spent();
         self.context.join(&seen.context);
     }

@@ -342,6 +342,43 @@ fn two_retried_puts_that_overwrite_each_other_leave_a_value() {
 }
 
 #[test]
+fn an_overflow_does_not_protect_an_older_clients_twin() {
+    for rule in [ConflictRule::LastWriterWins, ConflictRule::Siblings] {
+        let mut owners = Owners::new(Level::Quorum);
+        owners.fill_pins(PINS_MAX + 1);
+        let mut old = owners.call("old", Basis::Local).0;
+        owners.run(&[0, 1], (old.clone(), Attempt::default()));
+        owners.put(&[0, 1], "new");
+        if let Action::Put { seen_clock, .. } = &mut old {
+            *seen_clock = hlc::clock_of(WALL_MS + 100);
+        }
+        owners.strand(2, (old, Attempt::default()));
+        // No node has guessed that it was retried.
+        for guard in owners.nodes.iter_mut().flat_map(|node| &mut node.2.guard) {
+            guard.pins.retain(|pin| pin.is_fenced);
+        }
+        assert_eq!(owners.sync(rule), ["new"]);
+    }
+}
+
+#[test]
+fn after_an_overflow_a_retry_keeps_its_pin_until_it_is_overwritten() {
+    let mut owners = Owners::new(Level::Quorum);
+    owners.fill_pins(PINS_MAX + 1);
+    let [mut first, mut second] = ["x", "y"].map(|text| owners.call(text, Basis::Local));
+    owners.strand(0, first.doubtful());
+    owners.strand(0, second.doubtful());
+    owners.finish(&[1, 2], second);
+    owners.finish(&[1, 2], first);
+    let unrelated = owners.call("z", Basis::Beside);
+    owners.finish(&[1, 2], unrelated);
+    assert_eq!(owners.values(), ["x", "z"]);
+    assert_eq!(owners.nodes[0].2.fenced_pins(), PINS_MAX + 1);
+    owners.put(&[0, 1, 2], "new");
+    assert_eq!(owners.nodes.map(|node| node.2.fenced_pins()), [PINS_MAX; 3]);
+}
+
+#[test]
 fn the_fence_of_a_reaped_record_stays_in_the_floor() {
     assert_noticed(Bug::ReapForgetsFence, || {
         let mut owners = Owners::new(Level::Quorum);

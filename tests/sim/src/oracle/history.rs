@@ -77,8 +77,6 @@ struct Write {
     acknowledged: Option<Call>,
     mints: u32,
     last_minted_us: u64,
-    /// The lowest and the highest clock of its versions.
-    clocks: Option<(u64, u64)>,
 }
 
 #[derive(Debug, Default)]
@@ -144,7 +142,6 @@ impl History {
             is_forgotten: false,
             is_spent: false,
             is_revived: false,
-            clocks: None,
             value,
             replaces,
             began_us,
@@ -180,8 +177,6 @@ impl History {
         let mut remembered = std::mem::take(&mut self.remembered);
         for version in &object.versions {
             let Some(&at) = self.by_op_id.get(&version.op_id) else { continue };
-            let (lowest, highest) = self.writes[at].clocks.get_or_insert((u64::MAX, 0));
-            (*lowest, *highest) = (version.clock.min(*lowest), version.clock.max(*highest));
             if self.writes[at].is_released && remembered.iter().all(|(_, known)| known.dot != version.dot) {
                 remembered.push((at, version.clone()));
             }
@@ -220,17 +215,6 @@ impl History {
     /// Whether the key must still recognize a write that has no limit.
     fn remembers(&self, write: &Write) -> bool {
         self.keeps_pins && write.is_pinned == Some(true) || !write.is_forgotten
-    }
-
-    /// Whether the key must also drop the twins of that write. After an overflow, a twin without a pin may be a fenced
-    /// retry, so it gives way only to later clocks.
-    fn drops_twins(&self, write: &Write) -> bool {
-        let is_outranked = |other: &Write| {
-            other.op_id != write.op_id
-                && other.last_minted_us >= write.began_us
-                && other.clocks.zip(write.clocks).is_some_and(|((lowest, _), (_, highest))| lowest <= highest)
-        };
-        self.remembers(write) && !(self.pins_overflowed && self.writes.iter().any(is_outranked))
     }
 
     /// Records the result of a call, and judges it if it is a read from a majority.
@@ -326,7 +310,7 @@ impl History {
             }
         }
         let lacks_fence = |by: &&Write| match by.lacks_fence() {
-            Some(Exemption::ReleasedClient) if lost.has_read(by) && self.drops_twins(by) => None,
+            Some(Exemption::ReleasedClient) if lost.has_read(by) && self.remembers(by) => None,
             exemption => exemption,
         };
         let excuse = |by: &&Write| match lacks_fence(by) {
@@ -363,7 +347,7 @@ impl History {
             }
             excused = match old.lacks_fence() {
                 _ if old.mints < 2 => None,
-                Some(Exemption::ReleasedClient) if has_read && self.drops_twins(old) => None,
+                Some(Exemption::ReleasedClient) if has_read && self.remembers(old) => None,
                 None if old.acknowledged.is_some_and(|call| call.ended_us >= new.began_us) => {
                     Some(Exemption::AppliedTwice)
                 }
