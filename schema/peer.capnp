@@ -284,21 +284,13 @@ struct PeerOperation @0xd91e3f70b2a8c654 {
     vote @7 :Data;
     # In a strong bucket: a proposal for the key's register, encoded as a record (dynamo/src/version/register.rs). Answered
     # by `stored` once the proposed value is accepted, else by `record`, which says what the replica has promised.
-    witness @9 :WriteId;
-    # Like `read`. The replica also announces this write to watches, unless it has logged it. Needs cluster version 4.
   }
   isWrite @8 :Bool;
   # With `merge`: it replicates a client's write and is no repair, so the replica logs it for watches at any age.
   # It is confirmed by `digest` instead of `stored` if the merge reveals that it has missed another write.
-  retryOf @10 :UInt64;
+  retryOf @9 :UInt64;
   # With `isWrite`, unless 0: the tag of a retried operation whose value the record no longer has. The replica logs a
   # notice for watches. Needs cluster version 4.
-}
-
-struct WriteId @0xc4a71e58d3f9026b {
-  # See dynamo/src/watch/announcement.rs.
-  clock @0 :UInt64;
-  hash @1 :UInt64;
 }
 
 struct Hint @0xb7d0e93c52f8a416 {

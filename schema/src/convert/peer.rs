@@ -1,7 +1,7 @@
 //! Requests to replicas and their replies, in batches between nodes.
 
 use dynamo::{
-    ident::{NodeId, OpTag, StoreKey, WriteId},
+    ident::{NodeId, OpTag, StoreKey},
     layout::View,
     operation::{ErrorCode, Failure},
     replica::{MergeKind, ReplicaAction, ReplicaReply, ReplicaRequest},
@@ -42,7 +42,6 @@ pub fn decode_peer_operations(
         store_key,
         action: match action {
             DraftAction::Read => ReplicaAction::Read,
-            DraftAction::Witness(id) => ReplicaAction::Witness(id),
             DraftAction::Digest => ReplicaAction::Digest,
             DraftAction::Merge(record, kind) => ReplicaAction::Merge { record: bytes.slice(record), kind },
             DraftAction::Vote(record) => ReplicaAction::Vote(bytes.slice(record)),
@@ -94,12 +93,7 @@ pub fn encode_peer_operations<'a>(
         encode_view(wire.reborrow().init_view(), &operation.view);
         wire.set_store_key(&operation.store_key.0);
         match &operation.action {
-            ReplicaAction::Read => wire.set_read(()),
-            ReplicaAction::Witness(id) => {
-                let mut wire = wire.init_witness();
-                wire.set_clock(id.clock);
-                wire.set_hash(id.hash);
-            }
+            ReplicaAction::Read | ReplicaAction::Witness(_) => wire.set_read(()),
             ReplicaAction::Digest => wire.set_digest(()),
             ReplicaAction::Merge { record, kind } => {
                 wire.set_is_write(*kind != MergeKind::Repair);
@@ -183,7 +177,6 @@ enum DraftAction {
     Merge(Span, MergeKind),
     Vote(Span),
     ReadHint,
-    Witness(WriteId),
     Hint(NodeId, Span),
 }
 
@@ -201,10 +194,6 @@ fn peer_operation(
     let store_key = StoreKey(decode_fixed("storeKey", operation.get_store_key())?);
     let action = match operation.which() {
         Ok(wire::peer_operation::Read(())) => DraftAction::Read,
-        Ok(wire::peer_operation::Witness(id)) => {
-            let id = id.map_err(|error| malformed("witness", error))?;
-            DraftAction::Witness(WriteId { clock: id.get_clock(), hash: id.get_hash() })
-        }
         Ok(wire::peer_operation::Digest(())) => DraftAction::Digest,
         Ok(wire::peer_operation::Merge(record)) => {
             let record = record.map_err(|error| malformed("merge", error))?;

@@ -5,7 +5,7 @@ use capnp::message::{Builder, HeapAllocator};
 use dynamo::{
     command::{Attempt, Command},
     group::{Detail, Item, OwnerList, PAGE_ITEMS_MAX, Query, ranking::Standing},
-    ident::{NodeId, OpId, StoreKey, WriteId},
+    ident::{NodeId, OpId, StoreKey},
     layout::{BucketProperties, ConflictRule, Layout, Level, Member, MemberState, NodeIndex, View},
     operation::{
         Action, Address, Basis, Consistency, ErrorCode, Failure, Increment, Operation, Outcome, Receipt, Reply,
@@ -205,7 +205,6 @@ fn peer_operation() -> impl Strategy<Value = ReplicaRequest> {
         }),
         bytes(1..300).prop_map(ReplicaAction::Vote),
         Just(ReplicaAction::ReadHint),
-        any::<(u64, u64)>().prop_map(|(clock, hash)| ReplicaAction::Witness(WriteId { clock, hash })),
         hint.prop_map(|(target, record)| ReplicaAction::Hint { target: NodeId(target), record }),
     ];
     (view(), any::<[u8; 32]>(), action).prop_map(|(view, store_key, action)| ReplicaRequest {

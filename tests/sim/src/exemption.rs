@@ -67,8 +67,7 @@ exemptions! {
         reason: "No retry has reached a majority, so nothing fences its attempts.",
         manual: "A write that failed with `maybe_applied` can take effect later, and repeating it is a new write.";
     ReleasedClient: Inherent,
-        reason: "Its attempts carry no limit, so one that the key has forgotten looks like a new write. After an \
-            overflow, its twin looks like a fenced retry; a mark in the format of versions could avoid that case.",
+        reason: "Its attempts carry no limit, so one that the key has forgotten looks like a new write.",
         manual: "A late attempt from a client older than 0.3.0 can restore an old value and replace later writes.";
     RetryAfterReaping: Inherent,
         reason: "Recognizing it would mean keeping something of every deleted key forever.",

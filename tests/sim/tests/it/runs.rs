@@ -560,11 +560,6 @@ fn a_watch_ends_on_neither_a_reaped_delete_nor_the_votes_of_a_former_owner() {
 }
 
 #[test]
-fn a_watch_reports_a_gap_if_the_only_log_of_a_witnessed_write_is_lost() {
-    sound(options().plan(43_070_084));
-}
-
-#[test]
 fn a_watch_verifies_a_key_when_an_old_repair_adds_a_sibling() {
     let options = Options::parse(["--extended", "--ring"].into_iter().map(String::from)).expect("they exist");
     sound(options.plan(43_011_774));
