@@ -424,7 +424,7 @@ pub struct ReplicaRequest {
 pub enum ReplicaAction {
     /// Return the record.
     Read,
-    /// Return the record, and announce this write to watches unless it was logged. Needs cluster version 4.
+    /// Return the record, and announce this write to watches unless it was logged. Only for the local replica.
     Witness(WriteId),
     /// Return only the record's digest.
     Digest,
