@@ -550,12 +550,14 @@ struct Change @0x95a8fc05897df534 {
 }
 
 struct Notice @0xd6b83f1a47c2e905 {
-  # The node has stored a retry whose write was already overwritten. If a majority has, a watch that has not delivered
+  # The node has stored a retry whose value is not the newest. If a majority has, a watch that has not delivered
   # that write has a gap.
   storeKey @0 :Data;
   # 32 bytes, as in peer.capnp.
   operation @1 :UInt64;
   position @2 :UInt64;
+  loggedClock @3 :UInt64;
+  # The write's clock, if the node remembers that it is earlier in this log; otherwise 0.
 }
 
 struct ChangesReply @0xaebd137467ff1661 {
@@ -594,6 +596,8 @@ struct ChangesReply @0xaebd137467ff1661 {
   announcedMs @17 :UInt64;
   # The newest announcement of an old write from another region that the node has not logged; otherwise 0.
   notices @18 :List(Notice);
+  highestClock @19 :UInt64;
+  # The highest `loggedClock` that any write in the log so far can have.
 }
 
 # ---- the change feed

@@ -289,7 +289,7 @@ struct PeerOperation @0xd91e3f70b2a8c654 {
   # With `merge`: it replicates a client's write and is no repair, so the replica logs it for watches at any age.
   # It is confirmed by `digest` instead of `stored` if the merge reveals that it has missed another write.
   retryOf @9 :UInt64;
-  # With `isWrite`, unless 0: the tag of a retried operation whose value the record no longer has. The replica logs a
+  # With `isWrite`, unless 0: the tag of a retried operation whose value is not the record's newest. The replica logs a
   # notice for watches. Needs cluster version 4.
 }
 

@@ -299,20 +299,15 @@ pub enum MergeKind {
     Repair,
     /// It has a client's write.
     Write,
-    /// It confirms a retry whose value it no longer has. The replica logs a [`crate::watch::Notice`].
+    /// It confirms a retry whose value is not its newest. The replica logs a [`crate::watch::Notice`].
     Retry(OpTag),
 }
 
 impl Minted {
     /// How the record is sent to the other owners. `tag` is [`Fencing::tag`].
-    pub(crate) fn kind(&self, store_key: &StoreKey, tag: Option<OpTag>) -> MergeKind {
-        let has_value = || {
-            record::decode(store_key, &self.record).is_ok_and(|record| {
-                let object = record.object;
-                object.versions.iter().any(|it| Some(object.change_dot(it)) == self.dot && !it.is_stripped())
-            })
-        };
-        tag.filter(|_| self.retried && !has_value()).map_or(MergeKind::Write, MergeKind::Retry)
+    pub(crate) fn kind(&self, tag: Option<OpTag>) -> MergeKind {
+        let newest = || record::origin(&self.record, None).and_then(|(op_id, _)| OpTag::of(op_id));
+        tag.filter(|_| self.retried && newest() != tag).map_or(MergeKind::Write, MergeKind::Retry)
     }
 
     pub fn is_sole(&self) -> bool {

@@ -57,13 +57,15 @@ pub struct Lineage {
     pub is_overwritten: bool,
 }
 
-/// A node has stored a retry whose write was already overwritten or stripped. That write may be in no log that is left,
+/// A node has stored a retry whose value is not the newest of its key. The write may be in no log that is left,
 /// yet it counts as acknowledged once a majority has the notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Notice {
     pub store_key: StoreKey,
     /// See [`Lineage::operation`].
     pub operation: u64,
+    /// The write's clock, if the node remembers that it is earlier in this log; otherwise 0.
+    pub logged_clock: u64,
     /// Its position in the node's log.
     pub position: u64,
 }
@@ -98,6 +100,8 @@ pub struct Page {
     pub announcement: Announcement,
     pub changes: Vec<StoredChange>,
     pub notices: Vec<Notice>,
+    /// The highest [`Notice::logged_clock`] that any write in the log so far can have.
+    pub highest_clock: u64,
 }
 
 impl StoredChange {

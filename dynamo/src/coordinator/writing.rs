@@ -348,7 +348,7 @@ impl Writing {
             shared.counters.pin_overflows += 1;
             shared.overflowed = Some(state.operation.address.clone());
         }
-        self.kind = minted.kind(&state.operation.address.store_key, self.tag);
+        self.kind = minted.kind(self.tag);
         self.send_out(minted.record, state, shared);
         let context =
             minted.seen.map(|seen| token::seal(&shared.config.token_key, &state.operation.address.store_key, &seen));

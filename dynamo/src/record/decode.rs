@@ -104,6 +104,18 @@ pub fn newest_clock(bytes: &[u8]) -> Option<u64> {
     newest
 }
 
+/// The operation and clock of the version at `index`, or of the newest, unless it is stripped. Does not verify the record.
+pub fn origin(bytes: &[u8], index: Option<u16>) -> Option<(OpId, u64)> {
+    let parts = Parts::of(bytes.get(..BODY_AT).and(Some(bytes))?)?;
+    let mut rest = parts.versions;
+    let mut versions = (0..parts.version_count).map_while(|_| take_version(&mut rest));
+    let version = match index {
+        Some(index) => versions.nth(index.into()),
+        None => versions.max_by_key(|version| version.clock),
+    };
+    version.filter(|it| it.value.is_some() || it.expires == 0).map(|it| (it.op_id, it.clock))
+}
+
 /// The clock from which a record is dead unless it is written again: its last write or expiry. `None` if it has a value
 /// that never expires, or if its counts exceed its length. Does not verify the record.
 pub fn dead_since(bytes: &[u8]) -> Option<u64> {

@@ -121,9 +121,9 @@ fn mint_plain(
         DuplicateCheck::Overwritten => (true, None),
         DuplicateCheck::IdReused => return Err(id_reused()),
     };
-    // Probably nobody waits for it, and its notice would end the watches that are younger than the write.
+    // Probably nobody waits for it, and its notice could end the watches that are younger than the write.
     if is_known && version.is_none() && write.fencing.tag.is_some() && write.fencing.minted.is_none() {
-        check_limit(now, write.fencing.limit, write.wall_ms)?;
+        check_limit(now.max(object.fence().saturating_add(1)), write.fencing.limit, write.wall_ms)?;
     }
     let pin_clock = match pinning {
         _ if is_known && bug::is_on(Bug::RecognizedRetrySetsNoFence) => None,

@@ -41,6 +41,9 @@ const READ_MAX: usize = 1_024;
 /// Most writes that a witness searches: about 100 ms of a busy bucket. It announces an older one needlessly.
 const SEARCH_MAX: usize = 16_384;
 
+/// Most operations that a log remembers for notices, in 1 MB.
+const OPERATIONS_MAX: usize = 65_536;
+
 /// Most buckets without a write in the log whose last eviction is remembered separately.
 const EMPTY_BUCKETS_MAX: usize = 4_096;
 
@@ -61,6 +64,8 @@ pub struct LoggedWrite {
     is_overwritten: bool,
     /// Set if it is no change, but the [`Notice`] of this operation.
     retry: Option<OpTag>,
+    /// See [`Notice::logged_clock`]. It is not saved.
+    logged_clock: u64,
 }
 
 /// Where a reader begins.
@@ -88,6 +93,8 @@ pub struct Excerpt<T> {
     pub since_ms: u64,
     /// The newest announcement of a write that was not logged, in any bucket.
     pub announcement: Announcement,
+    /// See [`super::Page::highest_clock`].
+    pub highest_clock: u64,
     /// With their positions.
     pub writes: Vec<(u64, T)>,
 }
@@ -106,6 +113,9 @@ pub struct WriteLog<T> {
     /// The last eviction from any bucket that is not in `buckets`.
     forgotten: Eviction,
     announcements: Pending,
+    /// A direct-mapped cache of the logged operations and their clocks. A miss can only cause a needless gap.
+    operations: Vec<(u64, u64)>,
+    highest_clock: u64,
 }
 
 #[derive(Debug)]
@@ -135,7 +145,7 @@ impl LoggedWrite {
         match (operation, outcome) {
             (WriteOperation::Mint { address, write, .. }, ReplicaReply::Minted(minted)) => {
                 let logged = Self::minted(address.store_key, minted);
-                writes.extend(logged.as_notice(minted.kind(&address.store_key, write.fencing.tag)));
+                writes.extend(logged.as_notice(minted.kind(write.fencing.tag)));
                 writes.push(logged);
             }
             (WriteOperation::Merge { store_key, record, kind, .. }, ReplicaReply::Stored | ReplicaReply::Digest(_)) => {
@@ -188,6 +198,7 @@ impl LoggedWrite {
             has_siblings: false,
             is_overwritten: false,
             retry: None,
+            logged_clock: 0,
         }
     }
 
@@ -200,7 +211,12 @@ impl LoggedWrite {
     pub fn notice(&self, position: u64, is_wanted: impl Fn(&[u8], &[u8]) -> bool) -> Option<Notice> {
         let (store_key, operation) = (self.store_key, self.operation(self.retry?));
         let record = record::decode(&store_key, &self.record).ok()?;
-        is_wanted(&record.bucket, &record.key).then_some(Notice { store_key, operation, position })
+        is_wanted(&record.bucket, &record.key).then_some(Notice {
+            store_key,
+            operation,
+            logged_clock: self.logged_clock,
+            position,
+        })
     }
 
     fn operation(&self, tag: OpTag) -> u64 {
@@ -390,6 +406,8 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
             sizes: BTreeSet::new(),
             forgotten,
             announcements: Pending::default(),
+            operations: alloc::vec![(0, 0); (bytes_max / ENTRY_BYTES).clamp(1, OPERATIONS_MAX)],
+            highest_clock: 0,
         }
     }
 
@@ -409,11 +427,26 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
     }
 
     /// Adds a write. To be called before it is acknowledged: then a write that W nodes have acknowledged is in W logs.
-    pub fn append(&mut self, write: LoggedWrite, now_ms: u64) {
+    pub fn append(&mut self, mut write: LoggedWrite, now_ms: u64) {
+        if let Some(operation) = write.retry.map(|tag| write.operation(tag)) {
+            let (cached, clock) = *self.slot(operation);
+            write.logged_clock = if cached == operation { clock } else { 0 };
+        } else if let Some((op_id, clock)) = record::origin(&write.record, write.index)
+            && let Some(operation) = OpTag::of(op_id).map(|tag| write.operation(tag))
+        {
+            *self.slot(operation) = (operation, clock);
+            self.highest_clock = self.highest_clock.max(clock);
+        }
         self.announcements.remove(&write);
         self.last += 1;
         self.insert(self.last, now_ms, write);
         self.evict();
+    }
+
+    fn slot(&mut self, operation: u64) -> &mut (u64, u64) {
+        // The lowest bit of a tag is constant.
+        let index = (operation >> 1) as usize % self.operations.len();
+        &mut self.operations[index]
     }
 
     /// Notes that other owners may import a write that this node lacks.
@@ -520,7 +553,16 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
         }
         let next = heads.peek().map_or(self.last, |Reverse((position, ..))| position - 1);
         let announcement = self.announcements.newest();
-        Excerpt { log: self.id, from, next, last: self.last, since_ms: evicted.since_ms, announcement, writes }
+        Excerpt {
+            log: self.id,
+            from,
+            next,
+            last: self.last,
+            since_ms: evicted.since_ms,
+            announcement,
+            highest_clock: self.highest_clock,
+            writes,
+        }
     }
 
     /// Appends the log to `bytes`, for [`Self::decode`]. The format has no checksum of its own.

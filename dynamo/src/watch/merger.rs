@@ -116,6 +116,8 @@ pub struct Merger {
     probes: Vec<Probe>,
     probes_in_flight: usize,
     delivered: Delivered,
+    /// See [`Token::skipped`].
+    skipped: u64,
     /// By operation.
     owed: BTreeMap<u64, notices::Owed>,
     /// Whether the watch has begun, or continues one that had.
@@ -228,6 +230,7 @@ impl Merger {
             probes: Vec::new(),
             probes_in_flight: 0,
             delivered: Delivered::default(),
+            skipped: token.map_or(0, |token| token.skipped),
             owed: BTreeMap::new(),
             is_running: token.is_some(),
             is_incomplete: false,
@@ -419,6 +422,7 @@ impl Merger {
         }
         self.note_announcement(node, page.from, page.announcement, page.now_ms);
         if is_gap && self.is_running {
+            self.skipped = self.skipped.max(page.highest_clock);
             self.open_gap(node);
         }
         if page.epoch == self.layout.epoch {
@@ -601,6 +605,7 @@ impl Merger {
             newcomers: self.newcomers.iter().copied().filter(|_| is_moving).collect(),
             needed: self.needed_logs().into_iter().collect(),
             announced: self.announced.iter().map(|(node, after)| (*node, *after)).collect(),
+            skipped: self.skipped,
             ..self.delivered.token()
         }
     }

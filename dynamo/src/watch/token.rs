@@ -23,7 +23,9 @@ pub struct Token {
     /// No delivered change has a higher clock.
     pub horizon: u64,
     /// The ids of the changes that were delivered last, which a slow replica may still log; 0 where there is none.
-    pub recent: [u64; 6],
+    pub recent: [u64; 5],
+    /// No write with a higher clock was dropped, or skipped in a log that still exists.
+    pub skipped: u64,
     /// The keys that the watch covers.
     pub segment: Segment,
     /// While the segment moves, the nodes that owned none of it before. Their gaps count only for their own partitions.

@@ -72,6 +72,7 @@ pub struct ChangesPage {
     pub announcement: Announcement,
     pub changes: Vec<StoredChange>,
     pub notices: Vec<Notice>,
+    pub highest_clock: u64,
 }
 
 impl From<ChangesPage> for Page {
@@ -92,6 +93,7 @@ impl From<ChangesPage> for Page {
             announcement: page.announcement,
             changes: page.changes,
             notices: page.notices,
+            highest_clock: page.highest_clock,
         }
     }
 }
@@ -148,6 +150,7 @@ pub fn encode_changes_page(mut wire: wire::changes_reply::Builder<'_>, page: &Re
     wire.set_rebalanced_epoch(page.rebalanced_epoch);
     wire.set_has_primary_moved(page.has_primary_moved);
     wire.set_replicated_since(page.replicated_since);
+    wire.set_highest_clock(page.highest_clock);
     wire.set_announced_position(page.announcement.position);
     wire.set_announced_ms(page.announcement.at_ms);
     if !page.departed.is_empty() {
@@ -159,6 +162,7 @@ pub fn encode_changes_page(mut wire: wire::changes_reply::Builder<'_>, page: &Re
         entry.set_store_key(&notice.store_key.0);
         entry.set_operation(notice.operation);
         entry.set_position(notice.position);
+        entry.set_logged_clock(notice.logged_clock);
     }
     let mut list = wire.init_changes(list_length(page.changes.len()));
     for (at, change) in (0..).zip(&page.changes) {
@@ -221,7 +225,12 @@ pub fn decode_changes_page(
     let notices = wire.get_notices().map_err(|error| malformed("notices", error))?;
     let notice = |entry: wire::notice::Reader<'_>| {
         let store_key = StoreKey(decode_fixed("storeKey", entry.get_store_key())?);
-        Ok(Notice { store_key, operation: entry.get_operation(), position: entry.get_position() })
+        Ok(Notice {
+            store_key,
+            logged_clock: entry.get_logged_clock(),
+            operation: entry.get_operation(),
+            position: entry.get_position(),
+        })
     };
     Ok(ChangesPage {
         header: ReplyHeader::decode(wire.get_header()),
@@ -239,6 +248,7 @@ pub fn decode_changes_page(
         has_primary_moved: wire.get_has_primary_moved(),
         replicated_since: wire.get_replicated_since(),
         announcement: Announcement { position: wire.get_announced_position(), at_ms: wire.get_announced_ms() },
+        highest_clock: wire.get_highest_clock(),
         notices: notices.iter().take(CHANGES_MAX).map(notice).collect::<Result<_, Failure>>()?,
         changes: list.iter().take(CHANGES_MAX).map(change).collect::<Result<_, Failure>>()?,
     })

@@ -3,7 +3,8 @@
 //! Format, integers little-endian, as base64url: `version u8 = 1 | time u64 | nodes u16 | nodes × { node u64, log u64,
 //! position u64 } | extension | gaps × { node u64, from u64, to u64 } | xxh3-64 over all before it`.
 //!
-//! The extension is `2^64 - 1 | epoch | stable epoch | 2^64 - 1 | majority | horizon | 6 × id`, each a u64. Release 0.1.0
+//! The extension is `2^64 - 1 | epoch | stable epoch | 2^64 - 1 | majority | horizon | 5 × id | skipped`, each a u64.
+//! Release 0.2.0 has a sixth id in place of `skipped`. Release 0.1.0
 //! does not write it, and reads it as gaps of nodes that are not in the ring, so tokens pass between releases.
 //!
 //! After the gaps comes `2^64 - 3 | node | 0` for each log that is needed, and `2^64 - 4 | node | position` for each
@@ -14,7 +15,7 @@
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Buf;
-use dynamo::{operation::value_hash, segment::Segment, watch::Token};
+use dynamo::{hlc, operation::value_hash, segment::Segment, watch::Token};
 
 use crate::Error;
 
@@ -27,6 +28,9 @@ const EXTENSION: u64 = u64::MAX;
 const NEWCOMER: u64 = u64::MAX - 1;
 const NEEDED: u64 = u64::MAX - 2;
 const ANNOUNCED: u64 = u64::MAX - 3;
+
+/// A `skipped` that is a century ahead is the random id of an earlier release.
+const AHEAD_MS_MAX: u64 = 100 * 365 * 86_400_000;
 
 pub(super) fn parse(text: &str) -> Result<Token, Error> {
     let wrong = || Error::invalid("since: invalid watch token; nothing was sent. Start the watch without a token");
@@ -54,7 +58,8 @@ pub(super) fn parse(text: &str) -> Result<Token, Error> {
     let mut rest = nodes.split_off(count);
     let mut token = Token { at_ms, nodes, segment, ..Token::default() };
     if let [[EXTENSION, epoch, stable_epoch], [EXTENSION, majority, horizon], [a, b, c], [d, e, f], ..] = rest[..] {
-        token = Token { epoch, stable_epoch, majority, horizon, recent: [a, b, c, d, e, f], ..token };
+        let skipped = if hlc::wall_ms_of(f) > at_ms.saturating_add(AHEAD_MS_MAX) { horizon } else { f };
+        token = Token { epoch, stable_epoch, majority, horizon, recent: [a, b, c, d, e], skipped, ..token };
         rest.drain(..4);
     }
     for entry in rest {
@@ -78,6 +83,7 @@ pub(super) fn to_text(token: &Token) -> String {
         majority,
         horizon,
         recent,
+        skipped,
         segment,
         newcomers,
         needed,
@@ -89,7 +95,8 @@ pub(super) fn to_text(token: &Token) -> String {
     };
     bytes.extend(at_ms.to_le_bytes());
     bytes.extend(u16::try_from(nodes.len()).unwrap_or(u16::MAX).to_le_bytes());
-    let extension = [EXTENSION, *epoch, *stable_epoch, EXTENSION, *majority, *horizon].into_iter().chain(*recent);
+    let extension =
+        [EXTENSION, *epoch, *stable_epoch, EXTENSION, *majority, *horizon].into_iter().chain(*recent).chain([*skipped]);
     let gaps = gaps.iter().flat_map(|node| [*node, 0, *at_ms]);
     let newcomers = newcomers.iter().flat_map(|node| [NEWCOMER, *node, 0]);
     let needed = needed.iter().flat_map(|node| [NEEDED, *node, 0]);
@@ -123,7 +130,8 @@ mod tests {
                 stable_epoch: 8,
                 majority: 2,
                 horizon: 5,
-                recent: [1, 2, 3, 4, 5, 0],
+                recent: [1, 2, 3, 4, 0],
+                skipped: 6,
                 segment: Segment::new(count as u32, count as u32 + 1).unwrap(),
                 newcomers: (1..count).collect(),
                 needed: (0..count).collect(),

@@ -49,7 +49,8 @@ pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Resul
         newest.borrow_and_update();
         // Before the log is read, so that the log has what the writes that have ended stored here.
         let (writes_begun, writes_ended) = node.writes_in_flight.counts(bucket);
-        let Excerpt { from: start, next, last, since_ms, announcement, writes, .. } = recent.read(bucket, from);
+        let Excerpt { from: start, next, last, since_ms, announcement, highest_clock, writes, .. } =
+            recent.read(bucket, from);
         // What the log has evicted meanwhile is a gap, and the reader must learn of it.
         let from_here = begin.filter(|_| start == reached).unwrap_or(start);
         begin = Some(from_here);
@@ -68,6 +69,7 @@ pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Resul
             has_primary_moved: watch::has_primary_moved(asked.log, log),
             replicated_since: watch::replicated_since(&known.ring),
             announcement,
+            highest_clock,
             ..ChangesPage::default()
         };
         fill(&mut page, &writes, asked)?;

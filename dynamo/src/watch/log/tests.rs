@@ -102,6 +102,16 @@ fn a_copy_with_which_a_node_catches_up_is_no_news() {
 }
 
 #[test]
+fn a_notice_has_the_clock_of_its_write_until_the_log_forgets_it() {
+    for (others, clock) in [(0, hlc::clock_of(NOW_MS)), (100, 0)] {
+        let mut log = log_of(&["bk"]);
+        (0..others).for_each(|key| log.append(write("b", &format!("{key}")), NOW_MS));
+        log.append(write("b", "k").as_notice(MergeKind::Retry(OpTag::of(OP_ID).unwrap())).unwrap(), NOW_MS);
+        assert_eq!(log.read(None, ReadFrom::After(0)).writes.pop().unwrap().1.logged_clock, clock);
+    }
+}
+
+#[test]
 fn a_notice_names_the_operation_of_its_write_and_survives_a_restart() {
     let (write, mut log, mut saved) = (write("b", "k"), log_of(&[]), Vec::new());
     log.append(write.as_notice(MergeKind::Retry(OpTag::of(OP_ID).unwrap())).unwrap(), NOW_MS);

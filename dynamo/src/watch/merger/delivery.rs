@@ -120,6 +120,8 @@ impl Merger {
             let change = &self.held[place].change;
             if verdict != Verdict::Drop || self.delivered.is_inherited(change.id) {
                 self.release_notices(change.operation());
+            } else if change.operation() != 0 && !self.delivered.contains(change.id) {
+                self.skipped = self.skipped.max(change.clock);
             }
             let held = &self.held[place];
             if let Verdict::Deliver { is_certain } = verdict {

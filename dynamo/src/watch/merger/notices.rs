@@ -1,6 +1,6 @@
 //! Ends a watch that has missed the write of a [`Notice`].
 
-use alloc::vec::Vec;
+use alloc::{collections::BTreeSet, vec::Vec};
 
 use super::Merger;
 use crate::{ident::StoreKey, watch::Notice};
@@ -9,6 +9,8 @@ use crate::{ident::StoreKey, watch::Notice};
 #[derive(Debug)]
 pub(super) struct Owed {
     store_key: StoreKey,
+    /// The highest [`Notice::logged_clock`].
+    logged_clock: u64,
     /// The turn in which the first was received.
     pub(super) received: u64,
     /// The same for the last, and a turn by which its retry had ended.
@@ -19,12 +21,14 @@ pub(super) struct Owed {
 }
 
 impl Merger {
-    pub(super) fn receive_notice(&mut self, node: u64, Notice { store_key, operation, position }: Notice) {
-        if !self.segment.contains(&store_key.id()) || self.delivered.has_operation(operation) {
+    pub(super) fn receive_notice(&mut self, node: u64, notice: Notice) {
+        let Notice { store_key, operation, logged_clock, position } = notice;
+        if !self.segment.contains(&store_key.id()) {
             return;
         }
-        let first = Owed { store_key, received: self.turn, renewed: 0, ended: None, holders: Vec::new() };
+        let first = Owed { store_key, logged_clock, received: self.turn, renewed: 0, ended: None, holders: Vec::new() };
         let owed = self.owed.entry(operation).or_insert(first);
+        owed.logged_clock = owed.logged_clock.max(logged_clock);
         owed.holders.push((node, position));
         (owed.renewed, owed.ended, self.quiet_wanted) = (self.turn, None, self.turn);
         if let Some(cursor) = self.cursors.get_mut(&node) {
@@ -38,18 +42,26 @@ impl Merger {
         }
     }
 
-    /// Once a retry has ended and the logs were read again, its write is either held or missed.
+    /// Once a retry has ended and the logs were read again, its write is held, delivered or missed.
     pub(super) fn check_notices(&mut self) {
-        for operation in self.owed.keys().copied().collect::<Vec<u64>>() {
+        if self.owed.is_empty() {
+            return;
+        }
+        let held: BTreeSet<u64> =
+            self.held.values().filter(|it| !it.is_decided).map(|it| it.change.operation()).collect();
+        for operation in self.owed.keys().copied().filter(|it| !held.contains(it)).collect::<Vec<u64>>() {
             let owed = &self.owed[&operation];
-            let is_held = || self.held.values().any(|it| !it.is_decided && it.change.operation() == operation);
             match owed.ended {
+                // It was delivered, perhaps before a resume, or is older than the watch.
+                _ if owed.logged_clock > self.skipped => self.release_notices(operation),
                 None if self.reachable().all(|(_, cursor)| cursor.quiet_until > owed.renewed) => {
                     let turn = self.read_again();
                     self.owed.entry(operation).and_modify(|owed| owed.ended = Some(turn));
                 }
-                Some(turn) if self.read_since(turn).is_some() && !is_held() => {
-                    if self.may_be_acknowledged(&owed.store_key, owed.holders.iter().map(|(node, _)| *node)) {
+                Some(turn) if self.read_since(turn).is_some() => {
+                    if self.may_be_acknowledged(&owed.store_key, owed.holders.iter().map(|(node, _)| *node))
+                        && !self.delivered.has_operation(operation)
+                    {
                         self.is_incomplete = true;
                     } else {
                         self.release_notices(operation);

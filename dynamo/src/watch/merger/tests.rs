@@ -125,6 +125,7 @@ impl World {
             replicated_since: node.replicated_since,
             announcement: node.announcement,
             notices: node.notices.iter().filter(|it| it.position > from).copied().collect(),
+            highest_clock: node.changes.iter().map(|it| it.clock).max().unwrap_or(0),
             writes_begun: 1,
             writes_ended: u64::from(!node.is_writing),
             is_fenced: node.is_fenced,

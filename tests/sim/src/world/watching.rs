@@ -454,6 +454,7 @@ impl World {
             has_primary_moved: watch::has_primary_moved(request.log, self.served_log(node)),
             replicated_since: watch::replicated_since(&state.ring),
             announcement: excerpt.announcement,
+            highest_clock: excerpt.highest_clock,
             notices: excerpt.writes.iter().filter_map(|(at, write)| write.notice(*at, |_, _| true)).collect(),
             changes: excerpt.writes.iter().filter_map(change).filter(is_served).collect(),
         }

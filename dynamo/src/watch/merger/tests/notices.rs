@@ -12,7 +12,8 @@ fn retry(world: &mut World, nodes: &[usize]) {
     for node in nodes {
         let node = &mut world.nodes[*node];
         let position = node.changes.len() as u64;
-        node.notices.push(Notice { store_key: StoreKey::of(b"b", b"k"), operation: 1, position });
+        let logged_clock = node.changes.iter().find(|it| it.id == 1).map_or(0, |it| it.clock);
+        node.notices.push(Notice { store_key: StoreKey::of(b"b", b"k"), operation: 1, logged_clock, position });
     }
     world.poll();
 }
@@ -20,11 +21,24 @@ fn retry(world: &mut World, nodes: &[usize]) {
 #[test]
 fn the_retry_of_a_delivered_write_changes_nothing() {
     let mut world = after(&[put(1, &[]), put(2, &[1])]);
-    retry(&mut world, &[0, 1]);
+    world.nodes[0].is_cut = true;
+    retry(&mut world, &[2]);
     world.resume();
-    world.poll();
+    retry(&mut world, &[1, 2]);
     assert_eq!(world.shown, [1, 2]);
     assert!(world.merger.is_idle() && !world.merger.is_incomplete());
+}
+
+#[test]
+fn the_retry_of_a_write_that_was_dropped_before_a_resume_is_a_gap() {
+    let mut world = after(&[put(2, &[1])]);
+    world.log(&[2], &put(1, &[]));
+    world.poll();
+    world.answer(&[2]);
+    assert!(world.merger.is_idle() && world.shown == [2]);
+    world.resume();
+    retry(&mut world, &[1, 2]);
+    assert!(world.merger.is_incomplete());
 }
 
 #[test]

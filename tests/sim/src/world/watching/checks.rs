@@ -211,6 +211,7 @@ impl World {
             let holders: BTreeSet<usize> = holders.map(|(node, _)| *node).chain(lost.iter().copied()).collect();
             is_pending(*node, notice.position)
                 && watcher.segment.contains(&notice.store_key.id())
+                && notice.logged_clock <= token.skipped
                 && !observed.operations.contains(&notice.operation)
                 && (holders.len() >= majority || !observed.failing_ms.is_empty())
         });
