@@ -40,7 +40,7 @@ bugs! {
     ContextSkipsGuard,
     /// A record is reaped together with its fence.
     ReapForgetsFence,
-    /// A slow clock writes below a tombstone that its node has reaped, and that another owner still has.
+    /// A tombstone is reaped without being demoted, so another owner's copy hides a write with a slow clock.
     ClockBelowReaped,
     /// A merge drops every twin of an overwritten operation, even the newest version.
     TwinsCancelEachOther,

@@ -4,8 +4,7 @@
 //!
 //! There is no clock state: a new clock is derived from the wall time and from the clocks in the object that is being
 //! written. So a wrong clock can't spread from key to key inside a node, and the highest clock that a client has seen,
-//! which it carries from key to key, is used only within [`AHEAD_MS_MAX`]. The exception is that an `lww` write starts
-//! above what its replica has reaped (decision 67).
+//! which it carries from key to key, is used only within [`AHEAD_MS_MAX`].
 
 /// How far ahead of the wall time a clock may be for new clocks to be derived from it. Clocks kept by NTP differ by
 /// milliseconds; a node whose clock is half a second off needs attention.

@@ -39,7 +39,7 @@ pub use audit::{Audit, AuditPlan, Blocked};
 pub use clearances::{Clearances, Held, custody_term};
 pub use codec::MESSAGE_BYTES_MAX;
 pub use eviction::{Entry, Sample, needs_eviction, overflows};
-pub use filter::{Candidate, FENCE_AHEAD_MAX, Filter, Horizon, Purpose, Scope, confirms};
+pub use filter::{Candidate, Demotion, FENCE_AHEAD_MAX, Filter, Horizon, Purpose, Scope, confirms};
 pub use notes::Notes;
 pub use participant::{Job, JobResult, NodeState, Participant, reserve_mark};
 pub use policy::{AFTER_MS_DEFAULT, LOCK_OUT_AFTER_MS_DEFAULT, Policy, SETTING_AFTER, SETTING_LOCK_OUT_AFTER};
@@ -146,6 +146,8 @@ pub struct Tally {
     pub noted: u64,
     pub removed: u64,
     pub removed_bytes: u64,
+    /// Left for the next audit to remove ([`Demotion`]).
+    pub demoted: u64,
     /// Partitions that were skipped because they are moving.
     pub moving: u64,
     /// A sweep stopped at its limit, so another audit will find more.
@@ -259,6 +261,10 @@ pub fn refusal() -> Failure {
 }
 
 impl Tally {
+    pub fn has_progress(&self) -> bool {
+        self.removed > 0 || self.demoted > 0
+    }
+
     pub fn add(&mut self, other: &Self) {
         let pairs = [
             (&mut self.due, other.due),
@@ -267,6 +273,7 @@ impl Tally {
             (&mut self.noted, other.noted),
             (&mut self.removed, other.removed),
             (&mut self.removed_bytes, other.removed_bytes),
+            (&mut self.demoted, other.demoted),
             (&mut self.moving, other.moving),
         ];
         for (sum, more) in pairs {

@@ -101,7 +101,7 @@ pub enum WriteOperation {
         ballot_base: u64,
     },
     /// Remove a record permanently, if it is exactly this one and has no live version. The caller has proven that no
-    /// older copy can return ([`crate::reap`]).
+    /// older copy can return ([`crate::reap`]). The inverted digest asks to collapse or demote it, if needed.
     Reap {
         /// The view under which all owners were compared.
         view: View,
@@ -373,8 +373,6 @@ pub struct Replica {
     /// be read again for every batch.
     partitions: BTreeMap<PartitionId, PartitionRow>,
     limits: Limits,
-    /// The highest clock that this process has reaped, capped at each reap's horizon.
-    reaped_clock: u64,
     /// Of the operation that is being applied.
     report: MergeReport,
 }
@@ -383,13 +381,7 @@ impl Replica {
     /// A replica for one shard. `nonce` is randomness drawn for this process start and this shard alone; new actors are
     /// derived from it.
     pub fn new(nonce: Nonce, limits: Limits) -> Self {
-        Self {
-            actors: Actors::new(nonce),
-            partitions: BTreeMap::new(),
-            limits,
-            reaped_clock: 0,
-            report: MergeReport::default(),
-        }
+        Self { actors: Actors::new(nonce), partitions: BTreeMap::new(), limits, report: MergeReport::default() }
     }
 
     /// Starts a batch in a new write transaction.

@@ -20,6 +20,7 @@ use crate::{
 
 pub mod applied;
 pub mod context;
+pub(crate) mod demotion;
 pub mod guard;
 pub mod merge;
 pub mod prune;
@@ -160,6 +161,11 @@ impl Version {
         self.content.is_state()
     }
 
+    /// Updates of a counter, set or map do not compete by clock: they merge under every conflict rule.
+    fn competes(&self) -> bool {
+        !(self.op_id.is_none() && self.is_state())
+    }
+
     /// Whether it is the delete of a counter, set or map. Its bytes say what was removed.
     pub fn is_emptied(&self) -> bool {
         self.expires == EXPIRES_EMPTIED
@@ -245,9 +251,9 @@ impl Object {
         })
     }
 
-    /// The latest put or delete. Updates of a counter, set or map do not compete: they merge under every conflict rule.
+    /// The latest put or delete.
     fn last_write(&self) -> Option<&Version> {
-        let writes = self.versions.iter().filter(|version| !(version.op_id.is_none() && version.is_state()));
+        let writes = self.versions.iter().filter(|version| version.competes());
         writes.max_by_key(|version| (version.clock, version.dot))
     }
 

@@ -225,7 +225,7 @@ impl Leader<'_> {
         self.audited = membership(host);
         let layout = host.layout();
         let result = self.audit(host, Scope::All, policy.after_ms, false).await;
-        self.has_more = result.as_ref().is_ok_and(|tally| tally.has_more && tally.removed > 0);
+        self.has_more = result.as_ref().is_ok_and(|tally| tally.has_more && tally.has_progress());
         self.silent = self.silent.or(self.may_lock_out.map(|id| (id, host.uptime())));
         let (Some((id, since)), Some(after_ms)) = (self.silent, policy.lock_out_after_ms) else { return };
         if host.elapsed(since) >= Duration::from_millis(after_ms) || bug::is_on(Bug::EarlyLockOut) {
@@ -249,7 +249,7 @@ impl Leader<'_> {
         let grace_ms = policy.pressure_grace_ms(!full.is_empty());
         let result = self.audit(host, Scope::Pressure { caches, full }, grace_ms, false).await;
         let pause = match result {
-            Ok(tally) if tally.removed > 0 => PRESSURE_PAUSE_MIN,
+            Ok(tally) if tally.has_progress() => PRESSURE_PAUSE_MIN,
             _ => (2 * self.pressure_due.1).clamp(PRESSURE_PAUSE_MIN, PRESSURE_PAUSE_MAX),
         };
         let rest = if pause < PRESSURE_PAUSE_MAX { pause } else { host.elapsed(began) * FRUITLESS_PAUSE_FACTOR };
@@ -259,16 +259,20 @@ impl Leader<'_> {
     /// Runs one audit of an operator's request, which is done unless there is more to remove.
     async fn run_for_operator(&mut self, host: &impl Host, mut run: ReapRun, scope: Scope) {
         let mut result = self.audit(host, scope.clone(), 0, run.dry_run).await;
-        // It may have collapsed hidden records, which the next one removes.
-        if let Some(tally) = result.as_ref().ok().filter(|tally| tally.has_pins && !run.dry_run) {
+        // A record may be collapsed by one audit, demoted by the next, and removed by a third.
+        let mut has_more = false;
+        for may_have_collapsed in [true, false] {
+            let is_unfinished = |tally: &&Tally| tally.demoted > 0 || may_have_collapsed && tally.has_pins;
+            let Some(tally) = result.as_ref().ok().filter(is_unfinished).filter(|_| !run.dry_run) else { break };
             run.count(tally);
-            result = self.audit(host, scope, 0, false).await;
+            has_more |= tally.has_more;
+            result = self.audit(host, scope.clone(), 0, false).await;
         }
         match result {
             Ok(tally) => {
                 run.count(&tally);
                 run.absent.clone_from(&host.reaping().progress().absent);
-                run.is_done = !tally.has_more || tally.removed == 0;
+                run.is_done = !(tally.has_more && tally.has_progress() || has_more && tally.demoted > 0);
             }
             Err(blocked) => {
                 (run.is_done, run.error) = (true, Some(blocked.failure.message.into_owned()));

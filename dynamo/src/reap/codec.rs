@@ -26,8 +26,8 @@ pub const MESSAGE_BYTES_MAX: usize = 64 + ((2 << KEY_BITS) + (1 << PARTITION_BIT
 /// A word of a bitmap, with its index.
 const WORD_BYTES: usize = 4 + 8;
 
-/// The tag of a tally with pins, which exist only from cluster version 4 on.
-const COUNTED_WITH_PINS: u8 = 8;
+/// The tag of a tally with pins or demotions, which exist only from cluster version 4 on.
+const COUNTED_EXTENDED: u8 = 8;
 
 impl Request {
     pub fn encode(&self) -> Vec<u8> {
@@ -107,15 +107,20 @@ impl Reply {
                 noted,
                 removed,
                 removed_bytes,
+                demoted,
                 moving,
                 has_more,
                 has_pins,
             }) => {
+                let is_extended = *has_pins || *demoted > 0;
                 writer.tagged(
-                    if *has_pins { COUNTED_WITH_PINS } else { 3 },
+                    if is_extended { COUNTED_EXTENDED } else { 3 },
                     &[*due, *due_bytes, *differing, *noted, *removed, *removed_bytes, *moving],
                 );
                 writer.u8((*has_more).into());
+                if is_extended {
+                    writer.tagged((*has_pins).into(), &[*demoted]);
+                }
             }
             Self::Begun => writer.u8(4),
             Self::Drained(mark) => writer.tagged(5, &[mark.process, mark.count]),
@@ -141,8 +146,7 @@ impl Reply {
                 mark: (tag == 9).then(|| reader.word()).transpose()?,
             },
             2 => Self::Working,
-            tag @ (3 | COUNTED_WITH_PINS) => Self::Counted(Tally {
-                has_pins: tag == COUNTED_WITH_PINS,
+            tag @ (3 | COUNTED_EXTENDED) => Self::Counted(Tally {
                 due: reader.word()?,
                 due_bytes: reader.word()?,
                 differing: reader.word()?,
@@ -151,6 +155,8 @@ impl Reply {
                 removed_bytes: reader.word()?,
                 moving: reader.word()?,
                 has_more: reader.flag()?,
+                has_pins: tag == COUNTED_EXTENDED && reader.flag()?,
+                demoted: if tag == COUNTED_EXTENDED { reader.word()? } else { 0 },
             }),
             4 => Self::Begun,
             5 => Self::Drained(reader.mark()?),

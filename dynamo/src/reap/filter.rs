@@ -8,10 +8,10 @@ use crate::{
     bug::{self, Bug},
     hlc,
     ident::StoreKey,
-    layout::{Layout, bucket_of},
+    layout::{ConflictRule, Layout, bucket_of},
     record,
     replica::ReplicaReply,
-    version::{EXPIRES_EMPTIED, Object},
+    version::{EXPIRES_EMPTIED, Object, Version},
 };
 
 /// Shorter values are not stripped: rewriting their records would cost more than it frees.
@@ -74,6 +74,16 @@ pub struct Candidate {
     pub bytes: u64,
     /// Whether the record stays. Then `digest` is its [`Object::pins_digest`], or its inverted digest if it is hidden.
     pub is_live: bool,
+    pub demotion: Demotion,
+}
+
+/// One audit demotes a dead record of an `lww` bucket ([`Object::demote`]), and the next removes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Demotion {
+    Unneeded,
+    /// The candidate's digest is inverted.
+    Due,
+    Done,
 }
 
 impl Horizon {
@@ -126,7 +136,13 @@ impl Filter {
             }
             let digest =
                 if self.is_hidden(bucket, &object) { !digest } else { object.pins_digest(self.horizon.expired)? };
-            return Some(Candidate { store_key: *store_key, digest, bytes: 0, is_live: true });
+            return Some(Candidate {
+                store_key: *store_key,
+                digest,
+                bytes: 0,
+                is_live: true,
+                demotion: Demotion::Unneeded,
+            });
         }
         let (is_selected, bytes) = match self.purpose {
             Purpose::Remove => {
@@ -142,7 +158,9 @@ impl Filter {
             }
             Purpose::Settle => (!object.is_settled(), bytes.len() as u64),
         };
-        is_selected.then_some(Candidate { store_key: *store_key, digest, bytes, is_live: false })
+        let demotion = self.demotion(bucket, &object);
+        let digest = if demotion == Demotion::Due { !digest } else { digest };
+        is_selected.then_some(Candidate { store_key: *store_key, digest, bytes, is_live: false, demotion })
     }
 
     /// [`record::due_since`], or later if the rules show that the record is not hidden: only a write, an expiry or
@@ -163,9 +181,24 @@ impl Filter {
     }
 
     fn is_hidden(&self, bucket: &[u8], object: &Object) -> bool {
-        let Some((layout, name)) = self.rules.as_ref().zip(str::from_utf8(bucket).ok()) else { return false };
         object.versions.iter().all(|version| version.clock <= self.horizon.written)
-            && object.is_hidden(layout.bucket(name).conflict_rule, self.horizon.expired)
+            && self.rule(bucket).is_some_and(|rule| object.is_hidden(rule, self.horizon.expired))
+    }
+
+    fn demotion(&self, bucket: &[u8], object: &Object) -> Demotion {
+        if self.rule(bucket) != Some(ConflictRule::LastWriterWins) || bug::is_on(Bug::ClockBelowReaped) {
+            Demotion::Unneeded
+        } else if object.needs_demotion() {
+            Demotion::Due
+        } else if object.versions.iter().any(Version::is_demoted) {
+            Demotion::Done
+        } else {
+            Demotion::Unneeded
+        }
+    }
+
+    fn rule(&self, bucket: &[u8]) -> Option<ConflictRule> {
+        Some(self.rules.as_ref()?.bucket(str::from_utf8(bucket).ok()?).conflict_rule)
     }
 }
 

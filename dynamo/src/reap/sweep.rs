@@ -10,7 +10,8 @@ use alloc::{
 use core::mem;
 
 use super::{
-    Answer, Ask, Candidate, Filter, Horizon, Next, NodeState, Notes, Purpose, RegionAsk, Request, Scope, Tally, Task,
+    Answer, Ask, Candidate, Demotion, Filter, Horizon, Next, NodeState, Notes, Purpose, RegionAsk, Request, Scope,
+    Tally, Task,
 };
 use crate::{
     bug::{self, Bug},
@@ -67,6 +68,8 @@ pub struct Release {
     notes: Arc<Notes>,
     /// The current one first.
     batches: VecDeque<Batch>,
+    /// Whether the owners were asked to confirm the current batch again.
+    is_confirming: bool,
     tally: Tally,
 }
 
@@ -130,7 +133,7 @@ impl Sweep {
         Self { listed_max: listed_max.min(LISTED_MAX), ..self }
     }
 
-    /// The same with hidden records, which owners can collapse from cluster version 4 on.
+    /// The same with hidden records and demotions, which owners support from cluster version 4 on.
     #[must_use]
     pub fn with_rules(self, rules: Option<Arc<Layout>>) -> Self {
         Self { filter: Filter { rules, ..self.filter }, ..self }
@@ -242,6 +245,7 @@ impl Release {
             clock: swept.clock,
             notes,
             batches: swept.batches.into(),
+            is_confirming: false,
             tally: Tally::default(),
         }
     }
@@ -264,21 +268,30 @@ impl Release {
         self.batches.front()
     }
 
-    /// Counts the records of the current batch that every owner has removed. Sync restores the others where they are
-    /// gone.
-    fn count(&mut self, answers: Vec<Answer>) -> Result<(), Failure> {
-        let Some(Batch { records, .. }) = self.batches.pop_front() else { return Ok(()) };
+    /// Leaves in the current batch the records that every owner has confirmed or removed. Sync restores the others where
+    /// they are gone.
+    fn retain_agreed(&mut self, answers: Vec<Answer>) -> Result<(), Failure> {
+        let Some(Batch { records, .. }) = self.batches.front_mut() else { return Ok(()) };
         let verdicts: Vec<Vec<bool>> =
             answers.into_iter().map(|answer| answer.into_records(records.len())).collect::<Result<_, _>>()?;
-        for (at, record) in records.iter().enumerate().filter(|(_, record)| !record.is_live) {
-            if verdicts.iter().all(|removed| removed[at]) {
-                self.tally.removed += 1;
+        let listed = count_dead(records);
+        let mut agreed = (0..).map(|at: usize| verdicts.iter().all(|verdict| verdict[at]));
+        records.retain(|_| agreed.next() == Some(true));
+        self.tally.differing += listed - count_dead(records);
+        Ok(())
+    }
+
+    fn finish_batch(&mut self) {
+        for record in self.batches.pop_front().iter().flat_map(|batch| &batch.records).filter(|it| !it.is_live) {
+            match record.demotion {
+                Demotion::Due => self.tally.demoted += 1,
+                Demotion::Unneeded | Demotion::Done => self.tally.removed += 1,
+            }
+            // Its original size is known only when it is demoted.
+            if record.demotion != Demotion::Done {
                 self.tally.removed_bytes += record.bytes;
-            } else {
-                self.tally.differing += 1;
             }
         }
-        Ok(())
     }
 }
 
@@ -286,16 +299,28 @@ impl Task for Release {
     type Output = Result<Tally, Failure>;
 
     fn next(&mut self, answers: Vec<Answer>) -> Next<Self::Output> {
-        if !answers.is_empty()
-            && let Err(failure) = self.count(answers)
-        {
-            return Next::End(Err(failure));
+        if !answers.is_empty() {
+            if let Err(failure) = self.retain_agreed(answers) {
+                return Next::End(Err(failure));
+            }
+            if !self.is_confirming {
+                self.finish_batch();
+            }
         }
+        let is_confirmed = self.is_confirming && self.batches.front().is_some_and(|batch| !batch.records.is_empty());
         let (clock, is_linked) = (self.clock, self.is_linked);
         let Some(batch) = self.select() else { return Next::End(Ok(self.tally)) };
-        let request = Request::Remove { view: batch.view, clock, records: named(&batch.records) };
-        let regions = is_linked.then(|| Ask::Regions(RegionAsk::Remove { clock, records: named(&batch.records) }));
-        Next::Ask(batch.owners.iter().map(|&to| Ask::Node { to, request: request.clone() }).chain(regions).collect())
+        // A copy that was in flight during the sweep may have undone a demotion. After the fence, none is left.
+        let must_confirm = !is_confirmed && batch.records.iter().any(|record| record.demotion == Demotion::Done);
+        let (view, records) = (batch.view, named(&batch.records));
+        let (request, regions) = match must_confirm {
+            true => (Request::Confirm { view, records: records.clone() }, RegionAsk::Confirm { records }),
+            false => (Request::Remove { view, clock, records: records.clone() }, RegionAsk::Remove { clock, records }),
+        };
+        let owners = batch.owners.iter().map(|&to| Ask::Node { to, request: request.clone() });
+        let asks = owners.chain(is_linked.then_some(Ask::Regions(regions))).collect();
+        self.is_confirming = must_confirm;
+        Next::Ask(asks)
     }
 }
 
@@ -305,4 +330,25 @@ fn count_dead(records: &[Candidate]) -> u64 {
 
 fn named(records: &[Candidate]) -> Vec<(StoreKey, u128)> {
     records.iter().map(|record| (record.store_key, record.digest)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::reap::Reply;
+
+    #[test]
+    fn a_demoted_record_is_removed_only_if_every_owner_confirms_it_after_the_fence() {
+        let (view, store_key) = (View { prefix: 0, bits: 2, lo: 1, hi: 1 }, StoreKey([0; 32]));
+        let record = Candidate { store_key, digest: 1, bytes: 1, is_live: false, demotion: Demotion::Done };
+        let batch = Batch { view, owners: vec![NodeIndex(0), NodeIndex(1)], records: vec![record] };
+        let mut release = Release::new(Swept { batches: vec![batch; 2], ..Swept::default() }, Arc::new(Notes::new(0)));
+        let mut answers = Vec::new();
+        for (is_removal, verdict) in [(false, false), (false, true), (true, true)] {
+            let Next::Ask(asks) = release.next(answers) else { panic!("the release has ended early") };
+            assert_eq!(matches!(asks[0], Ask::Node { request: Request::Remove { .. }, .. }), is_removal);
+            answers = [true, verdict].map(|it| Answer::Reply(Reply::Records(vec![it]))).into();
+        }
+        assert_eq!(release.next(answers), Next::End(Ok(Tally { differing: 1, removed: 1, ..Tally::default() })));
+    }
 }

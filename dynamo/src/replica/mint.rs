@@ -40,13 +40,8 @@ impl<R: Rows> Work<'_, R> {
         let before = stored.as_ref().map(Before::of);
         let row = self.replica.partitions.get(&self.partition);
         let (mut writer, floor) = row.map_or((None, 0), |row| (row.writer, row.floor.clock));
-        let minter = Minter {
-            actors: &mut self.replica.actors,
-            partition: self.partition,
-            writer: Some(&mut writer),
-            floor,
-            reaped_clock: self.replica.reaped_clock,
-        };
+        let minter =
+            Minter { actors: &mut self.replica.actors, partition: self.partition, writer: Some(&mut writer), floor };
         let (object, minted) = match mint(minter, &self.replica.limits, stored, address, write) {
             Minting::Ended(outcome) => return Ok(outcome),
             Minting::New { object, minted } => (object, minted),
@@ -143,7 +138,7 @@ fn mint_plain(
             return Err(Failure::new(ErrorCode::Conflict, "the key has changed; nothing was written"));
         }
     } else if !is_known {
-        let mut clock = clock_within_limit(&object, floor, minter.reaped_clock, &write)?;
+        let mut clock = clock_within_limit(&object, floor, &write)?;
         let (mut basis, mut restored) = (write.basis, Vec::<Version>::new());
         if let Some((step, written)) = write.fencing.undeletes {
             // This may be below the fence, but every twin that gave way to the replaced versions gives way to it, too.
@@ -225,7 +220,7 @@ fn revise(
         return Ok(None);
     }
     let latest = object.revised_at();
-    let clock = clock_within_limit(object, minter.floor.max(latest), minter.reaped_clock, write)?;
+    let clock = clock_within_limit(object, minter.floor.max(latest), write)?;
     let revision = Revision { clock: clock.max(latest.saturating_add(1)), dot: minter.actors.mint(minter.partition) };
     object.revise(revision, write.expires, |version| values.iter().any(|it| it.dot == version.dot));
     // A retry that finds a later value must not report a conflict, or the client would change that value's TTL too.
@@ -250,7 +245,8 @@ fn undelete_clock(
     if !values.iter().all(is_earlier_sibling) {
         return Err(Failure::new(ErrorCode::Conflict, "the key has a value; nothing was written"));
     }
-    let next = object.versions.iter().map(|version| version.clock.saturating_add(1)).max().unwrap_or(own);
+    let dated = object.versions.iter().filter(|version| !version.is_demoted());
+    let next = dated.map(|version| version.clock.saturating_add(1)).max().unwrap_or(own);
     Ok(match step {
         Undelete::Only | Undelete::Current => next,
         Undelete::Earlier => own,
@@ -272,12 +268,8 @@ pub(super) fn fence(object: &mut Object, after: u64, write: &Write) -> Result<u6
 }
 
 /// The clock of a write's version, unless the write is too late.
-pub(super) fn clock_within_limit(object: &Object, floor: u64, reaped: u64, write: &Write) -> Result<u64, Failure> {
-    // Another owner may still have a tombstone that was reaped here. The write can't replace it, so it must outrank it.
-    let is_ranked = write.rule == ConflictRule::LastWriterWins && !bug::is_on(Bug::ClockBelowReaped);
-    let reaped = if is_ranked { reaped } else { 0 };
-    let clock =
-        object.next_clock(write.wall_ms.max(hlc::wall_ms_of(reaped)), write.seen_clock).max(reaped.saturating_add(1));
+pub(super) fn clock_within_limit(object: &Object, floor: u64, write: &Write) -> Result<u64, Failure> {
+    let clock = object.next_clock(write.wall_ms, write.seen_clock);
     let least = clock.max(floor.max(object.fence()).saturating_add(1));
     check_limit(least, write.fencing.limit, write.wall_ms).map(|()| clock)
 }

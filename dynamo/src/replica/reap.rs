@@ -1,6 +1,6 @@
-//! Removes a record that has only tombstones and expired versions, strips its expired values, collapses its hidden
-//! ones, or releases its pins. [`crate::reap`] decides when that is safe; this only ensures that the record is the
-//! one that was checked.
+//! Demotes or removes a record that has only tombstones and expired versions, strips its expired values, collapses its
+//! hidden ones, or releases its pins. [`crate::reap`] decides when that is safe; this only ensures that the record is
+//! the one that was checked.
 
 use bytes::Bytes;
 
@@ -36,7 +36,7 @@ impl<R: Rows> Work<'_, R> {
         if is_hidden && !bug::is_on(Bug::ReapHiddenAtOnce) {
             return self.rewrite(stored, |object| object.collapse(clock));
         }
-        if before.digest != digest && !is_hidden && !bug::is_on(Bug::ReapChanged) {
+        if ![digest, !digest].contains(&before.digest) && !bug::is_on(Bug::ReapChanged) {
             return Ok(refuse("the record has changed since it was checked; nothing was done, check it again"));
         }
         if !stored.record.object.is_settled() {
@@ -52,6 +52,9 @@ impl<R: Rows> Work<'_, R> {
         if !is_hidden && stored.record.object.live().any(|version| !version.is_expired(clock)) {
             return Ok(refuse("the record has a live version; nothing was done, delete it first"));
         }
+        if before.digest == !digest && !is_hidden && stored.record.object.needs_demotion() {
+            return self.rewrite(stored, |object| object.demote(clock));
+        }
         // The actor is kept: its next dot on this key covers only versions that are dead. A new actor for each removal
         // would grow the context of every live key of the partition.
         self.changed.insert(self.partition);
@@ -61,8 +64,6 @@ impl<R: Rows> Work<'_, R> {
             row.sum = row.sum.wrapping_sub(before.digest);
             row.floor.raise(&stored.record.object);
         }
-        let clocks = stored.record.object.versions.iter().map(|version| version.clock.min(clock));
-        self.replica.reaped_clock = clocks.fold(self.replica.reaped_clock, u64::max);
         self.rows.remove_record(&self.store_key)?;
         self.feed(Some(before.digest), None)?;
         Ok(ReplicaReply::Stored)

@@ -39,8 +39,6 @@ pub(crate) struct Minter<'m> {
     pub(crate) writer: Option<&'m mut Option<Dot>>,
     /// The highest fence of the partition's reaped records.
     pub(crate) floor: u64,
-    /// The highest clock of the versions that this replica has reaped.
-    pub(crate) reaped_clock: u64,
 }
 
 /// The states that a plain write replaces.
@@ -110,7 +108,7 @@ pub(super) fn mint(
     if let Pinning::Fenced { after } = write.fencing.pinning {
         fence(&mut object, after, &write)?;
     }
-    let clock = clock_within_limit(&object, minter.floor, minter.reaped_clock, &write)?;
+    let clock = clock_within_limit(&object, minter.floor, &write)?;
     let joined = Joined::of(&object, now);
     if terms.is_touch && !joined.is_live() {
         // The state has ended since the touch read it. A new version would look like a delete.

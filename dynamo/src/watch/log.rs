@@ -290,6 +290,9 @@ impl LoggedWrite {
         let newest = versions.iter().max_by_key(|version| (version.clock, version.dot))?;
         let version = self.index.map_or(Some(newest), |index| versions.get(usize::from(index)))?;
         let version = if version.is_stripped() { self.survivor(object, version)? } else { version };
+        if version.is_demoted() {
+            return None;
+        }
         let value = version.content.bytes().filter(|_| !version.is_emptied());
         // Concurrent updates are shown joined, as a read shows them.
         let joined = (versions.len() > 1 && version.is_state()).then(|| Joined::of(object, newest.clock).sibling());

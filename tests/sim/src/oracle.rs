@@ -158,6 +158,7 @@ struct KeyTruth {
     stripped: Dots,
     /// Hidden values that some replica has dropped, and states that it has emptied.
     collapsed: Dots,
+    demoted: Dots,
     /// All dots known to records that were reaped.
     forgotten: Dots,
     /// The highest fence of those records.
@@ -225,6 +226,7 @@ impl Oracle {
             dead: Dots::default(),
             stripped: Dots::default(),
             collapsed: Dots::default(),
+            demoted: Dots::default(),
             forgotten: Dots::default(),
             reaped_fence: 0,
             abandoned: Dots::default(),

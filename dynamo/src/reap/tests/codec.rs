@@ -78,6 +78,7 @@ fn every_reply_is_decoded_whole_or_not_at_all() {
         noted: 4,
         removed: 5,
         removed_bytes: 6,
+        demoted: 8,
         moving: 7,
         has_more: true,
         has_pins: true,

@@ -159,22 +159,23 @@ fn a_log_survives_its_encoding() {
 fn a_retried_or_late_version_is_logged_beside_a_newer_sibling() {
     let (address, mut object) = (Address::new("b".into(), "k".into()), Object::new());
     let dot = |actor| Dot { actor: Actor(actor), seq: 1 };
-    for clock in 1..=3 {
+    for clock in 11..=13 {
         object.add(Version { dot: dot(clock), op_id: OpId::NONE, clock, expires: 0, content: Content::Tombstone });
     }
     let record = Bytes::from(record::encode(&address, &object));
     let report = MergeReport {
-        arrived: [dot(1)].into(),
-        overwritten: [dot(3)].into(),
+        arrived: [dot(11)].into(),
+        overwritten: [dot(13)].into(),
         is_conflict: true,
         has_siblings: true,
         adopted: None,
     };
     let mut writes = Vec::new();
     LoggedWrite::received(address.store_key, &record, true).split(&report, &mut writes);
-    let minted = Minted { record, dot: Some(dot(2)), retried: true, clock: 2, siblings: 0, seen: None, is_held: false };
+    let minted =
+        Minted { record, dot: Some(dot(12)), retried: true, clock: 12, siblings: 0, seen: None, is_held: false };
     writes.push(LoggedWrite::minted(address.store_key, &minted));
-    assert_eq!(writes.iter().map(|write| write.change().unwrap().clock).collect::<Vec<_>>(), [1, 3, 2]);
+    assert_eq!(writes.iter().map(|write| write.change().unwrap().clock).collect::<Vec<_>>(), [11, 13, 12]);
     for write in writes {
         assert!(write.is_news(NOW_MS));
         assert_eq!(LoggedWrite::new(write.store_key, write.record.clone()).with_flags(write.flags()), write);

@@ -6,7 +6,7 @@ use dynamo::{
     ident::StoreKey,
     layout::View,
     operation::Failure,
-    reap::{Candidate, Filter, Horizon, PAGE_RECORDS_MAX, Purpose, Scope},
+    reap::{Candidate, Demotion, Filter, Horizon, PAGE_RECORDS_MAX, Purpose, Scope},
     record,
 };
 
@@ -97,7 +97,13 @@ impl Scan<'_> {
             if bug::is_on(Bug::TrustDeadEntry)
                 && let Ok(digest) = record::verify(&store_key, bytes)
             {
-                self.candidates.push(Candidate { store_key, digest, bytes: 0, is_live: false });
+                self.candidates.push(Candidate {
+                    store_key,
+                    digest,
+                    bytes: 0,
+                    is_live: false,
+                    demotion: Demotion::Unneeded,
+                });
             } else if self.visit(store_key, bytes).is_break() {
                 return Ok(false);
             }

@@ -65,6 +65,13 @@ impl Oracle {
         self.keys[key].dead.unite(&standing);
     }
 
+    /// A replica has kept a demoted copy of a record that it has [`Self::reaped`].
+    pub fn demoted(&mut self, key: KeyNumber, before: &Bytes, after: &Bytes) {
+        let standing = self.standing(key, &self.object(key, before).unwrap_or_default());
+        self.keys[key].demoted.unite(&standing);
+        self.stripped(key, before, after);
+    }
+
     /// A replica has stripped a record.
     pub fn stripped(&mut self, key: KeyNumber, before: &Bytes, after: &Bytes) {
         let Some((full, stripped)) = self.object(key, before).zip(self.object(key, after)) else {

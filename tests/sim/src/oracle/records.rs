@@ -128,6 +128,9 @@ impl Oracle {
         if version.is_emptied() && number.is_some_and(|number| truth.collapsed.contains(number)) {
             return number;
         }
+        let demoted = number.filter(|number| version.is_demoted() && truth.demoted.contains(*number));
+        let original = demoted.map(|number| Version { clock: truth.minted[number].clock, ..version.clone() });
+        let version = original.as_ref().unwrap_or(version);
         let is_sound = number.is_some_and(|number| {
             let minting = &truth.minted[number];
             (minting.value.as_ref() == version.content.bytes()

@@ -72,6 +72,18 @@ impl Process {
     }
 }
 
+impl Note {
+    /// A demotion must meet every condition of a removal.
+    fn is_demotion(&self) -> bool {
+        let WriteOperation::Reap { store_key, .. } = &self.operation else { return false };
+        let demoted = |bytes: &Option<Bytes>| {
+            let object = record::decode(store_key, bytes.as_ref()?).ok()?.object;
+            Some(object.versions.iter().filter(|version| version.is_demoted()).count())
+        };
+        demoted(&self.after) > demoted(&self.before)
+    }
+}
+
 impl World {
     pub(super) fn submit(&mut self, node: usize, origin: Origin, operation: WriteOperation) {
         if matches!(operation, WriteOperation::Mint { .. }) {
@@ -188,7 +200,8 @@ impl World {
             return self.oracle.may_take_writer(node);
         }
         let key = self.oracle.number(&operation.store_key());
-        if let (WriteOperation::Reap { clock, .. }, Some(before), None) = (operation, before, after) {
+        let is_reaped = after.is_none() || note.is_demotion();
+        if let (WriteOperation::Reap { clock, .. }, Some(before), true) = (operation, before, is_reaped) {
             self.judge_grace(key, before, *clock);
         }
         if self.is_region() {
@@ -230,10 +243,12 @@ impl World {
                     self.oracle.merged(key, before, record, after.as_ref());
                 }
             }
-            (WriteOperation::Reap { clock, .. }, _) if before != after && after.is_none() => {
-                self.trace.line(self.now_us, || format!("n{node} reaps key {key}"));
+            (WriteOperation::Reap { clock, .. }, _) if before != after && is_reaped => {
+                let verb = if after.is_some() { "demotes" } else { "reaps" };
+                self.trace.line(self.now_us, || format!("n{node} {verb} key {key}"));
                 let grace_ms = self.graces_ms.get(clock).copied().unwrap_or(0);
                 before.iter().for_each(|before| self.oracle.reaped(key, before, grace_ms));
+                before.iter().zip(after).for_each(|(before, after)| self.oracle.demoted(key, before, after));
                 self.check_copies(key);
             }
             (WriteOperation::Reap { clock, .. }, _) if before != after => {
@@ -252,8 +267,9 @@ impl World {
         }
     }
 
-    fn report_to_regions(&mut self, node: usize, key: usize, Note { operation, outcome, before, after, .. }: &Note) {
-        match (operation, before.clone(), after.clone()) {
+    fn report_to_regions(&mut self, node: usize, key: usize, note: &Note) {
+        let Note { operation, outcome, before, after, .. } = note;
+        match (operation, before.clone(), after.clone().filter(|_| !note.is_demotion())) {
             _ if *outcome == ReplicaReply::Corrupt => self.found_corrupt(node, operation.store_key()),
             _ if before == after => {}
             (WriteOperation::Rebuild { .. }, ..) => {
