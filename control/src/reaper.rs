@@ -14,7 +14,10 @@ use futures_util::future::{join, join5};
 
 use crate::Host;
 
-pub use self::requests::{answer, leader, poll_run, request_run, scope};
+pub use self::{
+    requests::{answer, leader, poll_run, request_run, scope},
+    tasks::check_newest,
+};
 
 /// Never returns. Scans may block on the disk, so this needs a thread of its own.
 pub async fn run(host: &impl Host) {

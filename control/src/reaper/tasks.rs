@@ -114,7 +114,7 @@ async fn execute(host: &impl Host, layout: &Layout, ask: Ask) -> Result<Answer, 
 }
 
 /// Succeeds only if no successor of the layout was decided before the call.
-async fn check_newest(host: &impl Host, layout: &Layout) -> Result<(), Failure> {
+pub async fn check_newest(host: &impl Host, layout: &Layout) -> Result<(), Failure> {
     let acceptors = layout.electors.iter().filter_map(|index| layout.member(*index));
     let mut votes: FuturesUnordered<_> = acceptors.map(|to| has_accepted_nothing(host, to, layout.epoch + 1)).collect();
     let mut count = 0;

@@ -40,6 +40,12 @@ impl<H: Host> Replicator<H> {
         Ok(reply == Reply::Changed(true))
     }
 
+    /// Fails unless the bucket has these properties in the primary. Changes nothing.
+    pub async fn confirm_bucket(self: &Rc<Self>, name: String, properties: BucketProperties) -> Result<(), Failure> {
+        let request = Request::SetBucket { name, before: properties.clone(), after: properties };
+        self.ask_region(self.membership()?.list.primary, request).await.map(drop)
+    }
+
     pub(super) async fn set_bucket_as_primary(
         self: &Rc<Self>,
         name: String,

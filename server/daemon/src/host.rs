@@ -216,6 +216,7 @@ impl Replica for NodeHost {
 
     async fn drain(&self) -> Result<(), Failure> {
         let node = &self.node;
+        drop(node.pruning.write().await);
         let maintenance = async { node.maintenance.drain().await.map_err(|_| stopping()) };
         let drain_workers = || {
             on_workers(node, |driver, done| {

@@ -70,6 +70,9 @@ fn handle(replicator: &Shared, message: Message) {
         Message::SetBucket(SetBucket { bucket, properties, before }, to) => {
             answer(host, to, async move { this.set_bucket(bucket, before, properties).await });
         }
+        Message::ConfirmBucket(name, properties, to) => {
+            answer(host, to, async move { this.confirm_bucket(name, properties).await });
+        }
         Message::Audit(ask, to) => answer(host, to, async move { this.answer_audit(ask).await }),
         Message::Drain(to) => answer(host, to, async move { this.drain().await }),
         Message::AwaitQueues(to) => answer(host, to, async move { this.await_queues().await }),

@@ -51,6 +51,9 @@ pub struct NodeParts {
     /// How the workers reach the maintenance thread.
     pub maintenance: Arc<MaintenanceHandle>,
     pub reaping: Arc<ReapState>,
+    /// Shared while a rule change holds records that it will store again. An audit's drain waits for it, or they could
+    /// undo a delete that was reaped meanwhile.
+    pub pruning: tokio::sync::RwLock<()>,
     pub regions: RegionHandle,
     /// One set for each worker.
     pub counters: Vec<Arc<Counters>>,
@@ -125,6 +128,7 @@ impl NodeParts {
             access: Arc::clone(&parts.access),
             maintenance: Arc::clone(&parts.maintenance),
             reaping: Arc::clone(&parts.reaping),
+            pruning: tokio::sync::RwLock::default(),
             regions: RegionHandle::new(),
             client_latencies: Arc::clone(&parts.client_latencies),
         }

@@ -10,6 +10,7 @@ use control::regions::{Call, LinkReport, Origin, Response};
 use dynamo::{
     coordinator::LocalWrite,
     ident::StoreKey,
+    layout::BucketProperties,
     operation::{ErrorCode, Failure, Operation, Reply},
     reap::{self, RegionAsk},
     tick::Tick,
@@ -31,6 +32,7 @@ pub enum Message {
     Call(Origin, Box<Call>, Answer<Response>),
     Operator(RegionAction, Answer<RegionsReport>),
     SetBucket(SetBucket, Answer<bool>),
+    ConfirmBucket(String, BucketProperties, Answer<()>),
     Audit(RegionAsk, Answer<reap::Reply>),
     Drain(Answer<()>),
     /// Answered at once. Writes that the thread has admitted have been submitted by then.

@@ -109,3 +109,24 @@ def test_a_value_that_another_region_has_not_sent_yet_does_not_return(command: s
         eu.run(command)
         wait_for_rule_change(us, "b")
         assert values(eu, "b") == values(us, "b") == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_behind", [False, True])
+def test_a_secondary_region_prunes_only_while_the_primary_has_lww(is_behind: bool) -> None:
+    command = "bucket set b --conflict-rule siblings --level all"
+    with Regions() as regions:
+        eu, us = (regions.start(name, 1, {"buckets.b.conflict_rule": "lww"}) for name in ("eu", "us"))
+        if is_behind:
+            # A staged change keeps the region from copying the primary's rule.
+            us.run("ring stage bucket b --level one")
+        eu.add(us)
+        wait_for_replication(eu)
+        if is_behind:
+            eu.run(command)
+        bucket = eu.db.bucket("b", level="each_quorum")
+        for value in ("first", "second"):
+            bucket.put("overwritten", value, context=Context.EMPTY)
+        assert values(us, "b") == [b"second"]
+        us.run(command, code=None if is_behind else 0)
+        assert sorted(values(eu, "b")) == [b"first"] * is_behind + [b"second"]

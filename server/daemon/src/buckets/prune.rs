@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use control::reaper::check_newest;
 use dynamo::{
     access::Role,
     layout::{ConflictRule, Level, bucket_of},
@@ -15,8 +16,10 @@ use dynamo::{
     version::Object,
 };
 use schema::bucket_report::{Cursor, DropPage};
+use server::worker::region_handle::Message;
 
 use super::{BucketPages, PAGE_DELETES_MAX, continue_if};
+use crate::host::NodeHost;
 
 /// A page ends once its records have the size of a client's largest batch.
 const PAGE_BYTES: usize = schema::convert::BATCH_BYTES_MAX;
@@ -53,7 +56,6 @@ impl BucketPages {
         self.check(Role::Owner, &bucket)?;
         let (_turn, node) = (self.turn.lock().await, &self.driver.node);
         let layout = node.membership.layout();
-        let stale = || Failure::new(ErrorCode::StaleView, "the ring or the bucket is changing; try again");
         if layout.bucket(&bucket).conflict_rule != ConflictRule::LastWriterWins {
             return Err(stale());
         }
@@ -84,10 +86,10 @@ impl BucketPages {
             }
             continue_if(page.has_room())
         };
+        let pruning = node.pruning.read().await;
         let (page, next) = self.read_page(Some(bucket.clone()), cursor, collect).await?;
-        // Under another rule, the page may have real siblings.
-        if node.membership.layout().bucket(&bucket).conflict_rule != ConflictRule::LastWriterWins {
-            return Err(stale());
+        if !page.merges.is_empty() {
+            self.confirm_lww(bucket).await?;
         }
         for reply in node.store.write_all(page.merges).await {
             match reply? {
@@ -96,9 +98,26 @@ impl BucketPages {
                 _ => return Err(stale()),
             }
         }
+        drop(pruning);
         let copies = page.addresses.into_iter().map(|address| replication(address, has_regions));
         self.operations.execute(copies.collect()).await?;
         Ok(DropPage { deleted: 0, covers_losers: true, pause_ms: 0, next })
+    }
+
+    /// Must follow the read of a page. Siblings can reach this node before the rule under which they were acknowledged.
+    async fn confirm_lww(&self, bucket: String) -> Result<(), Failure> {
+        let node = &self.driver.node;
+        let layout = node.membership.layout();
+        let properties = layout.bucket(&bucket);
+        if properties.conflict_rule != ConflictRule::LastWriterWins {
+            return Err(stale());
+        }
+        let confirmed = if node.membership.regions.role().is_primary {
+            check_newest(&NodeHost::reusing(node, self.driver.open_connections()), &layout).await
+        } else {
+            node.regions.ask(|answer| Message::ConfirmBucket(bucket, properties, answer)).await
+        };
+        confirmed.map_err(|failure| Failure::with_message(ErrorCode::StaleView, failure.message.to_string()))
     }
 }
 
@@ -106,6 +125,10 @@ impl Page {
     fn has_room(&self) -> bool {
         self.addresses.len() < PAGE_DELETES_MAX && self.bytes < PAGE_BYTES
     }
+}
+
+fn stale() -> Failure {
+    Failure::new(ErrorCode::StaleView, "the ring or the bucket is changing; try again")
 }
 
 fn address_of(record: &Record) -> Address {
