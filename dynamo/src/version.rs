@@ -262,7 +262,7 @@ impl Object {
     pub fn plain_winner(&self) -> Option<&Version> {
         self.last_write().filter(|version| match version.content {
             Content::Value { .. } => !version.is_state(),
-            Content::Tombstone => version.is_stripped() && !version.op_id.is_none(),
+            Content::Tombstone => version.is_stripped() && !version.op_id.is_none() && !version.is_demoted(),
         })
     }
 

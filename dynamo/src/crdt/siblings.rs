@@ -246,7 +246,10 @@ impl Joined {
         let may_live = |(version, own): &(Version, State)| {
             // A touch may have extended it.
             let ttl = own.ttl.max(version.expires.saturating_sub(version.clock));
-            !own.is_related(&state) && now < state.born.saturating_add(ttl) && !bug::is_on(Bug::UpdateTrustsOwnClock)
+            !version.is_demoted()
+                && !own.is_related(&state)
+                && now < state.born.saturating_add(ttl)
+                && !bug::is_on(Bug::UpdateTrustsOwnClock)
         };
         let mut kept: Vec<Version> = expired.into_iter().filter(may_live).map(|(version, _)| version).collect();
         kept.sort_by_key(|version| Reverse(version.expires));

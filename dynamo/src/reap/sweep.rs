@@ -163,7 +163,8 @@ impl Sweep {
         let tally = &mut self.swept.tally;
         let due = count_dead(&records);
         tally.due += due;
-        tally.due_bytes += records.iter().map(|record| record.bytes).sum::<u64>();
+        tally.due_bytes +=
+            records.iter().filter(|it| it.demotion != Demotion::Done).map(|record| record.bytes).sum::<u64>();
         let mut confirmed = confirmed.into_iter();
         records.retain(|_| confirmed.next() == Some(true) || bug::is_on(Bug::ReapByTimer));
         tally.differing += due - count_dead(&records);

@@ -1,8 +1,9 @@
 //! *Demotion* is the first step of reaping an `lww` key: its dead writes get clocks below those of all other writes.
 //!
 //! A write at an owner that has removed a record cannot replace the copies of other owners, so it must outrank them. An
-//! owner that has only demoted the record still has its dots, so a write there replaces every copy. A merge with the
-//! original undoes a demotion, as it undoes a removal. That keeps a concurrent touch, and keeps losers hidden.
+//! owner that has only demoted the record still has its dots, so a write that has read them replaces every copy.
+//! A merge with the original undoes a demotion, as it undoes a removal. That keeps a concurrent touch,
+//! and keeps losers hidden.
 
 use super::{Object, Version};
 use crate::record;

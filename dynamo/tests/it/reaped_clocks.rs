@@ -59,6 +59,16 @@ fn an_owner_that_missed_an_audit_hides_no_later_write() {
 }
 
 #[test]
+fn a_demoted_value_does_not_hide_a_counter_set_or_map() {
+    let (key, mut node, _) = key_and_two_nodes();
+    let op_id = dynamo::ident::OpId { client: 1, sequence: 1 };
+    node.mint(mint(&key, Write { op_id, expires: clock_of(6_000), ..write_at(5_000, value("old")) }));
+    assert!(node.object(&key).plain_winner().is_some());
+    audit(&mut node, &key);
+    assert_eq!(node.object(&key).plain_winner(), None);
+}
+
+#[test]
 fn a_demotion_is_no_change_for_feeds_and_reveals_no_value_that_has_lost() {
     let (key, mut node, mut other) = key_and_two_nodes();
     other.mint(mint(&key, write_at(1, value("lost"))));

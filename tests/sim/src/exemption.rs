@@ -12,8 +12,6 @@ pub enum Verdict {
     Inherent,
     /// Yes, at a cost that the reason names.
     Choice,
-    /// Yes. It is a known defect of the product or of the oracle.
-    Gap,
 }
 
 #[derive(Clone, Copy, Debug)]
