@@ -142,7 +142,6 @@ const CONTROL_RANKS: &[(&str, u8)] = &[
 
 /// The same inside the daemon.
 const DAEMON_RANKS: &[(&str, u8)] = &[
-    ("buckets", 0),
     ("certificates", 0),
     ("config", 0),
     ("host", 0),
@@ -151,6 +150,7 @@ const DAEMON_RANKS: &[(&str, u8)] = &[
     ("log", 0),
     ("signals", 0),
     ("background", 1),
+    ("buckets", 1),
     ("regions", 1),
     ("rpc", 2),
     ("metrics", 3),

@@ -15,7 +15,7 @@ use crate::{
     replica::WriteOperation,
     ring::Ring,
     segment::Segment,
-    version::demotion,
+    version::demotion::DEMOTED_CLOCK,
 };
 
 pub use crate::access::ALL_BUCKETS;
@@ -139,12 +139,17 @@ pub fn is_logged(operation: &WriteOperation) -> bool {
     }
 }
 
+/// Whether all versions of a record are demoted. Does not verify the record.
+fn is_demoted(bytes: &[u8]) -> bool {
+    record::newest_clock(bytes) == Some(DEMOTED_CLOCK) && record::dead_since(bytes).is_some()
+}
+
 /// The digest to log when a record is written or removed; `None` if no read can tell the difference. An entry for a
 /// mere promise, or for reaping a tombstone, would prompt a read that could cause the same change again. A demotion
 /// counts as the removal.
 pub fn logged_digest(before: Option<&[u8]>, after: Option<&[u8]>) -> Option<u64> {
     let before = before.and_then(record::outline);
-    match after.filter(|after| !demotion::is_demoted(after)).and_then(record::outline) {
+    match after.filter(|after| !is_demoted(after)).and_then(record::outline) {
         Some((digest, _)) => before.is_none_or(|(old, _)| old != digest).then_some(digest as u64),
         None => before.and_then(|(old, is_deleted)| (!is_deleted).then_some(!old as u64)),
     }

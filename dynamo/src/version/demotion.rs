@@ -6,10 +6,9 @@
 //! and keeps losers hidden.
 
 use super::{Object, Version};
-use crate::record;
 
 /// The clock of the last write. The others get 0, so that it stays the last.
-const DEMOTED_CLOCK: u64 = 1;
+pub(crate) const DEMOTED_CLOCK: u64 = 1;
 
 impl Version {
     pub fn is_demoted(&self) -> bool {
@@ -31,9 +30,4 @@ impl Object {
             version.clock = if Some(version.dot) == last { DEMOTED_CLOCK } else { 0 };
         }
     }
-}
-
-/// Whether all versions of a record are demoted. Does not verify the record.
-pub(crate) fn is_demoted(bytes: &[u8]) -> bool {
-    record::newest_clock(bytes) == Some(DEMOTED_CLOCK) && record::dead_since(bytes).is_some()
 }
