@@ -115,11 +115,11 @@ impl World {
         if let Some(after) = request.scan {
             let is_listed =
                 |key: &StoreKey| *key > after && segment.contains(&key.id()) && is_owned(&layout.partition(&key.id()));
-            for (store_key, bytes) in self.nodes[node].disk.records.iter().filter(|(key, _)| is_listed(key)).take(limit)
-            {
+            let listed = self.nodes[node].disk.records.iter().filter(|(key, _)| is_listed(key));
+            for (count, (store_key, bytes)) in (1..=limit).zip(listed) {
                 record::verify(store_key, bytes).ok()?;
-                page.entries.push(self.entry_of(store_key, log::logged_digest(None, Some(bytes))?));
-                page.scan = (page.entries.len() == limit).then_some(*store_key);
+                page.entries.extend(log::logged_digest(None, Some(bytes)).map(|it| self.entry_of(store_key, it)));
+                page.scan = (count == limit).then_some(*store_key);
             }
             return Some(page);
         }
