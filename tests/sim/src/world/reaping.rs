@@ -335,6 +335,12 @@ impl Simulation {
         // Unlike a real node, a simulated one does not retry the reaper's operations that exceed its coordinator's limit.
         let at_once = if self.plan.is_strong { self.plan.limits.operations_max } else { self.plan.reaping.listed_max };
         let repeats = self.plan.keys / at_once + usize::from(self.plan.is_strong);
+        let is_due = |world: &Self, key: usize| {
+            let record = |owner: &usize| world.nodes[*owner].disk.records.get(&world.oracle.address(key).store_key);
+            world.oracle.owners(key).iter().filter_map(record).any(|it| world.oracle.is_dead(key, it, wall_ms))
+        };
+        // A value that expires during the audits is not due, although it looks so once they have demoted it.
+        let keys: Vec<usize> = (0..self.plan.keys).filter(|key| self.plan.is_strong || is_due(self, *key)).collect();
         for left in (0..=repeats).rev() {
             self.request_audit_at(leader, Scope::All, false);
             let until_us = self.now_us + LAST_AUDITS_MS * 1_000;
@@ -343,11 +349,8 @@ impl Simulation {
                 self.run_for(100);
                 busy_us = if self.is_reaping() { self.now_us } else { busy_us };
             }
-            let is_due = |key: &usize| {
-                let record = |owner: &usize| self.nodes[*owner].disk.records.get(&self.oracle.address(*key).store_key);
-                self.oracle.owners(*key).iter().filter_map(record).any(|it| self.oracle.is_dead(*key, it, wall_ms))
-            };
-            let Some(key) = (0..self.plan.keys).find(is_due).filter(|_| !self.has_lost_owners()) else { return };
+            let mut due = keys.iter().filter(|key| is_due(self, **key));
+            let Some(key) = due.next().filter(|_| !self.has_lost_owners()) else { return };
             if left == 0 || !(self.plan.is_strong || self.running(leader).audits.has_listed_live) {
                 return self.oracle.broken(Invariant::I9, || format!("the last audits have left the dead key {key}"));
             }

@@ -162,7 +162,8 @@ impl Watches {
                 self.minted.entry((address.store_key, version.op_id)).or_default().insert(version.clock);
             }
         }
-        if let (WriteOperation::Reap { store_key, .. }, Some(before), None) = (operation, before, after)
+        if let (WriteOperation::Reap { store_key, .. }, Some(before)) = (operation, before)
+            && after.is_none_or(|after| is_demoted(store_key, after))
             && let Ok(record) = record::decode(store_key, before)
         {
             self.reaped.entry(*store_key).or_default().join(&record.object.context);
@@ -173,6 +174,10 @@ impl Watches {
             }
         }
     }
+}
+
+fn is_demoted(store_key: &StoreKey, bytes: &Bytes) -> bool {
+    record::decode(store_key, bytes).is_ok_and(|record| record.object.versions.iter().all(|it| it.is_demoted()))
 }
 
 impl Watcher {
@@ -192,7 +197,7 @@ impl Watcher {
 }
 
 impl World {
-    /// The writes of a key that some owner has reaped.
+    /// The writes of a key that some owner has reaped or demoted.
     pub(super) fn reaped(&self, key: KeyNumber) -> CausalContext {
         self.watches.reaped.get(&self.oracle.address(key).store_key).cloned().unwrap_or_default()
     }
