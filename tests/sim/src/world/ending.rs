@@ -331,8 +331,7 @@ impl World {
     /// Readable hints with running targets: how many each node keeps.
     fn hints_left(&self) -> Vec<(usize, usize)> {
         let left = |(at, node): (usize, &super::Node)| {
-            let is_left =
-                |name: &&HintKey| !self.nodes[number(name.target)].is_out && !node.rotten_hints.contains(name);
+            let is_left = |name: &&HintKey| !self.nodes[number(name.target)].is_out && !node.is_hint_damaged(name);
             node.hint_store.hints.keys().filter(is_left).map(|name| (at, number(name.target))).collect::<Vec<_>>()
         };
         let is_left = |(at, node): &(usize, &super::Node)| !node.is_out && !self.oracle.is_force_removed(*at);

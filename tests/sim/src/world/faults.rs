@@ -260,12 +260,11 @@ impl World {
         let key = self.oracle.number(&name.store_key);
         let sound = self.sound(key);
         let is_sound = |owner: usize| sound.contains(&owner);
-        if self.nodes[node].rotten_hints.contains(&name) || !self.oracle.is_held(key, &hint, is_sound) {
+        if self.nodes[node].is_hint_damaged(&name) || !self.oracle.is_held(key, &hint, is_sound) {
             return false;
         }
         let damaged = flipped(&hint, self.random.draw());
         self.nodes[node].hint_store.hints.insert(name, damaged);
-        self.nodes[node].rotten_hints.insert(name);
         self.figures.sometimes.rotten_hints += 1;
         true
     }
@@ -311,7 +310,7 @@ impl World {
             let key = self.oracle.number(&name.store_key);
             let sound = self.sound(key);
             let is_sound = |owner: usize| owner != node && sound.contains(&owner);
-            self.nodes[node].rotten_hints.contains(name) || self.oracle.is_held(key, hint, is_sound)
+            self.nodes[node].is_hint_damaged(name) || self.oracle.is_held(key, hint, is_sound)
         });
         let is_quiet = self.nodes[node].process.as_ref().is_none_or(|process| process.keeping.is_none());
         is_first && are_held && is_quiet && (0..self.plan.keys).all(|key| self.may_destroy(node, key))

@@ -179,7 +179,7 @@ impl World {
         let result = hint_store.read(operation);
         let of_key = |name: &HintKey| name.store_key == operation.store_key;
         let damaged = hint_store.aside.keys().any(of_key)
-            || self.nodes[node].rotten_hints.iter().any(|name| of_key(name) && hint_store.hints.contains_key(name));
+            || hint_store.hints.keys().any(|name| of_key(name) && self.nodes[node].is_hint_damaged(name));
         if damaged && matches!(result, ReplicaReply::Record(_) | ReplicaReply::Absent) {
             self.oracle.broken(Invariant::I10, || format!("n{node} can't read a hint, and answers {result:?}"));
         }

@@ -51,7 +51,6 @@ use crate::{
 pub(super) struct Node {
     pub(super) disk: Disk,
     pub(super) hint_store: HintStore,
-    pub(super) rotten_hints: BTreeSet<HintKey>,
     pub(super) process: Option<Process>,
     pub(super) paused_until_us: u64,
     /// When it last resumed after a pause: events that were due before may be late.
@@ -125,6 +124,10 @@ pub(super) struct Process {
 }
 
 impl Node {
+    pub(super) fn is_hint_damaged(&self, name: &HintKey) -> bool {
+        self.hint_store.hints.get(name).is_some_and(|hint| dynamo::record::verify(&name.store_key, hint).is_err())
+    }
+
     pub(super) fn new(at: usize, plan: &Plan, layout: &Arc<Layout>, random: &mut Random) -> Self {
         let mut disk = Disk::default();
         let mut transaction = disk.begin();
@@ -139,7 +142,6 @@ impl Node {
         Self {
             disk,
             hint_store: HintStore::default(),
-            rotten_hints: BTreeSet::new(),
             process: None,
             paused_until_us: 0,
             resumed_us: 0,
