@@ -157,12 +157,6 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Plan {
         plan.limits.distance_ms = 10;
         return plan;
     }
-    if bug == Bug::OverwrittenRetryNotLogged {
-        let mut plan = Plan { keys: 1, clients: 6, ..Plan::new(seed) };
-        plan.faults.set(Fault::Crash, 1_000);
-        plan.faults.set(Fault::Cut, 500);
-        return plan;
-    }
     if bug == Bug::CountUnmatchedDigest {
         let mut plan = Plan::new(seed);
         plan.limits.repair_burst = 0;

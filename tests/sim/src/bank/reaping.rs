@@ -15,6 +15,16 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             plan.reaping.delays_removals = true;
             &[(Fault::Delay, 30)]
         }
+        // A clock goes back while one owner has yet to remove the tombstone.
+        Bug::ClockBelowReaped => {
+            (plan.nodes, plan.founders, plan.mix.get, plan.mix.put) = (3, 3, 60, 60);
+            plan.levels = Levels { one: 0, available: 0, quorum: 2, all: 1, explicit: 0 };
+            (plan.reaping.delays_removals, plan.partition_bits) = (true, 2);
+            (plan.keys, plan.operations, plan.think_ms) = (16, 2_000, 400);
+            // Older clients set no fences, which would keep records from being reaped.
+            plan.strong.old_clients = plan.clients;
+            &[(Fault::Delay, 100), (Fault::ClockJump, 300)]
+        }
         Bug::ReapWithOwnerAway => &[(Fault::Crash, 3_000)],
         // An operation that outlasts the delete.
         Bug::AuditWithoutDrain => {

@@ -18,6 +18,12 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             plan = Plan { nodes: 3, founders: 3, keys: 1, think_ms: 500, ..plan.sequential() };
             plan.faults.set(Fault::Delay, 250);
         }
+        // A write and its successor stay on their coordinator.
+        Bug::OverwrittenRetryNotLogged => {
+            (plan.nodes, plan.founders, plan.keys, plan.timeout_ms) = (3, 3, 1, 12_000);
+            (plan.faults, plan.limits.memory, plan.levels.available) = (Faults::NONE, Memory::DEFAULT, 2_000);
+            plan.faults.set(Fault::Isolate, 3_000);
+        }
         Bug::RetrySetsNoFence | Bug::RetryNotPinned => {}
         // Attempts time out, but stay within their limits.
         Bug::EarlierAttemptAcknowledged => {
@@ -39,11 +45,6 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         Bug::ReapForgetsFence => {
             (plan.keys, plan.mix.delete, plan.think_ms, plan.reaping.operator_every_ms) = (8, 100, 2_000, Some(500));
             plan.faults.set(Fault::ClockJump, 1_000);
-        }
-        // Caches reap within seconds, which a clock can lag by.
-        Bug::ClockBelowReaped => {
-            plan = Plan::new(seed).extend().with_retries().with_caches();
-            return Some(plan.with_application().with_low_thresholds().with_feed());
         }
         // A key's only owner changes while a stalled write is on its way.
         Bug::FloorNotHandedOver => {
