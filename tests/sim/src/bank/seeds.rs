@@ -173,7 +173,7 @@ const SEEDS: &[(Bug, u64)] = &[
     (Bug::EarlierAttemptAcknowledged, 3),
     (Bug::ClockBelowFence, 75),
     (Bug::ReapForgetsFence, 0),
-    (Bug::ClockBelowReaped, 0),
+    (Bug::ClockBelowReaped, 24),
     (Bug::TwinsCancelEachOther, 78),
     (Bug::ReturnedOwnerTrustsItself, 3),
     (Bug::LateAttemptMinted, 0),
