@@ -154,6 +154,7 @@ describe('the console', { timeout: 600_000 }, () => {
     assert.ok(await button('Store').isDisabled(), 'half a byte is none');
     await field.fill('00 ff 80 0d 0a c3 28');
     await button('Store').click();
+    await field.waitFor({ state: 'detached' });
     await page.getByText('7 B').first().waitFor();
     assert.deepEqual(await bytesOf('files', 'binary'), Buffer.concat([value, Buffer.from('(')]));
 

@@ -1,5 +1,7 @@
 """A watch delivers or fails, whatever happens to the regions."""
 
+import time
+
 import pytest
 from region_clusters import Regions
 from workloads import STRONG
@@ -43,6 +45,8 @@ def test_an_older_import_is_delivered_and_the_newest_value_comes_last(world: Reg
         watch.start()
         with us.cut_off():
             us.db.put("key", "older")
+            # Within one millisecond, both would get the same clock.
+            time.sleep(0.01)
             eu.db.put("key", "newer")
             assert next(watch).value == b"newer"
         assert [next(watch).value, next(watch).value] == [b"older", b"newer"]
