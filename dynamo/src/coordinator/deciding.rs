@@ -426,6 +426,7 @@ impl Deciding {
                 Transition::Wait
             }
             (Verdict::Lost, _) if state.is_behind() => Transition::Restart,
+            (Verdict::Lost, _) if self.failure_reason.depends_on(self.pending, &self.quorums) => Transition::Wait,
             (Verdict::Lost, _) => {
                 self.leave_queue(state, shared);
                 let failure = self.failure(state).lost_in_strong();

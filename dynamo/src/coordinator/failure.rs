@@ -32,17 +32,30 @@ impl FailureReason {
     pub(super) fn add_of(&mut self, replica: ReplicaIndex, code: ErrorCode, quorums: &Quorums) {
         if code == ErrorCode::StorageFull && !quorums.fallbacks().contains(replica) {
             self.full.insert(replica);
-            if quorums.verdict(ReplicaSet::NONE, self.full.union(quorums.fallbacks())) != Verdict::Lost {
+            if !is_needed(self.full, quorums) {
                 return;
             }
         }
         self.add(code);
     }
 
+    /// Whether the pending replies decide if lack of space is the reason. A lost operation waits for them.
+    pub(super) fn depends_on(self, pending: ReplicaSet, quorums: &Quorums) -> bool {
+        !self.full.is_empty()
+            && self.code.is_none_or(|known| weight(known) < weight(ErrorCode::StorageFull))
+            && !pending.is_empty()
+            && is_needed(self.full.union(pending), quorums)
+    }
+
     /// Whether a replica omitted a record because the batch asked for too much at once.
     pub(super) fn is_too_large(self) -> bool {
         self.code == Some(ErrorCode::TooLarge)
     }
+}
+
+/// Whether the other owners are no quorum.
+fn is_needed(owners: ReplicaSet, quorums: &Quorums) -> bool {
+    quorums.verdict(ReplicaSet::NONE, owners.union(quorums.fallbacks())) == Verdict::Lost
 }
 
 /// Whether every other node would refuse for the same reason, so that no fallback can help.

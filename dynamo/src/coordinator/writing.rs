@@ -435,6 +435,7 @@ impl Writing {
             Verdict::Reached => self.succeed(state, shared),
             Verdict::Pending => Transition::Wait,
             Verdict::Lost if state.is_behind() => Transition::Restart,
+            Verdict::Lost if self.failure_reason.depends_on(self.pending, self.tally.quorums()) => Transition::Wait,
             Verdict::Lost => {
                 let failure = self.failure(state).lost();
                 self.fail(failure, state, shared)

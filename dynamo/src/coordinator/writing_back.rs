@@ -128,6 +128,7 @@ impl WritingBack {
         match self.quorums.verdict(self.holders, self.failed) {
             Verdict::Pending => Transition::Wait,
             Verdict::Lost if state.is_behind() => Transition::Restart,
+            Verdict::Lost if self.failure_reason.depends_on(self.pending, &self.quorums) => Transition::Wait,
             Verdict::Lost => {
                 let failure = self.failure(state).lost();
                 self.fail(failure, state, shared);

@@ -83,6 +83,23 @@ impl Voting {
 }
 
 #[test]
+fn the_last_owner_decides_whether_a_lost_write_lacked_space() {
+    for last in [ErrorCode::Unavailable, ErrorCode::StorageFull] {
+        let mut voting = Voting::new();
+        voting.desk.step(Input::PeerState { node: NodeIndex(2), reachable: false });
+        voting.put("value", 1, Basis::Local);
+        for code in [ErrorCode::StorageFull, last] {
+            let outcome = ReplicaReply::Failed(Failure::new(code, ""));
+            match voting.proposal() {
+                (call, 0, _) => voting.desk.step(Input::LocalWrite { call, outcome }),
+                (call, ..) => voting.desk.answer(call, outcome),
+            }
+        }
+        assert_eq!(voting.desk.failure().code, last);
+    }
+}
+
+#[test]
 fn a_ballot_stands_for_one_value() {
     let mut voting = Voting::new();
     voting.put("reaches one owner", 1, Basis::Local);

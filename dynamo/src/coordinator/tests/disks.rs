@@ -93,7 +93,8 @@ fn a_write_is_forwarded_to_each_owner_before_it_fails_for_lack_of_space() {
 fn a_full_owner_is_not_the_reason_while_a_quorum_has_space() {
     for second in [ErrorCode::Unavailable, ErrorCode::StorageFull] {
         let mut desk = TestCoordinator::new(3, 3);
-        desk.put_and_mint(Level::Quorum);
+        let local = desk.put_and_mint(Level::Quorum);
+        desk.commit(local, minted(&written(1, "v"), true));
         for (node, code) in [(1, ErrorCode::StorageFull), (2, second)] {
             let (call, _) = desk.merge_at(node);
             desk.answer(call, ReplicaReply::Failed(Failure::new(code, "")));
