@@ -103,10 +103,10 @@ impl Coordinator {
         }
     }
 
-    /// How long a request that is read now may have waited because this node was stalled.
-    pub fn backlog_ms(&mut self, now: Tick) -> u64 {
+    /// Whether a stall may have delayed a request that was read `age_ms` ago, before or after it was read.
+    pub fn has_delayed(&mut self, now: Tick, age_ms: u64) -> bool {
         self.shared.set_time(now);
-        self.shared.absences.backlog_ms(now)
+        self.shared.absences.stall.is_some_and(|(_, end)| now.since(end).saturating_sub(age_ms) < BACKLOG_MS)
     }
 }
 
@@ -115,6 +115,7 @@ impl Absences {
         self.behind.insert(node, now);
     }
 
+    /// How long a request that is read now may have waited because this node was stalled.
     pub(super) fn backlog_ms(&self, now: Tick) -> u64 {
         self.stall.filter(|(_, end)| now.since(*end) < BACKLOG_MS).map_or(0, |(start, _)| now.since(start))
     }

@@ -9,7 +9,7 @@ use std::{
     rc::Rc,
     sync::Arc,
     task::Poll,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use axum::{Router, http::Request};
@@ -121,7 +121,8 @@ async fn serve(
         let served = Rc::clone(&served);
         async move {
             let may_write = !request.method().is_safe();
-            let response = served.unless_abandoned(may_write, pin!(router::serve(&served, request))).await;
+            let response =
+                served.unless_abandoned(may_write, Instant::now(), pin!(router::serve(&served, request))).await;
             response.ok_or("the client hung up while this node was stalled")
         }
     });
@@ -148,14 +149,15 @@ async fn serve(
 }
 
 impl Connection {
-    /// Stops work that may write if its caller has hung up during a stall. That caller has probably written elsewhere
-    /// since, which this would undo.
+    /// Stops work that may write if its caller has hung up, and a stall has delayed its request. That caller has
+    /// probably written elsewhere since, which this would undo.
     pub(super) async fn unless_abandoned<F: Future>(
         &self,
         may_write: bool,
+        began: Instant,
         mut work: Pin<&mut F>,
     ) -> Option<F::Output> {
-        poll_fn(|context| match may_write && self.caller.has_backlog() && self.socket.is_read_closed() {
+        poll_fn(|context| match may_write && self.caller.has_delayed(began.elapsed()) && self.socket.is_read_closed() {
             true => Poll::Ready(None),
             false => work.as_mut().poll(context).map(Some),
         })

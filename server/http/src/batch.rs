@@ -1,7 +1,7 @@
 //! `/v1/batch`: many operations in one request, a JSON object on each line, and their results on as many lines in the same order. An error of
 //! one does not affect the others.
 
-use std::{mem, pin::pin, rc::Rc, sync::Arc};
+use std::{mem, pin::pin, rc::Rc, sync::Arc, time::Instant};
 
 use axum::{
     body::Body,
@@ -84,6 +84,7 @@ struct Round {
 }
 
 pub(super) async fn serve(connection: &Rc<Connection>, head: &Parts, body: Body) -> Result<Response<Body>, Problem> {
+    let began = Instant::now();
     let parameters = Parameters::of(&head.uri, &["level", "r", "w", "n", "timeout"])?.traced(&head.headers);
     if user_session(&head.headers)?.is_some() {
         return Err(Problem::invalid(
@@ -107,7 +108,8 @@ pub(super) async fn serve(connection: &Rc<Connection>, head: &Parts, body: Body)
             Execution { connection: &connection, headers: &headers, token: &token, parameters: &parameters };
         let mut lines = lines(&body).peekable();
         while lines.peek().is_some() {
-            if connection.unless_abandoned(true, pin!(execute_round(&execution, &mut lines, &chunks))).await.is_none() {
+            let round = execute_round(&execution, &mut lines, &chunks);
+            if connection.unless_abandoned(true, began, pin!(round)).await.is_none() {
                 let message =
                     "the caller hung up while this node was stalled; the other lines may not have been executed";
                 chunks.send(error_line(&Problem::new("unavailable", message)).into()).await;

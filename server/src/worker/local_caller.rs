@@ -179,9 +179,9 @@ impl LocalCaller {
         }
     }
 
-    /// Whether this worker has just resumed after a stall, during which the caller may have given up.
-    pub fn has_backlog(&self) -> bool {
-        self.driver.has_backlog()
+    /// Whether a request of this age may have waited through a stall, during which the caller may have given up.
+    pub fn has_delayed(&self, age: Duration) -> bool {
+        self.driver.has_delayed(age)
     }
 
     /// Waits until an operator ends the connection.
@@ -190,7 +190,7 @@ impl LocalCaller {
     }
 
     async fn execute_with_retries(&self, call: LocalCall<'_>, operations: &[Operation]) -> Vec<Reply> {
-        if self.driver.has_backlog() {
+        if self.driver.has_delayed(Duration::ZERO) {
             sleep(HANG_UP_WAIT).await;
         }
         let (began, ids) = (Instant::now(), &self.driver.node.write_ids);
@@ -230,7 +230,7 @@ impl LocalCaller {
             attempts_in_doubt += u32::from(retried.iter().any(|(_, tracked)| tracked.is_in_doubt));
             pending = retried;
             let wait = pending.iter().map(|(_, tracked)| wait_of(tracked)).max().unwrap_or(pause);
-            let wait = if self.driver.has_backlog() { wait.max(HANG_UP_WAIT) } else { wait };
+            let wait = if self.driver.has_delayed(began.elapsed()) { wait.max(HANG_UP_WAIT) } else { wait };
             if !wait.is_zero() {
                 sleep(wait).await;
             }

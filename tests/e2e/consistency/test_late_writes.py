@@ -1,5 +1,6 @@
 """Writes that wait at a frozen or crashed node, and puts after a node's absence."""
 
+import contextlib
 import json
 import signal
 import socket
@@ -122,4 +123,27 @@ def test_an_http_batch_that_was_abandoned_at_a_frozen_node_stops():
             node.process.send_signal(signal.SIGCONT)
             while connection.recv(1 << 20):
                 pass
+        assert values(db, keys[-1]) == ["new"]
+
+
+def test_an_abandoned_http_batch_stops_even_if_its_end_arrives_long_after_the_freeze():
+    with Cluster(3) as cluster, quorate.connect(cluster.endpoints, level="quorum", timeout=60) as db:
+        node, keys = cluster.nodes[0], [str(at) for at in range(10_000)]
+        body = "\n".join(json.dumps({"op": "put", "key": key, "value": "old"}) for key in keys)
+        head = f"POST /v1/batch?level=quorum HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body)}\r\n"
+        with socket.create_connection(("127.0.0.1", node.http_port)) as connection:
+            connection.sendall(f"{head}Content-Type: application/x-ndjson\r\nExpect: 100-continue\r\n\r\n".encode())
+            assert connection.recv(4096).startswith(b"HTTP/1.1 100")
+            connection.sendall(body[:-1].encode())
+            node.process.send_signal(signal.SIGSTOP)
+            time.sleep(0.6)
+            db.put(keys[-1], "new")
+            node.process.send_signal(signal.SIGCONT)
+            time.sleep(0.6)
+            # The last byte leaves together with the hang-up.
+            connection.sendall(body[-1:].encode(), socket.MSG_MORE)
+            connection.shutdown(socket.SHUT_WR)
+            with contextlib.suppress(ConnectionResetError):
+                while connection.recv(1 << 20):
+                    pass
         assert values(db, keys[-1]) == ["new"]

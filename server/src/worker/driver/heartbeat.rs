@@ -54,9 +54,9 @@ impl Driver {
         }
     }
 
-    /// Whether requests that are read now may have waited through a stall.
-    pub(crate) fn has_backlog(&self) -> bool {
-        self.state.borrow_mut().coordinator.backlog_ms(self.now()) > 0
+    /// Whether a request of this age may have waited through a stall.
+    pub(crate) fn has_delayed(&self, age: Duration) -> bool {
+        self.state.borrow_mut().coordinator.has_delayed(self.now(), age.as_millis() as u64)
     }
 
     /// A peer has reported a write that did not reach this node.
