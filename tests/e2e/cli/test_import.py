@@ -219,6 +219,8 @@ def test_dynamodb_items_survive_in_any_form(kv, tmp_path):
     for name, content in (parts | others).items():
         (tmp_path / name).write_bytes(content)
     fields = ["--group-field", "PK", "--key-field", "SK", "--expires-field", "ttl"]
+    kv("load", *parts, *fields, "--dry-run")
+    assert "6 records would be loaded, 0 refused; 1 would be skipped" in kv.said
     assert kv.json("load", *parts, *fields)["expired"] == 1
     stored = [value if isinstance(value, tuple) else (value, None) for _, value in sorted(kv.content().items())]
     assert [json.loads(value)["SK"] for value, _ in stored] == list(map(float, numbers))

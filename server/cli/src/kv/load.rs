@@ -133,7 +133,7 @@ impl Load {
     async fn show(&self, live: Option<Live>) -> Result<Exit, CommandError> {
         let mut out = BufWriter::new(io::stdout().lock());
         let mut rejects = Rejects::open(self.bulk.rejects.as_deref(), false)?;
-        let (mut shown, checks) = (0_u64, self.checks());
+        let (mut unexpired, mut expired, checks) = (0_u64, 0_u64, self.checks());
         for number in 0..live.as_ref().map_or(self.files.files.len(), |live| live.database.primaries.len()) {
             let source = match &live {
                 Some(live) => live.source(number, Position::default())?,
@@ -148,7 +148,10 @@ impl Load {
                 match item.line {
                     Line::Record(record) => {
                         record.write(&mut out)?;
-                        shown += 1;
+                        match unexpired_values(&record).is_empty() {
+                            true => expired += 1,
+                            false => unexpired += 1,
+                        }
                     }
                     Line::Blank => {}
                     Line::Bad(reason) => rejects.report(source.line_number(item.place), &reason)?,
@@ -158,8 +161,14 @@ impl Load {
         out.flush()?;
         rejects.flush()?;
         rejects.conclude();
-        let mut text =
-            format!("{} records would be loaded, {} refused", output::grouped(shown), output::grouped(rejects.count));
+        let mut text = format!(
+            "{} records would be loaded, {} refused",
+            output::grouped(unexpired),
+            output::grouped(rejects.count)
+        );
+        if expired > 0 {
+            text.push_str(&format!("; {} would be skipped because they have expired", output::grouped(expired)));
+        }
         if let Some(live) = live {
             live.summarize(&mut json!({}), &mut text);
         }
