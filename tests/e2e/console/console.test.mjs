@@ -85,6 +85,17 @@ describe('the console', { timeout: 600_000 }, () => {
     assert.equal(await page.getByRole('row').count(), 4);
   });
 
+  it('counts the nodes that started during the latest interval', async () => {
+    await page.route('**/v1/load?*', async (route) => {
+      const load = await (await route.fetch()).json();
+      const latest = { at_ms: load.to_ms, nodes: 0, gets: 987, puts: 0, deletes: 0, failed: 0, refused: 0 };
+      await route.fulfill({ json: { ...load, points: [latest], nodes: load.nodes.map((one) => ({ ...one, latest })) } });
+    });
+    await page.reload();
+    assert.match(await page.locator('.tile').first().filter({ hasText: '987' }).textContent(), /across all nodes/);
+    await page.unrouteAll({ behavior: 'wait' });
+  });
+
   it('shows names and values as text, whatever they are', async () => {
     await put('carts', HOSTILE, `<script>globalThis.wasRun = 2</script>${HOSTILE}`);
     await open('keys/carts');
@@ -236,6 +247,10 @@ describe('the console', { timeout: 600_000 }, () => {
     }
     await open('overview');
     await page.getByRole('heading', { name: 'OK' }).waitFor();
+    if (PICTURES) {
+      // For the sparkline.
+      await page.waitForTimeout(30_000);
+    }
     await picture('console-phone');
     // Pictures are as high as what they show, but not lower than this.
     await page.setViewportSize({ width: 1_280, height: 560 });

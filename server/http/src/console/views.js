@@ -152,7 +152,8 @@ function tiles({ feeds }) {
   const load = feeds.load.data;
   const now = load?.points.at(-1);
   const { read_seconds: reads = {}, write_seconds: writes = {} } = now ?? {};
-  const scope = now?.nodes < load?.nodes.length ? `on ${now.nodes} of ${load.nodes.length} nodes` : 'across all nodes';
+  const counted = load?.nodes.filter((node) => node.latest).length;
+  const scope = now && counted < load.nodes.length ? `on ${counted} of ${load.nodes.length} nodes` : 'across all nodes';
   const time = (seconds) => (typeof seconds === 'number' ? latency(seconds) : '–');
   const hints = sum(answering, (node) => sum(node.peers, (peer) => peer.hints));
   const rate = now ? perSecond(operations(now)) : '–';
