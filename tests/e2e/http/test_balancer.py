@@ -44,8 +44,8 @@ def front(nodes: list[Node], tmp_path: Path) -> Iterator[int]:
         backend, changed = re.subn(rf"(server {node.name}) \S+", rf"\1 {node.http_address}", backend)
         assert changed == 1
     if nodes[0].url.startswith("https"):
-        [line] = re.findall(r"default-server .* ca-file ", MANUAL)
-        backend = re.sub(r"default-server .*", f"{line}{nodes[0].data.parent}/ca.crt", backend)
+        [options] = re.findall(r"`(ssl .* ca-file )", MANUAL)
+        backend = re.sub(r"default-server .*", rf"\g<0> {options}{nodes[0].data.parent}/ca.crt", backend)
     times = "timeout connect 10s\n  timeout client 120s\n  timeout server 120s"
     file = tmp_path / "haproxy.cfg"
     file.write_text(f"defaults\n  mode http\n  {times}\nfrontend f\n  bind 127.0.0.1:{port}\n  default_backend quorate\n{backend}")
