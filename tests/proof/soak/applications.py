@@ -73,6 +73,7 @@ class Application:
         os.write(self.process.stdin.fileno(), json.dumps(request).encode() + b"\n")
         reply = future.result(WAIT_SECONDS)
         call.ended, call.found = time.monotonic(), tuple(sorted(map(int, reply.get("found", ()))))
+        call.standings = tuple(reply.get("standings", ()))
         if "error" in reply:
             call.error, call.outcome = reply["error"], "doubt" if reply["doubt"] else "failed"
         return call
@@ -139,6 +140,7 @@ def _burst(application: Application, kinds: Sequence[str], regions: Sequence[str
         else:
             op = random.choice(["get", "get", "add", "add", "take" if kind in COLLECTIONS else "add"])
         op = "add" if kind == "lock" else op if home in (application.region, "shared") else "get"
+        op = random.choice(["get", "rank"]) if (kind, op) == ("ranking", "get") else op
         other = {("plain", "put"): "each_quorum", ("counter", "add"): "available", ("set", "add"): "available"}
         level = other.get((kind, op), "quorum") if random.random() < 0.3 else "quorum"
         call = application.call(kind, f"{home}/{name}", op, level)

@@ -7,7 +7,7 @@ value is unique. A set, map or group counts as one key whose siblings are its me
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import accumulate
 from math import inf
 
@@ -41,6 +41,8 @@ class Call:
     outcome: str = "ok"
     # The values or the number that the call read.
     found: tuple[int, ...] = ()
+    # What `rank` read, in three requests: all members with their scores from `top`, the key's rank, and the count.
+    standings: tuple = ()
     # A read after all writes have stopped and replicated.
     is_final: bool = False
     client: str = ""
@@ -49,10 +51,13 @@ class Call:
 
 def check(history: Iterable[Call]) -> list[str]:
     """Returns the violations, each beginning with the name of its rule."""
-    keys, violations = defaultdict(list), []
+    keys, ranks = defaultdict(list), []
     for call in history:
-        if call.outcome == "ok" or (call.outcome == "doubt" and call.op != "get"):
+        if call.op == "rank":
+            ranks += [call] if call.outcome == "ok" else []
+        elif call.outcome == "ok" or (call.outcome == "doubt" and call.op != "get"):
             keys[call.kind, call.key].append(call)
+    violations = list(_check_standings(ranks, {key: keys[kind, key] for kind, key in keys if kind == "ranking"}))
     for (kind, _), calls in keys.items():
         writes, views = [call for call in calls if call.op != "get"], defaultdict(list)
         for read in (call for call in calls if call.op == "get"):
@@ -67,6 +72,11 @@ def check(history: Iterable[Call]) -> list[str]:
         if len({read.found for read in final}) > 1:
             violations.append(f"diverged: {final}")
     return violations
+
+
+def by_score(scores: dict[str, int]) -> list[list]:
+    """The members of a ranking with their scores, in the order of `top`."""
+    return sorted(([key, score] for key, score in scores.items() if score), key=lambda pair: (-pair[1], pair[0]))
 
 
 def _is_visible(write: Call, region: str | None) -> bool:
@@ -149,6 +159,24 @@ def _check_totals(writes: list[Call], visible: set[Call], reads: list[Call]) -> 
         least, most = bisect_left(acknowledged, read.began), bisect_left(begun, read.ended)
         if not least <= sum(read.found) <= most:
             yield f"miscounted: {read} is not from {least} to {most}"
+
+
+def _check_standings(reads: list[Call], members: dict[str, list[Call]]) -> Iterator[str]:
+    """The scores in `top` are gets. Ranks and counts can lag, but can't exceed the members that were added."""
+    added = {}
+    for member, calls in members.items():
+        writes = [call for call in calls if call.op == "add"]
+        added[member] = min((write.began for write in writes), default=inf)
+        gets = [replace(read, key=member, found=(dict(read.standings[0]).get(member, 0),)) for read in reads]
+        # No rank means no score.
+        gets += [read for read in reads if read.key == member and not read.standings[1]]
+        for region in {read.region for read in reads}:
+            visible = {write for write in writes if _is_visible(write, region)}
+            yield from _check_totals(writes, visible, [get for get in gets if get.region == region])
+    for read in reads:
+        (top, rank, count), known = read.standings, {member for member in added if added[member] < read.ended}
+        if top != by_score(dict(top)) or dict(top).keys() - known or max(rank or 0, count) > len(known):
+            yield f"misranked: {read}"
 
 
 def _check_sequence(calls: list[Call]) -> Iterator[str]:

@@ -42,16 +42,19 @@ async function execute(bucket, { kind, key, op, value, text, ttl }) {
   return [];
 }
 
+async function answer(bucket, request) {
+  if (request.op !== 'rank') return { found: (await execute(bucket, request)).map(String) };
+  const ranking = bucket.ranking('scores');
+  return { standings: [await ranking.top(1000), await ranking.rank(request.key), await ranking.count()] };
+}
+
 const db = await Client.fromEnv();
 for await (const line of createInterface({ input: process.stdin })) {
   const request = JSON.parse(line);
   const reply = (fields) => console.log(JSON.stringify({ id: request.id, ...fields }));
-  execute(db.bucket(request.kind, { level: request.level }), request).then(
-    (found) => reply({ found: found.map(String) }),
-    (error) => {
-      const code = error instanceof QuorateError ? error.code : 'exception';
-      reply({ error: `${code}: ${error.message}`, doubt: error.maybeApplied ?? true });
-    },
-  );
+  answer(db.bucket(request.kind, { level: request.level }), request).then(reply, (error) => {
+    const code = error instanceof QuorateError ? error.code : 'exception';
+    reply({ error: `${code}: ${error.message}`, doubt: error.maybeApplied ?? true });
+  });
 }
 await db.close();

@@ -61,7 +61,11 @@ def answer(db, request):
     reply = {"id": request.pop("id")}
     try:
         bucket = db.bucket(request["kind"], level=request.pop("level"))
-        reply["found"] = list(map(int, execute(bucket, **request)))
+        if request["op"] == "rank":
+            ranking = bucket.ranking("scores")
+            reply["standings"] = list(ranking.top(1000)), ranking.rank(request["key"]), ranking.count()
+        else:
+            reply["found"] = list(map(int, execute(bucket, **request)))
     except quorate.QuorateError as error:
         reply |= {"error": f"{error.code}: {error}", "doubt": error.maybe_applied}
     except Exception as error:

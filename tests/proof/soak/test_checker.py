@@ -43,3 +43,23 @@ def test_a_doctored_history_breaks_its_rule(rule, kind, steps, correct, doctored
     assert check(history) == []
     history[-1].found = tuple(doctored)
     assert rule in [violation.partition(":")[0] for violation in check(history)]
+
+
+@pytest.mark.parametrize(
+    ("rules", "top", "rank", "count"),
+    [
+        ([], {"b": 2, "a": 1}, 2, 2),
+        ([], {"b": 2, "a": 1}, 1, 0),
+        (["miscounted"], {"b": 2}, 2, 2),
+        (["miscounted"], {"b": 3, "a": 1}, 2, 2),
+        (["miscounted"], {"b": 2, "a": 1}, None, 2),
+        (["misranked"], {"a": 1, "b": 2}, 2, 2),
+        (["misranked"], {"b": 2, "a": 1, "c": 1}, 2, 2),
+        (["misranked"], {"b": 2, "a": 1}, 3, 2),
+        (["misranked"], {"b": 2, "a": 1}, 2, 3),
+    ],
+)
+def test_only_ranks_and_counts_may_lag(rules, top, rank, count):
+    read = Call("ranking", "a", "rank", began=1, ended=2, standings=(list(map(list, top.items())), rank, count))
+    history = [*(Call("ranking", member, "add") for member in "abb"), read]
+    assert [violation.partition(":")[0] for violation in check(history)] == rules

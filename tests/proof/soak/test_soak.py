@@ -4,6 +4,7 @@ The faults last for QUORATE_SOAK_SECONDS, and until each kind has occurred. Ever
 a network namespace of their own, so this needs root.
 """
 
+import json
 import os
 import random
 import re
@@ -14,6 +15,7 @@ import time
 from collections import Counter, defaultdict
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from itertools import pairwise
 from pathlib import Path
 from statistics import median
 
@@ -32,7 +34,7 @@ from applications import (
     upgrade,
     wait_for_handoff,
 )
-from checker import SESSION_TTL_SECONDS, SKEW_SECONDS, check
+from checker import SESSION_TTL_SECONDS, SKEW_SECONDS, by_score, check
 from cluster import Cluster, binary, skewed_clock
 from distant_sites import BridgedSites, SiteNode
 from region_clusters import Region, Regions, wait_for, wait_for_replication
@@ -42,6 +44,9 @@ pytestmark = pytest.mark.long
 SECONDS = float(os.environ.get("QUORATE_SOAK_SECONDS", 180 * SCALE))
 # A shorter run ends before buffers and logs have filled, and takes its backups more often.
 IS_FULL = SECONDS >= 900
+BACKUP_SECONDS = 60 if IS_FULL else 10
+# How long a backup waits for nodes before it fails, and a feed before it resets. Every fault is shorter.
+PATIENCE_SECONDS = 60
 NODES = {"eu": ["eu1", "eu2", "eu3", "eu4"], "us": ["us1", "us2", "us3"]}
 # Small buffers fill early, so that later growth is a leak.
 SETTINGS = {"workers": 2, "shards": 2, "cache_bytes": 2 << 20, "watch_bytes": 1 << 20}
@@ -78,21 +83,31 @@ class Mirror:
 
     def __init__(self, region):
         self.region, self.token, self.values = region, None, {}
+        # For each reset, the seconds since the previous one or since the start of the last visit that caught up.
+        self.resets, self.current_at = [], time.monotonic()
 
     def catch_up(self):
+        began = time.monotonic()
         with self.region.network(), self.region.db.bucket("plain").changes(since=self.token) as feed:
             for event in feed:
                 self.token = feed.token
                 if event.kind == "caught_up":
+                    self.current_at = max(self.current_at, began)
                     return
                 if event.kind == "reset":
                     self.values.clear()
+                    self.resets.append(round(time.monotonic() - self.current_at))
+                    self.current_at = time.monotonic()
                 elif event.kind != "synced":
                     values = event.found.values if event.found else ()
                     self.values[event.key.decode()] = tuple(sorted(int(value.split()[0]) for value in values))
 
     def answers(self, reads):
         self.catch_up()
+        print(f"{self.region.name} feed: {len(self.resets)} resets, after {self.resets} s")
+        # A feed begins with a reset. Disks are lost one at a time, so another needs a long wait or an expired token.
+        assert self.resets
+        assert all(seconds >= PATIENCE_SECONDS for seconds in self.resets[1:])
         plain = (read for read in reads if read.kind == "plain")
         return [replace(read, client=f"{self.region.name} feed", found=self.values.get(read.key, ())) for read in plain]
 
@@ -131,6 +146,7 @@ def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_rest
                         inject(fault, random.choice(regions))
             succeeded = {(call.client, call.kind) for call in history[start:] if not call.error}
             assert len(succeeded) == len(applications) * len(KINDS)
+            assert {call.client.split()[1] for call in history if call.standings} == {"python", "node"}
             final = converge(eu, us, history)
             history += [read for mirror in mirrors for read in mirror.answers(final)]
             # The first of these may have begun before the regions converged.
@@ -145,6 +161,10 @@ def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_rest
         restored.run("backup restore", location)
         with Application(restored, "node", token=token) as application:
             history += application.read_back(history)
+        for region in (eu, us, restored):
+            assert_ranking_agrees(region, final, token)
+        for region in regions:
+            assert_compresses(region)
 
         violations, leaks = check(history), growing(samples)
         assert not violations, "\n".join(violations[:20])
@@ -212,8 +232,10 @@ def is_expected(call):
 def backing_up(region, location):
     command = [binary(), "backup", "create", location]
     # `--every` extends the change log's retention to six hours, so the log would grow throughout a full run.
-    command = ["sh", "-c", 'while :; do "$@"; sleep 60; done', "sh", *command] if IS_FULL else [*command, "--every=10s"]
-    with region.network(), (region.cluster.folder / "backup.log").open("w") as log:
+    loop = f'while :; do "$@" || echo "this backup failed with code $?"; sleep {BACKUP_SECONDS}; done'
+    command = ["sh", "-c", loop, "sh", *command] if IS_FULL else [*command, f"--every={BACKUP_SECONDS}s"]
+    path, began = region.cluster.folder / "backup.log", time.time()
+    with region.network(), path.open("w") as log:
         process = subprocess.Popen(command, env=region.environment(), stdout=log, stderr=log, start_new_session=True)
     try:
         yield
@@ -222,10 +244,24 @@ def backing_up(region, location):
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
         process.wait()
+    assert_backups_kept_up(backups(region, location), path.read_text(), began)
+
+
+def assert_backups_kept_up(made, log, began):
+    failures, from_log = re.findall("this backup failed.*", log), [each["from_log"] for each in made]
+    gap = max(end - start for start, end in pairwise([began, *(each["finished_ms"] / 1000 for each in made)]))
+    print(f"{len(made)} backups, {sum(from_log)} from the log, up to {gap:.0f} s apart; {len(failures)} failed")
+    # Faults explain only that too few nodes responded, or that a request is in doubt.
+    assert set(re.findall(r"failed with code (\d+)", log)) <= {"6", "7"}, log
+    assert len(failures) < len(made), log
+    # This allows for two failures in a row, each after its full wait.
+    assert gap < 3 * (BACKUP_SECONDS + PATIENCE_SECONDS), log
+    # The last few have no load. In a short run, ring changes and outages can make all others walk.
+    assert any(from_log[:-4] if IS_FULL else from_log), log
 
 
 def backups(region, location):
-    return region.run("backup list --output json", location)
+    return json.loads(region.run("backup list --output json", location))["backups"]
 
 
 def converge(eu, us, history):
@@ -238,6 +274,30 @@ def converge(eu, us, history):
         final = first.read_back(history)
         history += final + second.read_back(history)
     return final
+
+
+def assert_ranking_agrees(region, final, token):
+    """A ranking is exact once its owners agree. The final reads have started any repairs that this takes."""
+    scores = {read.key: sum(read.found) for read in final if read.kind == "ranking"}
+    top = by_score(scores)
+    ranks = {member: rank for rank, (member, _) in enumerate(top, 1)}
+    for language in ("python", "node"):
+        with Application(region, language, token=token) as application:
+            for key in (*scores, "absent"):
+                wait_for(
+                    lambda key=key: application.call("ranking", key, "rank"),
+                    lambda call: call.standings == (top, ranks.get(call.key), len(top)),
+                )
+
+
+def assert_compresses(region):
+    """Values shrink at a checkpoint. Tombstones never do, so they lower the ratio, and may be all that a cache has."""
+
+    def ratios():
+        reports = {name: region.run(f"bucket describe {name} --output json") for name in ("plain", "group")}
+        return {name: json.loads(report)["compression_ratio"] or 1 for name, report in reports.items()}
+
+    print(f"compression in {region.name}:", wait_for(ratios, lambda found: min(found.values()) > 1))
 
 
 def assert_doctoring_is_detected(history):
