@@ -159,8 +159,9 @@ def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_rest
         restored = Region("restored", world.enter_context(Cluster(3)), world)
         wait_for(lambda: restored.metric("cluster_version") == us.metric("cluster_version"))
         restored.run("backup restore", location)
+        restored.credentials["token"] = eu.credentials["token"]
         with Application(restored, "node", token=token) as application:
-            history += application.read_back(history)
+            history += without_evictions(restored, application.read_back(history), final)
         for region in (eu, us, restored):
             assert_ranking_agrees(region, final, token)
         for region in regions:
@@ -274,6 +275,15 @@ def converge(eu, us, history):
         final = first.read_back(history)
         history += final + second.read_back(history)
     return final
+
+
+def without_evictions(restored, reads, final):
+    """A restored cache can be full enough to evict. It may lack only as many keys as it has evicted."""
+    cached = {read.key for read in final if read.kind == "cache" and read.found}
+    missing = [read for read in reads if read.kind == "cache" and read.key in cached and not (read.found or read.error)]
+    evicted = wait_for(lambda: restored.metric("bucket_evicted_keys_total"), lambda count: count >= len(missing))
+    print(f"the restored cache lacks {len(missing)} of {len(cached)} keys, and has evicted {evicted:.0f}")
+    return [read for read in reads if read not in missing]
 
 
 def assert_ranking_agrees(region, final, token):
