@@ -28,6 +28,7 @@ jobs:
 
   build:
     name: ${{ matrix.target }}
+    needs: advisories
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
     strategy:
