@@ -17,6 +17,7 @@ from support import ROOT, TARGET, clean_environment, only, run
 from quorate.testing import LocalCluster
 
 RELEASE = "bab6b04b"
+STAGE = os.environ.get("QUORATE_STAGE", str(TARGET / "debug/quorate-stage"))
 
 
 @pytest.fixture(params=["current", RELEASE])
@@ -55,7 +56,7 @@ def project(dist: Path, tmp_path: Path) -> Path:
 def run_suite(*command: str | Path, cwd: Path) -> None:
     """The server comes from the packages too. Only the scripted nodes of the scenarios are a development build."""
     environment = clean_environment() | {
-        "QUORATE_STAGE": os.environ.get("QUORATE_STAGE", str(TARGET / "debug/quorate-stage")),
+        "QUORATE_STAGE": STAGE,
         "QUORATE_PROOF": "0.1",
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
     }
