@@ -13,8 +13,9 @@
 //! context     for each entry: actor u64 | seq u64
 //! spent       for each overwritten operation: clock u64 | fingerprint u64; in a register, operation ids
 //! guard       only with its flag: fence u64 | released u64 | overflow u64 | pins u16
+//!             | pins u32, only if the lower 15 bits of the u16 are all set: from 32,767 pins
 //!             | for each pin: hash u64 | clock u64 | is fenced + 2 × is spent u8
-//! revisions   only if the top bit of `pins` is set: count u32 | for each: version's dot 2 × u64 | clock u64 | dot 2 × u64
+//! revisions   only if the top bit of the u16 is set: count u32 | for each: version's dot 2 × u64 | clock u64 | dot 2 × u64
 //! versions    for each: index of its actor u32 | seq u64 | operation id 2 × u64 | clock u64 | kind u8
 //!             | expiry u64, if it has one | length u32, hash u128 and value, unless it is a tombstone
 //! names       bucket | key
@@ -54,6 +55,8 @@ const GUARD_HEAD_BYTES: usize = 26;
 const PIN_BYTES: usize = 17;
 /// A flag in the number of pins.
 const HAS_REVISIONS: u16 = 1 << 15;
+/// In place of this many pins or more. Their number follows.
+const MANY_PINS: u16 = !HAS_REVISIONS;
 const REVISION_BYTES: usize = 40;
 const CHECKSUM_AT: usize = 2;
 const COUNTS_AT: usize = 18;
@@ -190,7 +193,7 @@ fn room(object: &Object) -> usize {
         .map(|version| VERSION_BYTES + EXPIRES_BYTES + VALUE_HEAD_BYTES + version.content.len() as usize)
         .sum();
     let guard = object.guard.as_ref().map_or(0, |guard| {
-        GUARD_HEAD_BYTES + PIN_BYTES * guard.pins.len() + size_of::<u32>() + REVISION_BYTES * guard.revisions.len()
+        GUARD_HEAD_BYTES + PIN_BYTES * guard.pins.len() + 2 * size_of::<u32>() + REVISION_BYTES * guard.revisions.len()
     });
     BODY_AT + guard + ENTRY_BYTES * object.context.len() + SPENT_BYTES * object.spent.len() + versions
 }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::{
     ACCEPTOR_BYTES, BODY_AT, CHECKSUM_AT, COUNTS_AT, ENTRY_BYTES, EXPIRES_BYTES, FLAGS, FLAGS_GUARD, FLAGS_REGISTER,
-    FORMAT, GUARD_HEAD_BYTES, HAS_REVISIONS, KIND_EXPIRES, KIND_VALUE, PIN_BYTES, REVISION_BYTES, Record, RecordError,
-    SPENT_BYTES, Summary, VALUE_HEAD_BYTES, VERSION_BYTES, acceptor_checksum, checksum,
+    FORMAT, GUARD_HEAD_BYTES, HAS_REVISIONS, KIND_EXPIRES, KIND_VALUE, MANY_PINS, PIN_BYTES, REVISION_BYTES, Record,
+    RecordError, SPENT_BYTES, Summary, VALUE_HEAD_BYTES, VERSION_BYTES, acceptor_checksum, checksum,
 };
 use crate::{
     ident::{OpId, StoreKey},
@@ -16,7 +16,7 @@ use crate::{
     version::{
         Actor, CausalContext, Content, Dot, Object, OverwrittenOperation, SPENT_RECENT_MAX, STATE_MAGICS, Version,
         applied,
-        guard::{Guard, PINS_MAX, PRESENT_PINS_MAX, Pin},
+        guard::{Guard, PINS_MAX, Pin},
         register::{Ballot, Register},
         revision::Revision,
     },
@@ -223,9 +223,11 @@ impl<'r> RawGuard<'r> {
         let head: &[u8; GUARD_HEAD_BYTES] = take(rest)?;
         let [fence, released, overflow] = [0, 8, 16].map(|at| u64::from_le_bytes(chunk(&head[at..at + 8])));
         let flagged = u16::from_le_bytes(chunk(&head[24..]));
-        let count =
-            Some(usize::from(flagged & !HAS_REVISIONS)).filter(|count| *count <= 2 * PINS_MAX + PRESENT_PINS_MAX)?;
-        let pins = rest.split_off(..count * PIN_BYTES)?.as_chunks().0;
+        let count = match flagged & !HAS_REVISIONS {
+            MANY_PINS => Some(u32::from_le_bytes(*take(rest)?) as usize).filter(|count| *count >= MANY_PINS.into())?,
+            count => count.into(),
+        };
+        let pins = rest.split_off(..count.checked_mul(PIN_BYTES)?)?.as_chunks().0;
         let count = match flagged & HAS_REVISIONS {
             0 => 0,
             _ => Some(u32::from_le_bytes(*take(rest)?) as usize).filter(|count| *count > 0)?,

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use super::{
     BODY_AT, CHECKSUM_AT, COUNTS_AT, FLAGS, FLAGS_GUARD, FLAGS_REGISTER, FORMAT, HAS_REVISIONS, KIND_EXPIRES,
-    KIND_VALUE, SPENT_BYTES, VERSION_BYTES, acceptor_checksum, checksum, room,
+    KIND_VALUE, MANY_PINS, SPENT_BYTES, VERSION_BYTES, acceptor_checksum, checksum, room,
 };
 use crate::{
     operation::Address,
@@ -36,7 +36,11 @@ pub fn encode(address: &Address, object: &Object) -> Vec<u8> {
         bytes[1] = FLAGS_GUARD;
         bytes.extend([guard.fence, guard.released, guard.overflow].map(u64::to_le_bytes).as_flattened());
         let flag = if guard.revisions.is_empty() { 0 } else { HAS_REVISIONS };
-        bytes.extend((u16::try_from(guard.pins.len()).expect("pins are bounded") | flag).to_le_bytes());
+        let count = guard.pins.len().min(MANY_PINS.into()) as u16;
+        bytes.extend((count | flag).to_le_bytes());
+        if count == MANY_PINS {
+            bytes.extend(u32::try_from(guard.pins.len()).expect("an object fits into memory").to_le_bytes());
+        }
         for pin in &guard.pins {
             bytes.extend_from_slice(&pair(pin.hash, pin.clock));
             bytes.push(u8::from(pin.is_fenced) | u8::from(pin.is_spent) << 1);

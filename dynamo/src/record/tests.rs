@@ -13,7 +13,10 @@ use super::{
 use crate::{
     ident::{OpId, StoreKey},
     operation::Address,
-    version::{Actor, CausalContext, Content, Dot, Object, OverwrittenOperation, Version, put::ReadContext},
+    version::{
+        Actor, CausalContext, Content, Dot, Object, OverwrittenOperation, Version, guard::Pin, put::ReadContext,
+        revision::Revision,
+    },
 };
 
 fn address() -> Address {
@@ -246,4 +249,29 @@ fn the_bytes_of_a_record_are_these() {
     assert_eq!(bytes, expected);
     // Computed by another implementation of the hash from the format in record.rs.
     assert_eq!(verify(&address.store_key, &bytes), Ok(0xb30a_f150_4995_52e9_185e_f084_79b9_e10f));
+}
+
+#[test]
+fn any_number_of_pins_has_one_encoding() {
+    let (store_key, dot) = (address().store_key, Dot { actor: Actor(1), seq: 1 });
+    let pins_at = BODY_AT + super::ENTRY_BYTES + super::GUARD_HEAD_BYTES;
+    for (count, is_revised) in [1, 32_766, 32_767, 32_768, 65_536].into_iter().flat_map(|it| [(it, false), (it, true)])
+    {
+        let mut object = Object::new();
+        object.put(&ReadContext::default(), version(dot, None, 0));
+        let guard = object.guard.get_or_insert_default();
+        guard.pins = (0..count).map(|hash| Pin { hash, clock: 1, is_fenced: true, is_spent: false }).collect();
+        guard.revisions.extend(is_revised.then_some((dot, Revision { clock: 1, dot })));
+        let mut bytes = encode(&address(), &object);
+        assert!(decode_of(&address(), &bytes.clone().into()).is_ok_and(|it| it == object), "{count}");
+        let flag = u16::from(is_revised) << 15;
+        assert_eq!(bytes[pins_at - 2..pins_at], (count.min(0x7fff) as u16 | flag).to_le_bytes());
+        if count < 0x7fff {
+            let wide = (0x7fff | flag).to_le_bytes().into_iter().chain((count as u32).to_le_bytes());
+            bytes.splice(pins_at - 2..pins_at, wide);
+        } else {
+            bytes[pins_at..pins_at + 4].fill(0xff);
+        }
+        assert_eq!(decode(&store_key, &resealed(&store_key, bytes)).err(), Some(RecordError::Malformed));
+    }
 }

@@ -4,14 +4,14 @@
 //! that such attempts have already minted somewhere. Unlike overwritten operations, they stay until an audit has shown
 //! that no twin is left. If they overflow, a twin can return as a sibling, but replaces nothing.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    vec::Vec,
+};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{
-    Content, Dot, Object, SIBLINGS_MAX, SPENT_RECENT_MAX, Version, fingerprint, revision::Revision,
-    stripped_fingerprint,
-};
+use super::{Content, Dot, Object, SPENT_RECENT_MAX, Version, fingerprint, revision::Revision, stripped_fingerprint};
 use crate::{
     bug::{self, Bug},
     hlc,
@@ -20,10 +20,6 @@ use crate::{
 
 /// Most pins of each kind, in 17 KiB: enough for a thousand writers of one key that retry at once.
 pub const PINS_MAX: usize = 1_024;
-
-/// Most pins that stay beyond that bound because their versions are present. Reaching it would take 128 disconnected
-/// replicas, each full of retried siblings.
-pub(crate) const PRESENT_PINS_MAX: usize = 128 * SIBLINGS_MAX;
 
 /// From this many pins, a put without a context always reads first. Being minted again would add a pin, and concurrent
 /// puts in two regions must leave room for those of retries.
@@ -132,7 +128,7 @@ impl Object {
 
     /// Marks the pins that have no version left.
     pub(super) fn spend_pins(&mut self) {
-        let live: Vec<u64> = self.present_pins().map(|pin| pin.hash).collect();
+        let live: BTreeSet<u64> = self.present_pins().map(|pin| pin.hash).collect();
         for pin in self.guard.iter_mut().flat_map(|guard| &mut guard.pins).filter(|pin| !pin.is_spent) {
             pin.is_spent = !live.contains(&pin.hash);
         }
@@ -163,7 +159,7 @@ impl Object {
         if self.guard.as_ref().is_none_or(|guard| guard.pins.len() <= memory.pins_max) {
             return;
         }
-        let kept: Vec<Pin> = self.present_pins().filter(|pin| pin.is_fenced).take(PRESENT_PINS_MAX).copied().collect();
+        let kept: BTreeSet<Pin> = self.present_pins().filter(|pin| pin.is_fenced).copied().collect();
         let Some(guard) = &mut self.guard else { return };
         for is_fenced in [false, true] {
             let of_kind = guard.pins.iter().filter(|pin| pin.is_fenced == is_fenced);

@@ -379,6 +379,34 @@ fn after_an_overflow_a_retry_keeps_its_pin_until_it_is_overwritten() {
 }
 
 #[test]
+fn a_retry_keeps_its_pin_beside_any_number_of_retried_siblings() {
+    for count in [16_384, 32_768] {
+        let mut owners = Owners::new(Level::Quorum);
+        let [mut first, mut second] = ["x", "y"].map(|text| owners.call(text, Basis::Local));
+        owners.strand(0, first.doubtful());
+        owners.strand(0, second.doubtful());
+        owners.finish(&[1, 2], second);
+        owners.finish(&[1, 2], first);
+        let (mut crowd, mut pins) = (Object::new(), Vec::new());
+        for seq in 1..=count {
+            let (dot, op_id) = (Dot { actor: Actor(1), seq }, OpId { client: 2, sequence: seq });
+            let mut one = Object::new();
+            one.versions.push(Version { dot, op_id, clock: seq, expires: 0, content: value("z") });
+            one.pin(&op_id, &value("z"), seq, true);
+            crowd.versions.extend(one.versions);
+            pins.extend(one.guard.unwrap().pins);
+        }
+        pins.sort_unstable();
+        crowd.guard.get_or_insert_default().pins = pins;
+        crowd.context = crowd.versions.iter().map(|version| version.dot).collect();
+        crowd.merge(&owners.nodes[1].2);
+        crowd.merge(&owners.nodes[0].2);
+        assert!(crowd.versions.iter().any(|version| version.content == value("x")));
+        assert_eq!(crowd.fenced_pins() as u64, count + 1);
+    }
+}
+
+#[test]
 fn the_fence_of_a_reaped_record_stays_in_the_floor() {
     assert_noticed(Bug::ReapForgetsFence, || {
         let mut owners = Owners::new(Level::Quorum);
