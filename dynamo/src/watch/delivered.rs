@@ -30,9 +30,9 @@ pub(super) struct Delivered {
     began: u64,
     highest: u64,
     /// See [`Token::recent`].
-    recent: [u64; 5],
+    recent: [u64; 4],
     /// Those of the token that the watch continues.
-    inherited: [u64; 5],
+    inherited: [u64; 4],
 }
 
 /// What was delivered of a key.
@@ -115,7 +115,7 @@ impl Delivered {
         Self { horizon: slowest, began: fastest, highest: fastest, ..Self::default() }
     }
 
-    pub(super) fn resume(horizon: u64, recent: [u64; 5]) -> Self {
+    pub(super) fn resume(horizon: u64, recent: [u64; 4]) -> Self {
         Self { horizon, highest: horizon, recent, inherited: recent, ..Self::default() }
     }
 

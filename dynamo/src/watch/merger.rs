@@ -118,6 +118,8 @@ pub struct Merger {
     delivered: Delivered,
     /// See [`Token::skipped`].
     skipped: u64,
+    /// The nodes whose logs `skipped` does not cover yet. See [`Token::UNKNOWN`].
+    unbounded: BTreeSet<u64>,
     /// By operation.
     owed: BTreeMap<u64, notices::Owed>,
     /// Whether the watch has begun, or continues one that had.
@@ -230,7 +232,8 @@ impl Merger {
             probes: Vec::new(),
             probes_in_flight: 0,
             delivered: Delivered::default(),
-            skipped: token.map_or(0, |token| token.skipped),
+            skipped: 0,
+            unbounded: BTreeSet::new(),
             owed: BTreeMap::new(),
             is_running: token.is_some(),
             is_incomplete: false,
@@ -249,6 +252,10 @@ impl Merger {
             } else {
                 self.cursors.insert(node, Cursor::at(log, next));
             }
+        }
+        match token.skipped {
+            Token::UNKNOWN => self.unbounded.extend(self.cursors.keys()),
+            skipped => self.skipped = skipped,
         }
         if token.epoch == 0 {
             self.delivered = Delivered::resume(hlc::clock_of(token.at_ms), token.recent);
@@ -421,6 +428,9 @@ impl Merger {
             page.notices.into_iter().for_each(|notice| self.receive_notice(node, notice));
         }
         self.note_announcement(node, page.from, page.announcement, page.now_ms);
+        if self.unbounded.remove(&node) {
+            self.skipped = self.skipped.max(page.highest_clock);
+        }
         if is_gap && self.is_running {
             self.skipped = self.skipped.max(page.highest_clock);
             self.open_gap(node);
@@ -594,6 +604,7 @@ impl Merger {
         let read = self.cursors.iter().map(|(node, cursor)| [*node, cursor.log, cursor.resume_after()]);
         let held_ms = self.held.keys().next().map(|(clock, _)| hlc::wall_ms_of(*clock));
         let is_moving = !self.newcomers.is_empty() && self.partitions().any(|partition| self.has_moved(partition));
+        let is_unbounded = self.unbounded.iter().any(|node| self.cursors.contains_key(node));
         Token {
             at_ms: self.live().map(|cursor| cursor.now_ms).chain(held_ms).min().unwrap_or(0),
             nodes: read.chain(self.departed.iter().map(|node| [*node, DEPARTED, 0])).collect(),
@@ -605,7 +616,7 @@ impl Merger {
             newcomers: self.newcomers.iter().copied().filter(|_| is_moving).collect(),
             needed: self.needed_logs().into_iter().collect(),
             announced: self.announced.iter().map(|(node, after)| (*node, *after)).collect(),
-            skipped: self.skipped,
+            skipped: if is_unbounded { Token::UNKNOWN } else { self.skipped },
             ..self.delivered.token()
         }
     }

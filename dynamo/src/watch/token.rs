@@ -23,7 +23,7 @@ pub struct Token {
     /// No delivered change has a higher clock.
     pub horizon: u64,
     /// The ids of the changes that were delivered last, which a slow replica may still log; 0 where there is none.
-    pub recent: [u64; 5],
+    pub recent: [u64; 4],
     /// No write with a higher clock was dropped, or skipped in a log that still exists.
     pub skipped: u64,
     /// The keys that the watch covers.
@@ -38,6 +38,9 @@ pub struct Token {
 }
 
 impl Token {
+    /// [`Self::skipped`] of a token from before release 0.3.0, and of its successors until every log has been read.
+    pub const UNKNOWN: u64 = u64::MAX;
+
     /// The same with a gap in every log, so that a watch can't continue from it.
     #[must_use]
     pub fn invalidated(self) -> Self {

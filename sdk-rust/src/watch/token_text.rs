@@ -3,9 +3,10 @@
 //! Format, integers little-endian, as base64url: `version u8 = 1 | time u64 | nodes u16 | nodes × { node u64, log u64,
 //! position u64 } | extension | gaps × { node u64, from u64, to u64 } | xxh3-64 over all before it`.
 //!
-//! The extension is `2^64 - 1 | epoch | stable epoch | 2^64 - 1 | majority | horizon | 5 × id | skipped`, each a u64.
-//! Release 0.2.0 has a sixth id in place of `skipped`. Release 0.1.0
-//! does not write it, and reads it as gaps of nodes that are not in the ring, so tokens pass between releases.
+//! The extension is `2^64 - 1 | epoch | stable epoch | 2^64 - 1 | majority | horizon | 4 × id | skipped | check`,
+//! each a u64. Release 0.2.0 has two more ids in place of the last two, and may copy them into its own tokens, so `check`
+//! is a checksum of all before it. Release 0.1.0 does not write the extension, and reads it as gaps of nodes that are
+//! not in the ring, so tokens pass between releases.
 //!
 //! After the gaps comes `2^64 - 3 | node | 0` for each log that is needed, and `2^64 - 4 | node | position` for each
 //! with an open announcement. Earlier releases read either kind as one more gap.
@@ -15,7 +16,7 @@
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Buf;
-use dynamo::{hlc, operation::value_hash, segment::Segment, watch::Token};
+use dynamo::{operation::value_hash, segment::Segment, watch::Token};
 
 use crate::Error;
 
@@ -28,9 +29,6 @@ const EXTENSION: u64 = u64::MAX;
 const NEWCOMER: u64 = u64::MAX - 1;
 const NEEDED: u64 = u64::MAX - 2;
 const ANNOUNCED: u64 = u64::MAX - 3;
-
-/// A `skipped` that is a century ahead is the random id of an earlier release.
-const AHEAD_MS_MAX: u64 = 100 * 365 * 86_400_000;
 
 pub(super) fn parse(text: &str) -> Result<Token, Error> {
     let wrong = || Error::invalid("since: invalid watch token; nothing was sent. Start the watch without a token");
@@ -56,10 +54,11 @@ pub(super) fn parse(text: &str) -> Result<Token, Error> {
     let numbers = |mut chunk: &[u8]| [chunk.get_u64_le(), chunk.get_u64_le(), chunk.get_u64_le()];
     let mut nodes: Vec<[u64; 3]> = chunks.iter().map(|chunk| numbers(chunk)).collect();
     let mut rest = nodes.split_off(count);
-    let mut token = Token { at_ms, nodes, segment, ..Token::default() };
+    let mut token = Token { at_ms, nodes, segment, skipped: Token::UNKNOWN, ..Token::default() };
     if let [[EXTENSION, epoch, stable_epoch], [EXTENSION, majority, horizon], [a, b, c], [d, e, f], ..] = rest[..] {
-        let skipped = if hlc::wall_ms_of(f) > at_ms.saturating_add(AHEAD_MS_MAX) { horizon } else { f };
-        token = Token { epoch, stable_epoch, majority, horizon, recent: [a, b, c, d, e], skipped, ..token };
+        let check_at = bytes.len() - size_of_val(&rest[4..]) - 2 * CHECKSUM_BYTES;
+        let skipped = if checksum(&bytes[..check_at]) == f.to_le_bytes() { e } else { Token::UNKNOWN };
+        token = Token { epoch, stable_epoch, majority, horizon, recent: [a, b, c, d], skipped, ..token };
         rest.drain(..4);
     }
     for entry in rest {
@@ -102,9 +101,9 @@ pub(super) fn to_text(token: &Token) -> String {
     let needed = needed.iter().flat_map(|node| [NEEDED, *node, 0]);
     let announced = announced.iter().flat_map(|(node, after)| [ANNOUNCED, *node, *after]);
     let marks = gaps.chain(newcomers).chain(needed).chain(announced);
-    for number in nodes.iter().flatten().copied().chain(extension).chain(marks) {
-        bytes.extend(number.to_le_bytes());
-    }
+    bytes.extend(nodes.iter().flatten().copied().chain(extension).flat_map(u64::to_le_bytes));
+    bytes.extend(checksum(&bytes));
+    bytes.extend(marks.flat_map(u64::to_le_bytes));
     bytes.extend(checksum(&bytes));
     URL_SAFE_NO_PAD.encode(&bytes)
 }
@@ -130,7 +129,7 @@ mod tests {
                 stable_epoch: 8,
                 majority: 2,
                 horizon: 5,
-                recent: [1, 2, 3, 4, 0],
+                recent: [1, 2, 3, 0],
                 skipped: 6,
                 segment: Segment::new(count as u32, count as u32 + 1).unwrap(),
                 newcomers: (1..count).collect(),
@@ -148,11 +147,32 @@ mod tests {
     }
 
     #[test]
+    fn a_token_of_the_second_release_does_not_say_what_was_skipped() {
+        let own = to_text(&Token { nodes: vec![[1, 2, 3]], epoch: 1, skipped: 6, ..Token::default() });
+        let rewritten = |at: usize, words: &[u64]| {
+            let mut bytes = URL_SAFE_NO_PAD.decode(&own).unwrap();
+            bytes.truncate(bytes.len() - 8);
+            bytes.splice(at..at + 8 * words.len(), words.iter().flat_map(|word| word.to_le_bytes()));
+            bytes.extend(checksum(&bytes));
+            parse(&URL_SAFE_NO_PAD.encode(bytes)).unwrap()
+        };
+        let (position_at, ids_at) = (27, 83);
+        for id in [0, 7, 1 << 57, 1 << 63] {
+            let token = rewritten(ids_at, &[id; 6]);
+            assert_eq!((token.recent[0], token.skipped), (id, Token::UNKNOWN));
+        }
+        // It has continued a newer token, and passed a write without delivering any.
+        let token = rewritten(position_at, &[4]);
+        assert_eq!((token.nodes[0], token.skipped), ([1, 2, 4], Token::UNKNOWN));
+    }
+
+    #[test]
     fn a_token_of_the_first_release_is_understood() {
         let mut bytes = vec![1, 9, 0, 0, 0, 0, 0, 0, 0, 1, 0];
         bytes.extend([1_u64, 2, 3, 1, 5, 6].into_iter().flat_map(u64::to_le_bytes));
         bytes.extend(checksum(&bytes));
-        let token = Token { at_ms: 9, nodes: vec![[1, 2, 3]], gaps: vec![1], ..Token::default() };
+        let token =
+            Token { at_ms: 9, nodes: vec![[1, 2, 3]], gaps: vec![1], skipped: Token::UNKNOWN, ..Token::default() };
         assert_eq!(parse(&URL_SAFE_NO_PAD.encode(bytes)).unwrap(), token);
     }
 }

@@ -4,7 +4,10 @@ use super::{
     UNSEEN_WAIT_MS, World,
     conflicts::{after, put},
 };
-use crate::{ident::StoreKey, watch::Notice};
+use crate::{
+    ident::StoreKey,
+    watch::{Merger, Notice, Token},
+};
 
 /// These nodes store a retry of write 1.
 fn retry(world: &mut World, nodes: &[usize]) {
@@ -73,5 +76,21 @@ fn no_token_passes_the_notice_of_a_retry_in_flight() {
     world.resume();
     world.nodes[0].is_writing = false;
     retry(&mut world, &[1]);
+    assert!(world.merger.is_incomplete());
+}
+
+#[test]
+fn a_token_of_an_earlier_release_may_have_skipped_only_what_the_logs_had() {
+    let mut world = after(&[put(1, &[]), put(2, &[1])]);
+    let token = Token { skipped: Token::UNKNOWN, ..world.merger.token() };
+    world.merger = Merger::new(world.merger.layout.clone(), Some(&token));
+    world.nodes[0].is_cut = true;
+    world.poll();
+    assert_eq!(world.merger.token().skipped, Token::UNKNOWN);
+    world.nodes[0].is_cut = false;
+    world.poll();
+    assert_eq!(world.merger.token().skipped, put(2, &[1]).clock);
+    assert!(!world.merger.is_incomplete());
+    retry(&mut world, &[1, 2]);
     assert!(world.merger.is_incomplete());
 }
