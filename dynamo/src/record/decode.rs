@@ -16,6 +16,7 @@ use crate::{
     version::{
         Actor, CausalContext, Content, Dot, Object, OverwrittenOperation, SPENT_RECENT_MAX, STATE_MAGICS, Version,
         applied,
+        demotion::DEMOTED_CLOCK,
         guard::{Guard, PINS_MAX, Pin},
         register::{Ballot, Register},
         revision::Revision,
@@ -104,7 +105,8 @@ pub fn newest_clock(bytes: &[u8]) -> Option<u64> {
     newest
 }
 
-/// The operation and clock of the version at `index`, or of the newest, unless it is stripped. Does not verify the record.
+/// The operation and clock of the version at `index`, or of the newest, unless it is stripped or demoted, and so gives
+/// no event. Does not verify the record.
 pub fn origin(bytes: &[u8], index: Option<u16>) -> Option<(OpId, u64)> {
     let parts = Parts::of(bytes.get(..BODY_AT).and(Some(bytes))?)?;
     let mut rest = parts.versions;
@@ -113,7 +115,9 @@ pub fn origin(bytes: &[u8], index: Option<u16>) -> Option<(OpId, u64)> {
         Some(index) => versions.nth(index.into()),
         None => versions.max_by_key(|version| version.clock),
     };
-    version.filter(|it| it.value.is_some() || it.expires == 0).map(|it| (it.op_id, it.clock))
+    version
+        .filter(|it| it.clock > DEMOTED_CLOCK && (it.value.is_some() || it.expires == 0))
+        .map(|it| (it.op_id, it.clock))
 }
 
 /// The clock from which a record is dead unless it is written again: its last write or expiry. `None` if it has a value

@@ -9,10 +9,11 @@ use crate::{
         update::{Change, Update},
     },
     hlc,
+    ident::OpTag,
     layout::BucketProperties,
     layout::ConflictRule,
     reap::{Filter, Horizon, Purpose, Scope, confirms},
-    replica::{Actors, Limits, Minter, Minting, Nonce, StoredRecord, mint},
+    replica::{Actors, Limits, MergeKind, Minter, Minting, Nonce, StoredRecord, mint},
     version::{SPENT_RECENT_MAX, guard::PINS_MAX, register::Floor},
 };
 
@@ -76,8 +77,7 @@ impl Owners {
                 Effect::LocalWrite { call: Some(call), operation: WriteOperation::Merge { record, .. } } => {
                     Input::LocalWrite {
                         call,
-                        outcome: self
-                            .serve(me, ReplicaAction::Merge { record, kind: crate::replica::MergeKind::Repair }),
+                        outcome: self.serve(me, ReplicaAction::Merge { record, kind: MergeKind::Repair }),
                     }
                 }
                 Effect::LocalWrite { call: Some(call), operation: WriteOperation::Mint { write, .. } } => {
@@ -104,7 +104,7 @@ impl Owners {
         match action {
             ReplicaAction::Merge { record, kind } => {
                 object.merge(&record::decode_of(&address(), &record).unwrap());
-                match kind != crate::replica::MergeKind::Repair && object.reveals_missed_write() {
+                match kind != MergeKind::Repair && object.reveals_missed_write() {
                     true => ReplicaReply::Digest(digest_of(object)),
                     false => ReplicaReply::Stored,
                 }
@@ -668,4 +668,20 @@ fn a_retry_waits_for_any_margin_but_not_for_a_wrong_clock() {
         attempts.note_doubt();
         assert_eq!(attempts.wait_ms(&operation, &layout, WALL_MS), wait_ms);
     }
+}
+
+#[test]
+fn the_retry_of_a_demoted_delete_is_sent_with_a_notice() {
+    let mut owners = Owners::new(Level::Quorum);
+    owners.put(&[0, 1, 2], "old");
+    owners.put(&[0, 1, 2], "");
+    let object = &mut owners.nodes[0].2;
+    let tag = OpTag::of(object.versions[0].op_id).unwrap();
+    let kind = |object: &Object| {
+        let (record, Version { dot, clock, .. }) = (record_of(object), object.versions[0].clone());
+        Minted { record, dot: Some(dot), retried: true, clock, siblings: 0, seen: None, is_held: false }.kind(Some(tag))
+    };
+    assert_eq!(kind(object), MergeKind::Write);
+    object.demote(hlc::clock_of(WALL_MS + 1));
+    assert_eq!(kind(object), MergeKind::Retry(tag));
 }
