@@ -74,6 +74,7 @@ pub(super) struct Watches {
     /// The nodes that have imported a version from another region, by version and gateway.
     importers: BTreeMap<(Version, usize), BTreeSet<usize>>,
     reaped: BTreeMap<StoreKey, CausalContext>,
+    demoted: BTreeMap<StoreKey, CausalContext>,
     /// The latest time that any clock has shown.
     pub(super) fastest_ms: u64,
 }
@@ -127,6 +128,7 @@ impl Watches {
             overwritten_retries: BTreeSet::new(),
             importers: BTreeMap::new(),
             reaped: BTreeMap::new(),
+            demoted: BTreeMap::new(),
             fastest_ms: 0,
         }
     }
@@ -166,7 +168,8 @@ impl Watches {
             && after.is_none_or(|after| is_demoted(store_key, after))
             && let Ok(record) = record::decode(store_key, before)
         {
-            self.reaped.entry(*store_key).or_default().join(&record.object.context);
+            let contexts = if after.is_some() { &mut self.demoted } else { &mut self.reaped };
+            contexts.entry(*store_key).or_default().join(&record.object.context);
         }
         if let (WriteOperation::Import { store_key, .. }, Some(before)) = (operation, before) {
             for version in record::decode(store_key, before).iter().flat_map(|record| &record.object.versions) {
@@ -197,9 +200,14 @@ impl Watcher {
 }
 
 impl World {
-    /// The writes of a key that some owner has reaped or demoted.
+    /// The writes of a key that some owner has reaped.
     pub(super) fn reaped(&self, key: KeyNumber) -> CausalContext {
         self.watches.reaped.get(&self.oracle.address(key).store_key).cloned().unwrap_or_default()
+    }
+
+    /// The writes of a key that some owner has demoted. A listing omits the key, but a read still covers them.
+    pub(super) fn demoted(&self, key: KeyNumber) -> CausalContext {
+        self.watches.demoted.get(&self.oracle.address(key).store_key).cloned().unwrap_or_default()
     }
 
     /// Adds durable writes to a node's log.
@@ -499,4 +507,30 @@ impl World {
 fn outline(key: KeyNumber, change: &StoredChange) -> String {
     let StoredChange { clock, ballot, lineage, value, .. } = change;
     format!("key {key} at {clock}: {:?} bytes, ballot {ballot:x}, {lineage:x?}", value.as_ref().map(Bytes::len))
+}
+
+#[cfg(test)]
+mod tests {
+    use dynamo::version::{Actor, Content, Version};
+
+    use super::{Bytes, Dot, Object, OpId, View, World, WriteOperation, record};
+    use crate::plan::Plan;
+
+    #[test]
+    fn a_demoted_write_does_not_count_as_reaped() {
+        let mut world = World::new(Plan::quiet((3, 3), 2, 1), false);
+        let (address, dot) = (world.oracle.address(0).clone(), Dot { actor: Actor(1), seq: 1 });
+        let op_id = OpId { client: 1, sequence: 1 };
+        let versions = vec![Version { dot, op_id, clock: 9, expires: 0, content: Content::Tombstone }];
+        let mut object = Object { versions, context: [dot].into_iter().collect(), ..Object::new() };
+        let deleted = Bytes::from(record::encode(&address, &object));
+        object.demote(10);
+        let demoted = Bytes::from(record::encode(&address, &object));
+        let view = View { prefix: 0, bits: 0, lo: 1, hi: 1 };
+        let reap = WriteOperation::Reap { view, store_key: address.store_key, digest: 0, clock: 10 };
+        world.watches.applied(&reap, Some(&deleted), Some(&demoted));
+        assert!(world.demoted(0).covers(dot) && !world.reaped(0).covers(dot));
+        world.watches.applied(&reap, Some(&demoted), None);
+        assert!(world.reaped(0).covers(dot));
+    }
 }

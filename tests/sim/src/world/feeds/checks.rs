@@ -120,6 +120,7 @@ impl World {
             let mut seen = observed.reads.get(&(key, shown.clone())).cloned().unwrap_or_default();
             if shown.is_empty() {
                 seen.join(&self.reaped(key));
+                seen.join(&self.demoted(key));
             }
             let is_included = match (self.rule_of(key), shown.first()) {
                 (ConflictRule::Strong, Some(shown)) => *shown >= clock,
