@@ -143,6 +143,9 @@ impl World {
         for (name, hint) in &after.hints {
             if before.hints.get(name) != Some(hint) {
                 let key = self.oracle.number(&name.store_key);
+                if self.nodes[node].is_hint_damaged(name) {
+                    self.oracle.broken(Invariant::I10, || format!("n{node} stores an unreadable hint of key {key}"));
+                }
                 self.oracle.hinted(node, key, hint);
                 if self.is_trusted(node) {
                     self.oracle.check_buried(node, key, hint);
@@ -214,5 +217,24 @@ fn judge(
             }
         }
         HintOperation::Drop { .. } => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{HintKey, HintStore, Invariant, World, identity};
+    use crate::plan::Plan;
+
+    #[test]
+    fn only_a_fault_may_make_a_hint_unreadable() {
+        let mut world = World::new(Plan::quiet((3, 3), 2, 1), false);
+        let name = HintKey { store_key: world.oracle.address(0).store_key, ..HintKey::first_of(identity(2)) };
+        let mut damaged = HintStore::default();
+        damaged.hints.insert(name, "damaged".into());
+        world.nodes[0].hint_store = damaged.clone();
+        world.commit_hint_store(0, damaged.clone());
+        assert!(world.violation().is_none());
+        world.commit_hint_store(1, damaged);
+        assert_eq!(world.violation().map(|it| it.invariant), Some(Invariant::I10));
     }
 }
