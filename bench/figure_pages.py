@@ -13,11 +13,13 @@ from typing import Any, TypedDict
 import ycsb_chart
 from ycsb_results import SYSTEMS, THROUGHPUT, Results, table, tail
 
-PAGES = ("README.md", "bench/README.md")
+PAGES = ("README.md", "bench/README.md", "tests/sim/scale/README.md")
 CHART = "docs/images/ycsb.svg"
 BLOCK = re.compile(r"(<!-- figures: (\S+) -->\n).*?(<!-- end -->)", re.DOTALL)
 PEERS = ("valkey", "etcd")
 CLIENTS = {"python": "Python", "asyncio": "Python, asyncio", "node": "Node"}
+# In the order in which the simulation prints them.
+SCALE_TABLES = ("scale-skewed", "scale-uniform", "scale-planner", "scale-connections", "scale-gossip")
 # On a shared machine, a round's ratio is often off by this factor.
 NOISE = 1.25
 
@@ -30,11 +32,12 @@ class Result(TypedDict):
 
 
 def write(results: dict[str, Result], root: Path) -> None:
-    ycsb, origin = merged(results["ycsb"], results["failures"]), results["ycsb"]["origin"]
+    ycsb = merged(results["ycsb"], results["failures"])
     blocks = {name: f"{shell(result['command'])}\n\n{body(name, result)}" for name, result in results.items()}
     blocks["headline"] = headline(ycsb)
     peers = " and ".join(peer_name(ycsb, peer) for peer in PEERS)
-    blocks["environment"] = f"* Build: {origin['build']}\n* Machine: {origin['machine']}\n* Other stores: {peers}"
+    blocks["environment"] = f"{label(results['ycsb'])}\n* Other stores: {peers}"
+    blocks |= scale(results["scale"])
     files = {page: fill((root / page).read_text(), blocks) for page in PAGES} | {CHART: ycsb_chart.draw(ycsb)}
     for name, text in files.items():
         if text != (root / name).read_text():
@@ -49,6 +52,10 @@ def fill(page: str, blocks: dict[str, str]) -> str:
         return f"{block[1]}\n{blocks[block[2]].strip()}\n\n{block[3]}"
 
     return BLOCK.sub(replace, page)
+
+
+def label(result: Result) -> str:
+    return "* Build: {build}\n* Machine: {machine}".format(**result["origin"])
 
 
 def shell(command: str) -> str:
@@ -119,6 +126,13 @@ def our_cells(row: dict[str, Any]) -> list[str]:
     return [row["operation"], str(row["in_flight"]), f"{rate:,.0f}", f"{p50:,.0f} µs"]
 
 
+def scale(result: Result) -> dict[str, str]:
+    """The simulation prints Markdown tables, which lack only thousands separators."""
+    output = re.sub(r"(?<= )\d{4,}", lambda number: f"{int(number[0]):,}", result["output"])
+    tables = dict(zip(SCALE_TABLES, output.strip().split("\n\n"), strict=True))
+    return tables | {"scale": f"{shell(result['command'])}\n\n{label(result)}"}
+
+
 def headline(ycsb: Results) -> str:
     def compared(peer: str, workload: str) -> float:
         ours, theirs = (ycsb.values(f"throughput {workload}", system, "per_second") for system in ("quorate", peer))
@@ -136,7 +150,7 @@ def headline(ycsb: Results) -> str:
     ]
     lines = table(["YCSB on three nodes, compared with", "reads and writes", "short scans"], rows)
     tails = f"{worst('quorate')}, {' and '.join(map(worst, PEERS))}"
-    return "\n".join([*lines, f"When the worst of three nodes is killed or frozen, p99.9 latency is {tails}."])
+    return "\n".join([*lines, f"With one node killed or frozen, the worst p99.9 latency is {tails}."])
 
 
 def verdict(ratios: Sequence[float]) -> str:

@@ -1,6 +1,7 @@
 """Tests how `bench/figures` saves, resumes and publishes, with stand-ins for the server and the benchmarks."""
 
 import json
+import re
 import runpy
 import sys
 from pathlib import Path
@@ -12,6 +13,12 @@ pages = FIGURES["figure_pages"]
 
 # Histogram buckets.
 ONE_MS, TWO_MS, ONE_SECOND = 1780, 1908, 3054
+
+SCALE = {
+    "origin": {"build": "quorate (aaaa)", "machine": "2 CPUs"},
+    "command": "simulate 10",
+    "output": "".join(f"| {number} | 1234567 | 0.0036 % |\n\n" for number in range(5)),
+}
 
 
 def server(path, version):
@@ -75,11 +82,12 @@ def test_a_result_from_another_machine_is_refused(run, tmp_path):
             run(*arguments)
 
 
-def test_the_load_generator_must_have_the_commit_of_the_server(run, capsys):
-    FIGURES["SECTIONS"]["one"] = "bench/peers/ycsb --help"
+@pytest.mark.parametrize("command", ["bench/peers/ycsb --help", "cargo --version"])
+def test_compiled_programs_must_have_the_commit_of_the_server(run, capsys, command):
+    FIGURES["SECTIONS"]["one"] = command
     with pytest.raises(SystemExit, match="failed: one"):
         run()
-    assert "the client of aaaa" in capsys.readouterr().err
+    assert "differs from aaaa" in capsys.readouterr().err
 
 
 def test_the_baseline_is_checked_and_builds_are_named_by_version(run, tmp_path):
@@ -98,6 +106,18 @@ def test_only_the_text_between_markers_is_replaced():
         pages.fill("<!-- figures: a -->\nprose\n" + page, {"a": "new"})
 
 
+def test_every_table_of_the_scaling_report_is_generated_and_labelled():
+    name = "tests/sim/scale/README.md"
+    assert name in pages.PAGES and "scale" in FIGURES["SECTIONS"]
+    page = pages.fill((Path(__file__).parents[1] / name).read_text(), pages.scale(SCALE))
+    assert "simulate 10\n```\n\n* Build: quorate (aaaa)\n* Machine: 2 CPUs\n" in page
+    rows = re.findall(r"^\|.*\| \d.*", page, re.MULTILINE)
+    assert rows == [f"| {number} | 1,234,567 | 0.0036 % |" for number in range(5)]
+    assert ".svg" not in page
+    with pytest.raises(ValueError, match="shorter"):
+        pages.scale(SCALE | {"output": "| one table |\n"})
+
+
 def test_the_headline_and_the_chart_show_losses_and_the_worst_node(tmp_path):
     ycsb = pages.Results(None)
     ycsb.data["machine"] = {"cpus": 2}
@@ -113,7 +133,7 @@ def test_the_headline_and_the_chart_show_losses_and_the_worst_node(tmp_path):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text("<!-- figures: headline -->\n<!-- end -->")
     result = {"origin": {"build": "", "machine": ""}, "command": "", "output": json.dumps(ycsb.data)}
-    pages.write({"ycsb": result, "failures": result}, tmp_path)
+    pages.write({"ycsb": result, "failures": result, "scale": SCALE}, tmp_path)
 
     readme, chart = ((tmp_path / name).read_text() for name in ("README.md", pages.CHART))
     assert "| Valkey 1.2 | **slower**, 0.25" in readme and "| etcd 1.2 | about level, 1.11" in readme

@@ -11,7 +11,7 @@ use dynamo::{
     random::Random,
 };
 
-use crate::chart::Line;
+pub const HEAD: &str = "| placement | smallest ring | | | | largest ring |";
 
 const NODES: usize = 30;
 const COPIES: usize = 3;
@@ -35,6 +35,13 @@ const DRAWS: u64 = 5;
 /// key gets about one request in two hundred, two thousand times its share. With a single much hotter key, its owners
 /// would be the hottest nodes with any strategy; the paper assumes that there are enough popular keys (section 6.2).
 const PARETO_SHAPE: f64 = 1.5;
+
+#[derive(Clone, Debug)]
+pub struct Line {
+    pub name: String,
+    /// Bytes of metadata and efficiency, from the smallest ring to the largest.
+    pub points: Vec<(f64, f64)>,
+}
 
 #[derive(Clone, Debug)]
 pub enum Requests {
@@ -198,7 +205,7 @@ pub fn figure(draws: &[Requests]) -> Vec<Line> {
         strategy("strategy 1", random_ranges, |each| NODES * each * TOKEN_BYTES),
         strategy("strategy 2", random_tokens, |each| NODES * each * TOKEN_BYTES),
         strategy("strategy 3", dealt_partitions, |each| NODES * each * SLOT_BYTES),
-        line("this planner", [6, 8, 10, 12, 14].map(|bits| (map_bytes(bits), planned(bits))).to_vec()),
+        line("Quorate", [6, 8, 10, 12, 14].map(|bits| (map_bytes(bits), planned(bits))).to_vec()),
     ]
 }
 
@@ -206,6 +213,6 @@ pub fn figure(draws: &[Requests]) -> Vec<Line> {
 type Strategy = fn(usize, &Requests, &mut Random) -> f64;
 
 pub fn row(line: &Line) -> String {
-    let points: Vec<String> = line.points.iter().map(|(bytes, part)| format!("{bytes:>7.0} B {part:.3}")).collect();
-    format!("{:<14} {}", line.name, points.join("  "))
+    let points: Vec<String> = line.points.iter().map(|(bytes, part)| format!("{bytes:.0} B: {part:.3}")).collect();
+    format!("| {} | {} |", line.name, points.join(" | "))
 }

@@ -16,6 +16,8 @@ use server::gossip::{GossipEvent, Identity, MemberAddresses, NodeReport, ProbeCo
 
 use crate::zone;
 
+pub const HEAD: &str = "| nodes | idle B/s | peak B/s | epoch s | failure s | recovery s | false positives |";
+
 /// The headers of IPv4 and UDP in a packet.
 const HEADERS_BYTES: u64 = 28;
 
@@ -312,40 +314,10 @@ pub fn measure(nodes: usize) -> Row {
     Row { nodes, bytes_per_second, epoch_seconds, death_seconds, return_seconds, busy_bytes_per_second, alarms }
 }
 
-/// An extrapolation to a larger size: the duration of an epidemic, and the time in which a suspected node may defend
-/// itself, grow with the logarithm of the number of nodes, so this continues a straight line over that. False alarms
-/// can't be predicted.
-pub fn trend(rows: &[Row], nodes: usize) -> Row {
-    let place = |nodes: usize| (nodes as f64).log10();
-    let carried_on = |value: fn(&Row) -> f64| {
-        let count = rows.len() as f64;
-        let (x, y) = (rows.iter().map(|row| place(row.nodes)).sum::<f64>(), rows.iter().map(value).sum::<f64>());
-        let (x, y) = (x / count, y / count);
-        let slope = rows.iter().map(|row| (place(row.nodes) - x) * (value(row) - y)).sum::<f64>()
-            / rows.iter().map(|row| (place(row.nodes) - x).powi(2)).sum::<f64>();
-        y + slope * (place(nodes) - x)
-    };
-    Row {
-        nodes,
-        bytes_per_second: carried_on(|row| row.bytes_per_second),
-        epoch_seconds: carried_on(|row| row.epoch_seconds),
-        death_seconds: carried_on(|row| row.death_seconds),
-        return_seconds: carried_on(|row| row.return_seconds),
-        busy_bytes_per_second: carried_on(|row| row.busy_bytes_per_second),
-        alarms: 0,
-    }
-}
-
-pub fn head() -> String {
-    let [nodes, calm, busy] = ["nodes", "B/s", "busiest B/s"];
-    let [epoch, death, back, alarms] = ["epoch s", "death s", "return s", "false alarms"];
-    format!("{nodes:>6} {calm:>6} {busy:>12} {epoch:>8} {death:>8} {back:>9} {alarms:>13}")
-}
-
 impl Row {
     pub fn line(&self) -> String {
         format!(
-            "{:>6} {:>6.0} {:>12.0} {:>8.1} {:>8.1} {:>9.1} {:>13}",
+            "| {} | {:.0} | {:.0} | {:.1} | {:.1} | {:.1} | {} |",
             self.nodes,
             self.bytes_per_second,
             self.busy_bytes_per_second,

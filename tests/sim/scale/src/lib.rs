@@ -4,7 +4,6 @@
 //! the cost of a running cluster is measured in `bench`.
 
 pub mod balance;
-pub mod chart;
 pub mod gossip;
 pub mod maps;
 pub mod rings;

@@ -9,6 +9,9 @@ use dynamo::{
 
 use crate::zone;
 
+pub const HEAD: &str = "| nodes | partitions | max load | first plan ms | +1 plan ms | layout B | +1 B | +10 % B | \
+                        client B | node B | +1 moves | +1 / bound | +10 % / bound |";
+
 /// The layouts of a ring in which a partition has as many active configurations as are allowed.
 const LAYOUTS: usize = CONFIGURATIONS_MAX;
 
@@ -74,19 +77,10 @@ pub fn measure(nodes: usize) -> Row {
     }
 }
 
-pub fn head() -> String {
-    let [nodes, partitions, fullest, full, one, map] = ["nodes", "Q", "max load", "plan ms", "+1 ms", "map B"];
-    let [one_bytes, tenth, client, node] = ["+1 B", "+10% B", "client B", "node B"];
-    let [moves, one_excess, tenth_excess] = ["+1 %", "+1 xLB", "+10%xLB"];
-    format!(
-        "{nodes:>6} {partitions:<4} {fullest:>9} {full:>9} {one:>9} {map:>10} {one_bytes:>9} {tenth:>9} {client:>10} {node:>10} {moves:>7} {one_excess:>7} {tenth_excess:>7}"
-    )
-}
-
 impl Row {
     pub fn line(&self) -> String {
         format!(
-            "{:>6} 2^{:<2} {:>9.3} {:>9.1} {:>9.1} {:>10} {:>9} {:>9} {:>10} {:>10} {:>7.4} {:>7.2} {:>7.2}",
+            "| {} | 2^{} | {:.3} | {:.1} | {:.1} | {} | {} | {} | {} | {} | {:.4} % | {:.2} | {:.2} |",
             self.nodes,
             self.partition_bits,
             self.fullest,

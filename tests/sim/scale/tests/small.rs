@@ -1,7 +1,9 @@
 //! The figures of tests/sim/scale/README.md for smaller clusters: the limits for 10,000 nodes must hold for a few hundred,
 //! and the command that prints them must keep working.
 
-use scale::{balance, chart, gossip, maps, rings};
+use std::process::Command;
+
+use scale::{balance, gossip, maps, rings};
 
 #[test]
 fn pings_do_not_grow_with_workers_or_nodes_and_news_reaches_everybody() {
@@ -35,7 +37,6 @@ fn strategy_three_is_the_best_of_the_papers_and_the_planner_better_still() {
         assert!(lines[2].points[0].1 < lines[3].points[0].1 && most(2) < most(3) + 0.02, "{lines:?}");
         let efficiencies = lines.iter().flat_map(|line| &line.points).map(|point| point.1);
         efficiencies.for_each(|efficiency| assert!((0.3..=1.0).contains(&efficiency), "{lines:?}"));
-        assert!(chart::chart("title", "x", "y", chart::Scale::Linear, &lines).contains("</svg>"));
     }
 }
 
@@ -49,8 +50,22 @@ fn three_hundred_nodes_learn_of_epochs_and_deaths_in_seconds_and_gossip_little()
         assert!(row.return_seconds < 15.0 && row.alarms == 0, "{}", row.line());
         assert!(row.bytes_per_second < 1_500.0, "{}", row.line());
     }
-    let trend = gossip::trend(&[small, large], 300);
-    assert!((trend.death_seconds - large.death_seconds).abs() < 1e-6, "a line through two points meets both");
     let growth = large.bytes_per_second / small.bytes_per_second;
     assert!((0.7..1.3).contains(&growth), "what a node gossips does not grow with the cluster: {growth}");
+}
+
+#[test]
+#[ignore = "long"]
+fn the_command_prints_the_tables_of_the_readme_in_order() {
+    let output = Command::new(env!("CARGO_BIN_EXE_quorate-scale")).args(["10", "10"]).output().expect("it starts");
+    assert!(output.status.success(), "{output:?}");
+    let printed = String::from_utf8_lossy(&output.stdout);
+    let tables: Vec<_> = printed.trim().split("\n\n").collect();
+    let blocks: Vec<_> = include_str!("../README.md").split("<!-- figures: scale-").skip(1).collect();
+    assert_eq!(tables.len(), blocks.len(), "{printed}");
+    for (table, block) in tables.into_iter().zip(blocks) {
+        let head = table.lines().next().expect("a table has a header");
+        assert!(block.contains(head), "{head}");
+        assert!(table.lines().all(|row| row.matches('|').count() == head.matches('|').count()), "{table}");
+    }
 }
