@@ -83,7 +83,7 @@ pub(crate) async fn connect(
     let connect_timeout = caller.connect_timeout.saturating_mul(1 << caller.timeouts.min(DOUBLINGS_MAX));
     let attempts = (0..).zip(addresses).map(|(place, address)| async move {
         sleep(HEAD_START * place).await;
-        let silent = |_| no_answer(address, connect_timeout);
+        let silent = |_| no_answer(address, caller.connect_timeout);
         let opened = timeout(connect_timeout, open(caller, address, budget)).await.map_err(silent)??;
         // Another node may have this address now, and the node that is wanted another one of these.
         check(&opened.0.hello, expected, address).map(|()| opened)

@@ -148,6 +148,6 @@ fn the_error_comes_in_time_when_no_endpoint_ever_answers() {
     assert_eq!(builder.connect_within(), 4 * time);
     let began = Instant::now();
     let error = run(builder.connect()).unwrap_err();
-    assert!(error.message().contains("no answer within"), "{error}");
+    assert!(error.message().contains("no answer within 200ms"), "{error}");
     assert!(began.elapsed() > 2 * time, "it was asked once only: {:?}", began.elapsed());
 }
