@@ -19,7 +19,7 @@ from runner.tools import KUBERNETES, missing_packages
 CONDA_PACKAGES = ("kubernetes-helm=4.2", "kubernetes-server=1.34", "kubernetes-client=1.34", "etcd", "coredns")
 
 # Volumes are not reused, so this must cover the claims of all tests.
-VOLUMES = 18
+VOLUMES = 32
 
 
 @pytest.fixture(scope="session")

@@ -47,6 +47,11 @@ class Release:
         connect = ("bash", "-c", f": </dev/tcp/{self.host}/7601")
         wait_until("the Service has endpoints", lambda: self.kubernetes.attempt(*connect).returncode == 0)
 
+    def uninstall(self) -> None:
+        """Removes the release and the volumes of its nodes."""
+        self.kubernetes.run("helm", "uninstall", "quorate", self.scope)
+        self.kubectl("delete", "pvc", "--selector=app.kubernetes.io/component=node")
+
     def upgrade(self, values: str) -> None:
         self.helm("upgrade", "quorate", str(CHART), "--reuse-values", f"--set={values}")
 

@@ -67,6 +67,9 @@ def test_a_rollback_scales_down_and_the_old_volume_can_return(release: Release) 
 
 
 def test_no_pod_is_restarted_while_another_is_down(release: Release) -> None:
+    # The policy has to work after an earlier one was removed.
+    release.install("insecure=true,admissionPolicy=true")
+    release.uninstall()
     release.install("insecure=true,admissionPolicy=true")
     before = release.addresses()
     release.quorate("node", "drain", "quorate-0")
@@ -139,8 +142,7 @@ def check_backups(release: Release) -> None:
 
 def check_restore(release: Release) -> None:
     """The guide's commands restore the data and the users into a new installation."""
-    release.kubernetes.run("helm", "uninstall", "quorate", release.scope)
-    release.kubectl("delete", "pvc", "--selector=app.kubernetes.io/component=node")
+    release.uninstall()
     release.install(f"tlsSecret=tls,{BACKUP_VALUES}")
     guide = (ROOT / "docs/guides/kubernetes.md").read_text()
     commands = guide.split("### Restoring")[1].split("```")[1].removeprefix("sh")

@@ -60,4 +60,29 @@ spec:
     name: {{ include "quorate.name" . }}
     namespace: {{ quote .Release.Namespace }}
     parameterNotFoundAction: Allow
+---
+# Once no binding has StatefulSets as parameters, the API server stops watching them until it restarts, and the policy of a
+# later installation would do nothing (kubernetes/kubernetes#130887). This pair matches no request and outlives the release.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $name }}.keep
+  annotations: { helm.sh/resource-policy: keep }
+spec:
+  paramKind: { apiVersion: apps/v1, kind: StatefulSet }
+  failurePolicy: Ignore
+  matchConstraints:
+    resourceRules:
+      - { apiGroups: [quorate.invalid], apiVersions: [v1], operations: [DELETE], resources: [none] }
+  validations:
+    - expression: "true"
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ $name }}.keep
+  annotations: { helm.sh/resource-policy: keep }
+spec:
+  policyName: {{ $name }}.keep
+  validationActions: [Audit]
 {{- end }}
