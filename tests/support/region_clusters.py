@@ -136,7 +136,7 @@ class Region:
         for node in down:
             node.start()
         for node in down:
-            node.wait_for_log("serving")
+            node.wait_for_log("serving http")
 
     def cut_off(self) -> AbstractContextManager[object]:
         """Drops all packets between this site and the others, until the end of a `with` block."""

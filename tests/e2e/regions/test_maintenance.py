@@ -25,7 +25,7 @@ def test_reaping_waits_for_every_node_of_every_region(world: Regions) -> None:
         assert "region us" in eu.run("reap --yes --timeout 2s", code=EXIT_INCOMPLETE)
         assert eu.metric("store_records") == 51
         node.start()
-        node.wait_for_log("serving")
+        node.wait_for_log("serving http")
     wait_for(lambda: eu.metric("store_records") == us.metric("store_records") == 0)
     assert "primary" in us.run("reap --yes", code=EXIT_REFUSED)
 

@@ -182,6 +182,7 @@ def test_the_unreplicated_writes_of_a_removed_region_are_dumped(world: Regions, 
     eu.db.put_many(dict.fromkeys(["overwritten", "deleted", "both", "gone"], "old"))
     eu.db.counter("sold").add(1)
     eu.run("bucket create lww --conflict-rule lww")
+    wait_for(lambda: "lww" in us.run("bucket list"))
     wait_for_replication(eu)
     us.kill()
     eu.db.put("both", "eu")
