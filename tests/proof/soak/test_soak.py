@@ -15,6 +15,7 @@ import time
 from collections import Counter, defaultdict
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from http.client import HTTPException
 from itertools import pairwise
 from pathlib import Path
 from statistics import median
@@ -147,6 +148,8 @@ def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_rest
             succeeded = {(call.client, call.kind) for call in history[start:] if not call.error}
             assert len(succeeded) == len(applications) * len(KINDS)
             assert {call.client.split()[1] for call in history if call.standings} == {"python", "node"}
+            # Each of the three restored nodes holds more than one of these four, and would evict.
+            eu.run("bucket set cache --max-bytes 64MiB")
             final = converge(eu, us, history)
             history += [read for mirror in mirrors for read in mirror.answers(final)]
             # The first of these may have begun before the regions converged.
@@ -161,7 +164,8 @@ def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_rest
         restored.run("backup restore", location)
         restored.credentials["token"] = eu.credentials["token"]
         with Application(restored, "node", token=token) as application:
-            history += without_evictions(restored, application.read_back(history), final)
+            history += application.read_back(history)
+        assert json.loads(restored.run("bucket describe cache --output json"))["when_full"] == "evict"
         for region in (eu, us, restored):
             assert_ranking_agrees(region, final, token)
         for region in regions:
@@ -255,6 +259,7 @@ def assert_backups_kept_up(made, log, began):
     # Faults explain only that too few nodes responded, or that a request is in doubt.
     assert set(re.findall(r"failed with code (\d+)", log)) <= {"6", "7"}, log
     assert len(failures) < len(made), log
+    assert not re.search("report this bug|can't decode|can't be extended", log), log
     # This allows for two failures in a row, each after its full wait.
     assert gap < 3 * (BACKUP_SECONDS + PATIENCE_SECONDS), log
     # The last few have no load. In a short run, ring changes and outages can make all others walk.
@@ -275,15 +280,6 @@ def converge(eu, us, history):
         final = first.read_back(history)
         history += final + second.read_back(history)
     return final
-
-
-def without_evictions(restored, reads, final):
-    """A restored cache can be full enough to evict. It may lack only as many keys as it has evicted."""
-    cached = {read.key for read in final if read.kind == "cache" and read.found}
-    missing = [read for read in reads if read.kind == "cache" and read.key in cached and not (read.found or read.error)]
-    evicted = wait_for(lambda: restored.metric("bucket_evicted_keys_total"), lambda count: count >= len(missing))
-    print(f"the restored cache lacks {len(missing)} of {len(cached)} keys, and has evicted {evicted:.0f}")
-    return [read for read in reads if read not in missing]
 
 
 def assert_ranking_agrees(region, final, token):
@@ -339,7 +335,7 @@ def sample(samples, regions, applications):
 def sample_gauges(samples, region):
     node = region.nodes[-1]
     # A freeze can outlast the connection.
-    with suppress(OSError):
+    with suppress(OSError, HTTPException):
         metrics = node.fetch("/metrics", region.credentials["token"])
         for name in GAUGES:
             values = re.findall(rf"^quorate_{name}(?:\{{.*\}})? (\S+)", metrics, re.MULTILINE)
