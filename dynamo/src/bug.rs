@@ -276,6 +276,8 @@ bugs! {
     WatchSkipsVerification,
     /// A watch does not verify a change with a recent clock, although only a minority of the owners has logged it.
     WatchTrustsMinority,
+    /// A watch drops each copy of a write that a read did not show, although together they are on a majority.
+    WatchForgetsHiddenCopies,
     /// A replica logs only the version with the highest clock for watches.
     OlderSiblingNotLogged,
     /// A watch of strong keys continues although another region has decided them meanwhile.

@@ -66,6 +66,8 @@ struct Read {
     live: Vec<u64>,
     /// The id and the expiry of the change that was delivered before it, if that had a TTL.
     expiring: Option<(u64, u64)>,
+    /// The nodes that have logged a write which was dropped only because of a read.
+    hidden_on: BTreeSet<u64>,
 }
 
 impl Read {
@@ -97,11 +99,13 @@ impl Latest {
     }
 
     pub(super) fn replaces(&self, change: &StoredChange) -> bool {
-        let is_gone = |dot| self.read.as_deref().is_some_and(|read| read.rules_out(change, dot));
-        change
-            .lineage
-            .as_ref()
-            .is_some_and(|lineage| self.replaced.covers(lineage.dot) || change.value.is_some() && is_gone(lineage.dot))
+        let Some(lineage) = &change.lineage else { return false };
+        // A read joins concurrent updates of a counter, set or map, and has the clock of only one of them.
+        let is_joined = || {
+            lineage.is_conflict && !lineage.is_overwritten && self.has_value_of(change) && self.has_expiry_of(change)
+        };
+        let is_gone = || self.read.as_deref().is_some_and(|read| read.rules_out(change, lineage.dot)) && !is_joined();
+        self.replaced.covers(lineage.dot) || change.value.is_some() && is_gone()
     }
 
     pub(super) fn is_replaced_by(&self, change: &StoredChange) -> bool {
@@ -181,8 +185,25 @@ impl Delivered {
         let expiring = self.latest(key).filter(|it| it.expires > 0).map(|it| (it.id, it.expires));
         self.add(key, state, is_certain, false);
         let live = found.siblings.iter().map(|sibling| sibling.clock).collect();
-        let read = Read { seen: found.context, live, expiring };
-        self.latest.entry(key).and_modify(|latest| (latest.is_read, latest.read) = (true, Some(Box::new(read))));
+        let Some(latest) = self.latest.get_mut(&key) else { return };
+        let earlier = latest.read.take().filter(|read| !latest.replaced.includes(&read.seen));
+        let hidden_on = earlier.map(|read| read.hidden_on).unwrap_or_default();
+        (latest.is_read, latest.read) = (true, Some(Box::new(Read { seen: found.context, live, expiring, hidden_on })));
+    }
+
+    /// Notes a dropped change. If only a read rules it out, returns how many nodes have logged such a change of its key.
+    pub(super) fn add_hidden(
+        &mut self,
+        key: u64,
+        change: &StoredChange,
+        nodes: impl Iterator<Item = u64>,
+    ) -> Option<usize> {
+        let is_delivered = self.contains(change.id) || self.is_inherited(change.id);
+        let lineage = change.lineage.as_ref().filter(|it| !is_delivered && !it.is_overwritten)?;
+        let latest = self.latest.get_mut(&key).filter(|it| !it.replaced.covers(lineage.dot))?;
+        let read = latest.read.as_mut().filter(|read| change.value.is_some() && read.rules_out(change, lineage.dot))?;
+        read.hidden_on.extend(nodes);
+        Some(read.hidden_on.len())
     }
 
     /// The last change of a key has turned out to have taken effect.

@@ -115,6 +115,9 @@ impl Merger {
                 return self.wait(verdict, &places[at..]);
             }
             let own = held.verify_after.or(self.is_irregular(held, verdict).then_some(held.received));
+            if verdict == Verdict::Drop && self.completes_hidden_majority(place) {
+                return self.wait(Verdict::Incomplete, &places[at..]);
+            }
             // A busy key is verified once, after its last change.
             let verify_after = own.max(unverified.take().and_then(|earlier| self.release(&earlier)?.verify_after));
             let change = &self.held[place].change;

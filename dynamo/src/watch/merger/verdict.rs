@@ -223,6 +223,15 @@ impl Merger {
         }
     }
 
+    /// Whether a change that is about to be dropped may have reached a majority one owner at a time, as a repeated import
+    /// does. A read does not show whether it was overwritten, or has only lost to a concurrent write.
+    pub(super) fn completes_hidden_majority(&mut self, place: &Place) -> bool {
+        let held = &self.held[place];
+        let count = self.delivered.add_hidden(held.key(), &held.change, held.holders.iter().map(|holder| holder.node));
+        count.is_some_and(|count| count >= self.voters(self.layout.partition(&held.store_key.id())).majority)
+            && !bug::is_on(Bug::WatchForgetsHiddenCopies)
+    }
+
     /// Whether the probe of `held` has missed a write. It has not if it read an owner that had the write. Otherwise an old
     /// one that it does not know was probably deleted and reaped, unless the key still has an older value, and an earlier
     /// dot of the same actor, or the quorum knows only versions that were `replaced`.

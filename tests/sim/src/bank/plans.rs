@@ -58,6 +58,7 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::GapClosedWhileWriting, "two replicas of one write must crash, each before it is read, one after the other"),
     (Bug::WitnessSkipsAnnouncement, "both replicas must miss a write, and its only log be lost before it is read"),
     (Bug::WatchTrustsMinority, "a late copy from a fast clock must follow a successor that is older than the watch"),
+    (Bug::WatchForgetsHiddenCopies, "a read must precede both attempts of an import that loses to a concurrent write"),
     (Bug::FeedAwaitsForceRemoved, REMOVED_ON_THE_WAY),
     (Bug::FinalizeSkipsAbsentNode, UPGRADES),
     (Bug::EnableBeforeFormat, UPGRADES),

@@ -197,6 +197,35 @@ fn a_lagging_log_does_not_bring_back_a_value_that_a_read_found_overwritten() {
 }
 
 #[test]
+fn a_concurrent_update_that_a_read_has_joined_gets_its_own_event() {
+    for nodes in [&[2][..], &[1, 2]] {
+        let mut world = after(&[conflicting(put(1, &[]))]);
+        world.answer(&[3]);
+        world.log(nodes, &StoredChange { value: put(3, &[]).value, ..conflicting(put(2, &[])) });
+        world.poll();
+        world.answer(&[3]);
+        world.answer_any(&[3]);
+        assert!(world.shown == [1, 3, 3] && world.merger.is_idle() && !world.merger.is_incomplete());
+    }
+}
+
+#[test]
+fn a_write_that_a_read_has_hidden_is_a_gap_if_a_majority_logs_it_one_by_one() {
+    assert_noticed(Bug::WatchForgetsHiddenCopies, || {
+        let mut world = after(&[conflicting(put(1, &[]))]);
+        world.answer(&[3]);
+        for node in [2, 2, 1] {
+            assert!(!world.merger.is_incomplete());
+            world.log(&[node], &conflicting(put(2, &[])));
+            world.poll();
+            world.answer(&[3]);
+            world.answer_any(&[3]);
+        }
+        assert!(world.shown == [1, 3] && world.merger.is_incomplete());
+    });
+}
+
+#[test]
 fn a_value_that_a_read_found_expired_is_delivered_again_after_a_late_touch() {
     let until = |time| StoredChange { expires: clock(time), ..put(1, &[]) };
     let mut world = after(&[conflicting(until(5))]);
