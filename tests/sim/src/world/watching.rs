@@ -69,8 +69,8 @@ pub(super) struct Watches {
     pub(super) acknowledged: BTreeMap<Version, Range<u64>>,
     /// The clocks of the versions that each operation has minted.
     minted: BTreeMap<(StoreKey, OpId), BTreeSet<u64>>,
-    /// The operations that a majority acknowledged with the clock of a successor.
-    overwritten_retries: BTreeSet<(StoreKey, OpId)>,
+    /// The operations that a majority acknowledged with the clock of a successor, and when that attempt arrived.
+    overwritten_retries: BTreeMap<(StoreKey, OpId), u64>,
     /// The nodes that have imported a version from another region, by version and gateway.
     importers: BTreeMap<(Version, usize), BTreeSet<usize>>,
     reaped: BTreeMap<StoreKey, CausalContext>,
@@ -125,7 +125,7 @@ impl Watches {
             logged: BTreeMap::new(),
             acknowledged: BTreeMap::new(),
             minted: BTreeMap::new(),
-            overwritten_retries: BTreeSet::new(),
+            overwritten_retries: BTreeMap::new(),
             importers: BTreeMap::new(),
             reaped: BTreeMap::new(),
             demoted: BTreeMap::new(),
@@ -265,7 +265,7 @@ impl World {
         let version = (request.operation.address.store_key, clock);
         let operation = (version.0, request.operation.action.op_id().unwrap_or(OpId::NONE));
         if is_majority && self.watches.minted.get(&operation).is_some_and(|clocks| !clocks.contains(&clock)) {
-            self.watches.overwritten_retries.insert(operation);
+            self.watches.overwritten_retries.insert(operation, request.arrived_us);
         }
         // A reply without a version of its own, as that to a delete of nothing, has no clock that was logged.
         if is_majority && let Some(logged) = self.watches.logged.get(&version) {

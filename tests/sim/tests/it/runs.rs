@@ -569,3 +569,8 @@ fn a_watch_verifies_a_key_when_an_old_repair_adds_a_sibling() {
 fn a_leaving_acceptor_does_not_decide_a_list_of_regions_alone() {
     sound(Options { has_regions: true, ..options() }.plan(24_000_126));
 }
+
+#[test]
+fn a_watch_does_not_owe_a_retry_that_ended_before_it_began() {
+    sound(Options { is_ring: true, ..options() }.plan(57_040_895));
+}

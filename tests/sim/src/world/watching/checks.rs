@@ -295,11 +295,12 @@ impl World {
     /// Checks the retries that were acknowledged only after they were overwritten.
     fn check_retries(&mut self, watcher: &Watcher, began_us: u64, awaits: impl Fn(&StoreKey) -> bool) {
         let (Watcher { name, observed, segment, .. }, watches) = (watcher, &self.watches);
-        for operation @ (store_key, op_id) in &watches.overwritten_retries {
+        for (operation @ (store_key, op_id), arrived_us) in &watches.overwritten_retries {
             let mut versions = watches.minted[operation].iter().map(|clock| (*store_key, *clock));
             let first_us = versions.clone().filter_map(|it| watches.logged.get(&it)).map(|it| it.first_us).min();
             let is_missed = segment.contains(&store_key.id())
                 && first_us > Some(began_us)
+                && *arrived_us > began_us
                 && !versions.any(|it| observed.delivered.contains(&it) || watches.acknowledged.contains_key(&it));
             if is_missed && !awaits(store_key) {
                 self.oracle.broken(Invariant::I14, || format!("{name} misses the retry of {op_id:?}"));
