@@ -20,6 +20,8 @@ pub(super) struct Cursor {
     pub(super) log: u64,
     pub(super) next: u64,
     pub(super) contact: Contact,
+    /// Whether the node has replied since the watch last found a new gap.
+    pub(super) is_current: bool,
     /// The watch's time at the first failure since the last reply.
     pub(super) failed_ms: Option<u64>,
     /// Everything that the node had logged before this turn was read.
@@ -70,7 +72,7 @@ impl Cursor {
         }
         (self.log, self.next, self.contact, self.now_ms) = (page.log, page.next, Contact::Live, page.now_ms);
         (self.offset_ms, self.history) = (Some(offset_ms), (page.epoch, page.replicated_since));
-        self.failed_ms = None;
+        (self.failed_ms, self.is_current) = (None, true);
         self.begun.push_back((turn, page.writes_begun));
         let mut quiet = 0;
         // A count that has fallen is that of a new process, and the writes of the old one have ended.

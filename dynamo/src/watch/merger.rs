@@ -315,6 +315,7 @@ impl Merger {
             // A new member stands for any node that had its entry in between.
             gaps.extend(read.iter().filter(is_new));
         }
+        self.needed.0.retain(|node| !self.cursors.get(node).is_some_and(Cursor::is_finished));
         self.cursors.retain(|node, _| read.contains(node));
         let log = if self.is_running { JOINED } else { UNREAD };
         for node in read {
@@ -460,6 +461,7 @@ impl Merger {
         if let Some(cursor) = self.cursors.get_mut(&short(node)) {
             cursor.contact = Contact::Failed;
             cursor.failed_ms.get_or_insert(self.time_ms);
+            self.is_incomplete |= self.announced.contains_key(&short(node)) && self.have_gaps_a_majority();
             self.drop_switched_off();
         }
     }
@@ -638,7 +640,9 @@ impl Merger {
     }
 
     fn open_gap(&mut self, node: u64) {
-        self.gaps.insert(node);
+        if self.gaps.insert(node) {
+            self.cursors.values_mut().for_each(|cursor| cursor.is_current = false);
+        }
         self.is_incomplete |= self.have_gaps_a_majority() || self.needed.0.contains(&node);
         self.start_sweep();
     }
@@ -648,7 +652,10 @@ impl Merger {
     fn have_gaps_a_majority(&self) -> bool {
         let are_members =
             self.layout.epoch >= self.epoch && self.gaps.iter().all(|node| self.cursors.contains_key(node));
-        let announced = || self.announced.keys().filter(|node| !self.gaps.contains(node));
+        // A node's next reply may show that it has logged the write.
+        let is_awaited =
+            |node| self.cursors.get(node).is_some_and(|it| !it.is_current && it.contact != Contact::Failed);
+        let announced = || self.announced.keys().filter(|node| !self.gaps.contains(node) && !is_awaited(*node));
         let is_lost = |partition: u32| {
             let owners = self.owners(partition);
             let has_moved = !are_members || self.has_moved(partition);
@@ -687,6 +694,7 @@ impl Merger {
     fn end_sweep(&mut self) {
         (self.sweep, self.is_skewed) = (None, false);
         self.gaps.clear();
+        self.needed.0.clear();
         self.importing.retain(|node| self.cursors.contains_key(node));
         self.announced.retain(|node, _| self.importing.contains(node));
         self.stable_epoch = self.newest_stable_epoch();

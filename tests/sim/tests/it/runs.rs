@@ -574,3 +574,10 @@ fn a_leaving_acceptor_does_not_decide_a_list_of_regions_alone() {
 fn a_watch_does_not_owe_a_retry_that_ended_before_it_began() {
     sound(Options { is_ring: true, ..options() }.plan(57_040_895));
 }
+
+#[test]
+fn a_resumed_watch_reports_no_gap_for_what_its_token_no_longer_needs() {
+    sound(Options { has_regions: true, ..options() }.plan(57_001_547));
+    let options = Options::parse(["--strong", "--ring"].into_iter().map(String::from)).expect("they exist");
+    sound(options.plan(57_031_596));
+}

@@ -62,3 +62,16 @@ fn a_late_write_in_one_log_is_a_gap_if_another_owner_may_have_witnessed_it() {
         assert_eq!((world.merger.is_incomplete(), world.shown), (is_gap, [2].into()));
     }
 }
+
+#[test]
+fn a_gap_waits_for_the_nodes_whose_announcements_may_have_ended() {
+    for (resumes, is_cut) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut world = announced_to(&[2]);
+        world.poll();
+        if resumes {
+            world.resume();
+        }
+        (world.nodes[2].announcement, world.nodes[2].is_cut) = (Announcement::default(), is_cut);
+        assert_eq!(survives_crash(world, 0), !is_cut);
+    }
+}

@@ -1,10 +1,12 @@
 //! A read shows a key at one moment, and the logs can be behind or ahead of it. Neither may take the key back in time.
 
 use super::{
-    Bug, GAP_WAIT_MS, SETTLE_AFTER_MS, Span, Spans, StoredChange, UNSEEN_WAIT_MS, World, assert_noticed, clock,
+    Bug, GAP_WAIT_MS, MemberState, Merger, SETTLE_AFTER_MS, Span, Spans, StoredChange, UNSEEN_WAIT_MS, World,
+    assert_noticed, clock,
     conflicts::{after, conflicting, delete, put},
     version,
 };
+use crate::watch::Token;
 
 /// The only event is a delete from a read, which a minority's vote for version 5 has caused.
 fn after_reading_nothing() -> World {
@@ -157,6 +159,21 @@ fn a_resumed_watch_reports_a_gap_if_the_only_node_that_logged_an_unverified_chan
         world.nodes[node].is_cut = !returns;
         world.wait(1);
         assert_eq!(world.merger.is_incomplete(), is_incomplete);
+    }
+}
+
+#[test]
+fn a_needed_log_that_was_read_to_its_fence_can_leave_while_another_is_awaited() {
+    for is_fenced in [true, false] {
+        let mut world = World::new(4);
+        let token = Token { needed: [1, 4].into(), ..world.merger.token() };
+        world.merger = Merger::new(world.layout.clone(), Some(&token));
+        (world.nodes[0].is_cut, world.nodes[3].is_fenced) = (true, is_fenced);
+        world.poll();
+        world.change_layout(1, |layout| layout.members[3].state = MemberState::Gone);
+        world.poll();
+        world.resume();
+        assert_eq!(world.merger.is_incomplete(), !is_fenced);
     }
 }
 
