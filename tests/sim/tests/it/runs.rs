@@ -581,3 +581,8 @@ fn a_resumed_watch_reports_no_gap_for_what_its_token_no_longer_needs() {
     let options = Options::parse(["--strong", "--ring"].into_iter().map(String::from)).expect("they exist");
     sound(options.plan(57_031_596));
 }
+
+#[test]
+fn a_put_may_leave_a_sibling_if_a_partition_heals_just_after_it_has_given_up_reading() {
+    assert!(sound(options().plan(59_070_617)).figures.exemptions.contains_key(&Exemption::CatchUpTimedOut));
+}
