@@ -216,8 +216,9 @@ impl Oracle {
         let has_values = matches!(request.operation.action, Action::Get { without_values: false });
         let (shown, count) = ((has_values || siblings.is_empty()).then_some(siblings), siblings.len());
         let demand = self.demand(&consistency);
+        let is_told = |_: &Self, counted: &Counted| counted.fallbacks.len() == usize::from(receipt.stand_ins);
         let Some(Counted { fallbacks, view, .. }) =
-            self.judge_quorums(key, (&demand, Kind::Read), request, (receipt, answered), |_, _| true)
+            self.judge_quorums(key, (&demand, Kind::Read), request, (receipt, answered), is_told)
         else {
             return;
         };

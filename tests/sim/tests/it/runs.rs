@@ -586,3 +586,8 @@ fn a_resumed_watch_reports_no_gap_for_what_its_token_no_longer_needs() {
 fn a_put_may_leave_a_sibling_if_a_partition_heals_just_after_it_has_given_up_reading() {
     assert!(sound(options().plan(59_070_617)).figures.exemptions.contains_key(&Exemption::CatchUpTimedOut));
 }
+
+#[test]
+fn a_former_owner_that_answers_as_a_fallback_is_judged_by_its_hints() {
+    sound(Options { is_ring: true, ..options() }.plan(59_041_473));
+}
