@@ -543,6 +543,14 @@ bugs! {
     MarkNotStored,
     /// A fence admits calls of an absent node that the previous fence refused.
     FenceLowered,
+    /// A put that gave up catching up ignores the sibling that an owner then reports.
+    AbandonedCatchUpCounts,
+    /// A session takes a reply for local if the client is back in the region in which the operation began.
+    SessionMissesFailback,
+    /// A watch counts an announcement as a gap before the node's next reply can end it.
+    WatchCountsStaleAnnouncement,
+    /// A resumed watch still needs a log that it has read to its fence.
+    WatchNeedsFinishedLog,
 }
 
 /// Whether this failpoint is switched on.

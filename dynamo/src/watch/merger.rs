@@ -315,7 +315,9 @@ impl Merger {
             // A new member stands for any node that had its entry in between.
             gaps.extend(read.iter().filter(is_new));
         }
-        self.needed.0.retain(|node| !self.cursors.get(node).is_some_and(Cursor::is_finished));
+        self.needed.0.retain(|node| {
+            !self.cursors.get(node).is_some_and(Cursor::is_finished) || bug::is_on(Bug::WatchNeedsFinishedLog)
+        });
         self.cursors.retain(|node, _| read.contains(node));
         let log = if self.is_running { JOINED } else { UNREAD };
         for node in read {
@@ -640,7 +642,7 @@ impl Merger {
     }
 
     fn open_gap(&mut self, node: u64) {
-        if self.gaps.insert(node) {
+        if self.gaps.insert(node) && !bug::is_on(Bug::WatchCountsStaleAnnouncement) {
             self.cursors.values_mut().for_each(|cursor| cursor.is_current = false);
         }
         self.is_incomplete |= self.have_gaps_a_majority() || self.needed.0.contains(&node);

@@ -13,7 +13,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use dynamo::{ident::NodeId, layout::Layout};
+use dynamo::{
+    bug::{self, Bug},
+    ident::NodeId,
+    layout::Layout,
+};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use schema::{convert::ReplyHeader, kv_capnp::kv};
 use tokio::{
@@ -86,6 +90,9 @@ struct State {
     former_rings: Vec<u128>,
     /// A ring that has refused operations because its region is closed.
     closed_ring: Option<u128>,
+    /// How often the client has changed regions, and when it last did.
+    moves: u64,
+    moved_at: Option<Instant>,
 }
 
 impl Default for Failover {
@@ -171,13 +178,32 @@ impl Shared {
         (self.layout(), RegionRules { refuses_quorum, is_linked: state.region.linked_rings.len() > 1 })
     }
 
+    /// Identifies the client's stay in its current region: it is another after the client has left and returned.
+    /// `None` if the client has changed regions within `age`.
+    pub(crate) fn region_stay(&self, age: Option<Duration>) -> Option<u64> {
+        if bug::is_on(Bug::SessionMissesFailback) {
+            return Some(self.layout().cluster as u64);
+        }
+        let state = self.regions.lock();
+        state.moved_at.zip(age).is_none_or(|(at, age)| at.elapsed() > age).then_some(state.moves)
+    }
+
+    fn adopt_ring(&self, state: &mut State, layout: Layout) {
+        let former = self.layout();
+        let has_moved = !former.members.is_empty() && former.cluster != layout.cluster;
+        self.adopt(layout);
+        if has_moved {
+            (state.moves, state.moved_at) = (state.moves + 1, Some(Instant::now()));
+        }
+    }
+
     /// Moves a simulated client to a ring, and stays linked to the one that it leaves.
     pub(crate) fn move_to(&self, layout: Layout) {
         let mut state = self.regions.lock();
         if !state.region.linked_rings.contains(&layout.cluster) {
             state.region.linked_rings.push(layout.cluster);
         }
-        self.adopt(layout);
+        self.adopt_ring(&mut state, layout);
     }
 
     /// Finds the region for the first connection. If the client's own can't be reached or is closed, others are tried.
@@ -202,7 +228,7 @@ impl Shared {
         self.regions.term.store(found.region.term, Relaxed);
         state.region = found.region;
         // Under the lock, so that no engine gets this layout with the rules of another region.
-        self.adopt(found.layout);
+        self.adopt_ring(&mut state, found.layout);
         drop(state);
         self.announce_layout();
         match (left, position) {

@@ -345,6 +345,8 @@ impl Shared {
     /// Replaces the layout with the first of a ring. [`Shared::announce_layout`] must follow.
     pub(super) fn adopt(&self, layout: Layout) {
         *self.layout.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(layout);
+        // Operations that are submitted from now on must not go to the former ring.
+        self.layouts.fetch_add(1, Ordering::Release);
     }
 
     /// Tells the I/O threads and subscribers that the layout or its region has changed.

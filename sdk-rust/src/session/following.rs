@@ -31,8 +31,8 @@ struct Following {
     address: Address,
     what: What,
     reach: Reach,
-    /// The ring that the client used when the operation was submitted.
-    ring: u128,
+    /// The client's stay in a region when the operation was submitted. `None` if a cached reply may be older than that.
+    stay: Option<u64>,
     /// For a read of a majority or all: the key's entry when it was sent. Only of that can the answer prove a reap.
     before: Option<SeenKey>,
 }
@@ -105,14 +105,16 @@ impl Session {
             }
         };
         drop(seen);
-        let (reach, ring) = (Reach::Local, layout.cluster);
-        Following { session: self.clone(), outlet, completer, until, address, what, reach, ring, before: None }
+        let reach = Reach::Local;
+        Following { session: self.clone(), outlet, completer, until, address, what, reach, stay: None, before: None }
             .submit(operation, token)
     }
 }
 
 impl Following {
     fn submit(mut self, operation: Operation, token: u64) -> Result<OpId, Error> {
+        let may_be_cached = matches!(self.what, What::Read { asked: Asked::Some, .. });
+        self.stay = self.outlet.shared.region_stay(self.outlet.max_staleness.filter(|_| may_be_cached));
         if matches!(self.what, What::Read { asked: Asked::Majority | Asked::All, .. }) {
             let before = self.seen().0.keys.get(&ShortId::of(&self.address)).cloned();
             self.before = before;
@@ -122,12 +124,12 @@ impl Following {
     }
 
     /// Locks the session for the client's current region. Also returns whether that has changed since the operation was
-    /// submitted, in which case either region may have answered.
+    /// submitted, in which case any region may have answered.
     fn seen(&self) -> (MutexGuard<'_, Seen>, bool) {
         let (ring, linked) = (self.outlet.shared.layout().cluster, self.outlet.shared.regions.linked_rings());
         let mut seen = self.session.lock();
         seen.change_region(ring, &linked);
-        (seen, ring != self.ring)
+        (seen, self.outlet.shared.region_stay(None) != self.stay)
     }
 
     /// Whether the answer to a read shows enough, and what to do if not.

@@ -22,6 +22,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         Bug::ImportMints | Bug::ImportIsStreamed => (tiny, &[]),
         Bug::OlderSiblingNotLogged => (tiny, &[(Fault::RegionCut, 1_000)]),
         Bug::WatchIgnoresPromotion => (strong, &[(Fault::Promote, 3_000)]),
+        Bug::SessionMissesFailback => (failing_over, &[]),
         Bug::SkipEqualContext => (touching, &[]),
         Bug::StrippedBeatsTouch => (stripping, &[]),
         Bug::UnalignedSumOmitsRange => (syncing, &[]),
@@ -72,6 +73,12 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
 fn tiny(plan: &mut Plan, regions: &mut Regions) {
     (plan.keys, plan.operations, regions.latency_ms) = (3, 40, 160);
     (regions.rings, regions.config.queue_bytes_max) = (vec![SINGLE_NODE; 2], 1_500);
+}
+
+/// A session often reads a key while its last write is still on the way from the other region.
+fn failing_over(plan: &mut Plan, regions: &mut Regions) {
+    (plan.keys, plan.operations, plan.think_ms, plan.has_application) = (1, 400, 100, true);
+    (plan.clients, regions.rings, regions.latency_ms) = (1, vec![SINGLE_NODE; 2], 160);
 }
 
 fn touching(plan: &mut Plan, regions: &mut Regions) {

@@ -212,6 +212,7 @@ const SEEDS: &[(Bug, u64)] = &[
     (Bug::FeedScanOmitsLogOwner, 0),
     (Bug::OverwrittenRetryNotLogged, 2_000_017),
     (Bug::WatchIgnoresPromotion, 0),
+    (Bug::SessionMissesFailback, 9),
     (Bug::AbsentFallbackIgnored, 0),
     (Bug::FormerCustodianIgnored, 2),
     (Bug::DropoutCountsAsPresent, 4),

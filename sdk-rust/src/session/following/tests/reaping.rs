@@ -1,10 +1,13 @@
 //! Reads of a key that was reaped, and stale replies that look the same. The key has three owners.
 
-use dynamo::{layout::NodeIndex, operation::Basis};
+use dynamo::{
+    layout::{Layout, NodeIndex},
+    operation::Basis,
+};
 
 use super::{
-    Action, Actor, Bench, Consistency, Contents, Dot, Error, GET, Level, Outcome, ReadContext, Receipt, Reply, Session,
-    Sibling, StoreKey, TokenKey, seal,
+    Action, Actor, Bench, Consistency, Contents, Dot, Duration, Error, GET, Level, Outcome, ReadContext, Receipt,
+    Reply, Session, Sibling, StoreKey, TokenKey, seal,
 };
 
 /// How many owners and how many fallbacks replied.
@@ -64,6 +67,21 @@ impl Bench {
         self.begin(action);
         self.reply(Ok(reply(outcome, nodes)));
         assert!(self.ended().unwrap().is_ok());
+    }
+
+    /// Moves the client to the other of two regions.
+    fn change_region(&self) {
+        let layout = Layout::clone(&self.shared.layout());
+        self.shared.move_to(layout.clone());
+        self.shared.move_to(Layout { cluster: layout.cluster ^ 2, ..layout });
+    }
+
+    /// Whether the session believes a local majority that the key is gone.
+    fn trusts_local_majority(&self) -> bool {
+        self.begin(GET);
+        self.reply(Ok(reply(not_found(&[]), ONE)));
+        self.reply(Ok(reply(not_found(&[]), MAJORITY)));
+        self.ended().is_some()
     }
 
     /// Reads while every replica has this. Returns how many owners it took, or `None` for `session_behind`.
@@ -146,6 +164,35 @@ fn only_a_read_of_all_regions_proves_a_reap_of_what_was_seen_in_another() {
         read(Ok(reply(not_found(&[]), nodes)));
         assert!(bench.ended().unwrap().is_ok());
         assert_eq!(bench.owners_asked(&not_found(&[])), Some(1));
+    }
+}
+
+#[test]
+fn a_reply_may_be_from_another_region_even_if_the_client_has_returned() {
+    for (before, during) in [(0, 0), (2, 0), (0, 1), (0, 2)] {
+        for (action, outcome) in [(put(), stored(&[(1, 5)])), (GET, found(&[(1, 5)]))] {
+            let bench = Bench::with_nodes(5);
+            (0..before).for_each(|_| bench.change_region());
+            bench.begin(action);
+            (0..during).for_each(|_| bench.change_region());
+            bench.reply(Ok(reply(outcome, MAJORITY)));
+            assert!(bench.ended().unwrap().is_ok());
+            assert_eq!(bench.trusts_local_majority(), during == 0, "{before} before, {during} during");
+        }
+    }
+}
+
+#[test]
+fn a_read_that_may_be_cached_may_be_from_the_former_region() {
+    for (moves, max_staleness_ms, is_local) in [(0, 3_600_000, true), (1, 3_600_000, false), (1, 1, true)] {
+        let mut bench = Bench::with_nodes(5);
+        (0..moves).for_each(|_| bench.change_region());
+        std::thread::sleep(Duration::from_millis(2));
+        let cached = bench.bucket.clone().max_staleness(Duration::from_millis(max_staleness_ms));
+        let plain = std::mem::replace(&mut bench.bucket, cached);
+        bench.complete(GET, found(&[(1, 5)]), MAJORITY);
+        bench.bucket = plain;
+        assert_eq!(bench.trusts_local_majority(), is_local);
     }
 }
 
