@@ -622,7 +622,7 @@ impl Coordinator {
         let Some(pending) = self.operations.get(slot) else { return };
         let (now, hedge_after_ms) = (self.shared.now, self.shared.config.hedge_after_ms);
         let usual_ms = hedge_after_ms + u64::from(self.shared.distances.across(&pending.state.route));
-        let due = now.after(usual_ms.max(now.since(pending.state.begun)));
+        let due = now.after(usual_ms.max(now.since(pending.state.waiting_since)));
         if hedge_after_ms > 0 && pending.may_hedge() && due < pending.state.deadline {
             self.wake_at(due, pending.state.calls);
         }

@@ -21,6 +21,7 @@ use super::{
     quorum_read::{Found, QuorumRead, found, must_repeat},
 };
 use crate::{
+    bug::{self, Bug},
     operation::{ErrorCode, Failure, Outcome},
     quorum::{
         ReplicaIndex, ReplicaSet, Verdict,
@@ -139,7 +140,7 @@ impl CatchingUp {
             self.read.ask(replica, Ask::Digest, state, shared);
         }
         let awaited = self.read.awaited();
-        let gives_up = state.begun.after((state.deadline.since(state.begun) / 3).min(PATIENCE_MS_MAX));
+        let gives_up = state.waiting_since.after((state.deadline.since(state.waiting_since) / 3).min(PATIENCE_MS_MAX));
         let unreachable = shared.unreachable(&state.route);
         // An owner whose record is on its way has responded, and is known to have something else.
         let is_fetching = !self.read.records_pending.without(unreachable).is_empty();
@@ -263,9 +264,11 @@ impl CatchingUp {
         }
     }
 
-    /// This node's replica has caught up.
+    /// A put that has not caught up may try again: an owner can return in time to acknowledge it.
     fn write(&self) -> Transition {
-        Transition::Write(Box::new(self.write.clone()))
+        let mut write = Box::new(self.write.clone());
+        write.fencing.may_catch_up_later &= !write.fencing.is_caught_up && !bug::is_on(Bug::AbandonedCatchUpCounts);
+        Transition::Write(write)
     }
 
     fn fail(&self, failure: Failure, state: &mut OperationState, shared: &mut Shared) -> Transition {

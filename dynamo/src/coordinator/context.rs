@@ -87,6 +87,8 @@ pub(super) struct OperationState {
     pub(super) calls: Calls,
     pub(super) request: RequestId,
     pub(super) begun: Tick,
+    /// Hedges and the wait for slow owners count from here. It is `begun`, unless a put has started over.
+    pub(super) waiting_since: Tick,
     /// The term of the regions in which it began.
     pub(super) term: u64,
     pub(super) deadline: Tick,

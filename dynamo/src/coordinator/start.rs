@@ -98,6 +98,7 @@ pub(super) fn begin(
         calls: shared.calls(slot),
         request: id,
         begun: shared.now,
+        waiting_since: shared.now,
         term: shared.role.term,
         deadline: deadline.min(shared.now.after(shared.config.timeout_max_ms)),
         now_wall_ms,
@@ -312,7 +313,12 @@ fn catch_up_and_write(mut write: Write, state: &mut OperationState, shared: &mut
     let lacks_history = state.lacks_guard || is_pinned;
     write.fencing.may_mint_again = is_pinned && state.may_mint_again(shared);
     write.fencing.minted = state.minted.map(|(dot, _)| dot);
-    state.may_catch_up_later = false;
+    let may_catch_up = !lacks_history && !state.route.is_fallback();
+    let awaits_peer = || {
+        state.attempt.witness.is_some() || state.route.write_quorums(&state.consistency).is_ok_and(|it| it.need() > 1)
+    };
+    write.fencing.may_catch_up_later =
+        may_catch_up && state.may_mint_again(shared) && awaits_peer() && !shared.trusts_itself(state);
     // A new sibling has no context that would bring the fence, and a late attempt here could replace it.
     let needs_fence = write.basis == MintBasis::Beside && state.attempt.has_limit();
     if (lacks_history || needs_fence || write.basis == MintBasis::Local)
@@ -321,13 +327,7 @@ fn catch_up_and_write(mut write: Write, state: &mut OperationState, shared: &mut
     {
         return Ok(Stage::CatchingUp(catching_up));
     }
-    write.fencing.may_catch_up = !lacks_history && !state.route.is_fallback();
-    let awaits_peer = || {
-        state.attempt.witness.is_some() || state.route.write_quorums(&state.consistency).is_ok_and(|it| it.need() > 1)
-    };
-    state.may_catch_up_later =
-        write.fencing.may_catch_up && state.may_mint_again(shared) && awaits_peer() && !shared.trusts_itself(state);
-    write.fencing.may_catch_up_later = state.may_catch_up_later;
+    write.fencing.may_catch_up = may_catch_up;
     Writing::begin(write, state, shared).map(Stage::Writing)
 }
 

@@ -46,7 +46,7 @@ pub(super) struct Witnessing {
     /// The coordinator's acknowledgement, and when it arrived.
     reply: Reply,
     replied: Tick,
-    /// Whether the coordinator tried to catch up before it minted a put without a context.
+    /// Whether the coordinator caught up, or gave that up for good, before it minted a put without a context.
     has_read_first: bool,
     is_reading: bool,
     /// The write that further reads announce.

@@ -68,6 +68,7 @@ impl Writing {
             return Err(failure::stalled());
         }
         write.fencing.limit = state.attempt.limit;
+        state.may_catch_up_later = write.fencing.may_catch_up_later;
         // A touch has just checked its limit, and must extend what was live when it arrived, as its reply will say.
         if state.attempt.has_limit() && !write.update.as_ref().is_some_and(|terms| terms.is_touch) {
             write.wall_ms = state.wall_ms(shared.now);
@@ -448,6 +449,7 @@ impl Writing {
         if self.has_siblings && core::mem::take(&mut state.may_catch_up_later) {
             (state.minted, state.maybe_applied) =
                 (self.version.as_ref().and_then(|it| Some((it.dot?, it.clock))), true);
+            state.waiting_since = shared.now;
             state.route.remove_fallbacks();
             return Transition::Coordinate;
         }
@@ -467,7 +469,7 @@ impl Writing {
         let durable = self.tally.durable();
         let mut receipt = state.receipt(durable, self.tally.quorums().need());
         receipt.durable = durable.len();
-        // Tells the witness that this put has read first, or tried to. The client never gets the flag.
+        // Tells the witness that this put has read first, or has given up for good. The client never gets the flag.
         receipt.repaired = state.attempt.witness.is_some() && state.may_mint_again(shared) && !state.may_catch_up_later;
         // The version is kept: the local commit may still end, and report another one.
         let outcome = match &mut self.version {

@@ -54,12 +54,6 @@ exemptions! {
     PinsOverflowed: Inherent,
         reason: "A record of bounded size cannot tell every old twin from a concurrent write, so it keeps the value.",
         manual: "If a key's pins overflow, an overwritten value can return as a sibling, also beside a delete.";
-    CatchUpTimedOut: Choice,
-        reason: "A put must succeed during a partition. If an owner returns just in time to acknowledge it, reading again \
-            would delay a put that fallbacks can complete, and the owner may be gone again. Sending the client to \
-            owners that are only slow would add retries to their load.",
-        manual: "the put can succeed without a majority of the owners, through fallbacks or a low `w`, and its coordinator \
-            hears from none within a third of the attempt's timeout, or within a second.";
     FenceNotSeen: Inherent,
         reason: "A coordinator that has heard nothing of the retry can detect a late attempt only by its clock.",
         manual: "If the later write did not read the earlier one from a quorum, the old value can return as a \

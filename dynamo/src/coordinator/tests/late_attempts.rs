@@ -638,6 +638,53 @@ fn an_owner_that_is_cut_off_leaves_a_put_to_the_others_only_if_the_client_reache
 }
 
 #[test]
+fn a_put_that_gave_up_reading_reads_again_if_an_owner_acknowledges_it_beside_a_sibling() {
+    assert_noticed(Bug::AbandonedCatchUpCounts, || {
+        for (has_sibling, is_gone_again) in [(false, false), (true, false), (true, true)] {
+            let mut desk = TestCoordinator::with(5, 3, |it| (it.ring, it.has_fences) = (ring_of(sloppy::ring()), true));
+            let mut owners = Owners::new(Level::Available);
+            let (action, attempt) = owners.call("new", Basis::Local).doubtful();
+            let operation = Operation { address: address(), consistency: at(Level::Available), action };
+            let operation = Command { operation, attempt: Attempt { catches_up: true, ..attempt } };
+            let (request, deadline) = (RequestId(1), desk.now.after(MARGIN_MS));
+            desk.step(Input::Client { request, operation, hops: 0, deadline, now_wall_ms: WALL_MS });
+            let wait = |desk: &mut TestCoordinator, ms| (0..ms).for_each(|_| desk.pass(1));
+            let read = |desk: &mut TestCoordinator| {
+                let local = desk.local_read();
+                desk.answer_local(local, ReplicaReply::Absent);
+                wait(desk, MARGIN_MS / 5);
+                assert!(!desk.effects.iter().any(|it| matches!(it, Effect::LocalWrite { .. } | Effect::Reply { .. })));
+                desk.digest_at(1)
+            };
+            let mut store = |desk: &mut TestCoordinator| {
+                let (call, write) = desk.take(|effect| match effect {
+                    Effect::LocalWrite { call, operation: WriteOperation::Mint { write, .. } } => {
+                        Some(((*call)?, write.clone()))
+                    }
+                    _ => None,
+                });
+                desk.effects.clear();
+                desk.step(Input::LocalWrite { call, outcome: owners.mint(0, write) });
+                let call = desk.take(|effect| if let Effect::Peer { call, .. } = effect { *call } else { None });
+                desk.effects.clear();
+                desk.answer(call, if has_sibling { ReplicaReply::Digest(1) } else { ReplicaReply::Stored });
+            };
+            read(&mut desk);
+            wait(&mut desk, MARGIN_MS / 3 - MARGIN_MS / 5);
+            store(&mut desk);
+            if has_sibling {
+                match read(&mut desk) {
+                    _ if is_gone_again => wait(&mut desk, MARGIN_MS / 40),
+                    call => desk.answer(call, ReplicaReply::Absent),
+                }
+                store(&mut desk);
+            }
+            assert!(matches!(desk.reply().outcome, Outcome::Stored { .. }));
+        }
+    });
+}
+
+#[test]
 fn a_full_owner_that_cannot_store_what_it_missed_mints_nothing() {
     let mut desk = TestCoordinator::new(3, 3);
     let (action, attempt) = Owners::new(Level::Available).call("new", Basis::Local).doubtful();

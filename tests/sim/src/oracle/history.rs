@@ -74,8 +74,6 @@ struct Write {
     /// It was minted after that, as a repeat or as a forgotten retry. Neither names its earlier attempts, so such a
     /// record drops the new version as a duplicate.
     is_revived: bool,
-    /// Its first attempt was minted without the read that should have preceded it.
-    gave_up_reading: bool,
     acknowledged: Option<Call>,
     mints: u32,
     last_minted_us: u64,
@@ -85,9 +83,6 @@ struct Write {
 pub struct History {
     is_lww: bool,
     is_sequential: bool,
-    /// How long a put must try to catch up: a third of an attempt, which has a third of the call.
-    /// `None` without fallbacks, where it may not give up.
-    patience_us: Option<u64>,
     pub(super) has_wrong_clocks: bool,
     writes: Vec<Write>,
     by_op_id: HashMap<OpId, usize>,
@@ -114,7 +109,6 @@ impl History {
             keeps_pins,
             spent_max: plan.limits.memory.spent_max,
             is_sequential,
-            patience_us: (plan.nodes > plan.replicas.into()).then_some(1_000 * (plan.timeout_ms / 9).min(1_000)),
             has_wrong_clocks: plan.has_wrong_clocks(),
             ..Self::default()
         }
@@ -148,7 +142,6 @@ impl History {
             is_forgotten: false,
             is_spent: false,
             is_revived: false,
-            gave_up_reading: false,
             value,
             replaces,
             began_us,
@@ -175,12 +168,6 @@ impl History {
         let write = self.by_op_id.get(op_id).map(|at| &mut self.writes[*at]);
         if let Some(write) = write.filter(|write| write.acknowledged.is_none()) {
             *write.is_pinned.get_or_insert(true) &= is_pinned;
-        }
-    }
-
-    pub fn gave_up_reading(&mut self, op_id: &OpId) {
-        if let Some(&write) = self.by_op_id.get(op_id) {
-            self.writes[write].gave_up_reading = true;
         }
     }
 
@@ -358,10 +345,7 @@ impl History {
             if !is_replaced {
                 continue;
             }
-            let has_waited = new.mints == 1
-                && self.patience_us.is_some_and(|us| new.last_minted_us + CLOCK_STEP_US >= new.began_us + us);
             excused = match old.lacks_fence() {
-                _ if self.is_sequential && new.gave_up_reading && has_waited => Some(Exemption::CatchUpTimedOut),
                 _ if old.mints < 2 => None,
                 Some(Exemption::ReleasedClient) if has_read && self.remembers(old) => None,
                 None if old.acknowledged.is_some_and(|call| call.ended_us >= new.began_us) => {

@@ -115,10 +115,6 @@ impl Oracle {
         };
         let is_pinned = minted.retried || write.fencing.pinning == Pinning::Unfenced { may_be_retry: true };
         self.keys[key].history.served(&write.op_id, is_pinned);
-        let fencing = &write.fencing;
-        if !fencing.is_caught_up && !fencing.may_catch_up && !matches!(fencing.pinning, Pinning::Fenced { .. }) {
-            self.keys[key].history.gave_up_reading(&write.op_id);
-        }
         let Some(dot) = minted.dot.filter(|_| !minted.retried) else {
             self.seen.recognised += 1;
             self.understand(key, &minted.record);

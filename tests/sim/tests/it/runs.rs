@@ -1,5 +1,5 @@
 //! Runs of the simulator as tests: the same seed is the same run, a few hundred seeds break no invariant, and rare
-//! situations occur under plans that favor them. No test depends on what one seed does.
+//! situations occur under plans that favor them. Single seeds that once found a fault are kept as well.
 
 use std::collections::BTreeSet;
 
@@ -583,8 +583,13 @@ fn a_resumed_watch_reports_no_gap_for_what_its_token_no_longer_needs() {
 }
 
 #[test]
-fn a_put_may_leave_a_sibling_if_a_partition_heals_just_after_it_has_given_up_reading() {
-    assert!(sound(options().plan(59_070_617)).figures.exemptions.contains_key(&Exemption::CatchUpTimedOut));
+fn a_put_leaves_no_sibling_if_a_partition_heals_just_after_it_has_given_up_reading() {
+    sound(options().plan(59_070_617));
+}
+
+#[test]
+fn a_session_notices_a_failover_and_a_failback_during_one_write() {
+    sound(Options { has_regions: true, ..options() }.plan(60_000_126));
 }
 
 #[test]
