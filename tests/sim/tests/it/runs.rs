@@ -596,3 +596,8 @@ fn a_session_notices_a_failover_and_a_failback_during_one_write() {
 fn a_former_owner_that_answers_as_a_fallback_is_judged_by_its_hints() {
     sound(Options { is_ring: true, ..options() }.plan(59_041_473));
 }
+
+#[test]
+fn feeds_are_compared_after_a_late_ring_change_has_moved_its_data() {
+    assert!(sound(Options { is_ring: true, ..options() }.plan(61_041_768)).figures.sometimes.mirrors > 0);
+}

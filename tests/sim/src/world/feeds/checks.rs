@@ -202,6 +202,10 @@ impl World {
             }
             return self.violation().is_some();
         }
+        // An interrupted ring change can still be decided, and a new owner has nothing to compare with yet.
+        if self.plan.changes_ring() && !self.is_stable() && self.now_us <= ending_us + CATCH_UP_US {
+            return self.violation().is_some();
+        }
         for Consumer { name, mirror, options, .. } in mem::take(&mut self.feeds.consumers) {
             self.figures.sometimes.mirrors += 1;
             for key in 0..self.plan.keys {
