@@ -551,6 +551,10 @@ bugs! {
     WatchCountsStaleAnnouncement,
     /// A resumed watch still needs a log that it has read to its fence.
     WatchNeedsFinishedLog,
+    /// A retry that finds its write overwritten dooms its other attempts, although no later write has replaced them.
+    PinSpentBelowFence,
+    /// An audit releases the pin that keeps a value from being dropped as a twin.
+    NeededPinReleased,
 }
 
 /// Whether this failpoint is switched on.

@@ -108,8 +108,10 @@ impl Object {
     /// Pins a write that this object has, or has overwritten.
     pub(crate) fn pin(&mut self, op_id: &OpId, content: &Content, clock: u64, is_fenced: bool) {
         let Some(hash) = pin_hash(op_id, content).filter(|_| !bug::is_on(Bug::RetryNotPinned)) else { return };
-        let is_spent = !self.versions.iter().any(|version| version.op_id == *op_id);
-        self.guard.get_or_insert_default().insert(Pin { hash, clock, is_fenced, is_spent });
+        let guard = self.guard.get_or_insert_default();
+        let is_spent = !self.versions.iter().any(|version| version.op_id == *op_id)
+            && (!is_fenced || guard.find(hash).is_ok_and(|at| guard.pins[at].is_spent));
+        guard.insert(Pin { hash, clock, is_fenced, is_spent });
     }
 
     pub(super) fn is_pinned(&self, op_id: &OpId, content: &Content) -> bool {
@@ -126,11 +128,14 @@ impl Object {
         self.versions.iter().filter_map(|version| self.pin_of(version))
     }
 
-    /// Marks the pins that have no version left.
+    /// Marks the pins that have no version left. A fenced pin waits for a write above its fence: until then, an
+    /// attempt elsewhere may have replaced the write that has overwritten it here.
     pub(super) fn spend_pins(&mut self) {
         let live: BTreeSet<u64> = self.present_pins().map(|pin| pin.hash).collect();
+        let newest = self.versions.iter().map(|version| version.clock).max().unwrap_or(0);
         for pin in self.guard.iter_mut().flat_map(|guard| &mut guard.pins).filter(|pin| !pin.is_spent) {
-            pin.is_spent = !live.contains(&pin.hash);
+            let waits = pin.is_fenced && newest <= pin.clock && !bug::is_on(Bug::PinSpentBelowFence);
+            pin.is_spent = !waits && !live.contains(&pin.hash);
         }
     }
 
@@ -195,8 +200,15 @@ impl Object {
     /// What owners compare before they release the pins up to `horizon`: the last clock among those pins, then a hash
     /// of the pins and of all versions that could be their twins. Unlike the record's digest, it does not change with
     /// each write of a hot key. `None` if no pin is that old.
+    ///
+    /// It stops before the pin of a value that is also remembered as overwritten, which any sibling would then remove.
     pub fn pins_digest(&self, horizon: u64) -> Option<u128> {
         let guard = self.guard.as_ref()?;
+        let is_at_risk =
+            |it: &&Version| it.content.bytes().and(it.fingerprint()).is_some_and(|hash| self.is_spent(hash));
+        let needed = self.versions.iter().filter(is_at_risk).filter_map(|it| self.pin_of(it));
+        let needed = needed.filter(|pin| pin.is_fenced && !bug::is_on(Bug::NeededPinReleased));
+        let horizon = needed.map(|pin| pin.clock.saturating_sub(1)).fold(horizon, u64::min);
         let last = guard.clocks().filter(|clock| *clock <= horizon).max()?;
         let is_old = |pin: &Pin| pin.clock <= last;
         let pins = guard.pins.iter().filter(|pin| is_old(pin)).fold(0, Pin::digest);

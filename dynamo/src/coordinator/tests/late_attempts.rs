@@ -341,6 +341,44 @@ fn two_retried_puts_that_overwrite_each_other_leave_a_value() {
     });
 }
 
+/// Of two retried puts that have overwritten each other, one must outlast an audit and a new sibling.
+fn survivor_stays(has_third_attempt: bool, is_audited: bool) {
+    let mut owners = Owners::new(Level::Quorum);
+    let [mut first, mut second] = ["x", "y"].map(|text| owners.call(text, Basis::Local));
+    owners.strand(0, first.doubtful());
+    owners.strand(0, second.doubtful());
+    owners.finish(&[1, 2], second);
+    if has_third_attempt {
+        owners.strand(1, first.doubtful());
+    }
+    owners.finish(if has_third_attempt { &[0, 2] } else { &[1, 2] }, first);
+    assert_eq!(owners.values(), ["x"]);
+    let audit = |owners: &mut Owners| {
+        owners.nodes.iter_mut().for_each(|(_, _, it)| it.release_pins(it.pins_digest(u64::MAX).unwrap()));
+    };
+    if is_audited {
+        audit(&mut owners);
+    }
+    let sibling = owners.call("z", Basis::Beside);
+    owners.finish(&[0, 1], sibling);
+    assert!(owners.values().len() == 2 && owners.values().contains(&"x".into()));
+    owners.put(&[0, 1], "last");
+    assert_eq!(owners.values(), ["last"]);
+    audit(&mut owners);
+    assert_eq!(owners.nodes[0].2.fenced_pins(), 0);
+}
+
+#[test]
+fn an_audit_keeps_the_pin_of_a_value_that_is_also_remembered_as_overwritten() {
+    assert_noticed(Bug::NeededPinReleased, || survivor_stays(false, true));
+}
+
+#[test]
+fn a_recognized_retry_does_not_count_as_a_write_over_its_earlier_attempts() {
+    assert_noticed(Bug::PinSpentBelowFence, || survivor_stays(true, false));
+    survivor_stays(true, true);
+}
+
 #[test]
 fn an_overflow_does_not_protect_an_older_clients_twin() {
     for rule in [ConflictRule::LastWriterWins, ConflictRule::Siblings] {

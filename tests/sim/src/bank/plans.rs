@@ -62,6 +62,8 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::AbandonedCatchUpCounts, "a partition must heal between a put's last read and its write"),
     (Bug::WatchCountsStaleAnnouncement, "a log must be lost between an announced write and the next poll"),
     (Bug::WatchNeedsFinishedLog, "of two logs that a token needs, one must leave while the other is unreachable"),
+    (Bug::PinSpentBelowFence, "two retries must overwrite each other, and a third attempt miss the survivor"),
+    (Bug::NeededPinReleased, "two retries must overwrite each other, and the survivor last until an audit"),
     (Bug::FeedAwaitsForceRemoved, REMOVED_ON_THE_WAY),
     (Bug::FinalizeSkipsAbsentNode, UPGRADES),
     (Bug::EnableBeforeFormat, UPGRADES),
