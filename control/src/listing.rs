@@ -31,6 +31,9 @@ pub fn check_complete(
         (ErrorCode::StaleView, "this node does not own the partition; ask one of its owners")
     } else if (1..known.layout().spans.of(partition).since).contains(&epoch) {
         (ErrorCode::StaleView, "the partition's owners have changed; fetch the ring")
+    } else if known.me.is_some_and(|me| known.layout().is_force_removed(me)) {
+        owners.retain(|owner| !known.layout().is_force_removed(*owner));
+        (ErrorCode::Unavailable, "this node was force-removed; ask another owner")
     } else if !is_complete(partition) {
         owners.retain(|owner| Some(*owner) != known.me);
         (ErrorCode::Unavailable, "this node is still receiving the partition; ask another owner")
@@ -190,9 +193,22 @@ impl Deletion {
 mod tests {
     use std::sync::Arc;
 
-    use dynamo::{layout::spans::Spans, ring::Ring};
+    use dynamo::{
+        layout::{MemberState, spans::Spans},
+        ring::Ring,
+    };
 
     use super::{ErrorCode, Layout, Members, check_complete};
+
+    #[test]
+    fn a_force_removed_owner_lists_nothing() {
+        let mut layout = Layout::round_robin(3, 1, 3);
+        layout.members[0].state = MemberState::Lost;
+        let ring = Arc::new(Ring::new(Arc::new(layout.clone())));
+        let lists =
+            |at: usize| check_complete(&Members::new(Arc::clone(&ring), layout.members[at].id), 0, 0, |_| true).is_ok();
+        assert!(!lists(0) && lists(1));
+    }
 
     #[test]
     fn an_owner_does_not_count_toward_a_majority_of_former_owners() {

@@ -555,6 +555,8 @@ bugs! {
     PinSpentBelowFence,
     /// An audit releases the pin that keeps a value from being dropped as a twin.
     NeededPinReleased,
+    /// A scan or a list counts an owner that was force-removed.
+    RangeReadCountsForceRemoved,
 }
 
 /// Whether this failpoint is switched on.

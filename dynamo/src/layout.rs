@@ -234,6 +234,11 @@ impl Layout {
         self.member(index).is_some_and(|member| member.state == MemberState::Active)
     }
 
+    #[doc(hidden)]
+    pub fn is_force_removed(&self, index: NodeIndex) -> bool {
+        self.member(index).is_some_and(|member| member.state == MemberState::Lost)
+    }
+
     pub fn index_of(&self, id: NodeId) -> Option<NodeIndex> {
         self.members.iter().position(|member| member.id == id).and_then(|at| u16::try_from(at).ok()).map(NodeIndex)
     }

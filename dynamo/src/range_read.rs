@@ -6,6 +6,8 @@
 
 use alloc::vec::Vec;
 
+use crate::bug::{self, Bug};
+
 /// How many owners must answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Required {
@@ -33,6 +35,8 @@ pub enum Cause {
 pub struct RangeRead<O> {
     /// In order of preference.
     owners: Vec<(O, State)>,
+    /// The number of owners, including force-removed ones.
+    replicas: usize,
     required: Required,
 }
 
@@ -49,14 +53,24 @@ impl<O: Copy + PartialEq> RangeRead<O> {
     pub fn new<S: Ord>(owners: impl IntoIterator<Item = O>, required: Required, suspicion: impl Fn(&O) -> S) -> Self {
         let mut owners: Vec<_> = owners.into_iter().map(|owner| (owner, State::Spare)).collect();
         owners.sort_by_key(|(owner, _)| suspicion(owner));
-        Self { owners, required }
+        Self { replicas: owners.len(), owners, required }
+    }
+
+    /// Leaves out force-removed owners, which a partition keeps until it can move: they may still run, but get no
+    /// writes. If it has no others, they stay, so that their errors explain the failure.
+    #[must_use]
+    pub fn without(mut self, is_force_removed: impl Fn(&O) -> bool) -> Self {
+        if !self.spares().all(|owner| is_force_removed(&owner)) && !bug::is_on(Bug::RangeReadCountsForceRemoved) {
+            self.owners.retain(|(owner, _)| !is_force_removed(owner));
+        }
+        self
     }
 
     /// The size of the quorum.
     pub fn needed(&self) -> usize {
         match self.required {
             Required::Count(count) => self.owners.len().min(count.into()),
-            Required::Majority | Required::Available => self.owners.len() / 2 + 1,
+            Required::Majority | Required::Available => self.owners.len().min(self.replicas / 2 + 1),
             Required::All => self.owners.len(),
         }
         .max(1)
@@ -101,7 +115,7 @@ impl<O: Copy + PartialEq> RangeRead<O> {
     /// Whether the read succeeds if all outstanding requests do. It may accept less than a quorum, so ask the spares first.
     pub fn can_complete(&self) -> bool {
         // A majority of two is both, so one complete owner has every write that a majority has acknowledged.
-        let is_other_receiving = self.owners.len() == 2 && self.count(State::Failed(Cause::Receiving)) == 1;
+        let is_other_receiving = self.replicas == 2 && self.count(State::Failed(Cause::Receiving)) == 1;
         let accepts_fewer = self.required == Required::Available && self.count(State::Failed(Cause::Other)) == 0;
         self.expected() >= if is_other_receiving || accepts_fewer { 1 } else { self.needed() }
     }

@@ -129,7 +129,8 @@ impl<'c> Tour<'c> {
         visit: &impl AsyncFn(NodeIndex, Cursor) -> Result<T, Error>,
     ) -> Result<Vec<T>, Error> {
         let has_failed = |owner: &NodeIndex| self.failed.borrow().contains(owner);
-        let mut read = RangeRead::new(layout.owners(group.partitions[0]), self.required, has_failed);
+        let mut read = RangeRead::new(layout.owners(group.partitions[0]), self.required, has_failed)
+            .without(|owner| layout.is_force_removed(*owner));
         let (mut answers, mut errors, mut visits) = (Vec::new(), Vec::new(), FuturesUnordered::new());
         loop {
             while visits.len() < concurrency.owners

@@ -13,7 +13,7 @@ use std::{
 
 use dynamo::{
     group::{Detail, Merge, Merged, OwnerList, Query, ranking::Standing},
-    layout::Member,
+    layout::{Member, MemberState},
     operation::{ErrorCode, Failure, Outcome, Receipt, value_hash},
     range_read::{Cause, RangeRead, Required},
 };
@@ -80,7 +80,8 @@ async fn round<'r>(
     let layout = &reading.layout;
     let owners = layout.owners(layout.partition(&query.any_address().store_key.id()));
     let owners = owners.filter_map(|owner| layout.member(owner));
-    let mut read = RangeRead::new(owners, reading.required(), |owner| !driver.is_usable(owner.id));
+    let mut read = RangeRead::new(owners, reading.required(), |owner| !driver.is_usable(owner.id))
+        .without(|owner| owner.state == MemberState::Lost);
     // Where fewer lists may do, the wait for the others must leave time to read the items.
     let left = deadline.saturating_duration_since(Instant::now());
     let until = if reading.required() == Required::Available { deadline - left / 2 } else { deadline };

@@ -83,8 +83,11 @@ impl PartitionListing {
     fn open(plan: &Plan, number: u32, after: Option<StoreKey>, avoided: Vec<NodeId>) -> Self {
         let layout = &plan.reading.layout;
         let nodes = layout.owners(number).filter_map(|node| Some(layout.member(node)?.id));
+        let removed =
+            || layout.owners(number).filter(|it| layout.is_force_removed(*it)).filter_map(|it| layout.member(it));
         let mut owners =
-            RangeRead::new(nodes, plan.reading.required(), |node| (plan.failed.contains(node), avoided.contains(node)));
+            RangeRead::new(nodes, plan.reading.required(), |node| (plan.failed.contains(node), avoided.contains(node)))
+                .without(|node| removed().any(|member| member.id == *node));
         let lists = iter::from_fn(|| owners.next_needed()).map(|node| OwnerList::new(node, after)).collect();
         Self { number, bits: layout.partition_bits, owners, lists, avoided, after }
     }

@@ -83,8 +83,9 @@ impl Changes {
         }
         positions.witnesses.retain(|node| complete.contains(node));
 
-        let is_covered = |Placement { owners, .. }: &Placement| {
-            let count = |nodes: &BTreeSet<u16>| owners.iter().filter(|owner| nodes.contains(&owner.0)).count();
+        let is_covered = |Placement { owners, force_removed, .. }: &Placement| {
+            let left = || owners.iter().filter(|owner| !force_removed.contains(owner));
+            let count = |nodes: &BTreeSet<u16>| left().filter(|owner| nodes.contains(&owner.0)).count();
             count(&complete) == owners.len() || count(&positions.witnesses) > owners.len() / 2
         };
         let keys = partitions.iter().all(is_covered).then(|| keys.into_inner().into_iter().collect());

@@ -26,6 +26,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct Placement {
     pub(crate) epoch: u64,
     pub(crate) owners: Vec<NodeIndex>,
+    /// Those of them that get no writes any more.
+    pub(crate) force_removed: Vec<NodeIndex>,
     /// The epoch since which it has had these owners.
     pub(crate) since: u64,
     pub(crate) last: StoreKey,
@@ -51,6 +53,7 @@ impl Cluster for ClusterConnection {
         Placement {
             epoch: layout.epoch,
             owners,
+            force_removed: layout.owners(partition).filter(|owner| layout.is_force_removed(*owner)).collect(),
             since,
             last: StoreKey::last_with(key.first_bits(), layout.partition_bits),
         }

@@ -98,9 +98,11 @@ impl<'a, C: Cluster> MajorityReader<'a, C> {
 
     /// The distinct copies that a majority has, sorted by key. One counts as accepted if a majority accepted it.
     async fn copies(&self, Span { after, last }: Span, known: &[RecordId], keys: &[StoreKey]) -> Result<Page> {
-        let Placement { epoch, owners, .. } = self.cluster.placement(keys.first().unwrap_or(&after.successor()));
+        let Placement { epoch, owners, force_removed, .. } =
+            self.cluster.placement(keys.first().unwrap_or(&after.successor()));
         let required = if Bug::BackupReadsOneOwner.is_on() { Required::Count(1) } else { Required::Majority };
-        let mut read = RangeRead::new(owners, required, |owner| self.suspects.borrow().contains(owner));
+        let mut read = RangeRead::new(owners, required, |owner| self.suspects.borrow().contains(owner))
+            .without(|owner| force_removed.contains(owner));
         let mut request =
             ExportRequest { epoch, after, last, known: known.to_vec(), keys: keys.to_vec(), with_guards: true };
         let (mut copies, mut errors) = (Vec::new(), Vec::new());

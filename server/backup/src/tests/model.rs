@@ -153,6 +153,7 @@ impl Cluster for Model {
     fn placement(&self, key: &StoreKey) -> Placement {
         let owners = self.all().map(|node| NodeIndex(node as u16)).collect();
         Placement {
+            force_removed: Vec::new(),
             epoch: self.epoch,
             owners,
             since: self.epoch,

@@ -20,7 +20,7 @@ use quorate::Error;
 use super::{
     BUCKET_LWW, World,
     queue::{Body, Party},
-    ring::number,
+    ring::{identity, number},
 };
 use crate::{
     invariant::Invariant,
@@ -104,7 +104,8 @@ impl World {
         let layout = self.clients[client].machine.layout();
         let owners = layout.owners(layout.partition(&query.any_address().store_key.id()));
         let owners = owners.filter_map(|owner| layout.member(owner)).map(|owner| number(owner.id));
-        let mut owners = RangeRead::new(owners, Required::Majority, |_| ());
+        let mut owners = RangeRead::new(owners, Required::Majority, |_| ())
+            .without(|owner| layout.index_of(identity(*owner)).is_some_and(|it| layout.is_force_removed(it)));
         let (epoch, began_us) = (layout.epoch, self.now_us);
         while let Some(owner) = owners.next_spare(|_| true) {
             self.send(self.plan.nodes + client, owner, 0, Body::AskList { began_us, epoch, query: query.clone() });

@@ -588,6 +588,11 @@ fn a_put_leaves_no_sibling_if_a_partition_heals_just_after_it_has_given_up_readi
 }
 
 #[test]
+fn a_list_does_not_count_a_force_removed_owner() {
+    sound(Options { is_ring: true, is_extended: true, ..options() }.plan(63_011_807));
+}
+
+#[test]
 fn a_session_notices_a_failover_and_a_failback_during_one_write() {
     sound(Options { has_regions: true, ..options() }.plan(60_000_126));
 }
