@@ -67,6 +67,9 @@ exemptions! {
     ReleasedClient: Inherent,
         reason: "Its attempts carry no limit, so one that the key has forgotten looks like a new write.",
         manual: "A late attempt from a client older than 0.3.0 can restore an old value and replace later writes.";
+    ReleasedRetriesCancel: Choice,
+        reason: "Without limits, clocks do not tell such a pair from twins that the sibling has overwritten.",
+        manual: "Concurrent retried writes that replace each other can all be lost if the key has or gets a sibling.";
     RetryAfterReaping: Inherent,
         reason: "Recognizing it would mean keeping something of every deleted key forever.",
         manual: "A write in doubt, or one from an older client, counts as new if it arrives after its key was reaped.";

@@ -74,6 +74,8 @@ struct Write {
     /// It was minted after that, as a repeat or as a forgotten retry. Neither names its earlier attempts, so such a
     /// record drops the new version as a duplicate.
     is_revived: bool,
+    /// It has no limit, and a record has kept it, although overwritten, because no other version was left.
+    was_last_twin: bool,
     acknowledged: Option<Call>,
     mints: u32,
     last_minted_us: u64,
@@ -142,6 +144,7 @@ impl History {
             is_forgotten: false,
             is_spent: false,
             is_revived: false,
+            was_last_twin: false,
             value,
             replaces,
             began_us,
@@ -180,6 +183,11 @@ impl History {
             if self.writes[at].is_released && remembered.iter().all(|(_, known)| known.dot != version.dot) {
                 remembered.push((at, version.clone()));
             }
+            let write = &mut self.writes[at];
+            write.was_last_twin |= write.is_released
+                && write.mints > 1
+                && object.versions.len() == 1
+                && version.fingerprint().is_some_and(|hash| object.is_spent(hash));
             self.unspent.entry(at).or_insert_with(|| version.clone());
         }
         self.unspent.retain(|at, version| {
@@ -272,7 +280,8 @@ impl History {
             if survivors.iter().any(|survivor| self.may_replace(survivor, write)) {
                 continue;
             }
-            let Some(exemption) = self.excuse_loss(write, &survivors) else {
+            let Some(exemption) = self.excuse_loss(write, &survivors).or_else(|| self.excuse_cycle(write, &survivors))
+            else {
                 let shown: Vec<String> = shown.iter().map(|at| self.writes[*at].text()).collect();
                 return Err((Invariant::I27, format!("a read misses {}, and shows {shown:?}", write.text())));
             };
@@ -327,6 +336,13 @@ impl History {
             let unfenced = survivors.iter().filter(|by| by.mints > 1 && self.has_wrong_clocks).find_map(lacks_fence);
             survivors.iter().any(wins_by_clock).then_some(Exemption::LwwClockOrder).or(unfenced).filter(|_| self.is_lww)
         })
+    }
+
+    /// The last twin gives way to any sibling, and what it had replaced stays gone.
+    fn excuse_cycle(&self, lost: &Write, survivors: &[&Write]) -> Option<Exemption> {
+        let is_replaced = self.writes.iter().any(|by| by.was_last_twin && self.may_replace(by, lost));
+        let has_sibling = survivors.iter().any(|it| !it.was_last_twin && it.last_minted_us >= lost.began_us);
+        ((lost.was_last_twin || is_replaced) && has_sibling).then_some(Exemption::ReleasedRetriesCancel)
     }
 
     /// A value must not be shown after a write that had to replace it was acknowledged.
@@ -418,6 +434,31 @@ mod tests {
     use dynamo::version::{Actor, Content, Dot};
 
     use super::{Action, Basis, History, Object, OpId, Version};
+
+    #[test]
+    fn retries_that_overwrite_each_other_are_excused_only_for_released_clients() {
+        for (is_released, second_order) in [(true, [2, 1]), (false, [2, 1]), (true, [1, 2])] {
+            let (mut history, mut merged) = (History::default(), Object::new());
+            for (actor, order) in [(1, [1, 2]), (2, second_order)] {
+                let mut object = Object::new();
+                for (seq, client) in (1..).zip(order) {
+                    let (op_id, dot) = (OpId { client, sequence: 1 }, Dot { actor: Actor(actor), seq });
+                    history.begin(&Action::Delete { op_id, basis: Basis::Local, seen_clock: 0 }, 0, is_released);
+                    history.minted(&op_id, seq);
+                    let version = Version { dot, op_id, clock: seq, expires: 0, content: Content::Tombstone };
+                    object.put(&object.seen(), version);
+                }
+                merged.merge(&object);
+                history.observe(&merged);
+            }
+            let op_id = OpId { client: 3, sequence: 1 };
+            history.begin(&Action::Delete { op_id, basis: Basis::Beside, seen_clock: 0 }, 3, false);
+            history.minted(&op_id, 3);
+            let (lost, survivor) = (&history.writes[0], &history.writes[2]);
+            assert_eq!(history.excuse_cycle(lost, &[survivor]).is_some(), is_released && second_order == [2, 1]);
+            assert_eq!(history.excuse_cycle(lost, &[]), None);
+        }
+    }
 
     #[test]
     fn a_lost_retry_is_excused_only_if_its_write_was_forgotten_before_it() {

@@ -606,3 +606,8 @@ fn a_former_owner_that_answers_as_a_fallback_is_judged_by_its_hints() {
 fn feeds_are_compared_after_a_late_ring_change_has_moved_its_data() {
     assert!(sound(Options { is_ring: true, ..options() }.plan(61_041_768)).figures.sometimes.mirrors > 0);
 }
+
+#[test]
+fn the_retries_of_two_released_clients_may_remove_each_other_beside_a_sibling() {
+    sound(options().plan(63_070_567));
+}
