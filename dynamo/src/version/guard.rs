@@ -139,6 +139,17 @@ impl Object {
         }
     }
 
+    /// A write has read a record with this fence: earlier attempts that it knew as overwritten must give way to it, even
+    /// if they have arrived since.
+    pub(super) fn spend_read_pins(&mut self, fence: u64) {
+        let twins = self.versions.iter().filter(|it| it.fingerprint().is_some_and(|hash| self.is_spent(hash)));
+        let was_read =
+            |twin| self.pin_of(twin).filter(|pin| pin.is_fenced && twin.clock < pin.clock && pin.clock <= fence);
+        for pin in twins.filter_map(was_read).copied().collect::<Vec<_>>() {
+            self.guard.get_or_insert_default().insert(Pin { is_spent: true, ..pin });
+        }
+    }
+
     pub(super) fn join_guard(&mut self, other: &Self) {
         let Some(theirs) = other.guard.as_ref().filter(|_| self.guard != other.guard) else { return };
         let ours = self.guard.get_or_insert_default();

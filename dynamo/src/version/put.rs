@@ -72,6 +72,9 @@ impl Object {
         if !bug::is_on(Bug::ForgetSpent) {
             self.versions.retain(|twin| twin.fingerprint().is_none_or(|hash| !spent.contains(&hash)));
         }
+        if let Some(guard) = seen.guard {
+            self.spend_read_pins(guard.fence);
+        }
         // Pins are cut later, because the caller may have set versions aside.
         self.forget_revisions();
         self.forget_spent();

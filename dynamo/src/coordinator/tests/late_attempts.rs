@@ -380,6 +380,22 @@ fn a_recognized_retry_does_not_count_as_a_write_over_its_earlier_attempts() {
 }
 
 #[test]
+fn a_delete_that_has_read_a_retry_as_overwritten_removes_a_twin_that_arrives_meanwhile() {
+    let mut owners = Owners::new(Level::Quorum);
+    let mut call = owners.call("x", Basis::Local);
+    owners.run(&[1, 2], call.doubtful());
+    owners.put(&[1, 2], "y");
+    owners.strand(0, call.doubtful());
+    owners.finish(&[1, 2], call);
+    let read = owners.run(&[1, 2], (Action::Get { without_values: false }, Attempt::default()));
+    let Outcome::Found { context, .. } = read else { panic!("{read:?}") };
+    assert_eq!(owners.values().len(), 2);
+    let delete = owners.call("", Basis::Context(context));
+    owners.finish(&[1, 2], delete);
+    assert!(owners.values().is_empty());
+}
+
+#[test]
 fn an_overflow_does_not_protect_an_older_clients_twin() {
     for rule in [ConflictRule::LastWriterWins, ConflictRule::Siblings] {
         let mut owners = Owners::new(Level::Quorum);
