@@ -258,11 +258,14 @@ impl World {
         }
         let replicas = usize::from(reply.receipt.replicas).max(self.newest().owners(0).count());
         // What a force-removed node acknowledges before it learns of its removal is given up with it.
-        let counts =
-            |index: &&_| self.number_at(node, **index).is_some_and(|other| !self.oracle.is_force_removed(other));
-        let is_majority =
-            reply.receipt.stand_ins == 0 && reply.receipt.answered.iter().filter(counts).count() > replicas / 2;
+        let answered = reply.receipt.answered.iter().filter_map(|index| self.number_at(node, *index));
+        let answered: BTreeSet<usize> = answered.filter(|other| !self.oracle.is_force_removed(*other)).collect();
         let version = (request.operation.address.store_key, clock);
+        // While a partition moves, one old and one new owner are not a majority.
+        let is_majority = reply.receipt.stand_ins == 0
+            && answered.len() > replicas / 2
+            && (usize::from(reply.receipt.need) > replicas / 2
+                || self.oracle.is_joint_majority(self.oracle.number(&version.0), &answered));
         let operation = (version.0, request.operation.action.op_id().unwrap_or(OpId::NONE));
         if is_majority && self.watches.minted.get(&operation).is_some_and(|clocks| !clocks.contains(&clock)) {
             self.watches.overwritten_retries.insert(operation, request.arrived_us);

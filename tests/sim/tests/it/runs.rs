@@ -611,3 +611,8 @@ fn feeds_are_compared_after_a_late_ring_change_has_moved_its_data() {
 fn the_retries_of_two_released_clients_may_remove_each_other_beside_a_sibling() {
     sound(options().plan(63_070_567));
 }
+
+#[test]
+fn a_feed_does_not_owe_a_write_that_one_old_and_one_new_owner_have() {
+    sound(Options { is_ring: true, ..options() }.plan(64_040_022));
+}
