@@ -56,7 +56,9 @@ impl Simulation {
         }
         let until_us = self.now_us + LEVEL_MS * 1_000;
         let accepts_from_us = self.now_us + REBUILD_MS * 1_000;
-        self.run_for(4_000);
+        // A node that is still frozen may be in the middle of a write.
+        let thaws_us = self.nodes.iter().filter(|it| !it.is_out).map(|it| it.paused_until_us).max().unwrap_or(0);
+        self.run_for((thaws_us.saturating_sub(self.now_us) / 1_000 + 1_000).max(4_000));
         while !self.is_level() && self.now_us < until_us && self.oracle.violation().is_none() {
             self.accept_losses(accepts_from_us);
             self.run_for(1_000);

@@ -616,3 +616,8 @@ fn the_retries_of_two_released_clients_may_remove_each_other_beside_a_sibling() 
 fn a_feed_does_not_owe_a_write_that_one_old_and_one_new_owner_have() {
     sound(Options { is_ring: true, ..options() }.plan(64_040_022));
 }
+
+#[test]
+fn replicas_are_compared_after_the_last_freeze_has_ended() {
+    sound(Options { is_extended: true, ..options() }.plan(64_051_048));
+}
