@@ -557,6 +557,8 @@ bugs! {
     NeededPinReleased,
     /// A scan or a list counts an owner that was force-removed.
     RangeReadCountsForceRemoved,
+    /// A strong read takes a round whenever one of the owners that it has asked lags.
+    LaggingOwnerForcesRound,
 }
 
 /// Whether this failpoint is switched on.

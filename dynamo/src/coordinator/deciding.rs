@@ -2,6 +2,7 @@
 //! configuration ([`crate::version::register`]).
 //!
 //! A read asks a majority for its records. If all have accepted the same value, that is the answer, after one round trip.
+//! If one lags, the other owners may complete that majority.
 //! Otherwise, and for every write, the operation joins the key's queue ([`super::registers`]). The one that has the turn runs a
 //! round for all of them: with a promise first (two round trips), or at once if this node leads (one). If an acceptor has
 //! promised another proposer a higher ballot, it waits for a moment that grows with every attempt, and tries again above it.
@@ -41,6 +42,9 @@ use crate::{
 const WAIT_MS_MAX: u64 = 64;
 const WAIT_PHASES_MAX: u64 = 8;
 
+/// How long a read waits for further owners before it takes a round, besides the round trip to them.
+const FURTHER_OWNERS_MS: u64 = 10;
+
 #[derive(Debug)]
 pub(super) struct Deciding {
     phase: Phase,
@@ -58,6 +62,10 @@ pub(super) struct Deciding {
     current: Object,
     /// Whether the answers have different values, or one that was not accepted everywhere.
     is_divided: bool,
+    /// Owners that have shown in this phase that they have accepted `current`.
+    agreeing: ReplicaSet,
+    /// Until when a divided read waits for further owners.
+    hopes_until: Option<Tick>,
     /// Its place in the register's queue, while it is in it.
     place: Option<Place>,
     ballot: Ballot,
@@ -110,6 +118,8 @@ impl Deciding {
             failed: ReplicaSet::NONE,
             current: Object::new(),
             is_divided: false,
+            agreeing: ReplicaSet::NONE,
+            hopes_until: None,
             place: None,
             ballot: Ballot::default(),
             highest: Ballot::default(),
@@ -199,7 +209,7 @@ impl Deciding {
         state.calls = shared.calls(state.calls.slot());
         state.has_new_calls = true;
         (self.phase, self.phase_began, self.is_outbid) = (phase, shared.now, false);
-        (self.pending, self.granted) = (ReplicaSet::NONE, ReplicaSet::NONE);
+        [self.pending, self.granted, self.agreeing] = [ReplicaSet::NONE; 3];
         self.failed = shared.unreachable(&state.route);
     }
 
@@ -337,11 +347,11 @@ impl Deciding {
             }
             PeerCallResult::Answered(ReplicaReply::Stored) => self.phase == Phase::Accepting,
             PeerCallResult::Answered(ReplicaReply::Absent) => {
-                self.phase == Phase::Reading && self.see(Object::new(), shared)
+                self.phase == Phase::Reading && self.see(replica, Object::new(), shared)
             }
             PeerCallResult::Answered(ReplicaReply::Record(bytes)) => {
                 match record::read(&state.operation.address, &bytes) {
-                    Ok((object, _)) => self.see(object, shared),
+                    Ok((object, _)) => self.see(replica, object, shared),
                     Err(error) => self.fail_with(error.failure().code),
                 }
             }
@@ -366,14 +376,14 @@ impl Deciding {
     }
 
     /// Takes in the record of an owner. Returns whether that is what was asked for.
-    fn see(&mut self, object: Object, shared: &Shared) -> bool {
+    fn see(&mut self, replica: ReplicaIndex, object: Object, shared: &Shared) -> bool {
         let object = object.into_register();
         let Some(register) = &object.register else { return false };
         let (ballot, promised, is_accepted) = (object.ballot(), register.promised, register.is_accepted);
         // A vote from before the last promotion may have come too late for it, so another region may have ignored it.
         let is_accepted =
             is_accepted && (ballot.reaches(shared.role.ballot_base) || bug::is_on(Bug::ReadTrustsOldTerm));
-        let is_first = self.granted.is_empty();
+        let (is_first, former) = (self.granted.is_empty(), self.current.ballot());
         let is_granted = match self.phase {
             Phase::Reading => true,
             Phase::Preparing => promised == self.ballot,
@@ -388,6 +398,12 @@ impl Deciding {
             self.current.merge(&object);
         } else if is_granted && (is_higher || is_first) {
             self.current = object;
+        }
+        if self.current.ballot() != former {
+            self.agreeing = ReplicaSet::NONE;
+        }
+        if is_accepted && ballot == self.current.ballot() {
+            self.agreeing.insert(replica);
         }
         is_granted
     }
@@ -411,7 +427,7 @@ impl Deciding {
             (Verdict::Reached, Phase::Reading) if !self.is_divided || bug::is_on(Bug::RegisterReadWithoutAgreement) => {
                 self.conclude_read(state, shared)
             }
-            (Verdict::Reached, Phase::Reading) => self.need_round(state, shared),
+            (Verdict::Reached, Phase::Reading) => self.conclude_divided(state, shared),
             (Verdict::Reached, Phase::Preparing) => {
                 self.propose(state, shared);
                 self.conclude_early(state, shared)
@@ -447,6 +463,28 @@ impl Deciding {
         let Some(decision) = decision else { return self.need_round(state, shared) };
         let receipt = state.receipt(self.granted, self.quorums.need());
         self.answer((decision, false), &self.current, receipt, state, shared)
+    }
+
+    /// Looks for another majority that has accepted the newest value. A round would not help an owner that can't vote, as
+    /// with a full disk, so every read would take one.
+    fn conclude_divided(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+        let useless = self.failed.union(self.granted).union(shared.silent(&state.route)).without(self.agreeing);
+        let wait_ms = FURTHER_OWNERS_MS + u64::from(shared.distances.across(&state.route));
+        let until = self.hopes_until.unwrap_or(shared.now.after(wait_ms.min(state.deadline.since(shared.now) / 4)));
+        match self.quorums.verdict(self.agreeing, useless) {
+            Verdict::Reached => self.conclude_read(state, shared),
+            Verdict::Pending
+                if self.place.is_none() && shared.now < until && !bug::is_on(Bug::LaggingOwnerForcesRound) =>
+            {
+                self.untried().without(useless).iter().for_each(|replica| self.read_from(replica, state, shared));
+                (self.hopes_until, state.wake_at) = (Some(until), Some(until));
+                Transition::Wait
+            }
+            Verdict::Pending | Verdict::Lost => {
+                self.hopes_until = None;
+                self.need_round(state, shared)
+            }
+        }
     }
 
     /// The records of a majority do not decide the operation. It reads in the queue only when it has the turn.
@@ -500,6 +538,7 @@ impl Deciding {
                     self.prepare(state, shared);
                 }
             }
+            Phase::Reading if self.hopes_until.is_some() => return self.conclude(state, shared),
             Phase::Reading if self.may_hedge() && shared.take_hedge() => {
                 shared.counters.hedges += 1;
                 let next = self.untried().iter().next();

@@ -15,6 +15,8 @@ struct Voting {
     acceptors: [Object; NODES],
     /// The sequences of the writes whose versions the second owner has accepted.
     accepted_by_second: Vec<u64>,
+    /// An owner that can't store votes.
+    full: Option<usize>,
 }
 
 impl Voting {
@@ -23,7 +25,12 @@ impl Voting {
         let strong = BucketProperties { conflict_rule: ConflictRule::Strong, ..BucketProperties::default() };
         layout.buckets.insert("carts".to_string(), strong);
         let desk = TestCoordinator::with(NODES as u16, NODES as u8, |config| config.ring = ring_of(layout));
-        Self { desk, acceptors: [(); NODES].map(|()| Object::new().into_register()), accepted_by_second: Vec::new() }
+        Self {
+            desk,
+            acceptors: [(); NODES].map(|()| Object::new().into_register()),
+            accepted_by_second: Vec::new(),
+            full: None,
+        }
     }
 
     fn put(&mut self, text: &str, sequence: u64, basis: Basis) {
@@ -47,6 +54,29 @@ impl Voting {
         })
     }
 
+    /// Answers the next request if it is a read.
+    fn serve_read(&mut self) -> bool {
+        let held = |node: u16| ReplicaReply::Record(record_of(&self.acceptors[usize::from(node)]));
+        let input = match &self.desk.effects[0] {
+            Effect::LocalRead { call, .. } => Input::LocalRead { call: *call, result: held(0) },
+            Effect::Peer { to, call: Some(call), operation } if operation.action == ReplicaAction::Read => {
+                Input::Peer { call: *call, result: PeerCallResult::Answered(held(to.0)) }
+            }
+            _ => return false,
+        };
+        self.desk.effects.remove(0);
+        self.desk.step(input);
+        true
+    }
+
+    /// Whether a read takes a round. A change feed would see that as a change, and read again.
+    fn read_writes(&mut self) -> bool {
+        let before = self.acceptors.clone();
+        self.desk.ask(Level::Quorum, Action::Get { without_values: false });
+        assert!(matches!(self.decide(&[0, 1, 2]), Outcome::Found { .. }));
+        self.acceptors != before
+    }
+
     /// Lets a write fail whose value only this node has accepted, and cuts the third owner off: the next majority finds it.
     fn leave_at_first_owner(&mut self) {
         self.decide(&[0]);
@@ -61,7 +91,18 @@ impl Voting {
                 self.desk.pass(100);
                 continue;
             }
+            if self.serve_read() {
+                continue;
+            }
             let (call, node, record) = self.proposal();
+            if self.full == Some(node) {
+                let outcome = ReplicaReply::Failed(Failure::new(ErrorCode::StorageFull, ""));
+                match node {
+                    0 => self.desk.step(Input::LocalWrite { call, outcome }),
+                    _ => self.desk.answer(call, outcome),
+                }
+                continue;
+            }
             let proposal = record::decode_of(&address(), &record).unwrap();
             let is_value = proposal.ballot() != Ballot::default();
             if is_value && !reached.contains(&node) {
@@ -202,5 +243,38 @@ fn the_reaper_outbids_the_promise_of_a_rebuilt_owner_that_no_majority_needs() {
         assert!(!voting.acceptors[rebuilt].is_settled());
         delete(&mut voting, token::expired_at(0));
         assert!(voting.acceptors.iter().all(|it| it.is_settled() && it.versions == deleted.versions));
+    }
+}
+
+#[test]
+fn a_read_needs_no_round_beside_an_owner_that_is_full_or_has_promised_more_than_the_lead() {
+    assert_noticed(Bug::LaggingOwnerForcesRound, || {
+        for full in [None, Some(0), Some(1)] {
+            let mut voting = Voting { full, ..Voting::new() };
+            voting.put("value", 1, Basis::Local);
+            voting.decide(&[0, 1, 2]);
+            if full.is_none() {
+                let (_, last, record) = voting.proposal();
+                voting.acceptors[last].vote(&record::decode_of(&address(), &record).unwrap());
+                voting.acceptors[1] = voting.acceptors[1].clone().with_lost_promise(&layout(3, 3).view(0));
+            }
+            assert!(!voting.read_writes(), "{full:?}");
+        }
+    });
+}
+
+#[test]
+fn a_read_takes_a_round_if_the_third_owner_lags_too_or_is_silent() {
+    for is_silent in [false, true] {
+        let mut voting = Voting::new();
+        voting.put("reaches one owner", 1, Basis::Local);
+        voting.decide(&[0]);
+        voting.desk.ask(Level::Quorum, Action::Get { without_values: false });
+        assert!(voting.serve_read() && voting.serve_read());
+        if is_silent {
+            voting.desk.read_at(2);
+        }
+        assert!(matches!(voting.decide(&[0, 1]), Outcome::Found { .. }));
+        assert_eq!(voting.accepted_by_second, [1]);
     }
 }

@@ -65,6 +65,7 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::PinSpentBelowFence, "two retries must overwrite each other, and a third attempt miss the survivor"),
     (Bug::NeededPinReleased, "two retries must overwrite each other, and the survivor last until an audit"),
     (Bug::RangeReadCountsForceRemoved, "the node must keep running unaware, and its partition be unable to move"),
+    (Bug::LaggingOwnerForcesRound, "it only costs rounds, while an owner refuses votes"),
     (Bug::FeedAwaitsForceRemoved, REMOVED_ON_THE_WAY),
     (Bug::FinalizeSkipsAbsentNode, UPGRADES),
     (Bug::EnableBeforeFormat, UPGRADES),

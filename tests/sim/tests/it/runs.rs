@@ -621,3 +621,8 @@ fn a_feed_does_not_owe_a_write_that_one_old_and_one_new_owner_have() {
 fn replicas_are_compared_after_the_last_freeze_has_ended() {
     sound(Options { is_extended: true, ..options() }.plan(64_051_048));
 }
+
+#[test]
+fn a_feed_does_not_keep_rewriting_a_strong_key_that_an_owner_has_rebuilt() {
+    sound(Options { has_regions: true, ..options() }.plan(66_001_584));
+}
