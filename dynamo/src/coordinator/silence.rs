@@ -100,7 +100,7 @@ impl Coordinator {
                 }
             }
             // A spare that is silent now may soon respond again. Later, the ordinary hedges ask it anyway.
-            if has_budget && shared.now.since(state.begun) < shared.config.hedge_after_ms {
+            if has_budget && shared.now.since(state.waiting_since) < shared.config.hedge_after_ms {
                 self.watch_silence(calls.slot());
             }
         }
@@ -115,7 +115,7 @@ impl PendingOperation {
         // A batch counts once.
         if peer.sampled != now && self.stage.awaited_reads().contains(call.replica()) {
             peer.sampled = now;
-            peer.times.observe(now, now.since(self.state.begun));
+            peer.times.observe(now, now.since(self.state.waiting_since));
         }
     }
 }
