@@ -6,7 +6,10 @@ use std::{
     time::Duration,
 };
 
-use dynamo::layout::{BucketProperties, Layout, Level, MemberState, NodeIndex};
+use dynamo::{
+    layout::{BucketProperties, Layout, Level, MemberState, NodeIndex},
+    range_read::{RangeRead, Required},
+};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use schema::convert::{COUNTER_CLUSTER, Status};
 use tokio::time::timeout_at;
@@ -94,8 +97,8 @@ impl Survey {
     /// Fails unless every partition has as many responding owners as a read at `level` needs.
     pub(super) fn check_owners(&self, layout: &Layout, level: Level) -> Result<(), Error> {
         let problem = (0..layout.partitions()).find_map(|partition| {
-            let (owners, down) = (layout.owners(partition).count(), names_among(layout, partition, &self.silent));
-            let needed = read_quorum(owners, level == Level::All);
+            let (owners, down) = (range_read(layout, partition, Required::All).spares().count(), names_among(layout, partition, &self.silent));
+            let needed = read_quorum(layout, partition, level == Level::All);
             (owners - down.len() < needed).then(|| {
                 let verb = if down.len() == 1 { "is" } else { "are" };
                 let down = down.join(", ");
@@ -163,18 +166,38 @@ fn checks_features(status: &Status) -> bool {
 fn read_quorum_among(layout: &Layout, nodes: &BTreeSet<NodeIndex>, reads_all: bool) -> Option<Vec<String>> {
     (0..layout.partitions()).find_map(|partition| {
         let names = names_among(layout, partition, nodes);
-        (names.len() >= read_quorum(layout.owners(partition).count(), reads_all)).then_some(names)
+        (names.len() >= read_quorum(layout, partition, reads_all)).then_some(names)
     })
 }
 
-fn read_quorum(owners: usize, reads_all: bool) -> usize {
-    if reads_all { owners } else { owners / 2 + 1 }
+fn read_quorum(layout: &Layout, partition: u32, reads_all: bool) -> usize {
+    range_read(layout, partition, if reads_all { Required::All } else { Required::Majority }).needed()
+}
+
+fn range_read(layout: &Layout, partition: u32, required: Required) -> RangeRead<NodeIndex> {
+    RangeRead::new(layout.owners(partition), required, |_| ()).without(|owner| layout.is_force_removed(*owner))
 }
 
 /// The sorted names of a partition's owners that are among `nodes`.
 fn names_among(layout: &Layout, partition: u32, nodes: &BTreeSet<NodeIndex>) -> Vec<String> {
-    let among = layout.owners(partition).filter(|owner| nodes.contains(owner));
+    let read = range_read(layout, partition, Required::All);
+    let among = read.spares().filter(|owner| nodes.contains(owner));
     let mut names: Vec<String> = among.filter_map(|owner| Some(layout.member(owner)?.name.clone())).collect();
     names.sort();
     names
+}
+
+#[cfg(test)]
+mod tests {
+    use dynamo::layout::MemberState;
+
+    use super::{Layout, NodeIndex, read_quorum_among};
+
+    #[test]
+    fn a_force_removed_owner_does_not_make_up_for_those_that_await_hints() {
+        let (mut layout, awaiting) = (Layout::round_robin(3, 1, 3), [NodeIndex(0), NodeIndex(1)].into());
+        assert!(read_quorum_among(&layout, &awaiting, true).is_none());
+        layout.members[2].state = MemberState::Lost;
+        assert!(read_quorum_among(&layout, &awaiting, true).is_some());
+    }
 }

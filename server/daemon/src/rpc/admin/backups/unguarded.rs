@@ -9,6 +9,7 @@ use bytes::Bytes;
 use control::Host;
 use dynamo::{
     ident::{NodeId, StoreKey},
+    layout::MemberState,
     operation::{Address, ErrorCode, Failure},
     record::{self, Record, RecordError},
 };
@@ -54,7 +55,8 @@ impl PageMerger {
         let Some(partition) = keys.first().map(|key| layout.partition(&key.id())) else { return Ok(page) };
         let mut owners: Vec<_> = layout.owners(partition).filter_map(|owner| layout.member(owner)).collect();
         let mut missing = owners.len() / 2;
-        owners.retain(|owner| owner.id != membership.id);
+        owners.retain(|owner| owner.id != membership.id && owner.state != MemberState::Lost);
+        missing = missing.min(owners.len());
         // The command uses the same order, so the owners that it asks usually merge the same copies.
         owners.sort_by_key(|owner| (self.host.is_down(owner.id), self.suspects.borrow().contains(&owner.id)));
         let request = ExportRequest { epoch, after, last: page.1, known, keys, with_guards: true };
