@@ -229,7 +229,10 @@ impl World {
                 .oracle
                 .broken(Invariant::I12, || "nothing is left to happen, and clients still wait".to_owned());
         };
-        self.instant = if at_us > self.now_us { 0 } else { self.instant + 1 };
+        // Unlike a real node, a simulated one repeats these for each held request, so a frozen peer gets thousands.
+        let is_fetch =
+            matches!(&event, Event::Arrive(message) if matches!(message.body, queue::Body::AskLayout { .. }));
+        self.instant = if at_us > self.now_us { 0 } else { self.instant + u64::from(!is_fetch) };
         if self.instant > EVENTS_AT_ONCE_MAX {
             self.oracle
                 .broken(Invariant::I12, || format!("time stands still: {event:?} and its like go round in circles"));
