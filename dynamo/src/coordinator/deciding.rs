@@ -2,7 +2,6 @@
 //! configuration ([`crate::version::register`]).
 //!
 //! A read asks a majority for its records. If all have accepted the same value, that is the answer, after one round trip.
-//! If one lags, the other owners may complete that majority.
 //! Otherwise, and for every write, the operation joins the key's queue ([`super::registers`]). The one that has the turn runs a
 //! round for all of them: with a promise first (two round trips), or at once if this node leads (one). If an acceptor has
 //! promised another proposer a higher ballot, it waits for a moment that grows with every attempt, and tries again above it.
@@ -43,7 +42,7 @@ const WAIT_MS_MAX: u64 = 64;
 const WAIT_PHASES_MAX: u64 = 8;
 
 /// How long a read waits for further owners before it takes a round, besides the round trip to them.
-const FURTHER_OWNERS_MS: u64 = 10;
+const FURTHER_OWNERS_MS: u64 = 30;
 
 #[derive(Debug)]
 pub(super) struct Deciding {
@@ -465,17 +464,20 @@ impl Deciding {
         self.answer((decision, false), &self.current, receipt, state, shared)
     }
 
-    /// Looks for another majority that has accepted the newest value. A round would not help an owner that can't vote, as
-    /// with a full disk, so every read would take one.
+    /// A round repairs an owner that lags, unless it can't vote, as with a full disk. So after one such round, reads look
+    /// for another majority that has accepted the newest value.
     fn conclude_divided(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+        if self.hopes_until.is_none()
+            && !shared.registers.has_tried_repair(&state.operation.address.store_key, &state.route.view)
+        {
+            return self.need_round(state, shared);
+        }
         let useless = self.failed.union(self.granted).union(shared.silent(&state.route)).without(self.agreeing);
         let wait_ms = FURTHER_OWNERS_MS + u64::from(shared.distances.across(&state.route));
         let until = self.hopes_until.unwrap_or(shared.now.after(wait_ms.min(state.deadline.since(shared.now) / 4)));
         match self.quorums.verdict(self.agreeing, useless) {
             Verdict::Reached => self.conclude_read(state, shared),
-            Verdict::Pending
-                if self.place.is_none() && shared.now < until && !bug::is_on(Bug::LaggingOwnerForcesRound) =>
-            {
+            Verdict::Pending if shared.now < until => {
                 self.untried().without(useless).iter().for_each(|replica| self.read_from(replica, state, shared));
                 (self.hopes_until, state.wake_at) = (Some(until), Some(until));
                 Transition::Wait
@@ -561,7 +563,8 @@ impl Deciding {
         let Some(Proposal { record, value, decisions }) = self.proposed.take() else { return Transition::Unmatched };
         let (store_key, next) = (state.operation.address.store_key, self.ballot.next(self.ballot.proposer));
         shared.stream(state, &record);
-        shared.registers.lead(store_key, Lead { view: state.route.view, next, record });
+        let is_repair = decisions.iter().all(|(_, decision)| matches!(decision, Decision::Read));
+        shared.registers.lead(store_key, Lead { view: state.route.view, next, record, is_repair });
         let receipt = state.receipt(self.granted, self.quorums.need());
         shared.registers.resolve(store_key, decisions, Accepted { value, receipt });
         (self.phase, self.pending, self.attempts) = (Phase::Queued, ReplicaSet::NONE, 0);

@@ -46,6 +46,8 @@ pub(super) struct Lead {
     pub(super) next: Ballot,
     /// The register as a record.
     pub(super) record: Bytes,
+    /// Whether the round had only reads.
+    pub(super) is_repair: bool,
 }
 
 /// Names an operation in its queue, and orders it: reads first, then writes by their stamps.
@@ -101,6 +103,12 @@ impl Registers {
     pub(super) fn next_serial(&mut self) -> u64 {
         self.serial += 1;
         self.serial
+    }
+
+    /// Whether this node's last round of a key was a read's, so that another would hardly help an owner that still lags.
+    pub(super) fn has_tried_repair(&self, store_key: &StoreKey, view: &View) -> bool {
+        self.leads.get(store_key).is_some_and(|lead| lead.is_repair && lead.view == *view)
+            && !bug::is_on(Bug::LaggingOwnerForcesRound)
     }
 
     /// The proposer of a new request for promises. It has a name of its own each time: this coordinator may not know up to
@@ -245,7 +253,7 @@ mod tests {
     const VIEW: View = View { prefix: 0, bits: 0, lo: 1, hi: 1 };
 
     fn lead(bytes: usize) -> Lead {
-        Lead { view: VIEW, next: Ballot::default().next(1), record: Bytes::from(std::vec![0; bytes]) }
+        Lead { view: VIEW, next: Ballot::default().next(1), record: Bytes::from(std::vec![0; bytes]), is_repair: false }
     }
 
     #[test]

@@ -247,7 +247,7 @@ fn the_reaper_outbids_the_promise_of_a_rebuilt_owner_that_no_majority_needs() {
 }
 
 #[test]
-fn a_read_needs_no_round_beside_an_owner_that_is_full_or_has_promised_more_than_the_lead() {
+fn only_one_read_takes_a_round_beside_an_owner_that_is_full_or_has_promised_more_than_the_lead() {
     assert_noticed(Bug::LaggingOwnerForcesRound, || {
         for full in [None, Some(0), Some(1)] {
             let mut voting = Voting { full, ..Voting::new() };
@@ -258,7 +258,7 @@ fn a_read_needs_no_round_beside_an_owner_that_is_full_or_has_promised_more_than_
                 voting.acceptors[last].vote(&record::decode_of(&address(), &record).unwrap());
                 voting.acceptors[1] = voting.acceptors[1].clone().with_lost_promise(&layout(3, 3).view(0));
             }
-            assert!(!voting.read_writes(), "{full:?}");
+            assert!(voting.read_writes() && !voting.read_writes(), "{full:?}");
         }
     });
 }
@@ -266,9 +266,11 @@ fn a_read_needs_no_round_beside_an_owner_that_is_full_or_has_promised_more_than_
 #[test]
 fn a_read_takes_a_round_if_the_third_owner_lags_too_or_is_silent() {
     for is_silent in [false, true] {
-        let mut voting = Voting::new();
-        voting.put("reaches one owner", 1, Basis::Local);
-        voting.decide(&[0]);
+        let mut voting = Voting { full: Some(1), ..Voting::new() };
+        voting.put("value", 1, Basis::Local);
+        voting.decide(&[0, 1, 2]);
+        assert!(voting.read_writes());
+        (voting.full, voting.acceptors[2]) = (None, voting.acceptors[1].clone());
         voting.desk.ask(Level::Quorum, Action::Get { without_values: false });
         assert!(voting.serve_read() && voting.serve_read());
         if is_silent {
