@@ -64,7 +64,7 @@ pub(super) struct Deciding {
     /// Owners that have shown in this phase that they have accepted `current`.
     agreeing: ReplicaSet,
     /// Until when a divided read waits for further owners.
-    hopes_until: Option<Tick>,
+    waits_until: Option<Tick>,
     /// Its place in the register's queue, while it is in it.
     place: Option<Place>,
     ballot: Ballot,
@@ -118,7 +118,7 @@ impl Deciding {
             current: Object::new(),
             is_divided: false,
             agreeing: ReplicaSet::NONE,
-            hopes_until: None,
+            waits_until: None,
             place: None,
             ballot: Ballot::default(),
             highest: Ballot::default(),
@@ -467,23 +467,23 @@ impl Deciding {
     /// A round repairs an owner that lags, unless it can't vote, as with a full disk. So after one such round, reads look
     /// for another majority that has accepted the newest value.
     fn conclude_divided(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
-        if self.hopes_until.is_none()
+        if self.waits_until.is_none()
             && !shared.registers.has_tried_repair(&state.operation.address.store_key, &state.route.view)
         {
             return self.need_round(state, shared);
         }
         let useless = self.failed.union(self.granted).union(shared.silent(&state.route)).without(self.agreeing);
         let wait_ms = FURTHER_OWNERS_MS + u64::from(shared.distances.across(&state.route));
-        let until = self.hopes_until.unwrap_or(shared.now.after(wait_ms.min(state.deadline.since(shared.now) / 4)));
+        let until = self.waits_until.unwrap_or(shared.now.after(wait_ms.min(state.deadline.since(shared.now) / 4)));
         match self.quorums.verdict(self.agreeing, useless) {
             Verdict::Reached => self.conclude_read(state, shared),
             Verdict::Pending if shared.now < until => {
                 self.untried().without(useless).iter().for_each(|replica| self.read_from(replica, state, shared));
-                (self.hopes_until, state.wake_at) = (Some(until), Some(until));
+                (self.waits_until, state.wake_at) = (Some(until), Some(until));
                 Transition::Wait
             }
             Verdict::Pending | Verdict::Lost => {
-                self.hopes_until = None;
+                self.waits_until = None;
                 self.need_round(state, shared)
             }
         }
@@ -540,7 +540,7 @@ impl Deciding {
                     self.prepare(state, shared);
                 }
             }
-            Phase::Reading if self.hopes_until.is_some() => return self.conclude(state, shared),
+            Phase::Reading if self.waits_until.is_some() => return self.conclude(state, shared),
             Phase::Reading if self.may_hedge() && shared.take_hedge() => {
                 shared.counters.hedges += 1;
                 let next = self.untried().iter().next();

@@ -178,9 +178,9 @@ impl Shared {
         (self.layout(), RegionRules { refuses_quorum, is_linked: state.region.linked_rings.len() > 1 })
     }
 
-    /// Identifies the client's stay in its current region: it is another after the client has left and returned.
+    /// Changes whenever the client changes regions, even if it returns to the same one.
     /// `None` if the client has changed regions within `age`.
-    pub(crate) fn region_stay(&self, age: Option<Duration>) -> Option<u64> {
+    pub(crate) fn region_generation(&self, age: Option<Duration>) -> Option<u64> {
         if bug::is_on(Bug::SessionMissesFailback) {
             return Some(self.layout().cluster as u64);
         }

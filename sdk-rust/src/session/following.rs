@@ -31,8 +31,8 @@ struct Following {
     address: Address,
     what: What,
     reach: Reach,
-    /// The client's stay in a region when the operation was submitted. `None` if a cached reply may be older than that.
-    stay: Option<u64>,
+    /// The client's region generation when the operation was submitted. `None` if a cached reply may be older than that.
+    generation: Option<u64>,
     /// For a read of a majority or all: the key's entry when it was sent. Only of that can the answer prove a reap.
     before: Option<SeenKey>,
 }
@@ -106,15 +106,25 @@ impl Session {
         };
         drop(seen);
         let reach = Reach::Local;
-        Following { session: self.clone(), outlet, completer, until, address, what, reach, stay: None, before: None }
-            .submit(operation, token)
+        Following {
+            session: self.clone(),
+            outlet,
+            completer,
+            until,
+            address,
+            what,
+            reach,
+            generation: None,
+            before: None,
+        }
+        .submit(operation, token)
     }
 }
 
 impl Following {
     fn submit(mut self, operation: Operation, token: u64) -> Result<OpId, Error> {
         let may_be_cached = matches!(self.what, What::Read { asked: Asked::Some, .. });
-        self.stay = self.outlet.shared.region_stay(self.outlet.max_staleness.filter(|_| may_be_cached));
+        self.generation = self.outlet.shared.region_generation(self.outlet.max_staleness.filter(|_| may_be_cached));
         if matches!(self.what, What::Read { asked: Asked::Majority | Asked::All, .. }) {
             let before = self.seen().0.keys.get(&ShortId::of(&self.address)).cloned();
             self.before = before;
@@ -129,7 +139,7 @@ impl Following {
         let (ring, linked) = (self.outlet.shared.layout().cluster, self.outlet.shared.regions.linked_rings());
         let mut seen = self.session.lock();
         seen.change_region(ring, &linked);
-        (seen, self.outlet.shared.region_stay(None) != self.stay)
+        (seen, self.outlet.shared.region_generation(None) != self.generation)
     }
 
     /// Whether the answer to a read shows enough, and what to do if not.
