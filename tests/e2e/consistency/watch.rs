@@ -35,8 +35,25 @@ async fn client(cluster: &Cluster) -> Client {
     builder.connect().await.expect("the client connects")
 }
 
+/// How many changes were written, and how many each watcher has seen.
+struct Progress {
+    written: AtomicU64,
+    seen: Vec<AtomicU64>,
+}
+
+impl Progress {
+    /// A watcher that is still behind the last fault rightly reports a gap at the next.
+    fn wait_for_watchers(&self) {
+        let (target, began) = (self.written.load(Ordering::Relaxed) + 2 * WRITERS as u64, Instant::now());
+        while self.seen.iter().any(|seen| seen.load(Ordering::Relaxed) < target) {
+            assert!(began.elapsed() < Duration::from_secs(60), "the watchers catch up while all nodes are up");
+            thread::sleep(Duration::from_millis(10));
+        }
+    }
+}
+
 /// Reads a watch until every writer has ended; returns the values of each key.
-async fn read(mut watch: Watch) -> BTreeMap<String, Vec<String>> {
+async fn read((mut watch, count): (Watch, &AtomicU64)) -> BTreeMap<String, Vec<String>> {
     let (mut seen, mut ended) = (BTreeMap::<String, Vec<String>>::new(), 0);
     while ended < WRITERS {
         let change = watch.next().await.expect("a watch is endless").expect("a majority of the nodes is up");
@@ -47,6 +64,7 @@ async fn read(mut watch: Watch) -> BTreeMap<String, Vec<String>> {
         if values.last() != Some(&value) {
             ended += usize::from(value == LAST);
             values.push(value);
+            count.fetch_add(1, Ordering::Relaxed);
         }
     }
     seen
@@ -61,6 +79,7 @@ async fn write(
     (bucket, pause): (&str, Duration),
     writer: usize,
     is_over: &AtomicBool,
+    count: &AtomicU64,
 ) -> BTreeMap<String, Vec<String>> {
     let (bucket, mut written) = (client.bucket(bucket).level(Level::Quorum), BTreeMap::new());
     for number in 0.. {
@@ -69,6 +88,7 @@ async fn write(
         let value = if is_last { LAST.to_owned() } else { number.to_string() };
         bucket.put(key.clone(), value.clone()).await.expect("a write ends well within a minute");
         written.entry(key).or_insert_with(Vec::new).push(value);
+        count.fetch_add(1, Ordering::Relaxed);
         if is_last {
             break;
         }
@@ -91,6 +111,7 @@ fn every_watcher_sees_every_change_through_kills_and_two_changes_of_the_ring() {
         is_over.store(false, Ordering::Relaxed);
         let mut watches: Vec<Watch> = (0..watchers).map(|_| reader.bucket(bucket).watch()).collect();
         run(join_all(watches.iter_mut().map(Watch::start))).into_iter().for_each(|begun| begun.expect("it begins"));
+        let progress = Progress { written: 0.into(), seen: (0..watchers).map(|_| 0.into()).collect() };
         let (seen, written) = thread::scope(|scope| {
             scope.spawn(|| {
                 // A small run changes the ring under the first bucket only.
@@ -102,9 +123,11 @@ fn every_watcher_sees_every_change_through_kills_and_two_changes_of_the_ring() {
                     let until = Instant::now() + Duration::from_secs(4).mul_f64(times());
                     while Instant::now() < until {
                         let node = faults.fetch_add(1, Ordering::Relaxed) as usize % OWNERS;
+                        progress.wait_for_watchers();
                         cluster.kill(node);
                         thread::sleep(Duration::from_millis(300));
                         cluster.restart(node);
+                        progress.wait_for_watchers();
                         thread::sleep(Duration::from_millis(2_500));
                     }
                     if let Some(joined) = joined.filter(|_| !is_last) {
@@ -117,9 +140,10 @@ fn every_watcher_sees_every_change_through_kills_and_two_changes_of_the_ring() {
                 is_over.store(true, Ordering::Relaxed);
             });
             run(async {
-                let writers =
-                    (0..WRITERS).map(|number| write(&writer, (bucket, PAUSE * watchers.max(20)), number, &is_over));
-                join(join_all(watches.into_iter().map(read)), join_all(writers)).await
+                let writers = (0..WRITERS).map(|number| {
+                    write(&writer, (bucket, PAUSE * watchers.max(20)), number, &is_over, &progress.written)
+                });
+                join(join_all(watches.into_iter().zip(&progress.seen).map(read)), join_all(writers)).await
             })
         });
         let written: BTreeMap<String, Vec<String>> = written.into_iter().flatten().collect();
