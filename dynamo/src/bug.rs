@@ -559,6 +559,10 @@ bugs! {
     RangeReadCountsForceRemoved,
     /// A strong read takes a round whenever one of the owners that it has asked lags.
     LaggingOwnerForcesRound,
+    /// An old hint that adds a newer sibling to a record is not logged for watches.
+    HintedSiblingNotLogged,
+    /// A sweep does not report that it has left hidden records or pins for the next audit.
+    SweepForgetsUnlisted,
 }
 
 /// Whether this failpoint is switched on.

@@ -150,7 +150,7 @@ pub struct Tally {
     pub demoted: u64,
     /// Partitions that were skipped because they are moving.
     pub moving: u64,
-    /// A sweep stopped at its limit, so another audit will find more.
+    /// A sweep reached its limit, so another audit will find more.
     pub has_more: bool,
     /// A sweep has listed pins to release or hidden records. These count in no other field.
     pub has_pins: bool,

@@ -25,7 +25,7 @@ pub(super) async fn run_jobs(host: &impl Host) {
         match &result {
             Ok(JobResult::Swept(swept)) => {
                 differing.clone_from(&swept.differing);
-                host.reaping().progress().has_backlog = swept.tally.has_more;
+                host.reaping().progress().has_backlog = swept.is_partial;
             }
             // Not earlier, or the audit's drain would wait for these syncs.
             Ok(JobResult::Released(_)) => host.sync_partitions(&std::mem::take(&mut differing)),

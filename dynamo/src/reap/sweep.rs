@@ -55,6 +55,8 @@ pub struct Swept {
     pub tally: Tally,
     /// Partitions whose owners differ in a dead record. The driver syncs them, so that the next audit can remove it.
     pub differing: Vec<u32>,
+    /// Whether it stopped before it had seen every dead record.
+    pub is_partial: bool,
     clock: u64,
     batches: Vec<Batch>,
     /// Whether other regions have the records too.
@@ -226,7 +228,9 @@ impl Task for Sweep {
                 Next::Ask(vec![Ask::Scan { view: partition.view, after: self.after, filter: self.filter.clone() }])
             }
             unswept => {
-                self.swept.tally.has_more = unswept.is_some();
+                let has_unlisted = self.listed_live > self.listed_max && !bug::is_on(Bug::SweepForgetsUnlisted);
+                self.swept.is_partial = unswept.is_some();
+                self.swept.tally.has_more = unswept.is_some() || has_unlisted;
                 Next::End(Ok(mem::take(&mut self.swept)))
             }
         }

@@ -95,7 +95,10 @@ impl<R: Rows> Work<'_, R> {
             extends_context && overwritten.is_empty() && incoming.register.is_none() || object.versions.len() < held;
         // The incoming record has the replica's newest version too, but adds an older sibling to it.
         let adds_older = object.versions.len() > 1 && newest(&object) == clock;
-        let is_conflict = newest(&object) < clock || if has_news { !is_replaced || adds_older } else { has_removed };
+        // A fallback may have merged them in a hint, so that no owner has logged the conflict.
+        let adds_sibling = (1..object.versions.len()).contains(&held) && !bug::is_on(Bug::HintedSiblingNotLogged);
+        let is_concurrent = !is_replaced || adds_older || adds_sibling;
+        let is_conflict = newest(&object) < clock || if has_news { is_concurrent } else { has_removed };
         self.replica.report =
             MergeReport { arrived, overwritten, is_conflict, has_siblings: object.versions.len() > 1, adopted: None };
         object.forget(self.replica.limits.memory);

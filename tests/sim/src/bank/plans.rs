@@ -62,6 +62,8 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::AbandonedCatchUpCounts, "a partition must heal between a put's last read and its write"),
     (Bug::WatchCountsStaleAnnouncement, "a log must be lost between an announced write and the next poll"),
     (Bug::WatchNeedsFinishedLog, "of two logs that a token needs, one must leave while the other is unreachable"),
+    (Bug::HintedSiblingNotLogged, "a key's newest value must be only in a hint for a minute, beside its last write"),
+    (Bug::SweepForgetsUnlisted, "the last audits must find more hidden records than one sweep lists"),
     (Bug::PinSpentBelowFence, "two retries must overwrite each other, and a third attempt miss the survivor"),
     (Bug::NeededPinReleased, "two retries must overwrite each other, and the survivor last until an audit"),
     (Bug::RangeReadCountsForceRemoved, "the node must keep running unaware, and its partition be unable to move"),
@@ -243,7 +245,7 @@ pub(super) fn elsewhere(bug: Bug) -> Option<&'static str> {
 /// The command that runs the test which detects such a failpoint.
 pub(super) fn elsewhere_command(bug: Bug) -> &'static str {
     match bug {
-        Bug::HandoverKeepsWriter | Bug::RebuildKeepsActor | Bug::RebuildKeepsWriter => {
+        Bug::HandoverKeepsWriter | Bug::HintedSiblingNotLogged | Bug::RebuildKeepsActor | Bug::RebuildKeepsWriter => {
             "cargo test -p quorate-dynamo --features bug-bank --test failpoints"
         }
         _ => "cargo test -p quorate-dynamo --lib",

@@ -331,7 +331,7 @@ impl Simulation {
         }
         self.approach_fences();
         let wall_ms = members.iter().map(|node| self.nodes[*node].wall_ms(self.now_us)).min().unwrap_or(0);
-        // An operator's run does not continue for the hidden records and pins that exceed a sweep's limit.
+        // An operator's run ends when an audit has only released pins, even if more exceed a sweep's limit.
         // Unlike a real node, a simulated one does not retry the reaper's operations that exceed its coordinator's limit.
         let at_once = if self.plan.is_strong { self.plan.limits.operations_max } else { self.plan.reaping.listed_max };
         let repeats = self.plan.keys / at_once + usize::from(self.plan.is_strong);

@@ -626,3 +626,13 @@ fn replicas_are_compared_after_the_last_freeze_has_ended() {
 fn a_feed_does_not_keep_rewriting_a_strong_key_that_an_owner_has_rebuilt() {
     sound(Options { has_regions: true, ..options() }.plan(66_001_584));
 }
+
+#[test]
+fn a_watch_ends_on_the_newer_sibling_of_a_late_hint() {
+    sound(Options { is_ring: true, is_extended: true, ..options() }.plan(67_011_786));
+}
+
+#[test]
+fn an_operators_run_continues_for_hidden_records_past_the_limit_of_a_sweep() {
+    sound(Options { is_ring: true, ..options() }.plan(67_041_820));
+}
