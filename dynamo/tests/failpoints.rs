@@ -106,12 +106,18 @@ fn siblings_after_a_rebuild(bug: Option<Bug>) -> usize {
     node.object(&address).versions.len()
 }
 
-/// An owner receives its own version together with a newer sibling. Only a conflict is logged at any age.
-fn is_hinted_sibling_a_conflict(bug: Option<Bug>) -> bool {
+/// An owner receives its own version with a newer sibling, which may replace another. Only a conflict is logged at any age.
+fn is_hinted_sibling_a_conflict(bug: Option<Bug>, replaces: bool) -> bool {
     switch(bug);
     let (address, mut owner, mut fallback) = node::key_and_two_nodes();
-    fallback.merge(&address, &owner.mint(node::put(&address, "older")).record);
-    let hint = fallback.mint(node::put_beside(&address, "newer")).record;
+    let older = owner.mint(node::put(&address, "older")).record;
+    let replaced = fallback.mint(node::put(&address, "replaced")).record;
+    if replaces {
+        owner.merge(&address, &replaced);
+    }
+    fallback.mint(node::put(&address, "newer"));
+    fallback.merge(&address, &older);
+    let hint = fallback.record(&address).expect("it was written");
     let (mut transaction, mut batch) = (owner.disk.begin(), owner.replica.begin());
     let Ok(_) = batch.apply(&mut transaction, node::merge(&address, &hint));
     let Ok(staged) = batch.stage(&mut transaction);
@@ -141,7 +147,11 @@ fn every_property_breaks_with_the_failpoints_of_its_machine() {
     let run = |steps: &Vec<moves::Step>| moves::World::run(steps, moves::Seen::default()).map(drop);
     breaks_with(&of_replicas, &vec(moves::step(), 1..60), run);
     assert_eq!([None, Some(Bug::RebuildKeepsActor)].map(siblings_after_a_rebuild), [2, 1]);
-    assert_eq!([None, Some(Bug::HintedSiblingNotLogged)].map(is_hinted_sibling_a_conflict), [true, false]);
+    for replaces in [false, true] {
+        let conflicts =
+            [None, Some(Bug::HintedSiblingNotLogged)].map(|bug| is_hinted_sibling_a_conflict(bug, replaces));
+        assert_eq!(conflicts, [true, false]);
+    }
     for (bug, is_damaged) in [(Bug::HandoverKeepsWriter, false), (Bug::RebuildKeepsWriter, true)] {
         let totals = [None, Some(bug)].map(|bug| total_after_a_loss(bug, is_damaged));
         assert_eq!(totals, [Value::Counter(111), Value::Counter(101)]);

@@ -261,7 +261,8 @@ impl Leader<'_> {
         let mut result = self.audit(host, scope.clone(), 0, run.dry_run).await;
         // A record may be collapsed by one audit, demoted by the next, and removed by a third.
         let mut has_more = false;
-        for may_have_collapsed in [true, false] {
+        for is_first in [true, false] {
+            let may_have_collapsed = is_first || has_more;
             let is_unfinished = |tally: &&Tally| tally.demoted > 0 || may_have_collapsed && tally.has_pins;
             let Some(tally) = result.as_ref().ok().filter(is_unfinished).filter(|_| !run.dry_run) else { break };
             run.count(tally);
@@ -272,7 +273,7 @@ impl Leader<'_> {
             Ok(tally) => {
                 run.count(&tally);
                 run.absent.clone_from(&host.reaping().progress().absent);
-                run.is_done = !(tally.has_more && tally.has_progress() || has_more && tally.demoted > 0);
+                run.is_done = !((has_more || tally.has_more) && tally.has_progress());
             }
             Err(blocked) => {
                 (run.is_done, run.error) = (true, Some(blocked.failure.message.into_owned()));

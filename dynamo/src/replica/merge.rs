@@ -86,7 +86,8 @@ impl<R: Rows> Work<'_, R> {
         let newest = |object: &Object| object.versions.iter().map(|version| version.clock).max();
         let (clock, held) = (newest(&object), object.versions.len());
         let has_news = incoming.versions.iter().any(|version| !object.context.covers(incoming.change_dot(version)));
-        let arrived = missing_from(&object, &incoming).filter(|_| is_import || incoming.versions.len() > 1).collect();
+        let arrived: Vec<Dot> =
+            missing_from(&object, &incoming).filter(|_| is_import || incoming.versions.len() > 1).collect();
         let extends_context = !object.context.includes(&incoming.context);
         object.merge(&incoming);
         let overwritten: Vec<Dot> = missing_from(&object, &incoming).collect();
@@ -95,9 +96,9 @@ impl<R: Rows> Work<'_, R> {
             extends_context && overwritten.is_empty() && incoming.register.is_none() || object.versions.len() < held;
         // The incoming record has the replica's newest version too, but adds an older sibling to it.
         let adds_older = object.versions.len() > 1 && newest(&object) == clock;
-        // A fallback may have merged them in a hint, so that no owner has logged the conflict.
-        let adds_sibling = (1..object.versions.len()).contains(&held) && !bug::is_on(Bug::HintedSiblingNotLogged);
-        let is_concurrent = !is_replaced || adds_older || adds_sibling;
+        // The key has more siblings, or a new one beside an old one. If they met in a hint, no owner has logged that.
+        let adds_sibling = [held, arrived.len()].iter().any(|count| (1..object.versions.len()).contains(count));
+        let is_concurrent = !is_replaced || adds_older || adds_sibling && !bug::is_on(Bug::HintedSiblingNotLogged);
         let is_conflict = newest(&object) < clock || if has_news { is_concurrent } else { has_removed };
         self.replica.report =
             MergeReport { arrived, overwritten, is_conflict, has_siblings: object.versions.len() > 1, adopted: None };

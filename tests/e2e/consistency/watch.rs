@@ -27,6 +27,9 @@ const OWNERS: usize = 3;
 /// seconds behind when the second of two nodes is killed rightly says that changes may be missing.
 const PAUSE: Duration = Duration::from_millis(1);
 
+/// A watcher that gets no change for this long fails the test.
+const STALL_MAX: Duration = Duration::from_secs(60);
+
 /// The last value of every writer.
 const LAST: &str = "last";
 
@@ -45,8 +48,7 @@ impl Progress {
     /// A watcher that is still behind the last fault rightly reports a gap at the next.
     fn wait_for_watchers(&self) {
         let (target, began) = (self.written.load(Ordering::Relaxed) + 2 * WRITERS as u64, Instant::now());
-        while self.seen.iter().any(|seen| seen.load(Ordering::Relaxed) < target) {
-            assert!(began.elapsed() < Duration::from_secs(60), "the watchers catch up while all nodes are up");
+        while self.seen.iter().any(|seen| seen.load(Ordering::Relaxed) < target) && began.elapsed() < STALL_MAX {
             thread::sleep(Duration::from_millis(10));
         }
     }
@@ -56,7 +58,8 @@ impl Progress {
 async fn read((mut watch, count): (Watch, &AtomicU64)) -> BTreeMap<String, Vec<String>> {
     let (mut seen, mut ended) = (BTreeMap::<String, Vec<String>>::new(), 0);
     while ended < WRITERS {
-        let change = watch.next().await.expect("a watch is endless").expect("a majority of the nodes is up");
+        let next = tokio::time::timeout(STALL_MAX, watch.next()).await.expect("the watch makes progress");
+        let change = next.expect("a watch is endless").expect("a majority of the nodes is up");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let value = change.value.as_deref().map_or_else(|| "deleted".to_owned(), text);
         let values = seen.entry(text(&change.key)).or_default();
