@@ -563,6 +563,10 @@ bugs! {
     HintedSiblingNotLogged,
     /// A sweep does not report that it has left hidden records or pins for the next audit.
     SweepForgetsUnlisted,
+    /// A write spends every pin below the fence that it has read.
+    UnreadPinSpent,
+    /// A retry gives way to an overwrite that only looks later, because a clock was once fast.
+    RaisedClockRemovesTwin,
 }
 
 /// Whether this failpoint is switched on.

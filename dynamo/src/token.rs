@@ -6,7 +6,8 @@
 //! partition; so would a forged one. A token is authenticated but not encrypted; clients must treat it as opaque.
 //!
 //! Format, integers little-endian: `version u8 = 1 | entries u16 | (actor u64, seq u64)… | spent u16 | hash u64… | tag
-//! 16`. The hashes may begin with [`GUARD_MARK`], a fence and a digest, which older nodes take for fingerprints.
+//! 16`. The hashes may begin with [`GUARD_MARK`], a fence and a digest, and then end with [`PINS_MARK`] and pins. Older
+//! nodes take all of these for fingerprints.
 
 use alloc::{borrow::Cow, vec::Vec};
 use core::fmt;
@@ -36,6 +37,12 @@ const UNDELETE: [u8; 2] = [0, 7];
 
 /// Precedes a [`GuardSummary`].
 const GUARD_MARK: u64 = u64::from_le_bytes(*b"guarded:");
+
+/// Most pins in a token. HTTP responses have it in two headers, and proxies often allow 4 KiB for all.
+pub(crate) const LISTED_PINS_MAX: usize = 32;
+
+/// Precedes [`GuardSummary::unspent`], unless that is empty. By itself, it means that the pins did not fit.
+const PINS_MARK: u64 = u64::from_le_bytes(*b"unspent:");
 
 const FORMAT: u8 = 1;
 const TAG_BYTES: usize = 16;
@@ -123,7 +130,7 @@ pub fn of(basis: &Basis) -> &[u8] {
 ///
 /// Entries beyond [`SEEN_ENTRIES_MAX`] are left out: a smaller context replaces less, and loses nothing.
 pub fn seal(key: &TokenKey, store_key: &StoreKey, seen: &ReadContext) -> Bytes {
-    seal_parts(key, store_key, &seen.context, seen.guard, seen.spent.len(), seen.spent.iter().copied())
+    seal_parts(key, store_key, &seen.context, seen.guard.as_ref(), seen.spent.len(), seen.spent.iter().copied())
 }
 
 /// Makes the token for [`Object::seen`] without copying the context first, because every read needs one.
@@ -131,7 +138,14 @@ pub fn seal_object(key: &TokenKey, store_key: &StoreKey, object: &Object) -> Byt
     if object.context.len() > SEEN_ENTRIES_MAX {
         return seal(key, store_key, &object.seen());
     }
-    seal_parts(key, store_key, &object.context, object.guard_summary(), object.versions.len(), object.fingerprints())
+    seal_parts(
+        key,
+        store_key,
+        &object.context,
+        object.guard_summary().as_ref(),
+        object.versions.len(),
+        object.fingerprints(),
+    )
 }
 
 /// `spent` has at most `spent_max` items, and nearly always exactly as many.
@@ -139,13 +153,18 @@ fn seal_parts(
     key: &TokenKey,
     store_key: &StoreKey,
     context: &CausalContext,
-    guard: Option<GuardSummary>,
+    guard: Option<&GuardSummary>,
     spent_max: usize,
     spent: impl Iterator<Item = u64>,
 ) -> Bytes {
     let entries = context.len().min(SEEN_ENTRIES_MAX);
-    let guard = guard.map(|GuardSummary { fence, digest }| [GUARD_MARK, fence, digest]);
-    let spent_max = (spent_max + guard.map_or(0, |words| words.len())).min(SEEN_ENTRIES_MAX);
+    let head = guard.map(|guard| [GUARD_MARK, guard.fence, guard.digest]);
+    let tail = guard.map_or_else(Vec::new, |guard| match guard.unspent.as_deref() {
+        Some([]) => Vec::new(),
+        Some(pins) if pins.len() <= LISTED_PINS_MAX => [&[PINS_MARK], pins.as_flattened()].concat(),
+        _ => [PINS_MARK].into(),
+    });
+    let spent_max = (spent_max + head.map_or(0, |words| words.len()) + tail.len()).min(SEEN_ENTRIES_MAX);
     // The store key comes first while the tag is computed, so that one contiguous slice is hashed.
     let mut bytes = Vec::with_capacity(STORE_KEY_BYTES + 5 + 16 * entries + 8 * spent_max + TAG_BYTES);
     bytes.extend_from_slice(&store_key.0);
@@ -158,7 +177,7 @@ fn seal_parts(
     let count_at = bytes.len();
     bytes.extend_from_slice(&[0; 2]);
     let mut count = 0_u16;
-    for hash in guard.into_iter().flatten().chain(spent).take(spent_max) {
+    for hash in head.into_iter().flatten().chain(spent).take(spent_max - tail.len()).chain(tail) {
         bytes.extend_from_slice(&hash.to_le_bytes());
         count += 1;
     }
@@ -221,8 +240,14 @@ fn parse(content: &[u8]) -> Result<ReadContext, TokenError> {
     let context = CausalContext::from_entries(entries.iter().map(entry).collect()).ok_or(TokenError::UnknownFormat)?;
     let spent: Vec<u64> = spent.iter().map(|bytes| u64::from_le_bytes(*bytes)).collect();
     Ok(match spent[..] {
-        [GUARD_MARK, fence, digest, ref spent @ ..] => {
-            ReadContext { context, spent: spent.to_vec(), guard: Some(GuardSummary { fence, digest }) }
+        [GUARD_MARK, fence, digest, ref rest @ ..] => {
+            let mut parts = rest.splitn(2, |hash| *hash == PINS_MARK);
+            let spent = parts.next().unwrap_or_default().to_vec();
+            let unspent = match parts.next() {
+                Some([]) => None,
+                pins => Some(pins.unwrap_or_default().as_chunks().0.into()),
+            };
+            ReadContext { context, spent, guard: Some(GuardSummary { fence, digest, unspent }) }
         }
         _ => ReadContext { context, spent, guard: None },
     })

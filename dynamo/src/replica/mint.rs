@@ -1,5 +1,8 @@
 //! Mints a new version with a new dot, at the coordinator's replica.
 
+#[cfg(test)]
+mod tests;
+
 use alloc::{boxed::Box, vec::Vec};
 
 use bytes::Bytes;
@@ -100,8 +103,10 @@ fn mint_plain(
         minter.actors.detect_lost_state(partition, &object.context, &read.context);
         object.merge(read);
     }
-    if let MintBasis::Context(ReadContext { guard: Some(seen), .. }) = write.basis {
-        if write.fencing.may_catch_up && object.guard_summary() != Some(seen) {
+    if let MintBasis::Context(ReadContext { guard: Some(seen), .. }) = &write.basis {
+        if write.fencing.may_catch_up
+            && object.guard_summary().is_none_or(|own| (own.fence, own.digest) != (seen.fence, seen.digest))
+        {
             return Ok(Minting::Ended(ReplicaReply::Absent));
         }
         object.raise_fence(seen.fence);
@@ -124,7 +129,8 @@ fn mint_plain(
         _ if is_known && bug::is_on(Bug::RecognizedRetrySetsNoFence) => None,
         _ if is_known && write.fencing.minted.is_some() => None,
         Pinning::Never => None,
-        Pinning::Fenced { after } => Some(fence(&mut object, after, &write)?),
+        Pinning::Fenced { after } => Some(fence(&mut object, after, &write)?)
+            .filter(|_| !is_known || !object.is_pinned_after(&write.op_id, &write.content, after)),
         Pinning::Unfenced { may_be_retry } => (is_known || may_be_retry).then(|| object.next_pin_clock(now)),
     };
     let mut retried = is_known;
@@ -153,7 +159,7 @@ fn mint_plain(
             }
         }
         let seen = match basis {
-            MintBasis::Local => object.seen(),
+            MintBasis::Local => object.seen_except(&restored),
             MintBasis::Beside => ReadContext::default(),
             MintBasis::Context(seen) => seen,
         };

@@ -139,7 +139,7 @@ pub(super) fn mint(
     if !update.only_removes() {
         check_size(&update, &content, &object, STATE_BYTES_MAX.min(limits.value_bytes_max))?;
     }
-    object.overwrite(&object.seen(), clock, None);
+    object.overwrite(&object.seen_except(&kept), clock, None);
     object.versions = kept;
     object.versions.sort_by_key(|version| version.dot);
     // The state recognises retries. With the operation's id, a retry on a newer state would look like a reused id.

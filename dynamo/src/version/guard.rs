@@ -5,6 +5,7 @@
 //! that no twin is left. If they overflow, a twin can return as a sibling, but replaces nothing.
 
 use alloc::{
+    boxed::Box,
     collections::{BTreeMap, BTreeSet},
     vec::Vec,
 };
@@ -57,15 +58,17 @@ pub struct Pin {
     pub clock: u64,
     /// Whether its attempts had limits. Then `clock` is the fence that it set, and no earlier attempt is above that.
     pub is_fenced: bool,
-    /// Whether it was overwritten.
+    /// Whether it was overwritten: if it is fenced, by a write that has read the pin and has a higher clock.
     pub is_spent: bool,
 }
 
 /// What a context token says about the guard that was read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GuardSummary {
     pub fence: u64,
     pub digest: u64,
+    /// The hash and clock of each fenced pin that was not spent. `None` if they did not fit into the token.
+    pub unspent: Option<Box<[[u64; 2]]>>,
 }
 
 impl Memory {
@@ -110,8 +113,14 @@ impl Object {
         let Some(hash) = pin_hash(op_id, content).filter(|_| !bug::is_on(Bug::RetryNotPinned)) else { return };
         let guard = self.guard.get_or_insert_default();
         let is_spent = !self.versions.iter().any(|version| version.op_id == *op_id)
-            && (!is_fenced || guard.find(hash).is_ok_and(|at| guard.pins[at].is_spent));
+            && (!is_fenced || bug::is_on(Bug::PinSpentBelowFence));
         guard.insert(Pin { hash, clock, is_fenced, is_spent });
+    }
+
+    /// Whether this retry was pinned. A duplicate of it must not renew the pin, which a write may have spent.
+    pub(crate) fn is_pinned_after(&self, op_id: &OpId, content: &Content, after: u64) -> bool {
+        let pin = self.guard.as_ref().and_then(|guard| Some(guard.pins[guard.find(pin_hash(op_id, content)?).ok()?]));
+        pin.is_some_and(|pin| pin.is_fenced && pin.clock > after)
     }
 
     pub(super) fn is_pinned(&self, op_id: &OpId, content: &Content) -> bool {
@@ -128,26 +137,32 @@ impl Object {
         self.versions.iter().filter_map(|version| self.pin_of(version))
     }
 
-    /// Marks the pins that have no version left. A fenced pin waits for a write above its fence: until then, an
-    /// attempt elsewhere may have replaced the write that has overwritten it here.
+    /// Spends the unfenced pins that have no version left.
     pub(super) fn spend_pins(&mut self) {
         let live: BTreeSet<u64> = self.present_pins().map(|pin| pin.hash).collect();
-        let newest = self.versions.iter().map(|version| version.clock).max().unwrap_or(0);
-        for pin in self.guard.iter_mut().flat_map(|guard| &mut guard.pins).filter(|pin| !pin.is_spent) {
-            let waits = pin.is_fenced && newest <= pin.clock && !bug::is_on(Bug::PinSpentBelowFence);
-            pin.is_spent = !waits && !live.contains(&pin.hash);
+        for pin in self.guard.iter_mut().flat_map(|guard| &mut guard.pins).filter(|pin| !pin.is_fenced) {
+            pin.is_spent = pin.is_spent || !live.contains(&pin.hash);
         }
     }
 
-    /// A write has read a record with this fence: earlier attempts that it knew as overwritten must give way to it, even
-    /// if they have arrived since.
-    pub(super) fn spend_read_pins(&mut self, fence: u64) {
-        let twins = self.versions.iter().filter(|it| it.fingerprint().is_some_and(|hash| self.is_spent(hash)));
-        let was_read =
-            |twin| self.pin_of(twin).filter(|pin| pin.is_fenced && twin.clock < pin.clock && pin.clock <= fence);
-        for pin in twins.filter_map(was_read).copied().collect::<Vec<_>>() {
-            self.guard.get_or_insert_default().insert(Pin { is_spent: true, ..pin });
+    /// Spends the fenced pins that a write at `clock` has read. No other write may: the operation may have a twin
+    /// elsewhere, which has replaced the write that overwrote it here.
+    pub(super) fn spend_read_pins(&mut self, seen: &GuardSummary, clock: u64) {
+        let listed = seen.unspent.clone().filter(|_| !bug::is_on(Bug::UnreadPinSpent));
+        for [hash, pinned] in listed.unwrap_or_else(|| self.overwritten_pins(seen.fence)) {
+            if pinned < clock {
+                self.guard.get_or_insert_default().insert(Pin { hash, clock: pinned, is_fenced: true, is_spent: true });
+            }
         }
+    }
+
+    /// The pins that a read of this fence has probably included.
+    fn overwritten_pins(&self, fence: u64) -> Box<[[u64; 2]]> {
+        let live = self.versions.iter().filter(|it| it.fingerprint().is_none_or(|hash| !self.is_spent(hash)));
+        let live: BTreeSet<u64> = live.filter_map(|version| Some(self.pin_of(version)?.hash)).collect();
+        let pins = self.guard.iter().flat_map(|guard| &guard.pins);
+        let read = pins.filter(|pin| pin.is_fenced && pin.clock <= fence && !live.contains(&pin.hash));
+        read.map(|pin| [pin.hash, pin.clock]).collect()
     }
 
     pub(super) fn join_guard(&mut self, other: &Self) {
@@ -205,7 +220,12 @@ impl Object {
         if needs_versions {
             digest = self.context.iter().fold(digest, |digest, (actor, seq)| mix(digest, actor.0, seq));
         }
-        (needs_versions || !pins.is_empty()).then_some(GuardSummary { fence: self.fence(), digest })
+        let unspent = pins.iter().filter(|pin| pin.is_fenced && !pin.is_spent).map(|pin| [pin.hash, pin.clock]);
+        (needs_versions || !pins.is_empty()).then(|| GuardSummary {
+            fence: self.fence(),
+            digest,
+            unspent: Some(unspent.collect()),
+        })
     }
 
     /// What owners compare before they release the pins up to `horizon`: the last clock among those pins, then a hash

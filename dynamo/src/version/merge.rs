@@ -10,7 +10,9 @@
 use alloc::vec::Vec;
 use core::{cmp::Ordering, mem};
 
-use super::{Object, OverwrittenOperation, SPENT_MAX, SPENT_RECENT_MAX, SPENT_RECENT_MS, Version, guard::Memory};
+use super::{
+    Object, OverwrittenOperation, SPENT_MAX, SPENT_RECENT_MAX, SPENT_RECENT_MS, Version, guard::Memory, put::RAISED,
+};
 use crate::{
     bug::{self, Bug},
     hlc,
@@ -97,11 +99,13 @@ impl Object {
     }
 
     /// A fenced twin gives way only to later clocks. Every write that began after its acknowledgement has one, and no
-    /// set of such twins can remove each other.
+    /// set of such twins can remove each other. Once the key's clocks have fallen, only its pin can prove a later clock.
     fn is_spent_twin(&self, version: &Version) -> bool {
-        let entry = version.fingerprint().and_then(|hash| self.spent.iter().find(|known| known.hash == hash));
         let pin = self.pin_of(version);
         let is_fenced = pin.is_some_and(|pin| pin.is_fenced);
+        let trusts_any = !is_fenced || bug::is_on(Bug::RaisedClockRemovesTwin);
+        let mut trusted = self.spent.iter().take_while(|known| trusts_any || known.clock & RAISED == 0);
+        let entry = version.fingerprint().and_then(|hash| trusted.find(|known| known.hash == hash));
         let clocks = [entry.map(|entry| entry.clock), pin.filter(|pin| pin.is_spent).map(|pin| pin.clock)];
         let Some(overwritten) = clocks.into_iter().flatten().max() else { return false };
         let is_later = |other: &Version| other.clock > version.clock && other.op_id != version.op_id;

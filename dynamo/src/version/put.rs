@@ -15,6 +15,10 @@ use crate::{
 /// Most entries of a context in a token, and most fingerprints: together less than 6 KiB, little compared with a value.
 pub const SEEN_ENTRIES_MAX: usize = 256;
 
+/// Marks the clock of an overwritten operation as higher than that of the write which overwrote it. This is the top bit
+/// of the counter, which few other clocks have. Mistaking one of those only leaves a twin to its pin.
+pub(super) const RAISED: u64 = 1 << 15;
+
 /// Whether an object already has the operation of a write that is about to be minted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DuplicateCheck<'o> {
@@ -72,8 +76,8 @@ impl Object {
         if !bug::is_on(Bug::ForgetSpent) {
             self.versions.retain(|twin| twin.fingerprint().is_none_or(|hash| !spent.contains(&hash)));
         }
-        if let Some(guard) = seen.guard {
-            self.spend_read_pins(guard.fence);
+        if let Some(guard) = &seen.guard {
+            self.spend_read_pins(guard, clock);
         }
         // Pins are cut later, because the caller may have set versions aside.
         self.forget_revisions();
@@ -105,6 +109,16 @@ impl Object {
         ReadContext { context, spent: self.fingerprints().collect(), guard: self.guard_summary() }
     }
 
+    /// [`Self::seen`] for a write that has set the versions `kept` aside, and must not spend their pins.
+    pub(crate) fn seen_except(&self, kept: &[Version]) -> ReadContext {
+        let mut seen = self.seen();
+        if let Some(pins) = seen.guard.as_mut().and_then(|guard| guard.unspent.as_mut()) {
+            let kept: Vec<u64> = kept.iter().filter_map(|version| Some(self.pin_of(version)?.hash)).collect();
+            *pins = pins.iter().filter(|[hash, _]| !kept.contains(hash)).copied().collect();
+        }
+        seen
+    }
+
     /// Remembers operations as overwritten at `clock`, or just above the latest remembered clock if `clock` is behind
     /// it: a clock that was once wrong must not make the memory keep the oldest entries.
     fn spend(&mut self, clock: u64, fingerprints: &[u64]) {
@@ -112,7 +126,7 @@ impl Object {
             return;
         }
         let latest = self.spent.first().map_or(0, |spent| spent.clock);
-        let clock = clock.max(latest.saturating_add(1));
+        let clock = if clock > latest { clock } else { latest.saturating_add(1) | RAISED };
         fingerprints.iter().for_each(|&hash| self.remember(OverwrittenOperation { clock, hash }));
     }
 }

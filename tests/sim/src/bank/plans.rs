@@ -64,6 +64,8 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::WatchNeedsFinishedLog, "of two logs that a token needs, one must leave while the other is unreachable"),
     (Bug::HintedSiblingNotLogged, "a key's newest value must be only in a hint for a minute, beside its last write"),
     (Bug::SweepForgetsUnlisted, "the last audits must find more hidden records than one sweep lists"),
+    (Bug::UnreadPinSpent, "two retries must overwrite each other, beside a third with a higher fence"),
+    (Bug::RaisedClockRemovesTwin, "two retries must overwrite each other after a fast clock, beside a sibling"),
     (Bug::PinSpentBelowFence, "two retries must overwrite each other, and a third attempt miss the survivor"),
     (Bug::NeededPinReleased, "two retries must overwrite each other, and the survivor last until an audit"),
     (Bug::RangeReadCountsForceRemoved, "the node must keep running unaware, and its partition be unable to move"),

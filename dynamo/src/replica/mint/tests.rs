@@ -1,0 +1,226 @@
+//! Retried writes whose attempts reach different replicas, where they may overwrite each other.
+
+use alloc::{collections::BTreeSet, vec::Vec};
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::{Limits, MintBasis, Minter, Minting, Pinning, Write, mint_plain};
+use crate::{
+    bug::{Bug, assert_noticed},
+    crdt::{
+        Kind,
+        update::{Change, Update},
+    },
+    hlc,
+    ident::OpId,
+    operation::Address,
+    replica::{Actors, Fencing, Nonce, UpdateTerms, update},
+    token::{self, LISTED_PINS_MAX, TokenKey},
+    version::{Content, Dot, Object},
+};
+
+const HISTORIES: u64 = 4_000;
+
+struct Replicas {
+    objects: [Object; 3],
+    actors: [Actors; 3],
+    /// Every version so far, with the number of its operation.
+    minted: Vec<(Dot, u64)>,
+    /// Pairs of operations of which the first has read the second.
+    reads: BTreeSet<(u64, u64)>,
+}
+
+fn address() -> Address {
+    Address::new("default".into(), "key".into())
+}
+
+fn write(operation: u64, basis: MintBasis, wall_ms: u64) -> Write {
+    Write {
+        content: Content::Value { bytes: "value".into(), hash: operation.into() },
+        basis,
+        op_id: OpId { client: 1, sequence: operation },
+        seen_clock: 0,
+        wall_ms,
+        expires: 0,
+        rule: Default::default(),
+        update: None,
+        fencing: Fencing::default(),
+    }
+}
+
+fn context_of(object: &Object) -> MintBasis {
+    let (key, store_key) = (TokenKey([0; 32]), address().store_key);
+    MintBasis::Context(token::open(&key, &store_key, &token::seal_object(&key, &store_key, object)).unwrap())
+}
+
+fn operations(object: &Object) -> BTreeSet<u64> {
+    object.versions.iter().map(|version| version.op_id.sequence).collect()
+}
+
+fn merged<'o>(objects: impl IntoIterator<Item = &'o Object>) -> Object {
+    let mut all = Object::new();
+    objects.into_iter().for_each(|object| all.merge(object));
+    all
+}
+
+impl Replicas {
+    fn new() -> Self {
+        let actors = [1, 2, 3].map(|byte| Actors::new(Nonce([byte; 32])));
+        Self { objects: Default::default(), actors, minted: Vec::new(), reads: BTreeSet::new() }
+    }
+
+    /// Runs an attempt, which is a retry unless `after` is 0. Returns the lowest limit that allows it.
+    fn put(&mut self, at: usize, operation: u64, basis: MintBasis, wall_ms: u64, after: u64) -> u64 {
+        let seen = match &basis {
+            MintBasis::Local => self.objects[at].context.clone(),
+            MintBasis::Beside => Default::default(),
+            MintBasis::Context(seen) => seen.context.clone(),
+        };
+        let pinning = if after == 0 { Pinning::Never } else { Pinning::Fenced { after } };
+        let write = Write { fencing: Fencing { pinning, ..Fencing::default() }, ..write(operation, basis, wall_ms) };
+        let minter = Minter { actors: &mut self.actors[at], partition: (0, 0), writer: None, floor: 0 };
+        let minting =
+            mint_plain(minter, &Limits::new(100), (Bytes::new(), self.objects[at].clone()), &address(), write);
+        let Ok(Minting::New { object, minted }) = minting else { panic!("the attempt was refused") };
+        if !minted.retried {
+            self.reads.extend(self.minted.iter().filter(|it| seen.covers(it.0)).map(|it| (operation, it.1)));
+            self.minted.extend(minted.dot.map(|dot| (dot, operation)));
+        }
+        self.objects[at] = object;
+        minted.clock.max(self.objects[at].fence())
+    }
+
+    /// Each pair of replicas syncs at the same time.
+    fn converged(&self) -> Object {
+        merged(&[0, 1, 2].map(|at| merged([&self.objects[at], &self.objects[(at + 1) % 3]])))
+    }
+
+    /// The operations that are neither left, nor replaced by a chain of writes that ends in one which is.
+    fn lost(&self) -> BTreeSet<u64> {
+        let mut kept = operations(&self.converged());
+        while let Some((_, read)) = self.reads.iter().find(|(by, read)| kept.contains(by) && !kept.contains(read)) {
+            kept.insert(*read);
+        }
+        self.minted.iter().map(|it| it.1).filter(|operation| !kept.contains(operation)).collect()
+    }
+}
+
+fn check_history(seed: u64) {
+    let mut state = seed;
+    let mut below = |bound: usize| {
+        state = xxh3_64_with_seed(&[0], state);
+        state as usize % bound
+    };
+    let (mut replicas, mut snapshots) = (Replicas::new(), Vec::from([Object::new()]));
+    // Of each operation: its basis, the limit of its last attempt, and the snapshot after that.
+    let mut calls: [Option<(MintBasis, u64, usize)>; 5] = Default::default();
+    for step in 1..=6 + below(10) as u64 {
+        let (at, snapshot) = (below(3), &snapshots[below(snapshots.len())]);
+        if below(8) == 0 {
+            replicas.objects[at].merge(snapshot);
+        } else {
+            let call = below(calls.len()).min(below(calls.len()));
+            let (basis, limit, last) = calls[call].get_or_insert_with(|| match below(call + 1) {
+                0 | 1 => (MintBasis::Local, 0, 0),
+                2 => (context_of(snapshot), 0, 0),
+                _ => (MintBasis::Beside, 0, 0),
+            });
+            let wall_ms = 100 * step + if seed.is_multiple_of(2) && below(6) == 0 { 60_000 } else { 0 };
+            *limit =
+                replicas.put(at, call as u64 + 1, basis.clone(), wall_ms, *limit) + hlc::clock_of([5, 500][below(2)]);
+            *last = snapshots.len();
+        }
+        snapshots.push(replicas.objects[at].clone());
+    }
+    replicas.put(below(3), 10, MintBasis::Beside, 100_000, 0);
+    assert_eq!(replicas.lost(), [].into(), "seed {seed}");
+
+    // Pins alone must let a write that has read the last attempts replace all twins, whenever those arrive.
+    let read = merged(calls.iter().flatten().map(|(_, _, last)| &snapshots[*last]));
+    replicas.put(0, 11, context_of(&read), 2_000, 0);
+    replicas.objects.iter_mut().for_each(|object| object.spent.clear());
+    assert_eq!(operations(&replicas.converged()), [10, 11].into(), "seed {seed}");
+}
+
+#[test]
+fn retried_writes_are_removed_exactly_by_the_writes_that_have_read_them() {
+    assert_noticed(Bug::RaisedClockRemovesTwin, || (0..HISTORIES).for_each(check_history));
+}
+
+/// Write 2 has replaced write 1 at replica 0, which has pinned its last attempt. At replica 1, the opposite has happened.
+fn cycle() -> Replicas {
+    let mut replicas = Replicas::new();
+    for (at, operation, after_ms) in [(0, 1, 0), (0, 2, 0), (1, 2, 500), (1, 1, 600), (0, 1, 1_200)] {
+        replicas.put(at, operation, MintBasis::Local, 1, hlc::clock_of(after_ms));
+    }
+    replicas
+}
+
+#[test]
+fn a_write_that_has_read_only_a_higher_fence_spends_no_pin() {
+    assert_noticed(Bug::UnreadPinSpent, || {
+        let mut replicas = cycle();
+        replicas.put(2, 3, MintBasis::Local, 1, hlc::clock_of(2_000));
+        replicas.put(0, 4, context_of(&replicas.objects[2]), 1, 0);
+        assert_eq!(operations(&replicas.converged()), [1, 4].into());
+    });
+}
+
+#[test]
+fn a_duplicate_of_the_last_attempt_leaves_its_pin_spent() {
+    let mut replicas = cycle();
+    replicas.objects[2] = replicas.objects[0].clone();
+    replicas.put(0, 3, MintBasis::Local, 1, 0);
+    replicas.put(2, 1, MintBasis::Local, 1, hlc::clock_of(1_200));
+    assert_eq!(operations(&replicas.converged()), [3].into());
+}
+
+#[test]
+fn a_context_replaces_twins_even_if_their_pins_do_not_fit_into_its_token() {
+    for (others, is_listed) in [(LISTED_PINS_MAX - 1, true), (LISTED_PINS_MAX, false)] {
+        let mut replicas = cycle();
+        for sequence in 1..=others as u64 {
+            replicas.objects[0].pin(&OpId { client: 2, sequence }, &Content::Tombstone, sequence, true);
+        }
+        let basis = context_of(&replicas.objects[0]);
+        let MintBasis::Context(seen) = &basis else { unreachable!() };
+        assert_eq!(seen.guard.as_ref().unwrap().unspent.is_some(), is_listed);
+        replicas.put(0, 3, basis, 1, 0);
+        assert_eq!(operations(&replicas.converged()), [3].into());
+    }
+}
+
+#[test]
+fn a_cycle_of_three_writes_needs_limits_to_leave_a_value() {
+    for (after_ms, left) in [(500, 1), (0, 0)] {
+        let mut replicas = Replicas::new();
+        for (at, first, second) in [(0, 1, 2), (1, 2, 3), (2, 3, 1)] {
+            replicas.put(at, first, MintBasis::Local, 1, 0);
+            replicas.put(at, second, MintBasis::Local, 2, hlc::clock_of(after_ms * first));
+        }
+        assert_eq!(replicas.converged().versions.len().min(1), left);
+    }
+}
+
+#[test]
+fn a_touch_of_a_counter_keeps_a_retried_sibling() {
+    let mut replicas = Replicas::new();
+    let update = |replicas: &mut Replicas, changes: &[Change], expires_ms| {
+        let bytes = Update { kind: Kind::Counter, changes: changes.into() }.encode();
+        let content = Content::Value { bytes, hash: 0 };
+        let write = Write { content, expires: hlc::clock_of(expires_ms), ..write(expires_ms, MintBasis::Local, 1) };
+        let terms = UpdateTerms { is_touch: changes.is_empty(), ..UpdateTerms::default() };
+        let minter = Minter { actors: &mut replicas.actors[0], partition: (0, 0), writer: None, floor: 0 };
+        let minting =
+            update::mint(minter, &Limits::new(1_000), replicas.objects[0].clone(), &address(), (write, terms));
+        let Ok(Minting::New { object, .. }) = minting else { panic!("the update was refused") };
+        replicas.objects[0] = object;
+    };
+    update(&mut replicas, &[Change::Increment(Bytes::new(), 1)], 10_000);
+    for after_ms in [0, 500] {
+        replicas.put(0, 1, MintBasis::Beside, 1, hlc::clock_of(after_ms));
+    }
+    update(&mut replicas, &[], 20_000);
+    assert!(operations(&replicas.objects[0]).contains(&1));
+}
