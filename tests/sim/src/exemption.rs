@@ -69,7 +69,7 @@ exemptions! {
         manual: "A late attempt from a client older than 0.3.0 can restore an old value and replace later writes.";
     ReleasedRetriesCancel: Choice,
         reason: "Without limits, clocks do not tell such a pair from twins that the sibling has overwritten.",
-        manual: "Concurrent retried writes that replace each other can all be lost if the key has or gets a sibling.";
+        manual: "Concurrent retried writes that replace each other can all be lost.";
     RetryAfterReaping: Inherent,
         reason: "Recognizing it would mean keeping something of every deleted key forever.",
         manual: "A write in doubt, or one from an older client, counts as new if it arrives after its key was reaped.";
