@@ -67,7 +67,7 @@ fn many(campaign: &Campaign, options: &Options) -> bool {
     }
     let idle = campaign.branches_missed();
     if !idle.is_empty() {
-        println!("taken by fewer than one seed in a hundred, so no longer tested: {}", idle.join(", "));
+        eprintln!("taken by fewer than one seed in a hundred, so no longer tested: {}", idle.join(", "));
     }
     campaign.failures.is_empty() && idle.is_empty()
 }
