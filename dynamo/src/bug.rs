@@ -567,6 +567,8 @@ bugs! {
     UnreadPinSpent,
     /// A retry gives way to an overwrite that only looks later, because a clock was once fast.
     RaisedClockRemovesTwin,
+    /// The pin of a third attempt replaces that of the second, although a write has spent it.
+    RetryForgetsSpentPin,
 }
 
 /// Whether this failpoint is switched on.

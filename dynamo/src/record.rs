@@ -15,6 +15,7 @@
 //! guard       only with its flag: fence u64 | released u64 | overflow u64 | pins u16
 //!             | pins u32, only if the lower 15 bits of the u16 are all set: from 32,767 pins
 //!             | for each pin: hash u64 | clock u64 | is fenced + 2 × is spent u8
+//!               (an unspent fenced pin may follow the spent one of an earlier attempt, with the same hash)
 //! revisions   only if the top bit of the u16 is set: count u32 | for each: version's dot 2 × u64 | clock u64 | dot 2 × u64
 //! versions    for each: index of its actor u32 | seq u64 | operation id 2 × u64 | clock u64 | kind u8
 //!             | expiry u64, if it has one | length u32, hash u128 and value, unless it is a tombstone
@@ -193,7 +194,10 @@ fn room(object: &Object) -> usize {
         .map(|version| VERSION_BYTES + EXPIRES_BYTES + VALUE_HEAD_BYTES + version.content.len() as usize)
         .sum();
     let guard = object.guard.as_ref().map_or(0, |guard| {
-        GUARD_HEAD_BYTES + PIN_BYTES * guard.pins.len() + 2 * size_of::<u32>() + REVISION_BYTES * guard.revisions.len()
+        GUARD_HEAD_BYTES
+            + PIN_BYTES * guard.stored_pins().count()
+            + 2 * size_of::<u32>()
+            + REVISION_BYTES * guard.revisions.len()
     });
     BODY_AT + guard + ENTRY_BYTES * object.context.len() + SPENT_BYTES * object.spent.len() + versions
 }

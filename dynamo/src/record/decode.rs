@@ -244,7 +244,7 @@ impl<'r> RawGuard<'r> {
         let Self { fence, released, overflow, pins, revisions } = self;
         let pin = |[words @ .., flags]: &[u8; PIN_BYTES]| {
             let (hash, clock) = pair(words);
-            Pin { hash, clock, is_fenced: flags & 1 != 0, is_spent: flags & 2 != 0 }
+            Pin { hash, clock, is_fenced: flags & 1 != 0, is_spent: flags & 2 != 0, spent_below: 0 }
         };
         let revisions = revisions.iter().map(|bytes| {
             let word = |at: usize| u64::from_le_bytes(chunk(&bytes[at..at + 8]));
@@ -252,8 +252,9 @@ impl<'r> RawGuard<'r> {
             (dot(0), Revision { clock: word(16), dot: dot(24) })
         });
         let ascends = revisions.clone().is_sorted_by(|left, right| left.0 < right.0);
-        let guard =
+        let mut guard =
             Guard { fence, released, overflow, pins: pins.iter().map(pin).collect(), revisions: revisions.collect() };
+        guard.fold_stored_pins();
         (ascends && guard.is_valid() && pins.iter().all(|[.., flags]| *flags < 4)).then(|| Box::new(guard))
     }
 }

@@ -36,12 +36,13 @@ pub fn encode(address: &Address, object: &Object) -> Vec<u8> {
         bytes[1] = FLAGS_GUARD;
         bytes.extend([guard.fence, guard.released, guard.overflow].map(u64::to_le_bytes).as_flattened());
         let flag = if guard.revisions.is_empty() { 0 } else { HAS_REVISIONS };
-        let count = guard.pins.len().min(MANY_PINS.into()) as u16;
+        let pins = guard.stored_pins().count();
+        let count = pins.min(MANY_PINS.into()) as u16;
         bytes.extend((count | flag).to_le_bytes());
         if count == MANY_PINS {
-            bytes.extend(u32::try_from(guard.pins.len()).expect("an object fits into memory").to_le_bytes());
+            bytes.extend(u32::try_from(pins).expect("an object fits into memory").to_le_bytes());
         }
-        for pin in &guard.pins {
+        for pin in guard.stored_pins() {
             bytes.extend_from_slice(&pair(pin.hash, pin.clock));
             bytes.push(u8::from(pin.is_fenced) | u8::from(pin.is_spent) << 1);
         }

@@ -260,7 +260,7 @@ fn any_number_of_pins_has_one_encoding() {
         let mut object = Object::new();
         object.put(&ReadContext::default(), version(dot, None, 0));
         let guard = object.guard.get_or_insert_default();
-        guard.pins = (0..count).map(|hash| Pin { hash, clock: 1, is_fenced: true, is_spent: false }).collect();
+        guard.pins = (0..count).map(|hash| Pin::spent(hash, 1)).collect();
         guard.revisions.extend(is_revised.then_some((dot, Revision { clock: 1, dot })));
         let mut bytes = encode(&address(), &object);
         assert!(decode_of(&address(), &bytes.clone().into()).is_ok_and(|it| it == object), "{count}");

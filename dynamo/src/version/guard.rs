@@ -60,6 +60,8 @@ pub struct Pin {
     pub is_fenced: bool,
     /// Whether it was overwritten: if it is fenced, by a write that has read the pin and has a higher clock.
     pub is_spent: bool,
+    /// While a fenced pin is not spent: the clock of an earlier attempt's pin that was, or else 0.
+    pub spent_below: u64,
 }
 
 /// What a context token says about the guard that was read.
@@ -114,7 +116,7 @@ impl Object {
         let guard = self.guard.get_or_insert_default();
         let is_spent = !self.versions.iter().any(|version| version.op_id == *op_id)
             && (!is_fenced || bug::is_on(Bug::PinSpentBelowFence));
-        guard.insert(Pin { hash, clock, is_fenced, is_spent });
+        guard.insert(Pin { hash, clock, is_fenced, is_spent, spent_below: 0 });
     }
 
     /// Whether this retry was pinned. A duplicate of it must not renew the pin, which a write may have spent.
@@ -151,7 +153,7 @@ impl Object {
         let listed = seen.unspent.clone().filter(|_| !bug::is_on(Bug::UnreadPinSpent));
         for [hash, pinned] in listed.unwrap_or_else(|| self.overwritten_pins(seen.fence)) {
             if pinned < clock {
-                self.guard.get_or_insert_default().insert(Pin { hash, clock: pinned, is_fenced: true, is_spent: true });
+                self.guard.get_or_insert_default().insert(Pin::spent(hash, pinned));
             }
         }
     }
@@ -263,6 +265,27 @@ impl Guard {
         self.pins.is_sorted_by(|left, right| left.hash < right.hash) && self.clocks().all(|clock| clock > self.released)
     }
 
+    /// The pins as a record stores them: [`Pin::spent_below`] is a spent pin before its own.
+    pub(crate) fn stored_pins(&self) -> impl Iterator<Item = Pin> {
+        let earlier = |pin: &Pin| (pin.spent_below > 0).then(|| Pin::spent(pin.hash, pin.spent_below));
+        self.pins.iter().flat_map(move |pin| earlier(pin).into_iter().chain([*pin]))
+    }
+
+    /// The reverse of [`Self::stored_pins`]. Any other repeated hash remains, and makes the guard invalid.
+    pub(crate) fn fold_stored_pins(&mut self) {
+        self.pins.dedup_by(|pin, earlier| {
+            let is_pair = *earlier == Pin::spent(pin.hash, earlier.clock)
+                && pin.is_fenced
+                && !pin.is_spent
+                && self.released < earlier.clock
+                && earlier.clock < pin.clock;
+            if is_pair {
+                *earlier = Pin { spent_below: earlier.clock, ..*pin };
+            }
+            is_pair
+        });
+    }
+
     /// The clocks of everything that an audit has yet to release.
     fn clocks(&self) -> impl Iterator<Item = u64> {
         self.pins.iter().map(|pin| pin.clock).chain(Some(self.overflow).filter(|clock| *clock != 0))
@@ -278,8 +301,12 @@ impl Guard {
                 let known = &mut self.pins[at];
                 // Without limits, the later pin may well be that of the earlier attempt.
                 let stays_spent = !pin.is_fenced && !known.is_fenced && (pin.is_spent || known.is_spent);
+                let spent = [pin, *known].into_iter().filter(|it| it.is_fenced).map(|it| it.spent_clock()).max();
                 *known = pin.max(*known);
                 known.is_spent |= stays_spent;
+                if known.is_fenced && !known.is_spent && !bug::is_on(Bug::RetryForgetsSpentPin) {
+                    known.spent_below = spent.filter(|clock| *clock > self.released).unwrap_or(0);
+                }
             }
             Err(at) if pin.clock > self.released => self.pins.insert(at, pin),
             Err(_) => {}
@@ -289,6 +316,7 @@ impl Guard {
     fn release(&mut self, clock: u64) {
         self.released = self.released.max(clock);
         self.pins.retain(|pin| pin.clock > self.released);
+        self.pins.iter_mut().filter(|pin| pin.spent_below <= self.released).for_each(|pin| pin.spent_below = 0);
         if self.overflow <= self.released {
             self.overflow = 0;
         }
@@ -296,8 +324,17 @@ impl Guard {
 }
 
 impl Pin {
+    pub(crate) fn spent(hash: u64, clock: u64) -> Self {
+        Self { hash, clock, is_fenced: true, is_spent: true, spent_below: 0 }
+    }
+
+    /// The operation's versions with lower clocks were overwritten.
+    pub(super) fn spent_clock(&self) -> u64 {
+        if self.is_spent { self.clock } else { self.spent_below }
+    }
+
     fn digest(before: u64, pin: &Self) -> u64 {
-        mix(before ^ u64::from(pin.is_spent), pin.hash, pin.clock)
+        mix(before ^ u64::from(pin.is_spent) ^ pin.spent_below, pin.hash, pin.clock)
     }
 }
 

@@ -106,7 +106,7 @@ impl Object {
         let trusts_any = !is_fenced || bug::is_on(Bug::RaisedClockRemovesTwin);
         let mut trusted = self.spent.iter().take_while(|known| trusts_any || known.clock & RAISED == 0);
         let entry = version.fingerprint().and_then(|hash| trusted.find(|known| known.hash == hash));
-        let clocks = [entry.map(|entry| entry.clock), pin.filter(|pin| pin.is_spent).map(|pin| pin.clock)];
+        let clocks = [entry.map(|entry| entry.clock), pin.map(|pin| pin.spent_clock()).filter(|clock| *clock > 0)];
         let Some(overwritten) = clocks.into_iter().flatten().max() else { return false };
         let is_later = |other: &Version| other.clock > version.clock && other.op_id != version.op_id;
         !is_fenced

@@ -245,7 +245,8 @@ pub fn records() -> Seeds {
         vec![version(1, value(b"one"), 1), version(2, Content::Tombstone, 0), version(3, value(b""), 0)],
         vec![OverwrittenOperation { clock: 9, hash: 8 }],
     );
-    let pins = [1, 2].map(|hash| Pin { hash, clock: 7, is_fenced: hash == 1, is_spent: hash == 2 }).to_vec();
+    let pins =
+        [1, 2].map(|hash| Pin { hash, clock: 7, is_fenced: hash == 1, is_spent: hash == 2, spent_below: 0 }).to_vec();
     let guarded = Object {
         guard: Some(Box::new(Guard { fence: 9, released: 3, overflow: 8, pins, ..Guard::default() })),
         ..single.clone()

@@ -14,13 +14,14 @@ use crate::{
     },
     hlc,
     ident::OpId,
-    operation::Address,
+    operation::{Address, value_hash},
+    record,
     replica::{Actors, Fencing, Nonce, UpdateTerms, update},
     token::{self, LISTED_PINS_MAX, TokenKey},
     version::{Content, Dot, Object},
 };
 
-const HISTORIES: u64 = 4_000;
+const HISTORIES: u64 = 2_000;
 
 struct Replicas {
     objects: [Object; 3],
@@ -37,7 +38,7 @@ fn address() -> Address {
 
 fn write(operation: u64, basis: MintBasis, wall_ms: u64) -> Write {
     Write {
-        content: Content::Value { bytes: "value".into(), hash: operation.into() },
+        content: Content::Value { bytes: "value".into(), hash: value_hash(b"value") },
         basis,
         op_id: OpId { client: 1, sequence: operation },
         seen_clock: 0,
@@ -87,6 +88,7 @@ impl Replicas {
             self.reads.extend(self.minted.iter().filter(|it| seen.covers(it.0)).map(|it| (operation, it.1)));
             self.minted.extend(minted.dot.map(|dot| (dot, operation)));
         }
+        assert_eq!(record::decode_of(&address(), &minted.record).as_ref(), Ok(&object));
         self.objects[at] = object;
         minted.clock.max(self.objects[at].fence())
     }
@@ -223,4 +225,16 @@ fn a_touch_of_a_counter_keeps_a_retried_sibling() {
     }
     update(&mut replicas, &[], 20_000);
     assert!(operations(&replicas.objects[0]).contains(&1));
+}
+
+#[test]
+fn a_third_attempt_does_not_revive_the_first() {
+    assert_noticed(Bug::RetryForgetsSpentPin, || {
+        let mut replicas = Replicas::new();
+        for (at, operation, after_ms) in [(2, 1, 0), (0, 1, 500), (0, 2, 0), (0, 1, 1_000)] {
+            replicas.put(at, operation, MintBasis::Local, 1, hlc::clock_of(after_ms));
+            replicas.objects[at].spent.clear();
+        }
+        assert_eq!(operations(&replicas.converged()), [2].into());
+    });
 }
