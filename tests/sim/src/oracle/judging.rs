@@ -375,16 +375,32 @@ impl Oracle {
     pub fn must_be_listed(&self, key: KeyNumber, began_us: u64) -> bool {
         let (truth, quorum) = (&self.keys[key], self.demand(&Consistency::ATOMIC));
         let is_safe = |dots: &Dots| {
+            let heirs = self.with_replacing_twins(key, dots);
             let mut ending = truth.minted.iter().enumerate().filter(|(_, one)| one.value.is_none() || one.expires != 0);
             ending.all(|(number, minting)| match truth.rule {
                 ConflictRule::LastWriterWins => dots.iter().all(|dot| truth.minted[dot].removes.contains(number)),
-                ConflictRule::Siblings | ConflictRule::Strong => !dots.contains(number) && !minting.removes.meets(dots),
+                ConflictRule::Siblings | ConflictRule::Strong => {
+                    !dots.contains(number) && !minting.removes.meets(&heirs)
+                }
             })
         };
         let binds =
             |known: &Acknowledgement| known.at_us < began_us && truth.ownership.must_meet(&known.demand, &quorum);
         self.is_whole(key)
             && truth.acknowledgements.iter().any(|known| binds(known) && is_safe(&self.ops[known.op].dots))
+    }
+
+    /// Adds all versions of the retried writes that have replaced these dots: deleting one of them removes the others.
+    fn with_replacing_twins(&self, key: KeyNumber, dots: &Dots) -> Dots {
+        let mut heirs = dots.clone();
+        let mintings = self.keys[key].minted.iter().map(|it| (&it.removes, &self.ops[it.op].dots));
+        let retried: Vec<_> = mintings.filter(|(_, twins)| twins.iter().nth(1).is_some()).collect();
+        while let Some((_, twins)) =
+            retried.iter().find(|(removes, twins)| removes.meets(&heirs) && !heirs.includes(twins))
+        {
+            heirs.unite(twins);
+        }
+        heirs
     }
 
     /// The dots that a context given to a client covers.

@@ -636,3 +636,8 @@ fn a_watch_ends_on_the_newer_sibling_of_a_late_hint() {
 fn an_operators_run_continues_for_hidden_records_past_the_limit_of_a_sweep() {
     sound(Options { is_ring: true, ..options() }.plan(67_041_820));
 }
+
+#[test]
+fn a_scan_omits_a_key_whose_retried_put_was_deleted_through_its_twin() {
+    sound(Options { is_ring: true, is_extended: true, ..options() }.plan(70_011_189));
+}
