@@ -69,6 +69,8 @@ pub(super) struct Watches {
     pub(super) acknowledged: BTreeMap<Version, Range<u64>>,
     /// The clocks of the versions that each operation has minted.
     minted: BTreeMap<(StoreKey, OpId), BTreeSet<u64>>,
+    /// The versions that began in this region. An import can carry them back.
+    local: BTreeSet<Dot>,
     /// The operations that a majority acknowledged with the clock of a successor, and when that attempt arrived.
     overwritten_retries: BTreeMap<(StoreKey, OpId), u64>,
     /// The nodes that have imported a version from another region, by version and gateway.
@@ -125,6 +127,7 @@ impl Watches {
             logged: BTreeMap::new(),
             acknowledged: BTreeMap::new(),
             minted: BTreeMap::new(),
+            local: BTreeSet::new(),
             overwritten_retries: BTreeMap::new(),
             importers: BTreeMap::new(),
             reaped: BTreeMap::new(),
@@ -157,10 +160,13 @@ impl Watches {
 
     /// Notes what is minted or reaped, and versions that a crash has kept out of the log: an import does not add those.
     pub(super) fn applied(&mut self, operation: &WriteOperation, before: Option<&Bytes>, after: Option<&Bytes>) {
-        if let (WriteOperation::Mint { address, .. }, Some(after)) = (operation, after)
+        if let (WriteOperation::Mint { address, write, .. }, Some(after)) = (operation, after)
             && let Ok(record) = record::decode(&address.store_key, after)
         {
             for version in record.object.versions.iter().filter(|it| !it.op_id.is_none()) {
+                if version.op_id == write.op_id && !self.logged.contains_key(&(address.store_key, version.clock)) {
+                    self.local.insert(version.dot);
+                }
                 self.minted.entry((address.store_key, version.op_id)).or_default().insert(version.clock);
             }
         }
@@ -305,7 +311,9 @@ impl World {
         {
             let (version, dot) = ((store_key, imported.clock), imported.dot);
             let has_replaced = |it: &Object| it.context.covers(dot) && it.versions.iter().all(|one| one.dot != dot);
-            if Exemption::WatchOverwrittenImport.excuses(stored.iter().any(has_replaced)) {
+            if self.watches.local.contains(&dot)
+                || Exemption::WatchOverwrittenImport.excuses(stored.iter().any(has_replaced))
+            {
                 continue;
             }
             let mut later = self.watches.acknowledged.range((store_key, imported.clock + 1)..=(store_key, u64::MAX));

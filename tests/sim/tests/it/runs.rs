@@ -641,3 +641,8 @@ fn an_operators_run_continues_for_hidden_records_past_the_limit_of_a_sweep() {
 fn a_scan_omits_a_key_whose_retried_put_was_deleted_through_its_twin() {
     sound(Options { is_ring: true, is_extended: true, ..options() }.plan(70_011_189));
 }
+
+#[test]
+fn a_failed_write_that_returns_from_another_region_is_no_import() {
+    sound(Options { has_regions: true, ..options() }.plan(70_020_015));
+}
