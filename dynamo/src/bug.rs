@@ -569,6 +569,8 @@ bugs! {
     RaisedClockRemovesTwin,
     /// The pin of a third attempt replaces that of the second, although a write has spent it.
     RetryForgetsSpentPin,
+    /// A watch ignores a strong key's version that only a repair has logged.
+    WatchIgnoresStrongRepair,
 }
 
 /// Whether this failpoint is switched on.

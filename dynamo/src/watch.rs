@@ -24,6 +24,9 @@ use crate::{
     version::{CausalContext, Dot},
 };
 
+/// In place of the ballot, for a strong key's version that has arrived by repair. It is no vote.
+const REPAIRED: u64 = u64::MAX;
+
 /// A write that a node has stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredChange {

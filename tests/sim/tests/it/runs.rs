@@ -646,3 +646,8 @@ fn a_scan_omits_a_key_whose_retried_put_was_deleted_through_its_twin() {
 fn a_failed_write_that_returns_from_another_region_is_no_import() {
     sound(Options { has_regions: true, ..options() }.plan(70_020_015));
 }
+
+#[test]
+fn a_watch_shows_a_failed_strong_delete_that_repair_completes() {
+    sound(Options { has_regions: true, ..options() }.plan(70_021_677));
+}
