@@ -380,11 +380,13 @@ impl Merger {
         self.is_incomplete |= page.has_primary_moved && self.is_running;
         for mut change in page.changes {
             // A repair can complete a write whose votes are in no log any more. It only causes a verification.
-            let is_repair = change.ballot == super::REPAIRED;
+            let is_repair = change.is_repair();
             if is_repair && (self.delivered.has_shown(change.id) || bug::is_on(Bug::WatchIgnoresStrongRepair)) {
                 continue;
             }
-            change.id = if is_repair { !change.id } else { change.id };
+            if is_repair {
+                (change.id, change.ballot) = (!change.id, super::REPAIRED);
+            }
             let is_decided = is_repair || self.delivered.contains(change.id);
             let (is_conflict, is_overwritten) =
                 change.lineage.as_ref().map_or((false, false), |it| (it.is_conflict, it.is_overwritten));

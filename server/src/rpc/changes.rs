@@ -159,7 +159,8 @@ fn fill(page: &mut ChangesPage, writes: &[(u64, RecentWrite)], asked: &ChangesRe
         }
         // The watches of older clients would overflow their dates.
         let expires = if change.expires < dynamo::hlc::NEVER_FROM { change.expires } else { 0 };
-        page.changes.push(StoredChange { position: *position, expires, ..change.clone() });
+        let ballot = change.served_ballot(page.log);
+        page.changes.push(StoredChange { position: *position, expires, ballot, ..change.clone() });
     }
     Ok(())
 }
