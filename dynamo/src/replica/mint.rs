@@ -159,7 +159,9 @@ fn mint_plain(
             }
         }
         let seen = match basis {
-            MintBasis::Local => object.seen_except(&restored),
+            MintBasis::Local => {
+                object.seen_except(object.versions.iter().filter(|it| it.op_id == write.op_id).chain(&restored))
+            }
             MintBasis::Beside => ReadContext::default(),
             MintBasis::Context(seen) => seen,
         };

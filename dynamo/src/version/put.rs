@@ -109,11 +109,11 @@ impl Object {
         ReadContext { context, spent: self.fingerprints().collect(), guard: self.guard_summary() }
     }
 
-    /// [`Self::seen`] for a write that has set the versions `kept` aside, and must not spend their pins.
-    pub(crate) fn seen_except(&self, kept: &[Version]) -> ReadContext {
+    /// [`Self::seen`] for a write that must not spend the pins of `kept`: its own versions, or those that it has set aside.
+    pub(crate) fn seen_except<'v>(&self, kept: impl IntoIterator<Item = &'v Version>) -> ReadContext {
         let mut seen = self.seen();
         if let Some(pins) = seen.guard.as_mut().and_then(|guard| guard.unspent.as_mut()) {
-            let kept: Vec<u64> = kept.iter().filter_map(|version| Some(self.pin_of(version)?.hash)).collect();
+            let kept: Vec<u64> = kept.into_iter().filter_map(|version| Some(self.pin_of(version)?.hash)).collect();
             *pins = pins.iter().filter(|[hash, _]| !kept.contains(hash)).copied().collect();
         }
         seen

@@ -651,3 +651,8 @@ fn a_failed_write_that_returns_from_another_region_is_no_import() {
 fn a_watch_shows_a_failed_strong_delete_that_repair_completes() {
     sound(Options { has_regions: true, ..options() }.plan(70_021_677));
 }
+
+#[test]
+fn a_put_that_is_minted_again_does_not_spend_its_own_pin() {
+    sound(Options { is_ring: true, is_extended: true, ..options() }.plan(71_031_814));
+}
