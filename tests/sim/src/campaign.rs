@@ -21,7 +21,7 @@ use crate::{
 const SEEDS_PER_BRANCH: u64 = 100;
 
 /// Branches that few of thousands of runs take; some of them have tests of their own.
-const RARE_BRANCHES: [&str; 14] = [
+const RARE_BRANCHES: [&str; 15] = [
     "collapsed_states",
     "retired_unaware",
     "views_skipped",
@@ -33,13 +33,14 @@ const RARE_BRANCHES: [&str; 14] = [
     "retried_after_reaping",
     "unchangeable",
     "losses_accepted",
+    "losses_refused",
     "synced_beside_damage",
     "ambiguous_fallbacks",
     "replaced_unused_owners",
 ];
 
 /// Branches that need a ring that changes.
-const RING_BRANCHES: [&str; 16] = [
+const RING_BRANCHES: [&str; 15] = [
     "plans_changed",
     "layouts_decided",
     "layouts_learned",
@@ -49,7 +50,6 @@ const RING_BRANCHES: [&str; 16] = [
     "plans_refused",
     "force_removed",
     "force_removed_alive",
-    "losses_refused",
     "bereft",
     "forsaken",
     "abandoned",
@@ -150,8 +150,6 @@ impl Campaign {
                 // Plans with the autopilot get no tiny bounds for pins.
                 && (name != "pin_overflows" || !has_autopilot)
                 && (changes_ring || !RING_BRANCHES.contains(&name))
-                // With the autopilot, operators rarely get to force-remove a node. `--ring` covers that.
-                && (!has_autopilot || name != "losses_refused")
                 && (has_autopilot || !name.starts_with("autopilot_"))
                 && (self.total.sometimes.updates > 0 || !EXTENDED_BRANCHES.contains(&name))
         };
