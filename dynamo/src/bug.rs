@@ -571,6 +571,8 @@ bugs! {
     RetryForgetsSpentPin,
     /// A watch ignores a strong key's version that only a repair has logged.
     WatchIgnoresStrongRepair,
+    /// A hint is deleted on the answer of a node that was force-removed while it was sent.
+    HintLeftToRemovedNode,
 }
 
 /// Whether this failpoint is switched on.

@@ -60,8 +60,9 @@ enum Phase {
 struct Sent {
     key: HintKey,
     digest: u128,
-    /// The number of nodes that it was sent to.
-    recipients: usize,
+    /// The number of requests for it.
+    requests: usize,
+    recipients: Vec<NodeIndex>,
 }
 
 impl Handoff {
@@ -85,7 +86,7 @@ impl Handoff {
                 Some(RoundAnswer::Hints(page)) => self.send(page, holdings),
                 _ => TaskStep::End(TaskResult::Failed),
             },
-            Phase::Sending(sent) => self.sent(sent, &answers),
+            Phase::Sending(sent) => self.sent(sent, &answers, holdings),
             Phase::Dropping { is_last } => self.dropped(is_last, &answers),
         }
     }
@@ -109,15 +110,15 @@ impl Handoff {
             };
             let partition = holdings.layout().partition(&key.store_key.id());
             let view = holdings.view(partition);
-            let before = asks.len();
-            for to in self.recipients(partition, holdings) {
+            let (before, recipients) = (asks.len(), self.recipients(partition, holdings));
+            for &to in &recipients {
                 let is_here = Some(to) == holdings.me();
                 asks.push(merge(to, is_here, view, key.store_key, record.clone()));
             }
             if is_on(Bug::DropHintOnSend) {
                 asks.push(drop_hint(key, digest));
             }
-            sent.push(Sent { key, digest, recipients: asks.len() - before });
+            sent.push(Sent { key, digest, requests: asks.len() - before, recipients });
         }
         if asks.is_empty() {
             return if is_last_page { TaskStep::End(TaskResult::Complete) } else { self.scan() };
@@ -127,21 +128,24 @@ impl Handoff {
     }
 
     /// Deletes the hints that all required nodes have.
-    fn sent(&mut self, sent: Vec<Sent>, answers: &[RoundAnswer]) -> TaskStep {
+    fn sent(&mut self, sent: Vec<Sent>, answers: &[RoundAnswer], holdings: &LocalPartitions) -> TaskStep {
         let (mut asks, mut rest, mut is_last) = (Vec::new(), answers, false);
-        for Sent { key, digest, recipients } in sent {
-            let (mine, others) = rest.split_at(recipients.min(rest.len()));
+        for Sent { key, digest, requests, recipients } in sent {
+            let (mine, others) = rest.split_at(requests.min(rest.len()));
             rest = others;
+            // A node that was force-removed in the meantime takes its copy with it.
+            let is_void = recipients.iter().any(|to| holdings.is_removed(*to)) && !is_on(Bug::HintLeftToRemovedNode);
             // Without a recipient the hint is not delivered: it may be the only copy.
-            let is_delivered = recipients > 0
-                && mine.len() == recipients
+            let is_delivered = requests > 0
+                && !is_void
+                && mine.len() == requests
                 && mine.iter().all(|answer| merge_result(answer) == MergeResult::Stored);
             if is_delivered || is_on(Bug::DropHintOnAnyAnswer) {
                 asks.push(drop_hint(key, digest));
                 continue;
             }
-            let is_failure =
-                mine.iter().any(|answer| matches!(merge_result(answer), MergeResult::Failed | MergeResult::Full));
+            let is_failure = is_void
+                || mine.iter().any(|answer| matches!(merge_result(answer), MergeResult::Failed | MergeResult::Full));
             is_last |= is_failure;
             *(if is_failure { &mut self.report.failed } else { &mut self.report.refused }) += 1;
         }
@@ -204,9 +208,10 @@ mod tests {
 
     use super::Handoff;
     use crate::{
+        bug::{Bug, assert_noticed},
         hint::{HintKey, HintOperation},
         ident::NodeId,
-        layout::{NodeIndex, round_robin::one_partition, spans::Span},
+        layout::{MemberState, NodeIndex, round_robin::one_partition, spans::Span},
         local_partitions::LocalPartitions,
         operation::Address,
         record,
@@ -219,8 +224,16 @@ mod tests {
     /// Delivers a hint that node 4 keeps for a node, while nodes 0, 1 and 2 own the partition. Returns to whom it is
     /// sent, and what follows these answers.
     fn deliver(target: NodeId, answers: &[RoundAnswer]) -> (Vec<NodeIndex>, TaskStep) {
-        let layout = one_partition(1, None, &[0, 1, 2], &[], Span::stable(1));
-        let holdings = LocalPartitions::new(Some(NodeIndex(4)), Arc::new(Ring::new(Arc::new(layout))), Vec::new());
+        deliver_with(target, answers, MemberState::Active)
+    }
+
+    /// Node 1 has this state by the time of the answers.
+    fn deliver_with(target: NodeId, answers: &[RoundAnswer], state: MemberState) -> (Vec<NodeIndex>, TaskStep) {
+        let [holdings, later] = [MemberState::Active, state].map(|state| {
+            let mut layout = one_partition(1, None, &[0, 1, 2], &[], Span::stable(1));
+            layout.members[1].state = state;
+            LocalPartitions::new(Some(NodeIndex(4)), Arc::new(Ring::new(Arc::new(layout))), Vec::new())
+        });
         let address = Address::new(Bytes::from_static(b"carts"), Bytes::from_static(b"alice"));
         let key = HintKey { target, bits: 0, prefix: 0, store_key: address.store_key };
         let hint = Hint { key, record: Bytes::from(record::encode(&address, &Object::new())) };
@@ -232,7 +245,7 @@ mod tests {
             RoundRequest::Peer { to, .. } => *to,
             other => panic!("{other:?}"),
         };
-        (asks.iter().map(recipient).collect(), handoff.next(answers.to_vec(), &holdings))
+        (asks.iter().map(recipient).collect(), handoff.next(answers.to_vec(), &later))
     }
 
     fn deletes_the_hint(next: &TaskStep) -> bool {
@@ -247,6 +260,14 @@ mod tests {
         assert!(deletes_the_hint(&next), "{next:?}");
         let (_, next) = deliver(NodeId(2), &[RoundAnswer::Peer(ReplicaReply::Corrupt)]);
         assert_eq!(next, TaskStep::End(TaskResult::Complete), "it is kept, and others would be delivered");
+    }
+
+    #[test]
+    fn a_hint_is_kept_if_its_target_is_force_removed_before_it_answers() {
+        assert_noticed(Bug::HintLeftToRemovedNode, || {
+            let (_, next) = deliver_with(NodeId(2), &[RoundAnswer::Peer(ReplicaReply::Stored)], MemberState::Lost);
+            assert_eq!(next, TaskStep::End(TaskResult::Failed));
+        });
     }
 
     /// It may be the only copy of a write.

@@ -656,3 +656,8 @@ fn a_watch_shows_a_failed_strong_delete_that_repair_completes() {
 fn a_put_that_is_minted_again_does_not_spend_its_own_pin() {
     sound(Options { is_ring: true, is_extended: true, ..options() }.plan(71_031_814));
 }
+
+#[test]
+fn a_hint_outlasts_the_forced_removal_of_all_owners_during_its_delivery() {
+    sound(Options { is_ring: true, is_extended: true, ..options() }.plan(72_030_254));
+}
