@@ -303,10 +303,10 @@ mod tests {
 
     use proptest::{collection::vec, prelude::*};
 
-    use super::{ReadContext, SEEN_ENTRIES_MAX, TAG_BYTES, TokenError, TokenKey, covered, open, seal};
+    use super::{LISTED_PINS_MAX, ReadContext, SEEN_ENTRIES_MAX, TAG_BYTES, TokenError, TokenKey, covered, open, seal};
     use crate::{
         ident::StoreKey,
-        version::{Actor, CausalContext, Dot},
+        version::{Actor, CausalContext, Dot, guard::GuardSummary},
     };
 
     const KEY: TokenKey = TokenKey([7; 32]);
@@ -344,6 +344,23 @@ mod tests {
         let tag = super::tag(&KEY, &[&store_key().0[..], &content].concat());
         content.extend_from_slice(&tag);
         assert_eq!(open(&KEY, &store_key(), &content), Err(TokenError::TooManyEntries));
+    }
+
+    #[test]
+    fn a_full_token_gives_up_fingerprints_for_its_pins() {
+        let full = SEEN_ENTRIES_MAX as u64;
+        for (count, is_listed) in [(LISTED_PINS_MAX as u64, true), (LISTED_PINS_MAX as u64 + 1, false)] {
+            let mut guard = GuardSummary { fence: 99, digest: 7, unspent: None };
+            guard.unspent = Some((1..=count).map(|at| [1_000 + at, at]).collect());
+            let token = seal(&KEY, &store_key(), &ReadContext { guard: Some(guard.clone()), ..seen(full, full) });
+            assert_eq!(token.len(), 5 + 24 * SEEN_ENTRIES_MAX + TAG_BYTES);
+            // The two marks, the fence and the digest take four words.
+            let words = if is_listed { 4 + 2 * count } else { 4 };
+            guard.unspent = guard.unspent.filter(|_| is_listed);
+            let expected = ReadContext { guard: Some(guard), ..seen(full, full - words) };
+            assert_eq!(seal(&KEY, &store_key(), &expected), token);
+            assert_eq!(open(&KEY, &store_key(), &token), Ok(expected));
+        }
     }
 
     proptest! {

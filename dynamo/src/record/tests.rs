@@ -275,3 +275,30 @@ fn any_number_of_pins_has_one_encoding() {
         assert_eq!(decode(&store_key, &resealed(&store_key, bytes)).err(), Some(RecordError::Malformed));
     }
 }
+
+#[test]
+fn a_repeated_pin_is_malformed_unless_it_renews_a_spent_one() {
+    let decoded = |pins: &[Pin]| {
+        let mut object = Object::new();
+        object.put(&ReadContext::default(), version(Dot { actor: Actor(1), seq: 1 }, None, 0));
+        let guard = object.guard.get_or_insert_default();
+        (guard.fence, guard.released, guard.pins) = (9, 2, pins.to_vec());
+        decode_of(&address(), &Bytes::from(encode(&address(), &object))).map(|it| it.guard.unwrap().pins)
+    };
+    let spent = |clock: u64| Pin::spent(1, clock);
+    let unspent = |clock: u64| Pin { is_spent: false, ..spent(clock) };
+    assert_eq!(decoded(&[spent(3), unspent(4)]), Ok(vec![Pin { spent_below: 3, ..unspent(4) }]));
+    for pins in [
+        vec![spent(3), spent(4)],
+        vec![unspent(3), unspent(4)],
+        vec![unspent(4), spent(3)],
+        vec![spent(2), unspent(4)],
+        vec![spent(4), unspent(4)],
+        vec![spent(5), unspent(4)],
+        vec![Pin { is_fenced: false, ..spent(3) }, unspent(4)],
+        vec![spent(3), Pin { is_fenced: false, ..unspent(4) }],
+        vec![spent(3), unspent(4), unspent(5)],
+    ] {
+        assert_eq!(decoded(&pins[..]), Err(RecordError::Malformed), "{pins:?}");
+    }
+}

@@ -17,7 +17,7 @@ use crate::{
     operation::{Address, value_hash},
     record,
     replica::{Actors, Fencing, Nonce, UpdateTerms, update},
-    token::{self, LISTED_PINS_MAX, TokenKey},
+    token::{self, LISTED_PINS_MAX, TokenKey, Undelete},
     version::{Content, Dot, Object},
 };
 
@@ -237,4 +237,27 @@ fn a_third_attempt_does_not_revive_the_first() {
         }
         assert_eq!(operations(&replicas.converged()), [2].into());
     });
+}
+
+#[test]
+fn the_last_undelete_spends_the_pin_of_the_delete_but_not_those_of_its_siblings() {
+    let (mut stored, mut actors) = (Object::new(), Actors::new(Nonce([1; 32])));
+    let steps = [None, Some((Undelete::Earlier, 5)), Some((Undelete::Earlier, 6)), Some((Undelete::Last, 8))];
+    for (operation, undeletes) in (1_u64..).zip(steps) {
+        // The pins are above the earlier siblings and below the last, so spending one would remove its sibling.
+        let pinning = Pinning::Fenced { after: hlc::clock_of(100 * operation) };
+        let mut retry = write(operation, MintBasis::Local, 1_000 * operation);
+        retry.fencing = Fencing { pinning, undeletes, ..Fencing::default() };
+        if undeletes.is_none() {
+            retry.content = Content::Tombstone;
+        }
+        let minter = Minter { actors: &mut actors, partition: (0, 0), writer: None, floor: 0 };
+        let minting = mint_plain(minter, &Limits::new(100), (Bytes::new(), stored), &address(), retry);
+        let Ok(Minting::New { object, .. }) = minting else { panic!("the attempt was refused") };
+        stored = object;
+    }
+    assert_eq!(operations(&stored), [2, 3, 4].into());
+    let mut pins = stored.guard.unwrap().pins;
+    pins.sort_by_key(|pin| pin.clock);
+    assert_eq!(pins.iter().map(|pin| pin.is_spent).collect::<Vec<_>>(), [true, false, false, false]);
 }
