@@ -63,6 +63,9 @@ NODE_PROJECTS = ("tests/adapters/node", "examples/shop/typescript")
 # It compares what the tests of all clients have recorded, so it runs after them.
 PARITY = "tests/clients::parity::the_table_of_clients_is_what_they_are"
 
+# It runs rustdoc, which needs Cargo's lock.
+SITE = "tests/e2e/docs/test_site.py"
+
 PACKAGES = "tests/packages"
 
 KUBERNETES = "tests/kubernetes/test_lifecycle.py"
@@ -189,7 +192,8 @@ class Plan:
                 folder = ROOT / name.split("/")[0]
                 form = Format.JUNIT if self._is_all else Format.JUNIT_DESELECTING
                 is_long = file.match(UPSTREAM_SUITES) or name.startswith(LONG_FOLDERS)
-                job = Job(name, command, format=form, folder=folder, is_long=is_long, missing=self._no_python)
+                lane = Lane.CARGO if self._is_all and name == SITE else Lane.CLUSTER
+                job = Job(name, command, lane, form, folder, is_long=is_long, missing=self._no_python)
                 yield replace(job, slots=2) if self._is_all and name.startswith(MANY_NODES) else job
 
     def _node_files(self) -> Iterator[Job]:
