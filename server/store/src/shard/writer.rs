@@ -14,6 +14,7 @@ use std::{
 use dynamo::{
     crdt::update::Update,
     feed::log::is_logged,
+    hlc,
     merkle::NODE_BYTES,
     record::{self, Record},
     replica::{DELETIONS_MAX, MoveOperation, PartitionRow, Replica, ReplicaReply, WriteOperation},
@@ -343,12 +344,15 @@ fn is_admitted(pressure: Pressure, operation: &WriteOperation) -> bool {
             }
         },
         (Pressure::Soft, WriteOperation::Merge { .. } | WriteOperation::Import { .. }) => true,
-        // A value that is there already must be accepted again before it can be read, if only some owners have it.
-        (Pressure::Soft, WriteOperation::Vote { store_key, record, .. }) => record::decode(store_key, record)
-            .is_ok_and(|Record { object, .. }| object.live().all(|version| version.dot != object.ballot().dot())),
-        // A request for a promise alone, or a delete.
+        // A promise or a delete has no value. An old value must be accepted again before it can be read or freed, if
+        // no majority has voted for it.
         (_, WriteOperation::Vote { store_key, record, .. }) => {
-            record::summary(store_key, record).is_ok_and(|summary| summary.live == 0)
+            record::decode(store_key, record).is_ok_and(|Record { object, .. }| {
+                object.live().all(|version| {
+                    version.dot != object.ballot().dot()
+                        && (pressure == Pressure::Soft || version.is_expired(hlc::clock_of(crate::feed::wall_ms())))
+                })
+            })
         }
         // A delete, also of a counter, set or map. The copy of a partial removal can't be told from that of an addition.
         (
@@ -437,17 +441,19 @@ mod tests {
         assert_eq!(update(Change::Add("tea".into())), [true, false, false]);
         assert_eq!(update(Change::Remove("tea".into())), [true, true, true]);
 
-        let vote = |content: &Content, ballot: Ballot, accepted_at: Ballot| {
+        let vote = |content: &Content, ballot: Ballot, accepted_at: Ballot, expires| {
             let (dot, content) = (accepted_at.dot(), content.clone());
-            let version = Version { dot, op_id: OpId::NONE, clock: 0, expires: 0, content };
+            let version = Version { dot, op_id: OpId::NONE, clock: 0, expires, content };
             let mut object = Object::register_of(Some(version), Register::default());
             object.context.add(ballot.dot());
             let record = Bytes::from(record::encode(&address, &object));
             WriteOperation::Vote { view, store_key: address.store_key, record }
         };
         let (first, second) = (Ballot::default().next(1), Ballot::default().next(1).next(2));
-        assert_eq!(admitted(&vote(&value, second, second)), [true, false, false]);
-        assert_eq!(admitted(&vote(&value, second, first)), [true, true, false], "an old value");
-        assert_eq!(admitted(&vote(&Content::Tombstone, second, second)), [true, true, true]);
+        assert_eq!(admitted(&vote(&value, second, second, 0)), [true, false, false]);
+        assert_eq!(admitted(&vote(&value, second, first, 0)), [true, true, false], "an old value");
+        assert_eq!(admitted(&vote(&value, second, first, 1 << 60)), [true, true, false]);
+        assert_eq!(admitted(&vote(&value, second, first, 1 << 20)), [true, true, true], "an expired value");
+        assert_eq!(admitted(&vote(&Content::Tombstone, second, second, 0)), [true, true, true]);
     }
 }
