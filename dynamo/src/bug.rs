@@ -569,8 +569,8 @@ bugs! {
     RaisedClockRemovesTwin,
     /// The pin of a third attempt replaces that of the second, although a write has spent it.
     RetryForgetsSpentPin,
-    /// A watch ignores a strong key's version that only a repair has logged.
-    WatchIgnoresStrongRepair,
+    /// An audit removes a dead strong key that only repair has spread.
+    ReapWithoutVotes,
     /// A hint is deleted on the answer of a node that was force-removed while it was sent.
     HintLeftToRemovedNode,
 }

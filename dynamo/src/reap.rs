@@ -146,7 +146,7 @@ pub struct Tally {
     pub noted: u64,
     pub removed: u64,
     pub removed_bytes: u64,
-    /// Left for the next audit to remove ([`Demotion`]).
+    /// Left for the next audit to remove ([`Demotion`], [`Candidate::needs_votes`]).
     pub demoted: u64,
     /// Partitions that were skipped because they are moving.
     pub moving: u64,
@@ -181,6 +181,8 @@ pub enum Ask {
     Scan { view: View, after: Option<StoreKey>, filter: Filter },
     /// Strip local records of the values that have expired at `clock`: [`Reply::Records`], after the commit.
     Strip { view: View, clock: u64, store_keys: Vec<StoreKey> },
+    /// Have a majority accept these dead strong keys: [`Reply::Records`].
+    Settle { view: View, records: Vec<Candidate> },
     /// To all other regions (`Replicator::answer_audit` in `control`): [`Answer::Reply`].
     Regions(RegionAsk),
     /// Fails unless a majority of the acceptors has accepted no successor of the task's layout: [`Reply::Working`].

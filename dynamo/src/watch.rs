@@ -24,9 +24,6 @@ use crate::{
     version::{CausalContext, Dot},
 };
 
-/// Ballots from here on mark a strong key's version that has arrived by repair. It is no vote.
-const REPAIRED: u64 = u64::MAX << 20;
-
 /// A write that a node has stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredChange {
@@ -111,15 +108,6 @@ impl StoredChange {
     /// See [`Lineage::operation`].
     pub fn operation(&self) -> u64 {
         self.lineage.as_ref().map_or(0, |lineage| lineage.operation)
-    }
-
-    /// The ballot to report. That of a repair differs between logs, or clients before 0.3.0 would count a majority.
-    pub fn served_ballot(&self, log: u64) -> u64 {
-        if self.is_repair() { REPAIRED | log } else { self.ballot }
-    }
-
-    fn is_repair(&self) -> bool {
-        self.ballot >= REPAIRED
     }
 
     /// The size of its key, value and lineage.

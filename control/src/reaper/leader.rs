@@ -48,6 +48,9 @@ const REQUESTS_PER_POLL: usize = 16;
 /// The next leaders, with which the leader exchanges clearances. Other nodes get them with the settings' anti-entropy.
 const DEPUTIES: usize = 3;
 
+/// Time for the result of an audit's votes to reach the last owners and the other regions.
+const VOTES_LAG: Duration = Duration::from_secs(2);
+
 /// What the leader remembers between audits.
 struct Leader<'b> {
     /// The nodes that made the last audit fail.
@@ -260,13 +263,19 @@ impl Leader<'_> {
     async fn run_for_operator(&mut self, host: &impl Host, mut run: ReapRun, scope: Scope) {
         let mut result = self.audit(host, scope.clone(), 0, run.dry_run).await;
         // A record may be collapsed by one audit, demoted by the next, and removed by a third.
-        let mut has_more = false;
+        let (mut has_more, mut has_demoted) = (false, false);
         for is_first in [true, false] {
             let may_have_collapsed = is_first || has_more;
-            let is_unfinished = |tally: &&Tally| tally.demoted > 0 || may_have_collapsed && tally.has_pins;
+            let is_lagging = has_demoted && result.as_ref().is_ok_and(|tally| tally.differing > 0);
+            let is_unfinished =
+                |tally: &&Tally| is_lagging || tally.demoted > 0 || may_have_collapsed && tally.has_pins;
             let Some(tally) = result.as_ref().ok().filter(is_unfinished).filter(|_| !run.dry_run) else { break };
             run.count(tally);
             has_more |= tally.has_more;
+            has_demoted = tally.demoted > 0;
+            if is_lagging {
+                host.sleep(VOTES_LAG).await;
+            }
             result = self.audit(host, scope.clone(), 0, false).await;
         }
         match result {

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use dynamo::{
     ident::OpId,
     layout::View,
-    operation::{Action, Address, Consistency, Operation, Outcome},
-    reap::{Answer, Candidate, Filter, Horizon, Purpose, Scope},
+    operation::{Action, Address, Consistency, ErrorCode, Failure, Operation, Outcome},
+    reap::{Answer, Candidate, Filter, Horizon, Purpose, Reply, Scope},
     record,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
     token,
@@ -40,6 +40,30 @@ pub(super) async fn strip(host: &impl Host, horizon: Horizon) {
     free(host, Filter::new(Scope::All, horizon, Purpose::StripStrong), horizon.expired).await;
 }
 
+/// Runs a round for each record, and says which were decided.
+pub(super) async fn settle(host: &impl Host, view: View, records: &[Candidate]) -> Result<Reply, Failure> {
+    let mut verdicts = Vec::with_capacity(records.len());
+    let largest = records.iter().map(|record| record.bytes).fold(1, u64::max);
+    for batch in records.chunks(BATCH_BYTES_MAX.div_ceil(largest) as usize) {
+        let read = |address| Operation {
+            address,
+            consistency: Consistency::SETTLING,
+            action: Action::Get { without_values: true },
+        };
+        let reads: Vec<_> = batch.iter().map(|record| address(host, view, *record).map(read)).collect();
+        let outcomes = host.execute(reads.iter().flatten().cloned().collect()).await;
+        // Every further batch would wait as long.
+        if let Some(Outcome::Failed(failure)) = outcomes.first()
+            && outcomes.iter().all(|it| matches!(it, Outcome::Failed(it) if it.code == ErrorCode::QuorumTimeout))
+        {
+            return Err(failure.clone());
+        }
+        let mut decided = outcomes.iter().map(|outcome| !matches!(outcome, Outcome::Failed(_)));
+        verdicts.extend(reads.iter().map(|read| read.is_some() && decided.next() == Some(true)));
+    }
+    Ok(Reply::Records(verdicts))
+}
+
 async fn free(host: &impl Host, filter: Filter, clock: u64) {
     let layout = host.layout();
     if !is_upgraded(host) || !layout.buckets.keys().any(|name| layout.is_strong(name)) {
@@ -57,7 +81,7 @@ async fn free(host: &impl Host, filter: Filter, clock: u64) {
             owed += host.elapsed(began);
             for candidate in candidates {
                 bytes += candidate.bytes;
-                batch.extend(delete(host, view, candidate, clock).map(|delete| (delete, candidate.bytes)));
+                batch.extend(address(host, view, candidate).map(|it| (delete(it, clock), candidate.bytes)));
                 if batch.len() >= BATCH_OPERATIONS_MAX || bytes >= BATCH_BYTES_MAX {
                     // Without a majority, every batch would wait for its timeout. The next pass tries again.
                     if !execute(host, mem::take(&mut batch), filter.purpose).await {
@@ -77,18 +101,17 @@ async fn free(host: &impl Host, filter: Filter, clock: u64) {
 }
 
 /// `None` if another owner was faster.
-fn delete(
-    host: &impl Host,
-    view: View,
-    Candidate { store_key, digest, .. }: Candidate,
-    clock: u64,
-) -> Option<Operation> {
+fn address(host: &impl Host, view: View, Candidate { store_key, digest, .. }: Candidate) -> Option<Address> {
     let read = host.reader()(&ReplicaRequest { view, store_key, action: ReplicaAction::Read });
     let ReplicaReply::Record(stored) = read else { return None };
     let record = record::decode(&store_key, &stored).ok().filter(|record| record.digest == digest)?;
     let (bucket, key) = (Bytes::copy_from_slice(&record.bucket), Bytes::copy_from_slice(&record.key));
+    Some(Address { store_key, bucket, key })
+}
+
+fn delete(address: Address, clock: u64) -> Operation {
     let action = Action::Delete { basis: token::expired_at(clock), op_id: OpId::NONE, seen_clock: 0 };
-    Some(Operation { address: Address { store_key, bucket, key }, consistency: Consistency::default(), action })
+    Operation { address, consistency: Consistency::default(), action }
 }
 
 /// Returns `false` if none was decided.

@@ -16,7 +16,10 @@ use futures_util::{
 };
 use schema::convert::BallotRequest;
 
-use super::requests::{answer, write_all};
+use super::{
+    registers,
+    requests::{answer, write_all},
+};
 use crate::{ClusterState, Event, Host};
 
 /// Most nodes that are asked at the same time.
@@ -80,7 +83,10 @@ pub(super) fn is_first(host: &impl Host, partition: u32) -> bool {
 }
 
 fn is_heavy(ask: &Ask) -> bool {
-    matches!(ask, Ask::Scan { .. } | Ask::Strip { .. } | Ask::Node { request: Request::Remove { .. }, .. })
+    matches!(
+        ask,
+        Ask::Scan { .. } | Ask::Strip { .. } | Ask::Settle { .. } | Ask::Node { request: Request::Remove { .. }, .. }
+    )
 }
 
 async fn execute(host: &impl Host, layout: &Layout, ask: Ask) -> Result<Answer, Failure> {
@@ -95,6 +101,7 @@ async fn execute(host: &impl Host, layout: &Layout, ask: Ask) -> Result<Answer, 
             let strip = |store_key| WriteOperation::Strip { view, store_key, clock };
             Ok(Answer::Reply(write_all(host, store_keys.into_iter().map(strip).collect()).await))
         }
+        Ask::Settle { view, records } => registers::settle(host, view, &records).await.map(Answer::Reply),
         Ask::Regions(ask) => host.ask_regions(ask).await.map(Answer::Reply),
         Ask::Acceptors => check_newest(host, layout).await.map(|()| Answer::Reply(Reply::Working)),
         Ask::Node { to, request } => {

@@ -75,6 +75,14 @@ pub struct Candidate {
     /// Whether the record stays. Then `digest` is its [`Object::pins_digest`], or its inverted digest if it is hidden.
     pub is_live: bool,
     pub demotion: Demotion,
+    /// A dead strong key that no majority is known to have accepted. Repair alone can spread a failed write, and
+    /// removing it would make it take effect without the votes that watches read.
+    pub needs_votes: bool,
+}
+
+/// What an owner confirms only if it has accepted the register with this digest, not just copied it.
+pub(super) fn accepted_digest(digest: u128) -> u128 {
+    digest ^ 1
 }
 
 /// One audit demotes a dead record of an `lww` bucket ([`Object::demote`]), and the next removes it.
@@ -142,6 +150,7 @@ impl Filter {
                 bytes: 0,
                 is_live: true,
                 demotion: Demotion::Unneeded,
+                needs_votes: false,
             });
         }
         let (is_selected, bytes) = match self.purpose {
@@ -160,7 +169,11 @@ impl Filter {
         };
         let demotion = self.demotion(bucket, &object);
         let digest = if demotion == Demotion::Due { !digest } else { digest };
-        is_selected.then_some(Candidate { store_key: *store_key, digest, bytes, is_live: false, demotion })
+        let needs_votes = self.rule(bucket) == Some(ConflictRule::Strong)
+            && object.was_proposed()
+            && !object.versions.is_empty()
+            && !bug::is_on(Bug::ReapWithoutVotes);
+        is_selected.then_some(Candidate { store_key: *store_key, digest, bytes, is_live: false, demotion, needs_votes })
     }
 
     /// [`record::due_since`], or later if the rules show that the record is not hidden: only a write, an expiry or
@@ -213,6 +226,8 @@ fn has_delete(object: &Object) -> bool {
 pub fn confirms(store_key: &StoreKey, digest: u128, read: &ReplicaReply) -> bool {
     let ReplicaReply::Record(bytes) = read else { return false };
     record::decode(store_key, bytes).is_ok_and(|record| {
-        [digest, !digest].contains(&record.digest) && record.object.is_settled() || record.object.has_pins(digest)
+        [digest, !digest].contains(&record.digest) && record.object.is_settled()
+            || record.object.has_pins(digest)
+            || digest == accepted_digest(record.digest) && record::is_accepted(bytes)
     })
 }

@@ -11,7 +11,7 @@ use core::mem;
 
 use super::{
     Answer, Ask, Candidate, Demotion, Filter, Horizon, Next, NodeState, Notes, Purpose, RegionAsk, Request, Scope,
-    Tally, Task,
+    Tally, Task, filter::accepted_digest,
 };
 use crate::{
     bug::{self, Bug},
@@ -75,12 +75,18 @@ pub struct Release {
     tally: Tally,
 }
 
-/// Records of one partition.
+/// Records of one partition. Either all or none of them need votes.
 #[derive(Clone, Debug)]
 struct Batch {
     view: View,
     owners: Vec<NodeIndex>,
     records: Vec<Candidate>,
+}
+
+impl Batch {
+    fn needs_votes(&self) -> bool {
+        self.records.first().is_some_and(|record| record.needs_votes)
+    }
 }
 
 impl Sweep {
@@ -146,9 +152,10 @@ impl Sweep {
     }
 
     /// Lists the records that every one of these answers confirms.
-    fn list(&mut self, answers: Vec<Answer>) -> Result<(), Failure> {
+    fn list(&mut self, mut answers: Vec<Answer>) -> Result<(), Failure> {
         let mut records = mem::take(&mut self.unconfirmed);
-        if let Some(owner) = self.failed_owner(&answers).filter(|_| self.tolerates_absence) {
+        let votes = answers.split_off(answers.len() - self.voters(&records).len());
+        if let Some(owner) = self.failed_owner(&answers, &votes).filter(|_| self.tolerates_absence) {
             self.partitions.retain(|partition| !partition.owners.contains(&owner));
             self.after = None;
             self.swept.tally.due += count_dead(&records);
@@ -162,6 +169,7 @@ impl Sweep {
             }
             confirmed.iter_mut().zip(answer.into_records(count)?).for_each(|(by_all, by_one)| *by_all &= by_one);
         }
+        count_votes(&mut records, votes)?;
         let tally = &mut self.swept.tally;
         let due = count_dead(&records);
         tally.due += due;
@@ -180,7 +188,8 @@ impl Sweep {
             self.listed_live += usize::from(record.is_live);
             !record.is_live || self.listed_live <= self.listed_max
         });
-        if !records.is_empty() {
+        let unaccepted = records.extract_if(.., |record| record.needs_votes).collect();
+        for mut records in [records, unaccepted].into_iter().filter(|records| !records.is_empty()) {
             records.shrink_to_fit();
             self.swept.batches.push(Batch { records, ..partition.clone() });
         }
@@ -190,9 +199,17 @@ impl Sweep {
         Ok(())
     }
 
-    fn failed_owner(&self, confirmations: &[Answer]) -> Option<NodeIndex> {
-        let others = self.partitions.front()?.owners.iter().filter(|owner| Some(**owner) != self.me);
-        others.zip(confirmations).find(|(_, answer)| matches!(answer, Answer::Failed(_))).map(|(owner, _)| *owner)
+    fn failed_owner(&self, confirmations: &[Answer], votes: &[Answer]) -> Option<NodeIndex> {
+        let owners = &self.partitions.front()?.owners;
+        let others = owners.iter().filter(|owner| Some(**owner) != self.me);
+        let mut answers = others.zip(confirmations).chain(owners.iter().zip(votes));
+        answers.find(|(_, answer)| matches!(answer, Answer::Failed(_))).map(|(owner, _)| *owner)
+    }
+
+    /// The owners to ask which of these records they have accepted.
+    fn voters(&self, records: &[Candidate]) -> &[NodeIndex] {
+        let partition = self.partitions.front().filter(|_| records.iter().any(|record| record.needs_votes));
+        partition.map_or(&[], |partition| &partition.owners)
     }
 
     fn confirmations(&self) -> Vec<Ask> {
@@ -203,7 +220,11 @@ impl Sweep {
         let others = partition.owners.iter().filter(|owner| Some(**owner) != self.me);
         let regions =
             self.swept.is_linked.then(|| Ask::Regions(RegionAsk::Confirm { records: named(&self.unconfirmed) }));
-        others.map(|&to| Ask::Node { to, request: request.clone() }).chain(regions).collect()
+        let registers = self.unconfirmed.iter().filter(|record| record.needs_votes);
+        let records = registers.map(|record| (record.store_key, accepted_digest(record.digest))).collect();
+        let accepted = Request::Confirm { view: partition.view, records };
+        let votes = self.voters(&self.unconfirmed).iter().map(|&to| Ask::Node { to, request: accepted.clone() });
+        others.map(|&to| Ask::Node { to, request: request.clone() }).chain(regions).chain(votes).collect()
     }
 }
 
@@ -244,7 +265,9 @@ impl Swept {
 }
 
 impl Release {
-    pub(super) fn new(swept: Swept, notes: Arc<Notes>) -> Self {
+    pub(super) fn new(mut swept: Swept, notes: Arc<Notes>) -> Self {
+        // Removals go first: votes are slower, and need space.
+        swept.batches.sort_by_key(Batch::needs_votes);
         Self {
             is_linked: swept.is_linked,
             clock: swept.clock,
@@ -288,12 +311,13 @@ impl Release {
 
     fn finish_batch(&mut self) {
         for record in self.batches.pop_front().iter().flat_map(|batch| &batch.records).filter(|it| !it.is_live) {
-            match record.demotion {
-                Demotion::Due => self.tally.demoted += 1,
-                Demotion::Unneeded | Demotion::Done => self.tally.removed += 1,
+            if record.demotion == Demotion::Due || record.needs_votes {
+                self.tally.demoted += 1;
+            } else {
+                self.tally.removed += 1;
             }
             // Its original size is known only when it is demoted.
-            if record.demotion != Demotion::Done {
+            if record.demotion != Demotion::Done && !record.needs_votes {
                 self.tally.removed_bytes += record.bytes;
             }
         }
@@ -306,7 +330,10 @@ impl Task for Release {
     fn next(&mut self, answers: Vec<Answer>) -> Next<Self::Output> {
         if !answers.is_empty() {
             if let Err(failure) = self.retain_agreed(answers) {
-                return Next::End(Err(failure));
+                if !self.batches.front().is_some_and(Batch::needs_votes) {
+                    return Next::End(Err(failure));
+                }
+                self.tally.differing += self.batches.drain(..).map(|batch| count_dead(&batch.records)).sum::<u64>();
             }
             if !self.is_confirming {
                 self.finish_batch();
@@ -315,6 +342,11 @@ impl Task for Release {
         let is_confirmed = self.is_confirming && self.batches.front().is_some_and(|batch| !batch.records.is_empty());
         let (clock, is_linked) = (self.clock, self.is_linked);
         let Some(batch) = self.select() else { return Next::End(Ok(self.tally)) };
+        if batch.needs_votes() {
+            let settle = Ask::Settle { view: batch.view, records: batch.records.clone() };
+            self.is_confirming = false;
+            return Next::Ask(vec![settle]);
+        }
         // A copy that was in flight during the sweep may have undone a demotion. After the fence, none is left.
         let must_confirm = !is_confirmed && batch.records.iter().any(|record| record.demotion == Demotion::Done);
         let (view, records) = (batch.view, named(&batch.records));
@@ -327,6 +359,17 @@ impl Task for Release {
         self.is_confirming = must_confirm;
         Next::Ask(asks)
     }
+}
+
+/// Clears [`Candidate::needs_votes`] where a majority of the owners has accepted the record.
+fn count_votes(records: &mut [Candidate], votes: Vec<Answer>) -> Result<(), Failure> {
+    let registers: Vec<&mut Candidate> = records.iter_mut().filter(|record| record.needs_votes).collect();
+    let votes: Vec<Vec<bool>> =
+        votes.into_iter().map(|answer| answer.into_records(registers.len())).collect::<Result<_, _>>()?;
+    for (at, record) in registers.into_iter().enumerate() {
+        record.needs_votes = votes.iter().filter(|of_owner| of_owner[at]).count() <= votes.len() / 2;
+    }
+    Ok(())
 }
 
 fn count_dead(records: &[Candidate]) -> u64 {
@@ -345,7 +388,8 @@ mod tests {
     #[test]
     fn a_demoted_record_is_removed_only_if_every_owner_confirms_it_after_the_fence() {
         let (view, store_key) = (View { prefix: 0, bits: 2, lo: 1, hi: 1 }, StoreKey([0; 32]));
-        let record = Candidate { store_key, digest: 1, bytes: 1, is_live: false, demotion: Demotion::Done };
+        let record =
+            Candidate { store_key, digest: 1, bytes: 1, is_live: false, demotion: Demotion::Done, needs_votes: false };
         let batch = Batch { view, owners: vec![NodeIndex(0), NodeIndex(1)], records: vec![record] };
         let mut release = Release::new(Swept { batches: vec![batch; 2], ..Swept::default() }, Arc::new(Notes::new(0)));
         let mut answers = Vec::new();
@@ -355,5 +399,21 @@ mod tests {
             answers = [true, verdict].map(|it| Answer::Reply(Reply::Records(vec![it]))).into();
         }
         assert_eq!(release.next(answers), Next::End(Ok(Tally { differing: 1, removed: 1, ..Tally::default() })));
+    }
+
+    #[test]
+    fn failed_votes_hold_up_no_removal() {
+        let (view, store_key) = (View { prefix: 0, bits: 2, lo: 1, hi: 1 }, StoreKey([0; 32]));
+        let batches = [true, false, true].map(|needs_votes| {
+            let demotion = Demotion::Unneeded;
+            let record = Candidate { store_key, digest: 1, bytes: 0, is_live: false, demotion, needs_votes };
+            Batch { view, owners: vec![NodeIndex(0)], records: vec![record] }
+        });
+        let mut release = Release::new(Swept { batches: batches.into(), ..Swept::default() }, Arc::new(Notes::new(0)));
+        assert!(matches!(release.next(Vec::new()), Next::Ask(asks) if matches!(asks[0], Ask::Node { .. })));
+        let removed = vec![Answer::Reply(Reply::Records(vec![true]))];
+        assert!(matches!(release.next(removed), Next::Ask(asks) if matches!(asks[0], Ask::Settle { .. })));
+        let failed = vec![Answer::Failed(crate::reap::unavailable("no majority"))];
+        assert_eq!(release.next(failed), Next::End(Ok(Tally { differing: 2, removed: 1, ..Tally::default() })));
     }
 }

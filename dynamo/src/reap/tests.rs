@@ -344,8 +344,14 @@ fn a_sweep_reports_the_hidden_records_and_pins_that_exceed_its_limit() {
         for count in [2, 3] {
             let (ring, horizon) = (Ring::new(1), Horizon::agreed(vec![NOW_MS], GRACE_MS));
             let mut sweep = Sweep::new(&ring.nodes[0].host.state(), Scope::Key(key(0)), horizon, 0).with_limit(2);
-            let live =
-                |at| Candidate { store_key: key(at), digest: 0, bytes: 0, is_live: true, demotion: Demotion::Unneeded };
+            let live = |at| Candidate {
+                store_key: key(at),
+                digest: 0,
+                bytes: 0,
+                is_live: true,
+                demotion: Demotion::Unneeded,
+                needs_votes: false,
+            };
             let page = Answer::Page { candidates: (0..count).map(live).collect(), next: None };
             let Next::End(Ok(swept)) = sweep.next(vec![page]) else { panic!("the sweep has only one page") };
             assert_eq!((swept.tally.has_more, swept.is_partial), (count > 2, false));

@@ -21,7 +21,7 @@ use crate::{
 /// What watches need to know of a merge.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MergeReport {
-    /// The incoming versions that the replica did not hold. Only for imports, rebuilds, registers and several versions.
+    /// The incoming versions that the replica did not hold. Only filled in for imports, rebuilds and several versions.
     pub arrived: Vec<Dot>,
     /// The incoming versions that the replica does not hold afterwards.
     pub overwritten: Vec<Dot>,
@@ -86,9 +86,8 @@ impl<R: Rows> Work<'_, R> {
         let newest = |object: &Object| object.versions.iter().map(|version| version.clock).max();
         let (clock, held) = (newest(&object), object.versions.len());
         let has_news = incoming.versions.iter().any(|version| !object.context.covers(incoming.change_dot(version)));
-        let arrived: Vec<Dot> = missing_from(&object, &incoming)
-            .filter(|_| is_import || incoming.versions.len() > 1 || incoming.register.is_some())
-            .collect();
+        let arrived: Vec<Dot> =
+            missing_from(&object, &incoming).filter(|_| is_import || incoming.versions.len() > 1).collect();
         let extends_context = !object.context.includes(&incoming.context);
         object.merge(&incoming);
         let overwritten: Vec<Dot> = missing_from(&object, &incoming).collect();

@@ -132,11 +132,6 @@ impl Delivered {
         self.order.iter().rev().any(|[.., delivered]| *delivered == operation)
     }
 
-    /// Whether this watch, or the one that it continues, is known to have delivered a change.
-    pub(super) fn has_shown(&self, id: u64) -> bool {
-        self.contains(id) || self.is_inherited(id)
-    }
-
     pub(super) fn is_inherited(&self, id: u64) -> bool {
         id != 0 && self.inherited.contains(&id)
     }
@@ -203,7 +198,7 @@ impl Delivered {
         change: &StoredChange,
         nodes: impl Iterator<Item = u64>,
     ) -> Option<usize> {
-        let is_delivered = self.has_shown(change.id);
+        let is_delivered = self.contains(change.id) || self.is_inherited(change.id);
         let lineage = change.lineage.as_ref().filter(|it| !is_delivered && !it.is_overwritten)?;
         let latest = self.latest.get_mut(&key).filter(|it| !it.replaced.covers(lineage.dot))?;
         let read = latest.read.as_mut().filter(|read| change.value.is_some() && read.rules_out(change, lineage.dot))?;

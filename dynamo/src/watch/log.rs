@@ -278,13 +278,12 @@ impl LoggedWrite {
         }
     }
 
-    /// The version, without a position. `None` for a notice, and if the record is damaged, is a copy of a register
-    /// that changed nothing, or has expired and was stripped, and has no [`Self::survivor`].
+    /// The version, without a position. `None` for a notice, and if the record is damaged, is a copy of a register,
+    /// which is no vote, or has expired and was stripped, and has no [`Self::survivor`].
     pub fn change(&self) -> Option<StoredChange> {
         let record = record::decode(&self.store_key, &self.record).ok()?;
         let is_register = record.object.register.is_some();
-        let is_changed = self.index.is_some() && !self.is_overwritten;
-        if is_register && self.is_copy && !is_changed || self.retry.is_some() {
+        if is_register && self.is_copy || self.retry.is_some() {
             return None;
         }
         let (object, versions) = (&record.object, &record.object.versions);
@@ -309,11 +308,7 @@ impl LoggedWrite {
             clock: version.clock,
             expires,
             id: hash_of(object.change_dot(version)) ^ xxh3_64(&self.store_key.0),
-            ballot: match is_register {
-                true if self.is_copy => super::REPAIRED,
-                true => hash_of(object.ballot().dot()),
-                false => 0,
-            },
+            ballot: if is_register { hash_of(object.ballot().dot()) } else { 0 },
             position: 0,
             lineage: (!is_register).then(|| Lineage {
                 dot: object.change_dot(version),

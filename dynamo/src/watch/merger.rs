@@ -378,16 +378,8 @@ impl Merger {
             return self.start_over();
         }
         self.is_incomplete |= page.has_primary_moved && self.is_running;
-        for mut change in page.changes {
-            // A repair can complete a write whose votes are in no log any more. It only causes a verification.
-            let is_repair = change.is_repair();
-            if is_repair && (self.delivered.has_shown(change.id) || bug::is_on(Bug::WatchIgnoresStrongRepair)) {
-                continue;
-            }
-            if is_repair {
-                (change.id, change.ballot) = (!change.id, super::REPAIRED);
-            }
-            let is_decided = is_repair || self.delivered.contains(change.id);
+        for change in page.changes {
+            let is_decided = self.delivered.contains(change.id);
             let (is_conflict, is_overwritten) =
                 change.lineage.as_ref().map_or((false, false), |it| (it.is_conflict, it.is_overwritten));
             let latest = (is_decided && change.lineage.is_some())
@@ -402,7 +394,7 @@ impl Merger {
             let is_held = self.held.contains_key(&place);
             let is_known = is_decided && !is_conflict && !is_overwritten && !is_held && !is_corrected;
             // Nodes before release 0.2.0 ignore the segment.
-            if is_known && !is_repair || !self.segment.contains_key(&change.bucket, &change.key) {
+            if is_known || !self.segment.contains_key(&change.bucket, &change.key) {
                 continue;
             }
             let holder = Holder { node, ballot: change.ballot, position: change.position, is_backlog };
@@ -429,7 +421,6 @@ impl Merger {
                 }
             });
             held.holders.push(holder);
-            held.verify_after = held.verify_after.max(is_repair.then_some(self.turn));
             if let Some(lineage) = held.change.lineage.as_mut().filter(|_| is_conflict || is_overwritten) {
                 lineage.is_conflict |= is_conflict;
                 lineage.is_overwritten |= is_overwritten;

@@ -159,8 +159,7 @@ fn fill(page: &mut ChangesPage, writes: &[(u64, RecentWrite)], asked: &ChangesRe
         }
         // The watches of older clients would overflow their dates.
         let expires = if change.expires < dynamo::hlc::NEVER_FROM { change.expires } else { 0 };
-        let ballot = change.served_ballot(page.log);
-        page.changes.push(StoredChange { position: *position, expires, ballot, ..change.clone() });
+        page.changes.push(StoredChange { position: *position, expires, ..change.clone() });
     }
     Ok(())
 }

@@ -206,6 +206,16 @@ impl Ring {
                 let next = candidates.get(self.page_records - 1).map(|last| last.store_key);
                 Answer::Page { candidates, next }
             }
+            Ask::Settle { records, .. } => {
+                for store_key in records.iter().map(|record| &record.store_key) {
+                    for stored in self.nodes.iter_mut().filter_map(|node| node.records.get_mut(store_key)) {
+                        let record::Record { bucket, key, mut object, .. } = record::decode(store_key, stored).unwrap();
+                        assert!(object.vote(&object.clone()));
+                        *stored = record::encode(&Address::new(bucket, key), &object).into();
+                    }
+                }
+                Answer::Reply(Reply::Records(records.iter().map(|_| true).collect()))
+            }
             Ask::Regions(_) => panic!("the ring is not linked"),
             Ask::Strip { clock, store_keys, .. } => {
                 for store_key in &store_keys {
@@ -263,7 +273,10 @@ impl Ring {
 
     fn work(&mut self, at: usize, job: Job) -> Result<JobResult, Failure> {
         match job {
-            Job::Sweep(sweep) => self.run(at, sweep.with_limit(self.listed_max)).map(JobResult::Swept),
+            Job::Sweep(sweep) => {
+                let rules = Some(Arc::clone(&self.nodes[at].host.layout)).filter(|it| !it.buckets.is_empty());
+                self.run(at, sweep.with_limit(self.listed_max).with_rules(rules)).map(JobResult::Swept)
+            }
             Job::NoteHints(notes) => {
                 self.nodes[at].noting = notes;
                 Ok(self.nodes[at].noted())

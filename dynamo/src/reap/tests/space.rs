@@ -94,6 +94,31 @@ fn pressure_selects_deletes_only_in_caches() {
 }
 
 #[test]
+fn a_dead_strong_key_is_removed_only_after_a_majority_has_accepted_it() {
+    assert_noticed(Bug::ReapWithoutVotes, || {
+        let mut layout = Layout::round_robin(3, 2, 3);
+        let strong = BucketProperties { conflict_rule: ConflictRule::Strong, ..BucketProperties::default() };
+        layout.buckets.insert("default".to_string(), strong);
+        for dead in [tombstone(0, LONG_AGO_MS), expiring(0, LONG_AGO_MS)] {
+            let mut register = object(&dead).into_register();
+            register.context.add(register.ballot().next(7).dot());
+            for voters in 0..8_u8 {
+                let mut ring = Ring::with_layout(layout.clone());
+                (1..20).for_each(|number| ring.store(number, tombstone(number, LONG_AGO_MS)));
+                for (at, node) in ring.nodes.iter_mut().enumerate() {
+                    register.register.as_mut().unwrap().is_accepted = voters & (1 << at) != 0;
+                    node.records.insert(key(0), encode(&register));
+                }
+                let settled = u64::from(voters.count_ones() < 2);
+                let tally = ring.audit(plan()).unwrap();
+                assert_eq!((tally.removed, tally.demoted), (20 - settled, settled));
+                assert_eq!((ring.audit(plan()).unwrap().removed, ring.copies(0)), (settled, 0));
+            }
+        }
+    });
+}
+
+#[test]
 fn registers_are_stripped_and_settled_only_by_rounds() {
     let selected = |object: &Object| {
         let purposes = [Purpose::Remove, Purpose::Strip, Purpose::StripStrong, Purpose::Settle];

@@ -32,10 +32,8 @@ impl Merger {
         let (mut ready, mut of_key) = (Vec::new(), Vec::new());
         self.stuck_bytes = 0;
         for places in keys.values_mut() {
-            let repairs: Vec<Place> = places.extract_if(.., |place| self.held[place].change.is_repair()).collect();
             self.order(places);
             self.decide(places, &mut of_key);
-            of_key.extend(self.verify_repairs(&repairs, !places.is_empty()));
             let mut highest = (0, 0);
             for change in of_key.drain(..) {
                 highest = highest.max((change.clock, change.id));
@@ -44,24 +42,6 @@ impl Merger {
         }
         ready.sort_by_key(|(place, _)| *place);
         ready.into_iter().map(|(_, change)| change).collect()
-    }
-
-    /// Verifies a strong key after its newest repair, once its votes are decided, unless those have shown that version.
-    fn verify_repairs(&mut self, repairs: &[Place], had_votes: bool) -> Option<StoredChange> {
-        let (newest, older) = repairs.split_last()?;
-        for place in older {
-            self.release(place);
-        }
-        let held = self.held.get_mut(newest)?;
-        if self.delivered.latest(held.key()).is_some_and(|latest| latest.is_certain && latest.clock >= newest.0) {
-            self.release(newest);
-            None
-        } else if had_votes || !older.is_empty() {
-            held.probe = ProbeState::Idle { not_before_ms: 0 };
-            None
-        } else {
-            self.verify(*newest)
-        }
     }
 
     /// See [`crate::watch::Token::needed`]. Losing the logs of a majority is a gap anyway.

@@ -103,6 +103,7 @@ impl Scan<'_> {
                     bytes: 0,
                     is_live: false,
                     demotion: Demotion::Unneeded,
+                    needs_votes: false,
                 });
             } else if self.visit(store_key, bytes).is_break() {
                 return Ok(false);

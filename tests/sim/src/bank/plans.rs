@@ -67,7 +67,7 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::UnreadPinSpent, "two retries must overwrite each other, beside a third with a higher fence"),
     (Bug::RaisedClockRemovesTwin, "two retries must overwrite each other after a fast clock, beside a sibling"),
     (Bug::RetryForgetsSpentPin, "the checker lets a write return after a concurrent one has replaced it"),
-    (Bug::WatchIgnoresStrongRepair, "a key's last write must fail, lose its only log, and spread by repair"),
+    (Bug::ReapWithoutVotes, "a key's last write must fail, lose its only log, and spread by repair"),
     (Bug::HintLeftToRemovedNode, "all owners must be force-removed while the only other copy is in flight"),
     (Bug::PinSpentBelowFence, "two retries must overwrite each other, and a third attempt miss the survivor"),
     (Bug::NeededPinReleased, "two retries must overwrite each other, and the survivor last until an audit"),

@@ -299,21 +299,3 @@ fn a_write_whose_end_is_reported_before_its_second_copy_needs_no_read() {
     world.poll();
     assert!(world.shown == [1] && world.merger.is_idle());
 }
-
-#[test]
-fn the_repair_of_a_strong_key_is_verified_and_never_counted_as_a_vote() {
-    assert_noticed(Bug::WatchIgnoresStrongRepair, || {
-        for (found, shown) in [(2, &[1, 2][..]), (1, &[1])] {
-            let (mut world, repair) = (World::new(3), version(2, crate::watch::REPAIRED));
-            world.log(&[0, 1], &version(1, 7));
-            assert_ne!(repair.served_ballot(1), repair.served_ballot(2));
-            for node in [1, 2] {
-                world.log(&[node], &StoredChange { ballot: repair.served_ballot(node as u64), ..repair.clone() });
-            }
-            world.wait(SETTLE_AFTER_MS);
-            assert_eq!(world.shown, [1]);
-            world.answer(&[found]);
-            assert!(world.shown == shown && world.merger.is_idle());
-        }
-    });
-}
