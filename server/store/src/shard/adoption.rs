@@ -108,11 +108,11 @@ impl Writer {
         Ok(committed)
     }
 
-    /// Makes sure that there is space for `rows_max` rows.
+    /// Rows share pages, so they are tried even if the worst case does not fit. They may use the reserve for deletes.
     fn begin<'s>(&mut self, shard: &'s Shard, rows_max: u64) -> Result<ShardRows<'s>, AbortReason> {
         let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
-        let need = SpaceNeeded { writes: rows_max, bytes: 0, is_delete: false, only_frees: false };
-        self.log.prepare(&mut self.space, &usage, &need)?;
+        let need = SpaceNeeded { writes: rows_max, bytes: 0, is_delete: true, only_frees: false };
+        self.log.prepare_at_least(&mut self.space, &usage, &need, 1)?;
         ShardRows::begin(shard).map_err(AbortReason::by_engine)
     }
 }

@@ -26,7 +26,7 @@ fn content(number: usize) -> Vec<u8> {
 }
 
 /// Writes until the store refuses even a single write, time after time; what was acknowledged.
-fn fill(store: &Store, first: usize) -> Vec<usize> {
+pub(crate) fn fill(store: &Store, first: usize) -> Vec<usize> {
     let (mut worker, mut stored, mut next) = (Worker::new(store), Vec::new(), first);
     for size in [64, 8, 1] {
         let mut refusals = 0;

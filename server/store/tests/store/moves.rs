@@ -322,3 +322,17 @@ fn every_change_of_a_view_reaches_every_feed() {
         assert_eq!(views, [newer], "the newest view of what changed, and nothing else");
     }
 }
+
+#[test]
+fn a_full_store_follows_its_ring_and_still_deletes() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = StoreConfig { max_bytes: Some(2 << 20), shards: Some(1), ..config(directory.path()) };
+    let store = open(&config, &whole());
+    let stored = crate::full::fill(&store, 0);
+    store.adopt(&then(&whole(), BITS + 1, |_| true), ME).unwrap();
+    let mut delete = crate::support::delete(&format!("filler {}", stored[0]));
+    let WriteOperation::Mint { view, address, .. } = &mut delete else { panic!("not a mint") };
+    *view = store.partition_status(BITS + 1, address.store_key.id().prefix(BITS + 1)).unwrap().view;
+    assert!(is_stored(&Worker::new(&store).one(delete)));
+    assert_sound(&store, BITS + 1, stored.len() as u64, "full");
+}
