@@ -108,10 +108,11 @@ impl Writer {
         Ok(committed)
     }
 
-    /// Rows share pages, so they are tried even if the worst case does not fit. They may use the reserve for deletes.
+    /// Rows share pages, so they are tried even if the worst case does not fit. Deletes need them, so they
+    /// get the same space.
     fn begin<'s>(&mut self, shard: &'s Shard, rows_max: u64) -> Result<ShardRows<'s>, AbortReason> {
         let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
-        let need = SpaceNeeded { writes: rows_max, bytes: 0, is_delete: true, only_frees: false };
+        let need = SpaceNeeded { writes: rows_max, bytes: 0, is_delete: true, only_frees: true };
         self.log.prepare_at_least(&mut self.space, &usage, &need, 1)?;
         ShardRows::begin(shard).map_err(AbortReason::by_engine)
     }
