@@ -38,6 +38,25 @@ SESSION_BYTES = 15_500
 GROWTH_MAX = 1.4
 
 
+class StaggeredCluster(Cluster):
+    """Starts one node at a time. Release 0.2.0 gives every handshake one second, so when many unoptimized nodes
+    connect at once on a slow machine, their retries can keep all of them from finishing."""
+
+    def __enter__(self):
+        try:
+            for peers, node in enumerate(self.nodes):
+                # Otherwise it would serve no metrics until most nodes are up.
+                node.start("--found")
+                node.wait_for_peers(peers)
+            for node in self.nodes:
+                node.wait()
+                node.wait_for_peers(len(self.nodes) - 1)
+        except BaseException:
+            self._close()
+            raise
+        return self
+
+
 def test_disk_use_levels_off_while_nodes_are_always_down_and_disks_are_replaced():
     with Regions() as world:
         ring = start(world, Cluster(60 if IS_FULL else 21, zones=ZONES), version=4)
@@ -74,9 +93,12 @@ def test_disk_use_levels_off_while_nodes_are_always_down_and_disks_are_replaced(
 def test_a_large_ring_upgrades_under_load_and_then_reaps_with_a_node_down():
     release = old_release()
     with Regions() as world:
-        ring = start(world, Cluster(40 if IS_FULL else 21, zones=ZONES, program=release / "quorate"), version=3)
+        cluster = StaggeredCluster(40 if IS_FULL else 21, zones=ZONES, program=release / "quorate")
+        ring = start(world, cluster, version=3)
         history = world.enter_context(recording("upgrade", [ring]))
-        with load(history, [ring], OLD_KINDS, release=release), repeating([lambda: write_sessions(ring, 1)], 1):
+        # Small values, because the old nodes take a whole core even when they are idle.
+        sessions = repeating([lambda: write_sessions(ring, 1, size=100)], 1)
+        with load(history, [ring], OLD_KINDS, release=release), sessions:
             # In random order, so that each release leads audits of the other.
             for node in random.sample(ring.nodes, len(ring.nodes)):
                 upgrade(ring, node)
@@ -108,10 +130,10 @@ def start(world, cluster, version):
     return ring
 
 
-def write_sessions(ring, seconds):
+def write_sessions(ring, seconds, size=SESSION_BYTES):
     """Writes a fixed number, so that the backlog does not depend on how long a busy machine takes."""
     for _ in range(seconds):
-        sessions = [(random.randbytes(8), random.randbytes(SESSION_BYTES)) for _ in range(SESSIONS_PER_SECOND)]
+        sessions = [(random.randbytes(8), random.randbytes(size)) for _ in range(SESSIONS_PER_SECOND)]
         results = ring.db.bucket("logins").put_many(sessions, ttl=2)
         assert not [result for result in results if isinstance(result, Exception)]
         time.sleep(1 - time.monotonic() % 1)
