@@ -9,6 +9,7 @@ import pytest
 from applications import (
     KINDS,
     OLD_KINDS,
+    PATIENT,
     SCALE,
     Application,
     create_buckets,
@@ -55,6 +56,13 @@ class StaggeredCluster(Cluster):
             self._close()
             raise
         return self
+
+
+class BusyRegion(Region):
+    """Gives commands the applications' timeouts. By default, `node drain` counts a node as down after two seconds."""
+
+    def environment(self, query=PATIENT):
+        return super().environment(query)
 
 
 def test_disk_use_levels_off_while_nodes_are_always_down_and_disks_are_replaced():
@@ -123,7 +131,7 @@ def test_audit_traffic_per_node_does_not_grow_with_the_ring():
 
 
 def start(world, cluster, version):
-    ring = Region("eu", world.enter_context(cluster), world)
+    ring = BusyRegion("eu", world.enter_context(cluster), world)
     wait_for(lambda: ring.metric("cluster_version") == version * len(ring.nodes))
     create_buckets(ring)
     ring.run(f"settings set reap.after {PERIOD_SECONDS}s --force")
