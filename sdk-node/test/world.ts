@@ -55,7 +55,8 @@ export class World {
 
   static async #start(command: string, parameters: string[]): Promise<World> {
     const world = new World(command, parameters);
-    const { endpoints, regions = [] } = await world.#read();
+    const { endpoints, regions = [], error } = await world.#read();
+    if (error !== undefined) throw new Error(`the cluster did not start: ${error}`);
     for (const region of regions as Fields[]) world.regions.set(String(region.name), String(region.endpoints));
     world.endpoints = Array.isArray(endpoints) ? endpoints.join(',') : String(endpoints);
     return world;

@@ -21,6 +21,7 @@ class World:
         self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self._numbers = itertools.count(1)
         ready = self._read()
+        assert "error" not in ready, ready["error"]
         self.regions = {region["name"]: ",".join(region["endpoints"]) for region in ready.get("regions", ())}
         endpoints = ready["endpoints"]
         self.endpoints: str = endpoints if isinstance(endpoints, str) else ",".join(endpoints)
