@@ -252,12 +252,11 @@ fn start_gossip(parts: &Arc<gossip::NodeParts>, address: SocketAddr) -> Option<G
 }
 
 /// Checks that the address is free. The workers use SO_REUSEPORT, so they would otherwise silently share the port with
-/// another node of the same user.
+/// another node of the same user. It must not listen: readiness checks take an open port to mean that the node is serving.
 fn check_address_free(address: SocketAddr) -> io::Result<()> {
     use socket2::{Domain, Protocol, Socket, Type};
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     // Ignore a previous process's connections in TIME_WAIT.
     socket.set_reuse_address(true)?;
-    let claimed = socket.bind(&address.into()).and_then(|()| socket.listen(1));
-    claimed.map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))
+    socket.bind(&address.into()).map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))
 }

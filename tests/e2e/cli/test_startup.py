@@ -1,0 +1,53 @@
+"""A node's port opens only when the node serves, and never beside another node."""
+
+import json
+import os
+import socket
+import subprocess
+from pathlib import Path
+
+import pytest
+from cluster import WAIT_SECONDS, binary, free_port
+
+# Stalls a node on both sides of each `listen`, as a busy machine can.
+SLOW_LISTEN = """
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <string.h>
+#include <unistd.h>
+static int is_node;
+__attribute__((constructor)) static void detect(int count, char **arguments) {
+    for (int at = 1; at < count; at++) is_node |= !strcmp(arguments[at], "serve");
+}
+int listen(int socket, int backlog) {
+    int (*real)(int, int) = dlsym(RTLD_NEXT, "listen");
+    if (is_node) sleep(1);
+    int result = real(socket, backlog);
+    if (is_node) usleep(200000);
+    return result;
+}
+"""
+
+
+def test_a_local_cluster_waits_for_nodes_that_start_slowly(tmp_path: Path) -> None:
+    library = str(tmp_path / "slow.so")
+    subprocess.run(
+        ["cc", "-shared", "-fPIC", "-o", library, "-xc", "-", "-ldl"], input=SLOW_LISTEN.encode(), check=True
+    )
+    command = [binary(), "testkit", "--nodes=1", "--regions=eu,us"]
+    environment = {**os.environ, "LD_PRELOAD": library}
+    with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as kit:
+        assert kit.stdout
+        greeting = json.loads(kit.stdout.readline())
+        kit.communicate(timeout=WAIT_SECONDS)
+    assert greeting["ready"], greeting
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_a_node_refuses_a_port_in_use(tmp_path: Path, *, is_shared: bool) -> None:
+    port = free_port()
+    command = [binary(), "serve", f"--listen=127.0.0.1:{port}", f"--data={tmp_path}"]
+    with socket.create_server(("127.0.0.1", port), reuse_port=is_shared):
+        done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_SECONDS, check=False)
+    assert done.returncode != 0
+    assert "Another process is using the address" in done.stderr
