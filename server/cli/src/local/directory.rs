@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeSet,
     fmt::Write as _,
-    fs::{self, DirBuilder, OpenOptions},
+    fs::{self, DirBuilder, File, OpenOptions},
     io::{self, Write as _},
     net::SocketAddr,
     os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
@@ -95,7 +95,7 @@ pub(super) struct Directory {
     /// Reserved for as long as the cluster lives.
     ports: Vec<Reserved>,
     /// Keeps other commands from running the same cluster.
-    _claim: Claim,
+    _claim: (Claim, File),
 }
 
 #[derive(Clone, Debug)]
@@ -235,11 +235,13 @@ fn next_number(path: &Path) -> u16 {
     used.max().unwrap_or(0).saturating_add(1)
 }
 
-/// Claims a directory until this process exits.
-fn claim(path: &Path) -> Result<Claim, CommandError> {
-    let claimed = fs::metadata(path).and_then(|folder| {
+/// Claims a directory until this process exits. The claim names its inode, so the directory stays open: if it is removed,
+/// a new one must not get the same number.
+fn claim(path: &Path) -> Result<(Claim, File), CommandError> {
+    let claimed = File::open(path).and_then(|open| {
+        let folder = open.metadata()?;
         let name = format!("quorate-local-directory-{}-{}", folder.dev(), folder.ino());
-        claim_name(&name)
+        Ok((claim_name(&name)?, open))
     });
     claimed.map_err(|error| match error.kind() {
         io::ErrorKind::AddrInUse => {
@@ -469,7 +471,19 @@ mod tests {
 
     use daemon::config::Source;
 
-    use super::{super::ports::alone, Directory, Setup};
+    use super::{super::ports::alone, Directory, Setup, claim};
+
+    #[test]
+    fn the_claim_on_a_removed_directory_does_not_block_a_new_one() {
+        // The temporary directory may be a tmpfs, which never reuses inode numbers.
+        let program = std::env::current_exe().unwrap();
+        let mut claims = Vec::new();
+        for _ in 0..20 {
+            let folder = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
+            claims.push(claim(folder.path()).unwrap());
+            assert!(claim(folder.path()).is_err());
+        }
+    }
 
     #[test]
     fn what_is_made_is_a_valid_configuration_and_is_found_again() {
