@@ -171,14 +171,13 @@ class Plan:
 
     def _proof_rows(self) -> Iterator[Job]:
         program = self._target / "debug/quorate-proof"
-        # The published figures have five minutes of faults in turn and a million calls of each client.
         times = float(os.environ["QUORATE_PROOF"])
         size = ["--seconds", str(max(5, round(20 * times))), "--calls", str(round(100_000 * times))]
         for row in subprocess.check_output([program, "--list"], text=True).split():
             # These two rows measure an optimised simulator. The simulator's own tests check the same.
             if row not in ("simulation", "bugs"):
                 command: list[str | Path] = [program, "--only", row, "--keep", self._target / "proof", *size]
-                # At full size they are the published experiments, on a real disk.
+                # At full size they use a real disk.
                 place = {} if self._is_all else self._in_scratch
                 yield Job(f"tests/proof row {row}", command, environment=place, is_long=row not in DEFAULT_ROWS)
 
