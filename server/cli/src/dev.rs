@@ -5,7 +5,7 @@ mod control;
 mod regions;
 mod remote;
 
-use std::{env, net::TcpStream, path::PathBuf, time::Instant};
+use std::{env, path::PathBuf, time::Instant};
 
 use admin::key_inspection::{Agreement, KeyInspection};
 use bytes::Bytes;
@@ -291,9 +291,7 @@ async fn show_a_death(cluster: &mut LocalCluster, connection: &ClusterConnection
 fn show_next(cluster: &LocalCluster) -> Result<(), CommandError> {
     let endpoints = cluster.endpoints();
     let first = endpoints.first().map_or("", String::as_str);
-    let http = cluster.nodes().iter().filter_map(|node| cluster.http_address(&node.files));
-    // Where something else has the port, the node does not serve HTTP.
-    if let Some(address) = http.into_iter().find(|address| TcpStream::connect(address).is_ok()) {
+    if let Some(address) = cluster.nodes().iter().find_map(|node| node.http) {
         let scheme = if cluster.identity().tls_ca.is_some() { "https" } else { "http" };
         output::say!("\n# the web console and the HTTP API\n{scheme}://{address}")?;
         let authority = cluster.identity().tls_ca.map_or_else(String::new, |ca| format!("--cacert {} ", ca.display()));

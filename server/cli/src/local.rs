@@ -83,8 +83,8 @@ impl LocalCluster {
             directory,
         };
         for (at, files) in cluster.directory.nodes.clone().into_iter().enumerate() {
-            let process = cluster.spawn(at, &files)?;
-            cluster.nodes.push(Node::new(files, process));
+            let node = cluster.spawn(at, files)?;
+            cluster.nodes.push(node);
         }
         cluster.serve_arguments.truncate(lasting_arguments);
         for node in &mut cluster.nodes {
@@ -107,8 +107,8 @@ impl LocalCluster {
     pub async fn add(&mut self, through: &[String], replaces: Option<&str>) -> Result<usize, CommandError> {
         let (at, files) = (self.nodes.len(), self.directory.add(through, replaces)?);
         self.cut_region_links();
-        let process = self.spawn(at, &files).inspect_err(|_| self.directory.take_back())?;
-        self.nodes.push(Node::new(files, process));
+        let node = self.spawn(at, files).inspect_err(|_| self.directory.take_back())?;
+        self.nodes.push(node);
         self.wait_until_serving(at).await?;
         Ok(at)
     }
@@ -121,14 +121,17 @@ impl LocalCluster {
 
     /// Starts a node again that has ended, without waiting for it.
     pub fn begin_again(&mut self, at: usize) -> Result<(), CommandError> {
-        let process = self.spawn(at, &self.nodes[at].files)?;
-        let node = &mut self.nodes[at];
-        *node = Node::new(node.files.clone(), process);
+        self.nodes[at] = self.spawn(at, self.nodes[at].files.clone())?;
         Ok(())
     }
 
     pub async fn wait_until_serving(&mut self, at: usize) -> Result<(), CommandError> {
         self.nodes[at].wait_until_serving(Instant::now()).await
+    }
+
+    /// Waits until a new node has received the ring's layout and serves.
+    pub async fn wait_for_ring(&mut self, at: usize) -> Result<(), CommandError> {
+        self.nodes[at].wait_for_ring(Instant::now()).await
     }
 
     pub async fn wait_until_ended(&mut self, at: usize) -> Result<ExitStatus, CommandError> {
@@ -176,8 +179,8 @@ impl LocalCluster {
         directory::identity(self.directory.path())
     }
 
-    /// Where a node serves HTTP, if it does.
-    pub fn http_address(&self, files: &NodeFiles) -> Option<SocketAddr> {
+    /// Where a node should serve HTTP.
+    fn http_address(&self, files: &NodeFiles) -> Option<SocketAddr> {
         let port = files.address.port().checked_add(HTTP_PORTS_ABOVE).filter(|_| self.has_http)?;
         Some(SocketAddr::new(files.listen.ip(), port))
     }
@@ -232,17 +235,19 @@ impl LocalCluster {
         }
     }
 
-    fn spawn(&self, at: usize, files: &NodeFiles) -> Result<Child, CommandError> {
+    fn spawn(&self, at: usize, files: NodeFiles) -> Result<Node, CommandError> {
         let mut arguments = self.serve_arguments.clone();
         // Another program may have it.
-        if let Some(address) = self.http_address(files).filter(|address| TcpListener::bind(address).is_ok()) {
+        let http = self.http_address(&files).filter(|address| TcpListener::bind(address).is_ok());
+        if let Some(address) = http {
             arguments.extend(["--http".to_owned(), address.to_string()]);
         }
-        let start = || process::spawn(files, &arguments);
-        match &self.links {
-            Some(links) => links.start_process(at, start, Child::id),
-            None => start(),
-        }
+        let start = || process::spawn(&files, &arguments);
+        let process = match &self.links {
+            Some(links) => links.start_process(at, start, Child::id)?,
+            None => start()?,
+        };
+        Ok(Node::new(files, process, http))
     }
 }
 

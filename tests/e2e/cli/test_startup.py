@@ -1,9 +1,12 @@
-"""A node's port opens only when the node serves, and never beside another node."""
+"""Nodes and local clusters that start slowly, or whose ports are in use."""
 
 import json
 import os
+import signal
 import socket
 import subprocess
+import time
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -51,3 +54,22 @@ def test_a_node_refuses_a_port_in_use(tmp_path: Path, *, is_shared: bool) -> Non
         done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_SECONDS, check=False)
     assert done.returncode != 0
     assert "Another process is using the address" in done.stderr
+
+
+@pytest.mark.long
+def test_dev_add_waits_until_the_node_has_reached_the_ring(tmp_path: Path) -> None:
+    command, log = [binary(), "dev", f"--dir={tmp_path}"], tmp_path / "n2.log"
+    with subprocess.Popen([*command, "--nodes=1"], stderr=subprocess.PIPE, text=True) as dev, ExitStack() as cleanup:
+        cleanup.callback(dev.terminate)
+        assert dev.stderr
+        assert any("serving until" in line for line in dev.stderr)
+        seed = int(subprocess.check_output(["pgrep", "-P", str(dev.pid)]))
+        os.kill(seed, signal.SIGSTOP)
+        cleanup.callback(os.kill, seed, signal.SIGCONT)
+        with subprocess.Popen([*command, "--add"]) as add:
+            while add.poll() is None and not (log.exists() and "WAITING FOR ITS RING" in log.read_text()):
+                time.sleep(0.1)
+            with pytest.raises(subprocess.TimeoutExpired):
+                add.wait(2)
+            os.kill(seed, signal.SIGCONT)
+            assert add.wait(WAIT_SECONDS) == 0

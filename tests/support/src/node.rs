@@ -107,7 +107,7 @@ impl Node {
             if let Some(status) = self.exit_status() {
                 panic!("{} exited with {status}:\n{}", self.name, self.log_end());
             }
-            // Before it starts its workers, a node listens for a moment to check that its port is free.
+            // A node that is waiting for its ring listens too, but has no workers.
             self.has_workers() && self.listens()
         });
     }

@@ -250,6 +250,7 @@ async fn add(
     let at = cluster.nodes().len();
     let added = cluster.add(&running, replaces).await;
     added.inspect_err(|_| give_up(cluster, at))?;
+    cluster.wait_for_ring(at).await.inspect_err(|_| give_up(cluster, at))?;
     let NodeFiles { name, address, .. } = &cluster.nodes()[at].files;
     eprintln!("{name} is serving on {address} and has asked to join the ring");
     control.listen_at(*address)?;

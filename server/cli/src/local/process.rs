@@ -5,7 +5,7 @@ use std::{
     env,
     fs::{self, File, OpenOptions},
     io::{self, Read, Seek, SeekFrom},
-    net::TcpStream,
+    net::{SocketAddr, TcpStream},
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
@@ -16,6 +16,7 @@ use rustix::{
     io::Errno,
     process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid},
 };
+use store::Store;
 use tokio::time::sleep;
 
 use super::directory::NodeFiles;
@@ -52,14 +53,16 @@ pub enum ProcessState {
 pub struct Node {
     pub files: NodeFiles,
     pub process: Child,
+    /// Where it serves HTTP, if it does.
+    pub http: Option<SocketAddr>,
     pub(super) is_paused: bool,
     /// Whether this command has killed it.
     pub(super) is_killed: bool,
 }
 
 impl Node {
-    pub(super) fn new(files: NodeFiles, process: Child) -> Self {
-        Self { files, process, is_paused: false, is_killed: false }
+    pub(super) fn new(files: NodeFiles, process: Child, http: Option<SocketAddr>) -> Self {
+        Self { files, process, http, is_paused: false, is_killed: false }
     }
 
     pub fn state(&mut self) -> io::Result<ProcessState> {
@@ -155,9 +158,18 @@ impl Node {
     }
 
     pub(super) async fn wait_until_serving(&mut self, began: Instant) -> Result<(), CommandError> {
+        self.wait_for_port(began, |_| true).await
+    }
+
+    /// A node that is waiting for its ring also listens, for `quorate init`, but has no store yet.
+    pub(super) async fn wait_for_ring(&mut self, began: Instant) -> Result<(), CommandError> {
+        self.wait_for_port(began, |files| Store::exists(&files.data)).await
+    }
+
+    async fn wait_for_port(&mut self, began: Instant, is_ready: fn(&NodeFiles) -> bool) -> Result<(), CommandError> {
         loop {
             self.check()?;
-            if TcpStream::connect_timeout(&self.files.listen, POLL_EVERY).is_ok() {
+            if is_ready(&self.files) && TcpStream::connect_timeout(&self.files.listen, POLL_EVERY).is_ok() {
                 return Ok(());
             }
             if began.elapsed() > START_TIMEOUT {
