@@ -2,6 +2,7 @@
 
 import json
 import os
+import select
 import signal
 import socket
 import subprocess
@@ -69,7 +70,7 @@ def test_dev_add_waits_until_the_node_has_reached_the_ring(tmp_path: Path) -> No
         with subprocess.Popen([*command, "--add"]) as add:
             while add.poll() is None and not (log.exists() and "WAITING FOR ITS RING" in log.read_text()):
                 time.sleep(0.1)
-            with pytest.raises(subprocess.TimeoutExpired):
-                add.wait(2)
+            assert not select.select([dev.stderr], [], [], 2)[0], dev.stderr.readline()
             os.kill(seed, signal.SIGCONT)
             assert add.wait(WAIT_SECONDS) == 0
+        assert "n2 is serving" in dev.stderr.readline()
