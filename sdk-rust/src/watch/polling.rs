@@ -199,7 +199,13 @@ impl Watching {
                         return error;
                     }
                 }
-                Some((probe, found)) = self.probes.next() => self.merger.probed(&probe, found),
+                Some((probe, found)) = self.probes.next() => {
+                    self.merger.probed(&probe, found);
+                    // Each delivery examines every held change, so one per probe would take quadratic time.
+                    while let Some((probe, found)) = self.probes.next().now_or_never().flatten() {
+                        self.merger.probed(&probe, found);
+                    }
+                }
                 () = sleep_until(next.into()) => {}
             }
         }
