@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use futures_util::{
     StreamExt,
     future::{join, join_all},
@@ -27,10 +28,16 @@ const OWNERS: usize = 3;
 /// seconds behind when the second of two nodes is killed rightly says that changes may be missing.
 const PAUSE: Duration = Duration::from_millis(1);
 
+/// Writers wait at this backlog. All watchers share one thread, which can't keep up with them on a busy machine.
+const BACKLOG_MAX: u64 = 500;
+
 /// A watcher that gets no change for this long fails the test.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
-/// The last value of every writer.
+/// The keys of each writer.
+const KEYS: usize = 5;
+
+/// The last value of every key. A watch orders only the changes of one key, so no key marks the end of another.
 const LAST: &str = "last";
 
 async fn client(cluster: &Cluster) -> Client {
@@ -38,14 +45,23 @@ async fn client(cluster: &Cluster) -> Client {
     builder.connect().await.expect("the client connects")
 }
 
-/// How many changes were written, and how many each watcher has seen.
+/// Counts of changes.
 struct Progress {
     written: AtomicU64,
+    /// To all watchers together.
+    delivered: AtomicU64,
+    /// By each watcher, when it last had no open gap.
     seen: Vec<AtomicU64>,
 }
 
 impl Progress {
-    /// A watcher that is still behind the last fault rightly reports a gap at the next.
+    /// How many changes the watchers are behind, on average.
+    fn backlog(&self) -> u64 {
+        let delivered = self.delivered.load(Ordering::Relaxed) / self.seen.len() as u64;
+        self.written.load(Ordering::Relaxed).saturating_sub(delivered)
+    }
+
+    /// A watch survives one lost log at a time. It delivers changes while that gap is open, so catching up is not enough.
     fn wait_for_watchers(&self) {
         let (target, began) = (self.written.load(Ordering::Relaxed) + 2 * WRITERS as u64, Instant::now());
         while self.seen.iter().any(|seen| seen.load(Ordering::Relaxed) < target) && began.elapsed() < STALL_MAX {
@@ -54,10 +70,18 @@ impl Progress {
     }
 }
 
+/// Whether a token lists a gap. Its format is described in sdk-rust/src/watch/token_text.rs.
+fn has_gap(token: &str) -> bool {
+    let bytes = URL_SAFE_NO_PAD.decode(token).expect("a token is base64");
+    let nodes = usize::from(u16::from_le_bytes([bytes[9], bytes[10]]));
+    // After the cursors and the extension, a gap begins with a node's id, and other entries with a tag just below 2^64.
+    bytes[11..].chunks_exact(24).skip(nodes + 4).any(|entry| entry[1..8] != [0xff; 7])
+}
+
 /// Reads a watch until every writer has ended; returns the values of each key.
-async fn read((mut watch, count): (Watch, &AtomicU64)) -> BTreeMap<String, Vec<String>> {
-    let (mut seen, mut ended) = (BTreeMap::<String, Vec<String>>::new(), 0);
-    while ended < WRITERS {
+async fn read((mut watch, count): (Watch, &AtomicU64), progress: &Progress) -> BTreeMap<String, Vec<String>> {
+    let (mut seen, mut ended, mut total) = (BTreeMap::<String, Vec<String>>::new(), 0, 0);
+    while ended < WRITERS * KEYS {
         let next = tokio::time::timeout(STALL_MAX, watch.next()).await.expect("the watch makes progress");
         let change = next.expect("a watch is endless").expect("a majority of the nodes is up");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -67,7 +91,11 @@ async fn read((mut watch, count): (Watch, &AtomicU64)) -> BTreeMap<String, Vec<S
         if values.last() != Some(&value) {
             ended += usize::from(value == LAST);
             values.push(value);
-            count.fetch_add(1, Ordering::Relaxed);
+            progress.delivered.fetch_add(1, Ordering::Relaxed);
+            total += 1;
+            if total % WRITERS == 0 && !has_gap(&watch.token()) {
+                count.store(total as u64, Ordering::Relaxed);
+            }
         }
     }
     seen
@@ -82,20 +110,25 @@ async fn write(
     (bucket, pause): (&str, Duration),
     writer: usize,
     is_over: &AtomicBool,
-    count: &AtomicU64,
+    progress: &Progress,
 ) -> BTreeMap<String, Vec<String>> {
     let (bucket, mut written) = (client.bucket(bucket).level(Level::Quorum), BTreeMap::new());
+    let mut ended = 0;
     for number in 0.. {
         let is_last = is_over.load(Ordering::Relaxed) && number > CHANGES_MIN / WRITERS;
-        let key = if is_last { format!("{writer}-end") } else { format!("{writer}-{}", number % 5) };
+        let key = format!("{writer}-{}", number % KEYS);
         let value = if is_last { LAST.to_owned() } else { number.to_string() };
         bucket.put(key.clone(), value.clone()).await.expect("a write ends well within a minute");
         written.entry(key).or_insert_with(Vec::new).push(value);
-        count.fetch_add(1, Ordering::Relaxed);
-        if is_last {
+        progress.written.fetch_add(1, Ordering::Relaxed);
+        ended += usize::from(is_last);
+        if ended == KEYS {
             break;
         }
         tokio::time::sleep(pause).await;
+        while progress.backlog() > BACKLOG_MAX {
+            tokio::time::sleep(pause).await;
+        }
         quorate_tests::think().await;
     }
     written
@@ -114,7 +147,8 @@ fn every_watcher_sees_every_change_through_kills_and_two_changes_of_the_ring() {
         is_over.store(false, Ordering::Relaxed);
         let mut watches: Vec<Watch> = (0..watchers).map(|_| reader.bucket(bucket).watch()).collect();
         run(join_all(watches.iter_mut().map(Watch::start))).into_iter().for_each(|begun| begun.expect("it begins"));
-        let progress = Progress { written: 0.into(), seen: (0..watchers).map(|_| 0.into()).collect() };
+        let progress =
+            Progress { written: 0.into(), delivered: 0.into(), seen: (0..watchers).map(|_| 0.into()).collect() };
         let (seen, written) = thread::scope(|scope| {
             scope.spawn(|| {
                 // A small run changes the ring under the first bucket only.
@@ -143,10 +177,10 @@ fn every_watcher_sees_every_change_through_kills_and_two_changes_of_the_ring() {
                 is_over.store(true, Ordering::Relaxed);
             });
             run(async {
-                let writers = (0..WRITERS).map(|number| {
-                    write(&writer, (bucket, PAUSE * watchers.max(20)), number, &is_over, &progress.written)
-                });
-                join(join_all(watches.into_iter().zip(&progress.seen).map(read)), join_all(writers)).await
+                let writers = (0..WRITERS)
+                    .map(|number| write(&writer, (bucket, PAUSE * watchers.max(20)), number, &is_over, &progress));
+                let readers = watches.into_iter().zip(&progress.seen).map(|watcher| read(watcher, &progress));
+                join(join_all(readers), join_all(writers)).await
             })
         });
         let written: BTreeMap<String, Vec<String>> = written.into_iter().flatten().collect();
