@@ -16,7 +16,7 @@ use futures_util::{
 use quorate::{Client, Level, Marker, Watch};
 use quorate_tests::{
     cluster::{Cluster, Options},
-    run, scaled, times,
+    run, scaled, times, wait_until,
 };
 
 const WRITERS: usize = 8;
@@ -63,10 +63,10 @@ impl Progress {
 
     /// A watch survives one lost log at a time. It delivers changes while that gap is open, so catching up is not enough.
     fn wait_for_watchers(&self) {
-        let (target, began) = (self.written.load(Ordering::Relaxed) + 2 * WRITERS as u64, Instant::now());
-        while self.seen.iter().any(|seen| seen.load(Ordering::Relaxed) < target) && began.elapsed() < STALL_MAX {
-            thread::sleep(Duration::from_millis(10));
-        }
+        let target = self.written.load(Ordering::Relaxed) + 2 * WRITERS as u64;
+        wait_until("all watchers have caught up and closed their gaps", || {
+            self.seen.iter().all(|seen| seen.load(Ordering::Relaxed) >= target)
+        });
     }
 }
 
