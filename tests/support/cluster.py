@@ -304,6 +304,14 @@ def skewed_clock(folder: Path, seconds: int) -> str:
     return library
 
 
+def slow_disk(folder: Path, flush_ms: int = 400) -> str:
+    """Compiles a library for LD_PRELOAD that delays each flush, and returns its path."""
+    library = str(folder / "slow_disk.so")
+    source = ROOT / "tests/support/slow_disk.c"
+    subprocess.run(["cc", "-shared", "-fPIC", f"-DFLUSH_MS={flush_ms}", "-o", library, source], check=True)
+    return library
+
+
 def _toml(value: object) -> str:
     if isinstance(value, dict):
         return "{ " + ", ".join(f"{key} = {_toml(each)}" for key, each in value.items()) + " }"

@@ -20,14 +20,13 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from pathlib import Path
 from typing import Any
 from urllib.error import HTTPError
 from urllib.parse import urlencode
 from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
 import pytest
-from cluster import ROOT, Cluster, binary, free_port
+from cluster import ROOT, Cluster, binary, free_port, slow_disk
 
 PROMETHEUS = ROOT / "deploy/prometheus"
 ALERTS = (PROMETHEUS / "alerts.yml").read_text()
@@ -99,17 +98,6 @@ def wait_for(what: str, check: Callable[[], Any]) -> Any:
             return found
         time.sleep(0.2)
     raise AssertionError(f"not within {WAIT_SECONDS} s: {what}")
-
-
-def slow_disk(folder: Path) -> str:
-    """Builds the library with which `tests/e2e/faults/slow_disk.rs` delays each flush of a node."""
-    code = re.search(r'const SHIM: &str = r#"(.*?)"#;', (ROOT / "tests/e2e/faults/slow_disk.rs").read_text(), re.DOTALL)
-    assert code
-    source, library = folder / "slow_disk.c", folder / "slow_disk.so"
-    source.write_text(code[1])
-    done = run(program("cc", "gcc"), "-shared", "-fPIC", "-o", str(library), str(source))
-    assert done.returncode == 0, done.stderr
-    return str(library)
 
 
 class MonitoredCluster:
@@ -406,6 +394,7 @@ def a_disk_is_slow(cluster: MonitoredCluster) -> None:
     # However long it took until here.
     cluster.forget()
     cluster.load("--reads", "0", "--seconds", "1500ms")
+    program("cc", "gcc")
     cluster.nodes["n4"].start(LD_PRELOAD=slow_disk(cluster.folder))
     cluster.nodes["n4"].wait()
     # Writes at `all` fail until the nodes have reconnected.
