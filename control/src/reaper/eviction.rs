@@ -20,7 +20,8 @@ use futures_util::future::join_all;
 use super::tasks::{BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, PAUSE_MIN, is_first};
 use crate::{Cache, ClusterState, Host};
 
-/// How long a full cache waits for an audit to remove its tombstones. Ring changes and hints can prevent that.
+/// How long an overflowing cache waits for an audit to remove its tombstones. Ring changes and hints can prevent that.
+/// Until it overflows, it waits without a limit: a slow disk or region can prolong a successful audit to minutes.
 const AUDIT_WAIT: Duration = Duration::from_secs(30);
 
 /// How long clients retry at an overflowing cache before it is full. Less than their default timeout, so that cache
@@ -47,8 +48,8 @@ const IDLE_MIN: Duration = Duration::from_millis(50);
 struct Evictor {
     /// Where the next sample begins: a partition, and a key in it.
     cursor: (u32, Option<StoreKey>),
-    /// Since when it has been waiting for an audit, and this node's mark then. Each audit that removes records raises that.
-    waiting: Option<(Duration, u64)>,
+    /// This node's mark when it began to wait for an audit. Each audit that removes records raises the mark.
+    waiting: Option<u64>,
     overflowing_since: Option<Duration>,
     /// When its limit last fell and grew.
     shrunk_at: Duration,
@@ -95,7 +96,7 @@ impl Evictor {
         let (began, mark, quota) = (host.uptime(), host.reaping().mark(), cache.bytes_max);
         cache.bytes_max = host.reaping().cache_limit(&cache.name, quota);
         let is_due = needs_eviction(cache.bytes, cache.bytes_max);
-        if self.waiting.take_if(|(_, before)| !is_due || *before != mark).is_some() {
+        if self.waiting.take_if(|before| !is_due || *before != mark).is_some() {
             host.reaping().progress().cache(&cache.name).is_exhausted = false;
         }
         self.overflowing_since =
@@ -106,7 +107,9 @@ impl Evictor {
         if !is_due || began < self.next_pass {
             return false;
         }
-        let can_reap = began - self.waiting.get_or_insert((began, mark)).0 < AUDIT_WAIT && host.reaping().can_audit();
+        self.waiting = Some(mark);
+        let can_reap =
+            self.overflowing_since.is_none_or(|since| began < since + AUDIT_WAIT) && host.reaping().can_audit();
         let can_reap = can_reap && !host.reaping().progress().is_mostly_blocked;
         let rows = host.partition_statuses();
         let views = rows.iter().filter(|row| !row.is_moved).map(|row| (row.view.prefix, row.view)).collect();

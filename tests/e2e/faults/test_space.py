@@ -1,10 +1,12 @@
 """Cache buckets evict, and space pressure frees expired data long before `reap.after`."""
 
 import os
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from cluster import slow_disk
 from region_clusters import Region, Regions, wait_for, wait_for_replication
 
 from quorate import Bucket, Context, QuorateError
@@ -90,6 +92,31 @@ def test_ten_quotas_pass_through_a_cache(world: Regions, quota: int, size: int, 
     assert all(ring.db.get_many(keys, raise_errors=True))
     for cache in caches:
         assert cache.get_many(keys) == [None] * len(keys)
+
+
+@pytest.mark.long
+def test_a_cache_accepts_writes_while_a_slow_disk_prolongs_its_audits(world: Regions) -> None:
+    ring = world.start("eu", 3)
+    cache = ensure(ring, "lww", SMALL_QUOTA)
+    ring.nodes[2].start(LD_PRELOAD=slow_disk(ring.cluster.folder))
+    for node in ring.nodes:
+        node.wait_for_peers(2)
+    wait_for(lambda: ring.metric("reap_waiting") == 0)
+    # An audit flushes once for each partition with tombstones, which now takes a minute.
+    until = time.monotonic() + 100
+    while time.monotonic() < until:
+        results = cache.put_many({os.urandom(4).hex(): bytes(TINY) for _ in range(50)})
+        assert [result for result in results if isinstance(result, QuorateError)] == []
+        time.sleep(0.5)
+    wait_for(lambda: ring.metric("reap_removed_keys_total"))
+
+    # It still overshoots its quota by only about 4 MiB. Long keys make large tombstones.
+    def is_refused() -> bool:
+        results = cache.put_many({os.urandom(490).hex(): bytes(TINY) for _ in range(200)})
+        return any(isinstance(result, QuorateError) and result.code == "storage_full" for result in results)
+
+    wait_for(is_refused)
+    assert ring.metric("bucket_stored_bytes") < len(ring.nodes) * (6 << 20)
 
 
 @pytest.mark.long
