@@ -45,7 +45,7 @@ impl Node {
         nodes and serves their reads. It accepts operations again after a restart. It also stays in the ring; to \
         remove a node permanently, use `quorate node leave` or `quorate ring stage leave`.
 
-The exit code is 0 when the node has no operations in flight, and 5 while it has some. It is 8, and nothing is \
+The exit code is 0 when the node has no client operations in flight, and 5 while it has some. It is 8, and nothing is \
         changed, if other nodes are down or drained and stopping this one would make operations fail.
 
 Examples:
@@ -65,7 +65,7 @@ pub struct Drain {
     #[arg(long, conflicts_with = "undo")]
     force: bool,
 
-    /// Wait until the node has no operations in flight.
+    /// Wait until the node has no client operations in flight.
     #[arg(long)]
     wait: bool,
 

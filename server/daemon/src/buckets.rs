@@ -55,7 +55,12 @@ pub(crate) struct BucketPages {
 
 impl BucketPages {
     pub(crate) fn new(driver: &Rc<Driver>, caller: Option<Rc<Caller>>) -> Self {
-        Self { driver: Rc::clone(driver), caller, operations: OwnOperations::new(driver), turn: Mutex::default() }
+        Self {
+            driver: Rc::clone(driver),
+            caller,
+            operations: OwnOperations::for_client(driver),
+            turn: Mutex::default(),
+        }
     }
 
     /// Counts the records of a page by bucket.

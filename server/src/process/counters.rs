@@ -105,6 +105,7 @@ counters! {
     peers: "open connections from other nodes",
     strangers: "open connections that have not completed the handshake",
     operations_in_flight: "operations in flight from clients and other nodes",
+    client_operations_in_flight: "operations in flight that a drain waits for: those of this region's clients",
     bytes_in_flight: "bytes of requests in flight from clients and other nodes",
 }
 

@@ -156,7 +156,7 @@ impl Kv {
             caller.admit_page(Some(&query.bucket))?;
         }
         self.intake.driver.node.membership.check_enabled(Feature::DataTypes)?;
-        let _admitted = self.intake.quota.admit(1)?;
+        let _admitted = self.intake.quota.admit(1)?.for_client();
         let mut list = super::groups::owner_list(&self.intake.driver, &header, &query).await?;
         let mut results: Vec<Reply> = list.items.iter_mut().map_while(|item| Some(*item.result.take()?)).collect();
         // The results count as gets. If a limit refuses them, the client sends those, and retries as usual.

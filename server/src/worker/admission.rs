@@ -60,6 +60,7 @@ pub struct Admitted {
     operations: usize,
     writes: usize,
     bytes: usize,
+    is_for_client: bool,
 }
 
 impl AdmissionLimit {
@@ -114,11 +115,18 @@ impl ConnectionQuota {
         }
         self.operations.set(self.operations.get() + operations);
         self.counters.operations_in_flight.add(operations as u64);
-        Ok(Admitted { share: Rc::clone(self), operations, writes: 0, bytes: 0 })
+        Ok(Admitted { share: Rc::clone(self), operations, writes: 0, bytes: 0, is_for_client: false })
     }
 }
 
 impl Admitted {
+    /// Makes an operator's drain wait for this call. Other work continues on a drained node, so it may never reach zero.
+    pub(crate) fn for_client(mut self) -> Self {
+        self.is_for_client = true;
+        self.share.counters.client_operations_in_flight.add(self.operations as u64);
+        self
+    }
+
     /// Counts the decoded call as so many short writes.
     pub(crate) fn note_writes(&mut self, count: usize) {
         let ConnectionQuota { writes, peak, .. } = &*self.share;
@@ -163,6 +171,9 @@ impl Drop for Admitted {
         limit.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
         counters.operations_in_flight.subtract(self.operations as u64);
         counters.bytes_in_flight.subtract(self.bytes as u64);
+        if self.is_for_client {
+            counters.client_operations_in_flight.subtract(self.operations as u64);
+        }
     }
 }
 

@@ -18,6 +18,8 @@ pub struct Intake {
     pub quota: Rc<ConnectionQuota>,
     /// `None` for another node, which has checked whom it forwards for.
     pub caller: Option<Rc<Caller>>,
+    /// False for work that continues on a drained node, such as eviction.
+    pub is_for_clients: bool,
 }
 
 /// Operations that were started.
@@ -36,7 +38,8 @@ impl Intake {
         count: usize,
         decode: impl FnOnce(usize) -> Result<Vec<Result<Command, Failure>>, Failure>,
     ) -> Result<Begun, Failure> {
-        let mut admitted = self.quota.admit(count)?;
+        let admitted = self.quota.admit(count)?;
+        let mut admitted = if self.is_for_clients { admitted.for_client() } else { admitted };
         let mut operations = decode(self.driver.node.config.value_bytes_max as usize)?;
         let buckets = match &self.caller {
             Some(caller) => caller.admit(&mut operations)?,

@@ -325,8 +325,12 @@ impl LocalCaller {
             ended.await;
             end.notify_one();
         });
-        let intake =
-            Rc::new(Intake { driver: Rc::clone(&self.driver), quota: Rc::clone(&self.quota), caller: Some(caller) });
+        let intake = Rc::new(Intake {
+            driver: Rc::clone(&self.driver),
+            quota: Rc::clone(&self.quota),
+            caller: Some(caller),
+            is_for_clients: true,
+        });
         let known =
             Known { token: token.to_vec(), was_open: is_open, intake: Rc::clone(&intake), watch: watch.abort_handle() };
         self.known.replace(Some(known));

@@ -32,7 +32,12 @@ impl OwnOperations {
     pub fn new(driver: &Rc<Driver>) -> Self {
         let limit = Arc::clone(&driver.node.client_limit);
         let quota = ConnectionQuota::new(limit, Arc::clone(&driver.counters), usize::MAX, usize::MAX);
-        Self(Intake { driver: Rc::clone(driver), quota, caller: None })
+        Self(Intake { driver: Rc::clone(driver), quota, caller: None, is_for_clients: false })
+    }
+
+    /// For the requests of a client, which a drain waits for.
+    pub fn for_client(driver: &Rc<Driver>) -> Self {
+        Self(Intake { is_for_clients: true, ..Self::new(driver).0 })
     }
 
     /// Executes a batch as background work. Returns each operation with its outcome, or the first lasting failure.

@@ -648,7 +648,7 @@ impl admin::Server for Admin {
         // Undoing the drain does not stop a shutdown.
         let in_flight = if is_undone { arrival.lifecycle().check_serving() } else { Ok(()) }.map(|()| {
             node.lifecycle.send_clients_away(!is_undone);
-            node.operations_in_flight()
+            node.counters.iter().map(|counters| counters.client_operations_in_flight.read()).sum()
         });
         encode_drained(&in_flight, &self.header(&arrival), wire.get().init_reply());
         Ok(())

@@ -237,7 +237,12 @@ impl HelloService {
             Caller::Unidentified | Caller::Client => {}
         }
         let admin = Admin::new(Rc::clone(driver), connection.clone(), client.clone());
-        let intake = Intake { driver: Rc::clone(driver), quota: Rc::clone(&share), caller: client.clone() };
+        let intake = Intake {
+            driver: Rc::clone(driver),
+            quota: Rc::clone(&share),
+            caller: client.clone(),
+            is_for_clients: true,
+        };
         wire.set_admin(match &client {
             Some(client) => new_gated_client(admin, rules::gate(driver, client, rules::ADMIN)),
             None => new_client(admin),
