@@ -20,8 +20,8 @@ use futures_util::future::join_all;
 use super::tasks::{BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, PAUSE_MIN, is_first};
 use crate::{Cache, ClusterState, Host};
 
-/// How long an overflowing cache waits for an audit to remove its tombstones. Ring changes and hints can prevent that.
-/// Until it overflows, it waits without a limit: a slow disk or region can prolong a successful audit to minutes.
+/// How long a cache that the store has no room for waits for an audit before it gives up its remaining entries. Other
+/// caches wait without a limit: a slow disk or region can prolong a successful audit to minutes.
 const AUDIT_WAIT: Duration = Duration::from_secs(30);
 
 /// How long clients retry at an overflowing cache before it is full. Less than their default timeout, so that cache
@@ -48,9 +48,11 @@ const IDLE_MIN: Duration = Duration::from_millis(50);
 struct Evictor {
     /// Where the next sample begins: a partition, and a key in it.
     cursor: (u32, Option<StoreKey>),
-    /// This node's mark when it began to wait for an audit. Each audit that removes records raises the mark.
-    waiting: Option<u64>,
+    /// This node's mark at the last pass. Each audit that removes records raises it.
+    mark: u64,
     overflowing_since: Option<Duration>,
+    /// When its [`AUDIT_WAIT`] began.
+    stalled_since: Option<Duration>,
     /// When its limit last fell and grew.
     shrunk_at: Duration,
     grown_at: Duration,
@@ -96,31 +98,37 @@ impl Evictor {
         let (began, mark, quota) = (host.uptime(), host.reaping().mark(), cache.bytes_max);
         cache.bytes_max = host.reaping().cache_limit(&cache.name, quota);
         let is_due = needs_eviction(cache.bytes, cache.bytes_max);
-        if self.waiting.take_if(|before| !is_due || *before != mark).is_some() {
+        if mem::replace(&mut self.mark, mark) != mark || !is_due {
             host.reaping().progress().cache(&cache.name).is_exhausted = false;
+            self.stalled_since = None;
         }
         self.overflowing_since =
             self.overflowing_since.or(Some(began)).filter(|_| overflows(cache.bytes, cache.bytes_max, quota));
-        if self.overflowing_since.is_some_and(|since| began >= since + OVERFLOW_WAIT) {
+        let is_full = self.overflowing_since.is_some_and(|since| began >= since + OVERFLOW_WAIT);
+        if is_full {
             host.reaping().progress().cache(&cache.name).is_exhausted = true;
         }
         if !is_due || began < self.next_pass {
             return false;
         }
-        self.waiting = Some(mark);
-        let can_reap =
-            self.overflowing_since.is_none_or(|since| began < since + AUDIT_WAIT) && host.reaping().can_audit();
-        let can_reap = can_reap && !host.reaping().progress().is_mostly_blocked;
+        let can_audit = host.reaping().can_audit();
+        let can_audit = can_audit && !host.reaping().progress().is_mostly_blocked;
         let rows = host.partition_statuses();
         let views = rows.iter().filter(|row| !row.is_moved).map(|row| (row.view.prefix, row.view)).collect();
         let (sample, took) = (self.sample(host, &cache.name, &views).await, host.elapsed(began));
         if sample.needs_audit() {
             host.reaping().hurry(Vec::new());
         }
+        let lacks_room = cache.bytes_max < quota && self.overflowing_since.is_some();
+        // Without tombstones, no audit would end the stall, and short values would never be evicted.
+        let is_stalled = can_audit && lacks_room && sample.has_many_tombstones();
+        self.stalled_since = self.stalled_since.or(Some(began)).filter(|_| is_stalled);
+        let can_reap = can_audit && self.stalled_since.is_none_or(|since| began < since + AUDIT_WAIT);
         let is_hopeless = sample.is_full_of_tombstones(cache.bytes, cache.bytes_max);
         let victims = sample.victims(cache.bytes, cache.bytes_max, can_reap);
         let has_evicted = evict_all(host, &cache.name, victims, &views).await;
-        host.reaping().progress().cache(&cache.name).is_exhausted = !can_reap && (is_hopeless || !has_evicted);
+        let is_stuck = !can_reap && (is_hopeless || !has_evicted);
+        host.reaping().progress().cache(&cache.name).is_exhausted = is_full || is_stuck;
         if !has_evicted {
             self.next_pass = host.uptime() + IDLE_MIN.max(took * IDLE_FACTOR);
         }

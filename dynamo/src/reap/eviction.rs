@@ -85,7 +85,11 @@ impl Sample {
     /// Whether it has many tombstones, or values so short that deleting them frees little.
     pub fn needs_audit(&self) -> bool {
         let value_bytes: u64 = self.entries.iter().map(|entry| entry.value_bytes).sum();
-        self.tombstone_bytes > share(self.bytes(), AUDIT_PERCENT, 100) || value_bytes < self.entry_bytes / 2
+        self.has_many_tombstones() || value_bytes < self.entry_bytes / 2
+    }
+
+    pub fn has_many_tombstones(&self) -> bool {
+        self.tombstone_bytes > share(self.bytes(), AUDIT_PERCENT, 100)
     }
 
     /// Whether the tombstones alone would need eviction, if the whole bucket takes `bytes`.

@@ -135,6 +135,25 @@ def test_a_cache_that_is_full_of_tombstones_recovers_when_the_node_returns(world
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("regions", [1, 2])
+def test_a_cache_of_short_values_recovers_from_a_long_overflow(world: Regions, regions: int) -> None:
+    rings = [world.start("eu", 3)] if regions == 1 else world.linked({}, eu=1, us=1)
+    cache = ensure(rings[0], "lww", 10 * QUOTA)
+    for _ in range(50):
+        results = cache.put_many({os.urandom(490).hex(): bytes(TINY) for _ in range(100)})
+        assert [result for result in results if isinstance(result, QuorateError)] == []
+    # Unlike an outage, this prevents audits without restarting any node's timeouts.
+    rings[0].run("settings set reap.after off --force")
+    time.sleep(5)
+    rings[0].run(f"bucket set lww --max-bytes {SMALL_QUOTA}")
+    time.sleep(40)
+    assert not fits(lambda key: cache.put(key, bytes(TINY)))
+    rings[0].run("settings set reap.after 1h --force")
+    wait_for(lambda: all(ring.metric("bucket_stored_bytes") < len(ring.nodes) * SMALL_QUOTA for ring in rings))
+    wait_for(lambda: fits(lambda key: rings[-1].db.bucket("lww").put(key, bytes(TINY))))
+
+
+@pytest.mark.long
 def test_a_cache_evicts_from_the_partitions_that_an_absent_custodian_blocks(world: Regions) -> None:
     ring, quota, keys = world.start("eu", 6), QUOTA // 2, [f"old{number}" for number in range(100)]
     cache = ensure(ring, "lww", quota)
