@@ -66,6 +66,8 @@ struct Globe {
     figures: RefCell<Figures>,
     /// Whether faults still happen.
     is_stormy: Cell<bool>,
+    /// Each running command of an operator holds a clone.
+    commands: Rc<()>,
 }
 
 /// Runs a plan to its end or to the first broken invariant.
@@ -88,6 +90,7 @@ pub fn run(plan: &Plan, regions: &Regions, is_shown: bool) -> Run {
         trace: RefCell::new(Trace::new(is_shown)),
         figures: RefCell::default(),
         is_stormy: Cell::new(true),
+        commands: Rc::default(),
     });
     let end = globe.spawn(async |globe| {
         globe.start_operators();

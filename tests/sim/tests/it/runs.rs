@@ -661,3 +661,8 @@ fn a_put_that_is_minted_again_does_not_spend_its_own_pin() {
 fn a_hint_outlasts_the_forced_removal_of_all_owners_during_its_delivery() {
     sound(Options { is_ring: true, is_extended: true, ..options() }.plan(72_030_254));
 }
+
+#[test]
+fn the_final_checks_wait_for_a_removal_that_is_forwarded_twice() {
+    sound(Options { has_regions: true, ..options() }.plan(77_021_454));
+}

@@ -220,6 +220,9 @@ impl Globe {
                 return Err((Invariant::I9, format!("{place} has hints, or its ring is not stable")));
             }
         }
+        if self.has_commands() {
+            return Err((Invariant::I26, "an operator's command does not end".to_owned()));
+        }
         Ok(())
     }
 

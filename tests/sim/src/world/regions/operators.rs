@@ -231,10 +231,16 @@ impl Globe {
             *own_name = (office.ring == 0).then(|| name_of(0));
         }
         self.log(|| format!("{office} gets {command:?}"));
+        let running = Rc::clone(&self.commands);
         self.run_on(office, async move |it| {
             let result = it.command(command.clone()).await.map_err(|failure| failure.message);
             it.host().globe.log(|| format!("{office} ends {command:?}: {result:?}"));
+            drop(running);
         })
+    }
+
+    pub(super) fn has_commands(&self) -> bool {
+        Rc::strong_count(&self.commands) > 1
     }
 
     /// The node to which an operator connects.
