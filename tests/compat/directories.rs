@@ -22,7 +22,6 @@ use quorate_tests::{
     is_in_own_network, languages, repository,
 };
 use rustix::process::{Pid, Signal, kill_process};
-use ruzstd::decoding::StreamingDecoder;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -145,7 +144,7 @@ fn extract(archive: &Path, folder: &Path) {
     let mut tar = Command::new("tar");
     tar.arg("-C").arg(folder).args(["--no-same-owner", "-xf", "-"]);
     let status = if archive.extension().is_some_and(|extension| extension == "zst") {
-        let mut decoder = StreamingDecoder::new(io::BufReader::new(file)).expect("a Zstandard frame");
+        let mut decoder = zstd::Decoder::new(file).expect("a Zstandard frame");
         let mut tar = tar.stdin(Stdio::piped()).spawn().expect("tar starts");
         io::copy(&mut decoder, &mut tar.stdin.take().expect("its input is a pipe")).expect("tar reads the archive");
         tar.wait()

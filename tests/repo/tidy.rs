@@ -66,7 +66,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
     // Files as applications have them, without clusters: it compiles in seconds.
     (
         "server/import",
-        &["base64", "bytes", "encoding_rs", "flate2", "quorate-dynamo", "redis", "ruzstd", "serde", "serde_json"],
+        &["base64", "bytes", "encoding_rs", "flate2", "quorate-dynamo", "redis", "serde", "serde_json", "zstd"],
     ),
     (
         "server/store",

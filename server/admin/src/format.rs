@@ -33,25 +33,10 @@ pub fn duration(seconds: u64) -> String {
 
 /// The wall time of a hybrid logical clock in UTC: 2007-10-14 09:30:00.123.
 pub fn clock(clock: u64) -> String {
-    let milliseconds = clock >> 16;
-    let (seconds, rest) = (milliseconds / 1_000, milliseconds % 1_000);
-    let (days, second) = (seconds / 86_400, seconds % 86_400);
-    let (year, month, day) = civil(days);
-    let (hour, minute, second) = (second / 3_600, second / 60 % 60, second % 60);
-    format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}.{rest:03}")
-}
-
-/// Year, month and day of a number of days since 1970, in the Gregorian calendar. Years are counted from March, so that
-/// the leap day comes last and a month's beginning is a straight line.
-fn civil(days: u64) -> (u64, u64, u64) {
-    let since_0000_03_01 = days + 719_468;
-    let (era, day_of_era) = (since_0000_03_01 / 146_097, since_0000_03_01 % 146_097);
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    (era * 400 + year_of_era + u64::from(month <= 2), month, day)
+    let since_epoch = time::Duration::milliseconds((clock >> 16).cast_signed());
+    let time = OffsetDateTime::UNIX_EPOCH.saturating_add(since_epoch);
+    let (hour, minute, second, millisecond) = time.to_hms_milli();
+    format!("{} {hour:02}:{minute:02}:{second:02}.{millisecond:03}", time.date())
 }
 
 /// Parses a duration: numbers with their units, such as 500ms, 7d and 1h30m. A number alone is in seconds.
@@ -116,6 +101,7 @@ mod tests {
         assert_eq!(clock(1_192_354_200_123 << 16 | 7), "2007-10-14 09:30:00.123");
         assert_eq!(clock(951_782_400_000 << 16), "2000-02-29 00:00:00.000");
         assert_eq!(clock(0), "1970-01-01 00:00:00.000");
+        assert_eq!(clock(u64::MAX), "9999-12-31 23:59:59.999");
     }
 
     #[test]

@@ -8,7 +8,6 @@ use std::{
 
 use encoding_rs::{CoderResult, Decoder, Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 use flate2::bufread::MultiGzDecoder;
-use ruzstd::decoding::StreamingDecoder;
 
 use crate::{Refusal, windows_1252};
 
@@ -66,7 +65,7 @@ pub(crate) fn open(input: Box<dyn Read + Send>, encoding: Option<&str>) -> Resul
         (head, input) = peek(Box::new(MultiGzDecoder::new(BufReader::with_capacity(READ_BYTES, input))))?;
     } else if is_zstd(&head) {
         undone.push("zstd".to_owned());
-        (head, input) = peek(Box::new(Zstd { frame: None, input: Some(BufReader::with_capacity(READ_BYTES, input)) }))?;
+        (head, input) = peek(Box::new(zstd::Decoder::with_buffer(BufReader::with_capacity(READ_BYTES, input))?))?;
     }
     refuse_binary(&head[..head.len().min(SIGNATURE_BYTES)])?;
     let (marked, mark_bytes) = Encoding::for_bom(&head).map_or((None, 0), |(encoding, bytes)| (Some(encoding), bytes));
@@ -222,44 +221,4 @@ impl<R: Read> Read for Transcoder<R> {
 /// Whether a frame of zstd begins here, or a skippable one, as parallel compressors write them.
 fn is_zstd(head: &[u8]) -> bool {
     head.starts_with(b"\x28\xb5\x2f\xfd") || head.len() >= 4 && head[0] & 0xf0 == 0x50 && head[1..4] == *b"\x2a\x4d\x18"
-}
-
-/// Reads all frames of zstd: appended files and parallel compression have several.
-struct Zstd<R: Read> {
-    frame: Option<Box<StreamingDecoder<BufReader<R>, ruzstd::decoding::FrameDecoder>>>,
-    /// `Some` between frames.
-    input: Option<BufReader<R>>,
-}
-
-impl<R: Read> Read for Zstd<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        loop {
-            if let Some(frame) = &mut self.frame {
-                let read = frame.read(buffer)?;
-                if read > 0 || buffer.is_empty() {
-                    return Ok(read);
-                }
-                self.input = self.frame.take().map(|frame| frame.into_inner());
-            }
-            let Some(mut input) = self.input.take() else { return Ok(0) };
-            if input.fill_buf()?.is_empty() {
-                return Ok(0);
-            }
-            let mut head = [0; 4];
-            if input.buffer().len() >= 4 {
-                head.copy_from_slice(&input.buffer()[..4]);
-            }
-            if head[0] & 0xf0 == 0x50 && is_zstd(&head) {
-                let mut header = [0; 8];
-                input.read_exact(&mut header)?;
-                let length = u32::from_le_bytes([header[4], header[5], header[6], header[7]]);
-                skip(&mut input, length.into())?;
-                self.input = Some(input);
-                continue;
-            }
-            let frame = StreamingDecoder::new(input)
-                .map_err(|error| io::Error::other(format!("corrupt zstd data: {error}")))?;
-            self.frame = Some(Box::new(frame));
-        }
-    }
 }
