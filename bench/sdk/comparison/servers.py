@@ -13,7 +13,6 @@ import signal
 import socket
 import subprocess
 import time
-from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -46,7 +45,7 @@ class Server:
 
     def processor_ns(self) -> int:
         """The processor time of all threads of its nodes so far."""
-        return sum(sum(threads_ns(process.pid).values()) for process in self.processes)
+        return sum(threads_ns(process.pid) for process in self.processes)
 
     def stop(self) -> None:
         """Ends all nodes at the same time: one that is left alone might wait for the others."""
@@ -61,13 +60,12 @@ class Server:
                 process.wait()
 
 
-def threads_ns(process: int) -> Counter[str]:
-    """The processor time of a process's threads so far, by their names without numbers."""
-    used: Counter[str] = Counter()
+def threads_ns(process: int) -> int:
+    """The processor time of a process's threads so far."""
+    used = 0
     for task in Path(f"/proc/{process}/task").iterdir():
         try:
-            name = (task / "comm").read_text().strip().rstrip("0123456789").rstrip("-")
-            used[name] += int((task / "schedstat").read_text().split()[0])
+            used += int((task / "schedstat").read_text().split()[0])
         except (FileNotFoundError, ProcessLookupError):
             # The thread has ended meanwhile.
             continue

@@ -189,19 +189,7 @@ async function replicated(connect, primary) {
   return { ...reader, put, close: () => Promise.all([reader.close(), writer.quit()]) };
 }
 
-// No client: a resolved promise for each operation. This measures the loop itself.
-function nothing() {
-  const store = new Map();
-  return {
-    get: (key) => Promise.resolve(store.get(key)),
-    put: (key, value) => Promise.resolve(store.set(key, value)),
-    length: (buffer) => buffer.length,
-    close: () => Promise.resolve(),
-  };
-}
-
 const CLIENTS = {
-  nothing: () => Promise.resolve(nothing()),
   quorate: (endpoint) => quorateClient(endpoint),
   ioredis: (endpoint) => ioredisClient(endpoint, false),
   'ioredis-pipelining': (endpoint) => ioredisClient(endpoint, true),

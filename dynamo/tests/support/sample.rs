@@ -1,7 +1,4 @@
-//! Members and plans for the tests of layouts, and for the table of the planner's figures.
-
-// Each program uses its own part of this.
-#![allow(dead_code)]
+//! Members and plans for the tests of layouts and of the planner.
 
 use dynamo::{
     layout::{Layout, Member},

@@ -1,5 +1,5 @@
-//! What the store costs: durable puts and warm reads compared with LMDB alone, what its hash trees add to a put, and
-//! hints compared with merges. `TMPDIR` names the disk that is measured.
+//! What the store costs: durable puts and warm reads compared with LMDB alone, and hints compared with merges.
+//! `TMPDIR` names the disk that is measured.
 
 #[path = "../../../bench/timing.rs"]
 #[allow(dead_code, unreachable_pub)]
@@ -23,7 +23,7 @@ use dynamo::{
     replica::{MergeKind, MintBasis, ReplicaAction, ReplicaReply, ReplicaRequest, Write, WriteOperation},
     version::{Actor, Content, Dot, Object, Version, put::ReadContext},
 };
-use store::{CompletionQueue, HintSubmission, OpenError, Progress, RawEngine, Store, StoreConfig, Submission};
+use store::{CompletionQueue, HintSubmission, Progress, RawEngine, Store, StoreConfig, Submission};
 
 const VALUE_BYTES: usize = 100;
 const BITS: u8 = 8;
@@ -43,16 +43,14 @@ fn main() {
     let keys = if timing::is_measuring() { 1_000_000 } else { 2_000 };
     let directory = tempfile::tempdir().expect("a temporary folder");
     let path = |name: &str| directory.path().join(name);
-    let store = open(&path("store"), Store::open);
-    let treeless = open(&path("treeless"), Store::open_without_trees);
+    let store = open(&path("store"));
     let raw = RawEngine::create(&path("raw")).expect("LMDB opens");
-    let (worker, other) = (Worker::new(&store, keys), Worker::new(&treeless, keys));
+    let worker = Worker::new(&store, keys);
     let (_, record) = worker.record(0);
     println!("{keys} keys, values of {VALUE_BYTES} bytes, {} shard(s)", store.identity().shards);
     for first in (0..keys).step_by(8_192) {
         let some: Vec<u64> = (first..keys.min(first + 8_192)).collect();
         worker.put(&some);
-        other.put(&some);
         put_raw(&raw, &some, &record);
     }
     println!("the hash trees take {:.2} bytes of memory for each key", store.tree_bytes() as f64 / keys as f64);
@@ -61,7 +59,6 @@ fn main() {
             &format!("puts, {size} a commit"),
             &mut [
                 ("store", &mut || worker.put(&worker.choose(size))),
-                ("without trees", &mut || other.put(&other.choose(size))),
                 ("LMDB alone", &mut || put_raw(&raw, &worker.choose(size), &record)),
             ],
         );
@@ -85,7 +82,7 @@ fn main() {
         );
     }
     if timing::is_chosen("hints") {
-        hints(&open(&path("hinted"), Store::open), keys / HINTED_PART);
+        hints(&open(&path("hinted")), keys / HINTED_PART);
     }
 }
 
@@ -119,11 +116,11 @@ fn hints(store: &Store, keys: u64) {
     println!("hints: {:.0} listed a second, {:.0} listed and deleted", rate(listing), rate(began.elapsed()));
 }
 
-fn open(directory: &Path, open: impl Fn(&StoreConfig) -> Result<Store, OpenError>) -> Store {
+fn open(directory: &Path) -> Store {
     let initial_layout = Some(Vec::new());
     let config =
         StoreConfig { initial_layout, is_filesystem_forced: true, ..StoreConfig::new(directory, 1, NodeId(1)) };
-    let store = open(&config).expect("the store opens");
+    let store = Store::open(&config).expect("the store opens");
     store.create_partitions((0..1 << BITS).map(|prefix| View { prefix, bits: BITS, lo: 1, hi: 1 })).expect("it is new");
     store
 }

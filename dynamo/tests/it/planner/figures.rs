@@ -1,5 +1,5 @@
 //! The planner's figures, from 3 to 10,000 nodes: how even the maps are, how little they move, and that neither grows worse
-//! with age. Paper, section 6.2. The time planning takes is printed by `examples/planner_figures.rs`, not asserted.
+//! with age. Paper, section 6.2.
 
 use std::collections::{BTreeMap, BTreeSet};
 

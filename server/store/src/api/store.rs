@@ -66,17 +66,10 @@ impl Store {
     /// Opens the store of a directory, or creates one if `config.founding` allows it. Blocks while it reads the rows of
     /// all partitions, and while it repairs damaged shards.
     pub fn open(config: &StoreConfig) -> Result<Self, OpenError> {
-        with_ballast_released(&config.directory, || Self::open_with(config, true, true))
+        with_ballast_released(&config.directory, || Self::open_with(config, true))
     }
 
-    /// Opens a store that does not update its hash trees. Only for measuring what updating them costs: such a store
-    /// can't be synced, and must not be used for data.
-    #[doc(hidden)]
-    pub fn open_without_trees(config: &StoreConfig) -> Result<Self, OpenError> {
-        Self::open_with(config, false, false)
-    }
-
-    fn open_with(config: &StoreConfig, updates_trees: bool, may_salvage: bool) -> Result<Self, OpenError> {
+    fn open_with(config: &StoreConfig, may_salvage: bool) -> Result<Self, OpenError> {
         config.check()?;
         let is_new = !Directory::exists(&config.directory);
         let directory = Directory::open(config, create_hints)?;
@@ -123,7 +116,7 @@ impl Store {
         if !folders.is_empty() {
             folders.iter().try_for_each(|folder| filesystem::sync_directory(folder))?;
             drop((journals, store, ballast));
-            return Self::open_with(config, updates_trees, false);
+            return Self::open_with(config, false);
         }
         store.directory.raise_format()?;
         store.shards().for_each(Shard::find_indexes);
@@ -131,7 +124,7 @@ impl Store {
         store.recent.load(&store.directory.data(), store.shards().map(Shard::position))?;
         for (shard, journal) in store.shards.iter().zip(journals) {
             let writer = writer_loop::start(
-                (config, updates_trees),
+                config,
                 count,
                 Arc::clone(shard),
                 journal,

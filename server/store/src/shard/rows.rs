@@ -86,7 +86,6 @@ pub(super) struct ShardRows<'e> {
     /// The changes that the indexes lack, and those that rankings will need.
     unindexed: Vec<RecordChange>,
     records: Vec<RecordChange>,
-    updates_trees: bool,
     /// By how much buckets grow, counted for records up to a key.
     sizes: BucketSizes,
     counted: Option<StoreKey>,
@@ -113,7 +112,6 @@ impl<'e> ShardRows<'e> {
             dying: Vec::new(),
             unindexed: Vec::new(),
             records: Vec::new(),
-            updates_trees: true,
             sizes: BucketSizes::default(),
             counted: None,
             read: None,
@@ -148,11 +146,6 @@ impl<'e> ShardRows<'e> {
             self.fetched.pop_front();
         }
         if self.fetched.front()?.0 == *key { self.fetched.pop_front().map(|(_, record)| record) } else { None }
-    }
-
-    /// Whether changes are recorded for the hash trees from here on.
-    pub(super) fn update_trees(&mut self, updates_trees: bool) {
-        self.updates_trees = updates_trees;
     }
 
     /// Records with keys up to this one count for the sizes of buckets from here on.
@@ -338,9 +331,7 @@ impl Rows for ShardRows<'_> {
     }
 
     fn changed(&mut self, key: &StoreKey, before: Option<u128>, after: Option<u128>) -> Result<(), RowsError> {
-        if self.updates_trees {
-            self.changes.push(Change::of(key, before, after));
-        }
+        self.changes.push(Change::of(key, before, after));
         Ok(())
     }
 

@@ -64,8 +64,6 @@ pub(super) struct Writer {
     /// The size of the last group: its payload, or its changes once they are known.
     pub(super) group_bytes: u64,
     pub(super) polling: Polling,
-    /// Off only for measuring the cost of hash trees.
-    pub(super) updates_trees: bool,
     pub(super) feed: FeedState,
 }
 
@@ -176,7 +174,6 @@ impl Writer {
         self.log.prepare_at_least(&mut self.space, &usage, &need, writes_min)?;
 
         let mut rows = ShardRows::begin(&shard).map_err(AbortReason::by_engine)?;
-        rows.update_trees(self.updates_trees);
         rows.count_up_to(self.counted.last());
         self.replica.set_writer_salt(shard.writer_salt.load(Ordering::Acquire));
         let mut batch = self.replica.begin();

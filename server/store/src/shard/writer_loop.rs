@@ -54,7 +54,7 @@ const IDLE: Duration = Duration::from_secs(5);
 
 /// Starts the writer of one of `count` shards.
 pub(crate) fn start(
-    (config, updates_trees): (&StoreConfig, bool),
+    config: &StoreConfig,
     count: u8,
     shard: Arc<Shard>,
     journal: Journal,
@@ -86,7 +86,6 @@ pub(crate) fn start(
         fitting: GROUP_WRITES_MIN,
         group_bytes: 0,
         polling: Polling::new(config.busy_poll),
-        updates_trees,
         feed: FeedState { run: xxh3_64(&nonce), changed: feed_changed, trimmed_at: Instant::now(), appended_bytes: 0 },
     };
     let run = move || writer.run_guarded();
