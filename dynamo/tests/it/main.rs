@@ -10,7 +10,6 @@ mod large_rings;
 mod layout;
 mod moves;
 mod planner;
-mod protocol;
 mod pruning;
 mod reaped_clocks;
 mod replica;

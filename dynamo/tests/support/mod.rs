@@ -3,7 +3,6 @@
 #![allow(dead_code, reason = "each test executable uses a part of it")]
 
 pub(crate) mod hints;
-pub(crate) mod memory;
 pub(crate) mod moves;
 pub(crate) mod node;
 pub(crate) mod sample;
