@@ -1,8 +1,9 @@
-// The same as client.py, with the Node package in the folder that the argument names.
+// The same as client.py, with the Node package in a given folder: `client.mjs FOLDER [ATTEMPTS]`.
 import { createRequire } from 'node:module';
 import { createInterface } from 'node:readline';
 
-const { Client, QuorateError } = createRequire(import.meta.url)(process.argv[2]);
+const [folder, attempts] = process.argv.slice(2);
+const { Client, Context, Found, QuorateError, Stored } = createRequire(import.meta.url)(folder);
 
 async function execute(bucket, { kind, key, op, value, text, ttl }) {
   const expiry = ttl ? { ttlMs: ttl * 1000 } : {};
@@ -42,17 +43,41 @@ async function execute(bucket, { kind, key, op, value, text, ttl }) {
   return [];
 }
 
-async function answer(bucket, request) {
+async function invoke(db, method, args, options) {
+  if (method === 'gc') return globalThis.gc();
+  if (method === 'stats') return { retries: Number((await db.stats()).retries) };
+  if (method === 'scan') {
+    let count = 0;
+    for await (const _ of db.scan()) count += 1;
+    return count;
+  }
+  if (method === 'update') args.push((values) => Buffer.concat(values));
+  if ('context' in options) options.context = Context.parse(options.context);
+  return describe(await db[method.replace('_many', 'Many')](...args, options));
+}
+
+function describe(result) {
+  if (result instanceof Error) throw result;
+  if (Array.isArray(result)) return result.map(describe);
+  if (result instanceof Found) {
+    return { value: `${result.value}`, siblings: result.siblings.length, context: `${result.context}` };
+  }
+  return result instanceof Stored ? { siblings: result.siblings } : result;
+}
+
+async function answer(db, request) {
+  if (request.call) return { result: await invoke(db, ...request.call) };
+  const bucket = db.bucket(request.kind, { level: request.level });
   if (request.op !== 'rank') return { found: (await execute(bucket, request)).map(String) };
   const ranking = bucket.ranking('scores');
   return { standings: [await ranking.top(1000), await ranking.rank(request.key), await ranking.count()] };
 }
 
-const db = await Client.fromEnv();
+const db = await Client.fromEnv(attempts ? { attempts: Number(attempts) } : undefined);
 for await (const line of createInterface({ input: process.stdin })) {
   const request = JSON.parse(line);
   const reply = (fields) => console.log(JSON.stringify({ id: request.id, ...fields }));
-  answer(db.bucket(request.kind, { level: request.level }), request).then(reply, (error) => {
+  answer(db, request).then(reply, (error) => {
     const code = error instanceof QuorateError ? error.code : 'exception';
     reply({ error: `${code}: ${error.message}`, doubt: error.maybeApplied ?? true });
   });

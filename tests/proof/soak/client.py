@@ -1,9 +1,16 @@
-"""Runs the calls of `applications.py` concurrently, with whichever release of the Python client it is given."""
+"""Runs the calls of `applications.py` concurrently, with whichever release of the Python client it is given.
 
+It also runs those of `../src/programs.rs`, which starts it as `client.py threads|asyncio [ATTEMPTS]`.
+"""
+
+import asyncio
+import gc
+import inspect
 import json
 import os
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 
 import quorate
 
@@ -57,15 +64,38 @@ def execute(bucket, kind, key, op, value, text, ttl):
     return []
 
 
-def answer(db, request):
+def invoke(db, method, arguments, options):
+    if method == "gc":
+        return gc.collect()
+    if method == "update":
+        arguments.append(b"".join)
+    if method == "put_many":
+        arguments = [dict(*arguments)]
+    if "context" in options:
+        options["context"] = quorate.Context.parse(options["context"])
+    return getattr(db, method)(*arguments, **options)
+
+
+def describe(result):
+    match result:
+        case Exception():
+            raise result
+        case list():
+            return list(map(describe, result))
+        case quorate.Found():
+            return {"value": result.value.decode(), "siblings": len(result.siblings), "context": str(result.context)}
+        case quorate.Stored():
+            return {"siblings": result.siblings}
+        case object(retries=retries):
+            return {"retries": retries}
+    return None if isinstance(result, quorate.Absent) else result
+
+
+@contextmanager
+def replying(request):
     reply = {"id": request.pop("id")}
     try:
-        bucket = db.bucket(request["kind"], level=request.pop("level"))
-        if request["op"] == "rank":
-            ranking = bucket.ranking("scores")
-            reply["standings"] = list(ranking.top(1000)), ranking.rank(request["key"]), ranking.count()
-        else:
-            reply["found"] = list(map(int, execute(bucket, **request)))
+        yield reply
     except quorate.QuorateError as error:
         reply |= {"error": f"{error.code}: {error}", "doubt": error.maybe_applied}
     except Exception as error:
@@ -73,6 +103,41 @@ def answer(db, request):
     os.write(sys.stdout.fileno(), json.dumps(reply).encode() + b"\n")
 
 
-with quorate.from_env() as client, ThreadPoolExecutor(16) as pool:
-    for line in sys.stdin:
-        pool.submit(answer, client, json.loads(line))
+def answer(db, request):
+    with replying(request) as reply:
+        if call := request.get("call"):
+            result = invoke(db, *call)
+            reply["result"] = len(list(result)) if call[0] == "scan" else describe(result)
+            return
+        bucket = db.bucket(request["kind"], level=request.pop("level"))
+        if request["op"] == "rank":
+            ranking = bucket.ranking("scores")
+            reply["standings"] = list(ranking.top(1000)), ranking.rank(request["key"]), ranking.count()
+        else:
+            reply["found"] = list(map(int, execute(bucket, **request)))
+
+
+async def answer_async(db, request):
+    with replying(request) as reply:
+        result = invoke(db, *request["call"])
+        if request["call"][0] == "scan":
+            result = len([key async for key in result])
+        reply["result"] = describe(await result if inspect.isawaitable(result) else result)
+
+
+async def serve_async(settings):
+    # A batch of a thousand puts exceeds the default line limit.
+    lines = asyncio.StreamReader(limit=1 << 20)
+    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
+    async with await quorate.from_env_async(**settings) as client, asyncio.TaskGroup() as tasks:
+        async for line in lines:
+            tasks.create_task(answer_async(client, json.loads(line)))
+
+
+settings = {"attempts": int(sys.argv[2])} if sys.argv[2:] else {}
+if "asyncio" in sys.argv:
+    asyncio.run(serve_async(settings))
+else:
+    with quorate.from_env(**settings) as client, ThreadPoolExecutor(16) as pool:
+        for line in sys.stdin:
+            pool.submit(answer, client, json.loads(line))

@@ -1,49 +1,71 @@
-//! The load programs: one for each client library ([`crate::load`] describes their tasks), run as processes that answer
-//! with one line of JSON. A program that this machine has not built is reported by name, never skipped silently.
+//! A process for each client library, which makes the calls that it is sent: `quorate-load` for Rust, and the soak
+//! test's clients for Python and Node. A library that is not built is reported by name, never skipped silently.
+//!
+//! A request is a line `{"id", "call": [method, arguments, options]}`, with Python's method names and contexts as text.
+//! Its reply has the same `id`, and a `result` or an `error`. `update` concatenates siblings, `scan` counts keys, and
+//! `gc` collects garbage. A batch fails if any of its operations does.
 
 use std::{
-    io::{Read, Write},
+    collections::HashMap,
     path::PathBuf,
-    process::{Child, ChildStdin, Command, Stdio},
-    sync::mpsc,
-    time::Duration,
+    process::{Command, Stdio},
+    sync::atomic::{AtomicU64, Ordering},
 };
 
-use quorate_tests::{repository, skip};
-use serde_json::Value;
+use quorate_tests::{TEST_TIMEOUT, repository, skip};
+use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    process::{Child, ChildStdin, ChildStdout},
+    sync::{Mutex, mpsc, oneshot},
+    time::timeout,
+};
+
+use crate::load::{ATTEMPT_TIMEOUT, OPERATION_TIMEOUT};
 
 #[derive(Clone, Debug)]
 pub struct Program {
     /// Its name in the table.
     pub name: &'static str,
+    workers: u64,
     command: Vec<PathBuf>,
 }
 
 #[derive(Debug)]
 pub struct Running {
-    name: &'static str,
+    pub name: &'static str,
+    /// The number of calls that a load should keep in flight.
+    pub workers: u64,
     process: Child,
-    input: Option<ChildStdin>,
+    input: Mutex<ChildStdin>,
+    next_id: AtomicU64,
+    callers: mpsc::UnboundedSender<Caller>,
 }
+
+/// A request's ID, and where its reply goes.
+type Caller = (u64, oneshot::Sender<Value>);
 
 /// All programs that this machine can run. The others are reported as "not run".
 pub fn programs() -> Vec<Program> {
     let here = std::env::current_exe().expect("a program knows its own path");
     let folder = here.parent().expect("a program stands in a folder").to_path_buf();
     let python = std::env::var_os("QUORATE_PYTHON").map_or_else(|| folder.join("../python/bin/python"), PathBuf::from);
-    let script = |name: &str| repository::root().join("tests/proof").join(name);
-    let mut programs = vec![Program { name: "Rust", command: vec![folder.join("quorate-load")] }];
+    let script = |name: &str| repository::root().join("tests/proof/soak").join(name);
+    let mut programs = vec![Program { name: "Rust", workers: 16, command: vec![folder.join("quorate-load")] }];
     if answers(&python, "-c", "import quorate") {
-        for (name, surface) in [("Python", "threads"), ("asyncio", "asyncio")] {
-            let command = vec![python.clone(), script("load.py"), "--surface".into(), surface.into()];
-            programs.push(Program { name, command });
+        for (name, surface, workers) in [("Python", "threads", 8), ("asyncio", "asyncio", 64)] {
+            let command = vec![python.clone(), script("client.py"), surface.into()];
+            programs.push(Program { name, workers, command });
         }
     } else {
         skip("figures of the Python client: it is not built here; tests/support/build-python says more");
     }
     let node = PathBuf::from("node");
-    if answers(&node, "--version", "") && repository::root().join("sdk-node/dist/index.mjs").exists() {
-        programs.push(Program { name: "Node", command: vec![node, "--expose-gc".into(), script("load.mjs")] });
+    let package = repository::root().join("sdk-node");
+    if answers(&node, "--version", "") && package.join("dist/index.mjs").exists() {
+        // V8 otherwise grows its young generation under load, which would look like a leak.
+        let command = vec![node, "--max-semi-space-size=1".into(), "--expose-gc".into(), script("client.mjs"), package];
+        programs.push(Program { name: "Node", workers: 64, command });
     } else {
         skip("figures of the Node client: it is not built here; tests/support/build-node says more");
     }
@@ -62,56 +84,76 @@ fn answers(command: &PathBuf, flag: &str, argument: &str) -> bool {
 }
 
 impl Program {
-    /// Starts it with a task of [`crate::load::Task`], on these nodes.
-    pub fn start(&self, task: &str, endpoints: &str, operations: u64) -> Running {
-        let mut process = Command::new(&self.command[0])
+    /// Starts a client of these nodes, optionally with a limit on the attempts of each operation.
+    pub fn start(&self, endpoints: &str, attempts: Option<u32>) -> Running {
+        let query = format!("timeout={}s&attempt_timeout={}s", OPERATION_TIMEOUT.as_secs(), ATTEMPT_TIMEOUT.as_secs());
+        let mut process = tokio::process::Command::new(&self.command[0])
             .args(&self.command[1..])
-            .args([task, "--endpoints", endpoints, "--operations", &operations.to_string()])
+            .args(attempts.map(|count| count.to_string()))
+            .env("QUORATE_URL", format!("quorate://{endpoints}?{query}"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
+            .kill_on_drop(true)
             .spawn()
             .unwrap_or_else(|error| panic!("{} does not start: {error}", self.name));
-        let input = process.stdin.take();
-        Running { name: self.name, process, input }
+        let input = Mutex::new(process.stdin.take().expect("stdin is piped"));
+        let (callers, receiver) = mpsc::unbounded_channel();
+        tokio::spawn(route_replies(process.stdout.take().expect("stdout is piped"), receiver));
+        Running { name: self.name, workers: self.workers, process, input, next_id: AtomicU64::new(0), callers }
     }
 }
 
 impl Running {
-    /// Closes its standard input, and waits for its answer.
-    pub fn finish(mut self, limit: Duration) -> Value {
-        drop(self.input.take());
-        let mut output = self.process.stdout.take().expect("its output was asked for");
-        let (tell, told) = mpsc::channel();
-        std::thread::spawn(move || {
-            let mut text = String::new();
-            let read = output.read_to_string(&mut text).map(|_| text);
-            // The receiver is gone once the limit has passed.
-            let _ = tell.send(read);
-        });
-        let text = told.recv_timeout(limit).unwrap_or_else(|_| panic!("{} has not ended after {limit:?}", self.name));
-        let status = self.process.wait().expect("the program can be waited for");
-        assert!(status.success(), "{} ended with {status}", self.name);
-        let text = text.expect("its output is text");
-        serde_json::from_str(text.trim()).unwrap_or_else(|error| panic!("{} answered {text:?}: {error}", self.name))
+    /// Makes a call that must succeed.
+    pub async fn call(&self, call: Value) -> Value {
+        self.try_call(call).await.unwrap_or_else(|error| panic!("{}: {error}", self.name))
     }
 
-    /// Waits for the answer of a program that ends by itself.
-    pub fn wait(mut self, limit: Duration) -> Value {
-        // Its standard input stays open until it has answered.
-        let input = self.input.take();
-        let answer = self.finish(limit);
-        drop(input);
-        answer
+    /// Returns a call's result or its error message. Panics if the process has exited or hangs.
+    pub async fn try_call(&self, call: Value) -> Result<Value, String> {
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let line = format!("{}\n", json!({ "id": id, "call": call }));
+        let exchange = async {
+            let (sender, reply) = oneshot::channel();
+            self.callers.send((id, sender)).ok()?;
+            self.input.lock().await.write_all(line.as_bytes()).await.ok()?;
+            reply.await.ok()
+        };
+        let Ok(Some(mut reply)) = timeout(TEST_TIMEOUT, exchange).await else {
+            panic!("{} did not reply to {call}", self.name);
+        };
+        match reply["error"].as_str() {
+            Some(error) => Err(format!("{} failed: {error}", call[0])),
+            None => Ok(reply["result"].take()),
+        }
+    }
+
+    pub fn process_id(&self) -> u32 {
+        self.process.id().expect("only `finish` reaps the process")
+    }
+
+    /// Its resident memory after a garbage collection.
+    pub async fn resident_bytes(&self) -> u64 {
+        self.call(json!(["gc", [], {}])).await;
+        quorate_tests::resident_bytes(self.process_id())
+    }
+
+    /// Closes its standard input, and checks that it exits cleanly.
+    pub async fn finish(mut self) {
+        drop(self.input);
+        let exit = timeout(TEST_TIMEOUT, self.process.wait()).await;
+        assert!(matches!(exit, Ok(Ok(status)) if status.success()), "{} ended with {exit:?}", self.name);
     }
 }
 
-impl Drop for Running {
-    fn drop(&mut self) {
-        if let Some(mut input) = self.input.take() {
-            let _ = input.flush();
-        }
-        // An error means that it has ended already.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+async fn route_replies(output: ChildStdout, mut callers: mpsc::UnboundedReceiver<Caller>) {
+    let mut lines = BufReader::new(output).lines();
+    let mut pending = HashMap::new();
+    while let Some(line) = lines.next_line().await.expect("replies are text") {
+        pending.extend(std::iter::from_fn(|| callers.try_recv().ok()));
+        let reply: Value = serde_json::from_str(&line).expect("replies are JSON");
+        let caller = reply["id"].as_u64().and_then(|id| pending.remove(&id)).expect("each reply has a request");
+        // The caller is gone if its scenario has failed.
+        let _ = caller.send(reply);
     }
 }

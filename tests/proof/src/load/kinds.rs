@@ -1,81 +1,51 @@
-//! Operations of every kind by a few workers, each answer compared with what was written before. Meanwhile the nodes
-//! count the operations that they have to forward.
+//! Operations of every kind, each result compared with what was written before.
 
-use futures_util::StreamExt;
-use quorate::{Client, Error, Level};
-use serde_json::{Value, json};
+use futures_util::future::join_all;
+use serde_json::json;
 
-/// Concurrent workers: more than one, so that calls carry several operations.
-const HANDS: u64 = 16;
+use crate::programs::Running;
 
-/// Operations of one round below.
+/// The operations in one round.
 const ROUND: u64 = 23;
 
-/// Keys of the batches in a round.
-const BATCH: usize = 3;
-
-/// Makes about so many operations; returns their number, and the number of wrong answers.
-pub(super) async fn run(client: &Client, operations: u64) -> Result<Value, Error> {
-    let rounds = operations.div_ceil(HANDS * ROUND).max(1);
-    let hand = |hand: u64| {
-        let client = client.clone();
-        tokio::spawn(async move {
-            let mut wrong = 0;
-            for number in 0..rounds {
-                wrong += round(&client, &format!("{hand}/{number}")).await?;
-            }
-            Ok::<u64, Error>(wrong)
-        })
+/// Runs about `operations` operations on an empty bucket. Panics if one fails or has a wrong result.
+pub async fn run(client: &Running, operations: u64) {
+    let rounds = operations.div_ceil(client.workers * ROUND).max(1);
+    let work = async |worker| {
+        for number in 0..rounds {
+            round(client, &format!("{worker}/{number}")).await;
+        }
     };
-    let mut wrong = 0;
-    for hand in (0..HANDS).map(hand).collect::<Vec<_>>() {
-        wrong += hand.await.expect("a hand does not panic")?;
-    }
-    let mut scanned = 0;
-    let mut scan = client.scan();
-    while let Some(key) = scan.next().await {
-        key?;
-        scanned += 1;
-    }
-    // Each round leaves the updated key and the keys of the batch.
-    wrong += u64::from(scanned != HANDS * rounds * 2);
-    Ok(json!({ "operations": HANDS * rounds * ROUND, "wrong": wrong, "scanned": scanned }))
+    join_all((0..client.workers).map(work)).await;
+    // Each round leaves the merged key and the first key of its batch.
+    assert_eq!(client.call(json!(["scan", [], {}])).await, client.workers * rounds * 2, "{}: scan", client.name);
 }
 
-/// Writes, reads, replaces, merges and deletes; returns the number of wrong answers.
-async fn round(client: &Client, name: &str) -> Result<u64, Error> {
-    let mut wrong = 0;
-    let mut expect = |is_right: bool| wrong += u64::from(!is_right);
-    let (key, other, merged) = (format!("key {name}"), format!("other {name}"), format!("merged {name}"));
-    expect(!client.exists(&key).level(Level::Quorum).await?);
-    expect(client.put(&key, "first").level(Level::Quorum).await?.siblings == 1);
-    let first = client.get(&key).lookup().await?;
-    expect(first.siblings().first().is_some_and(|sibling| sibling.value == "first"));
-    client.put(&key, "second").context(first.context()).level(Level::All).await?;
-    expect(
-        client
-            .get(&key)
-            .level(Level::One)
-            .await?
-            .is_some_and(|found| found.value().is_ok_and(|value| value == "second")),
-    );
-    expect(client.put(&key, "beside").as_sibling().await?.siblings == 2);
-    client.update(&key, |values| values.concat()).await?;
-    expect(client.get(&key).await?.is_some_and(|found| found.siblings().len() == 1));
-    client.put(&other, "other").level(Level::One).await?;
-    client.delete(&other).level(Level::Quorum).await?;
-    expect(client.get(&other).level(Level::Quorum).await?.is_none());
-    client.delete(&key).level(Level::Quorum).await?;
-    client.update(&merged, |values| format!("{} values", values.len())).await?;
-    let keys: Vec<String> = (0..BATCH).map(|at| format!("batch {at} {name}")).collect();
-    for stored in client.put_many(keys.iter().map(|key| (key, "many"))).level(Level::Quorum).await {
-        stored?;
+async fn round(client: &Running, name: &str) {
+    let [key, other, merged] = ["key", "other", "merged"].map(|prefix| format!("{prefix} {name}"));
+    let [one, quorum] = ["one", "quorum"].map(|level| json!({ "level": level }));
+    let language = client.name;
+    assert_eq!(client.call(json!(["exists", [key], quorum])).await, false, "{language}");
+    assert_eq!(client.call(json!(["put", [key, "first"], quorum])).await["siblings"], 1, "{language}");
+    let first = client.call(json!(["lookup", [key], {}])).await;
+    assert_eq!(first["value"], "first", "{language}");
+    client.call(json!(["put", [key, "second"], { "context": first["context"], "level": "all" }])).await;
+    assert_eq!(client.call(json!(["get", [key], one])).await["value"], "second", "{language}");
+    assert_eq!(client.call(json!(["put", [key, "beside"], { "context": "" }])).await["siblings"], 2, "{language}");
+    client.call(json!(["update", [key], {}])).await;
+    assert_eq!(client.call(json!(["get", [key], {}])).await["siblings"], 1, "{language}");
+    client.call(json!(["put", [other, "other"], one])).await;
+    client.call(json!(["delete", [other], quorum])).await;
+    assert_eq!(client.call(json!(["get", [other], quorum])).await, json!(null), "{language}");
+    client.call(json!(["delete", [key], quorum])).await;
+    client.call(json!(["update", [merged], {}])).await;
+
+    let keys = [0, 1, 2].map(|at| format!("batch {at} {name}"));
+    let stored = client.call(json!(["put_many", [keys.each_ref().map(|key| (key, "many"))], quorum])).await;
+    let found = client.call(json!(["get_many", [keys], {}])).await;
+    for (at, key) in keys.iter().enumerate() {
+        assert_eq!(stored[at]["siblings"], 1, "{language}: {key}");
+        assert_eq!(found[at]["value"], "many", "{language}: {key}");
     }
-    for found in client.get_many(&keys).await {
-        expect(found?.is_some_and(|found| found.value().is_ok_and(|value| value == "many")));
-    }
-    for deleted in client.delete_many(&keys[1..]).await {
-        deleted?;
-    }
-    Ok(wrong)
+    client.call(json!(["delete_many", [keys[1..]], {}])).await;
 }

@@ -1,13 +1,9 @@
-//! Many calls: measures the memory of this process after a part of them and at the end. The increase in between is what
-//! calls leave behind.
+//! Many calls, to find memory that a client library leaks.
 
-use std::time::Instant;
+use futures_util::future::join_all;
+use serde_json::json;
 
-use quorate::{Client, Error, Level};
-use serde_json::{Value, json};
-
-/// Calls under way: many, so that a million do not take long.
-const HANDS: u64 = 128;
+use crate::programs::Running;
 
 /// One of so many calls is made before the first measurement, so that buffers and caches have grown by then.
 const WARM: u64 = 5;
@@ -19,42 +15,36 @@ const VALUE_BYTES: usize = 100;
 /// Ten gets for every put: this measures the client's memory, and puts are limited by the node's disk.
 const GETS_PER_PUT: u64 = 10;
 
-pub(super) async fn run(client: &Client, calls: u64) -> Result<Value, Error> {
-    for stored in client.put_many((0..KEYS).map(|at| (key(at), vec![7; VALUE_BYTES]))).level(Level::One).await {
-        stored?;
-    }
-    some(client, calls / WARM).await?;
-    let (before, started) = (resident_bytes(), Instant::now());
-    some(client, calls - calls / WARM).await?;
-    let seconds = started.elapsed().as_secs_f64();
-    Ok(json!({ "operations": calls, "before_bytes": before, "after_bytes": resident_bytes(), "seconds": seconds }))
+/// Calls between garbage collections. Left to itself, Node grows by over 10 MiB before it collects, and keeps them.
+const GC_INTERVAL: u64 = 2000;
+
+/// Returns the client's resident bytes after the warm-up and at the end.
+pub async fn run(client: &Running, calls: u64) -> (u64, u64) {
+    let value = "x".repeat(VALUE_BYTES);
+    let entries: Vec<_> = (0..KEYS).map(|at| (key(at), &value)).collect();
+    client.call(json!(["put_many", [entries], { "level": "one" }])).await;
+    (measure(client, calls / WARM, &value).await, measure(client, calls - calls / WARM, &value).await)
 }
 
-async fn some(client: &Client, calls: u64) -> Result<(), Error> {
-    let hand = |hand: u64| {
-        let client = client.clone();
-        tokio::spawn(async move {
-            for number in 0..calls / HANDS {
-                let key = key((number * HANDS + hand) % KEYS);
-                if number % GETS_PER_PUT == 0 {
-                    client.put(key, vec![7; VALUE_BYTES]).level(Level::One).await?;
-                } else {
-                    client.get(key).level(Level::One).await?;
-                }
+async fn measure(client: &Running, calls: u64, value: &str) -> u64 {
+    let work = async |worker| {
+        for number in 0..calls / client.workers {
+            let call: u64 = number * client.workers + worker;
+            if call.is_multiple_of(GC_INTERVAL) {
+                client.call(json!(["gc", [], {}])).await;
             }
-            Ok::<(), Error>(())
-        })
+            let key = key(call % KEYS);
+            if number % GETS_PER_PUT == 0 {
+                client.call(json!(["put", [key, value], { "level": "one" }])).await;
+            } else {
+                client.call(json!(["get", [key], { "level": "one" }])).await;
+            }
+        }
     };
-    for hand in (0..HANDS).map(hand).collect::<Vec<_>>() {
-        hand.await.expect("a hand does not panic")?;
-    }
-    Ok(())
+    join_all((0..client.workers).map(work)).await;
+    client.resident_bytes().await
 }
 
 fn key(at: u64) -> String {
     format!("memory {at}")
-}
-
-fn resident_bytes() -> u64 {
-    quorate_tests::resident_bytes(std::process::id())
 }

@@ -1,20 +1,19 @@
-//! Writes and reads at `quorum` by a client that may send each operation twice; counts operations that fail all the
-//! same, and wrong reads. The scenario kills nodes meanwhile, and closes standard input at the end.
+//! Writes and reads at `quorum` by clients that may send each operation twice, while the scenario stops nodes.
 
 use std::{
     collections::BTreeMap,
-    io::Read,
+    fmt,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
 
-use quorate::{Builder, Client, Context, Error, Level};
-use serde_json::{Value, json};
+use futures_util::future::{join_all, try_join_all};
+use serde_json::json;
+use tokio::task::JoinHandle;
 
-/// Concurrent workers, each on keys of its own.
-const HANDS: usize = 16;
+use crate::programs::{Running, programs};
 
 /// Keys of one worker: enough that every node coordinates some.
 const KEYS: usize = 20;
@@ -22,62 +21,81 @@ const KEYS: usize = 20;
 /// An operation and one retry.
 const ATTEMPTS: u32 = 2;
 
-#[derive(Debug, Default)]
-struct Seen {
+/// The load of all languages. They run concurrently, so that they see the same failures.
+pub struct Load {
+    stop: Arc<AtomicBool>,
+    tasks: Vec<JoinHandle<Summary>>,
+}
+
+/// What one client saw.
+#[derive(Default)]
+pub struct Summary {
+    name: &'static str,
     operations: u64,
-    wrong: u64,
+    pub retries: u64,
+    /// Failed operations and wrong reads, counted by message.
     errors: BTreeMap<String, u64>,
 }
 
-/// Runs until standard input ends.
-pub(super) async fn run(builder: Builder) -> Result<Value, Error> {
-    let client = builder.attempts(ATTEMPTS).connect().await?;
-    let stop = Arc::new(AtomicBool::new(false));
-    let hands: Vec<_> = (0..HANDS).map(|hand| tokio::spawn(work(client.clone(), hand, Arc::clone(&stop)))).collect();
-    std::thread::spawn(move || {
-        // The end of standard input is the signal, with or without an error.
-        let _ = std::io::stdin().read_to_end(&mut Vec::new());
-        stop.store(true, Ordering::Relaxed);
-    });
-    let mut all = Seen::default();
-    for hand in hands {
-        let seen = hand.await.expect("a hand does not panic");
-        all.operations += seen.operations;
-        all.wrong += seen.wrong;
-        for (code, count) in seen.errors {
-            *all.errors.entry(code).or_default() += count;
-        }
+impl Load {
+    pub fn start(endpoints: &str) -> Self {
+        let stop = Arc::new(AtomicBool::new(false));
+        let clients = programs().into_iter().map(|program| program.start(endpoints, Some(ATTEMPTS)));
+        let tasks = clients.map(|client| tokio::spawn(run(client, Arc::clone(&stop)))).collect();
+        Self { stop, tasks }
     }
-    let retries = client.stats().await?.retries;
-    client.close().await;
-    Ok(json!({ "operations": all.operations, "wrong": all.wrong, "errors": all.errors, "retries": retries }))
+
+    pub async fn finish(self) -> Vec<Summary> {
+        self.stop.store(true, Ordering::Relaxed);
+        try_join_all(self.tasks).await.expect("every client runs to the end")
+    }
 }
 
-/// Replaces each of its values by the next one with the context of its last read, and reads it back.
-async fn work(client: Client, hand: usize, stop: Arc<AtomicBool>) -> Seen {
-    let mut seen = Seen::default();
-    let mut contexts = vec![Context::EMPTY; KEYS];
-    for number in 0.. {
-        if stop.load(Ordering::Relaxed) {
-            break;
-        }
-        let (at, value) = (number % KEYS, format!("{hand}/{number}"));
-        let key = format!("strict {} {hand} {at}", std::process::id());
-        let stored = client.put(&key, &value).context(&contexts[at]).level(Level::Quorum).await;
-        let read = client.get(&key).level(Level::Quorum).await;
-        seen.operations += 2;
-        match (stored, read) {
-            (Ok(_), Ok(Some(found))) => {
-                seen.wrong += u64::from(!found.value().is_ok_and(|read| *read == value.as_bytes()));
-                contexts[at] = found.context().clone();
-            }
-            (Ok(_), Ok(None)) => seen.wrong += 1,
-            (stored, read) => {
-                for error in [stored.err(), read.err()].into_iter().flatten() {
-                    *seen.errors.entry(error.to_string()).or_default() += 1;
-                }
-            }
+impl Summary {
+    pub fn is_clean(&self) -> bool {
+        self.operations > 0 && self.errors.is_empty()
+    }
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { name, operations, retries, errors } = self;
+        write!(formatter, "{name}: {operations} operations, {retries} retried, ")?;
+        if errors.is_empty() { write!(formatter, "no errors") } else { write!(formatter, "errors: {errors:?}") }
+    }
+}
+
+async fn run(client: Running, stop: Arc<AtomicBool>) -> Summary {
+    let mut summary = Summary { name: client.name, ..Summary::default() };
+    for round in join_all((0..client.workers).map(|worker| work(&client, worker, &stop))).await.into_iter().flatten() {
+        summary.operations += 2;
+        if let Err(error) = round {
+            *summary.errors.entry(error).or_default() += 1;
         }
     }
-    seen
+    summary.retries = client.call(json!(["stats", [], {}])).await["retries"].as_u64().expect("a count");
+    client.finish().await;
+    summary
+}
+
+/// Replaces each of its values in turn, with the context of its last read, and reads it back.
+async fn work(client: &Running, worker: u64, stop: &AtomicBool) -> Vec<Result<(), String>> {
+    let mut rounds = Vec::new();
+    let mut contexts = vec![json!(""); KEYS];
+    while !stop.load(Ordering::Relaxed) {
+        let at = rounds.len() % KEYS;
+        let key = format!("strict {} {worker} {at}", client.process_id());
+        let value = format!("{worker}/{}", rounds.len());
+        let round = async {
+            client.try_call(json!(["put", [key, value], { "context": contexts[at], "level": "quorum" }])).await?;
+            let found = client.try_call(json!(["get", [key], { "level": "quorum" }])).await?;
+            if found["value"] != value || found["siblings"] != 1 {
+                return Err("wrong read".to_owned());
+            }
+            contexts[at] = found["context"].clone();
+            Ok(())
+        };
+        rounds.push(round.await);
+    }
+    rounds
 }

@@ -8,18 +8,14 @@ use bytes::Bytes;
 use dynamo::operation::{Action, Address, Consistency, Operation};
 use quorate::{Client, NodeIndex};
 use quorate_fuzz::seeds::{call, introduction};
-use quorate_tests::{
-    TEST_TIMEOUT,
-    cluster::{Cluster, Options},
-};
-use serde_json::Value;
+use quorate_tests::cluster::{Cluster, Options};
 use tokio::{io::AsyncWriteExt, net::TcpStream, time::sleep};
 
 use super::{Settings, progress, stability::meet};
 use crate::{
     figures::Finding,
-    load::unhurried,
-    programs::{Program, programs},
+    load::{self, strict, unhurried},
+    programs::programs,
 };
 
 /// Gets that are sent to one node, whichever nodes own their keys: it must forward about two thirds, or the counter is
@@ -52,15 +48,16 @@ pub fn forwards(settings: &Settings, operations: u64) -> Finding {
             let watcher = watcher.expect("the nodes serve");
             for program in programs() {
                 let before = count(&watcher).await;
-                let answer = run_apart(&program, "kinds", &cluster, operations).await;
+                let client = program.start(&cluster.endpoints(), None);
+                load::kinds::run(&client, operations).await;
+                client.finish().await;
                 let after = count(&watcher).await;
                 let [forwards, received, taken, slow_disk] = [0, 1, 2, 3].map(|at| after[at] - before[at]);
                 // An owner whose disk is slow passes writes to another owner, wherever the client sent them.
                 let [forwards, received] = [forwards, received].map(|count| count.saturating_sub(slow_disk));
-                let is_right = answer["wrong"] == 0 && forwards + received == 0 && taken >= operations;
+                let is_right = forwards + received == 0 && taken >= operations;
                 let name = program.name;
-                let what =
-                    format!("{name}: {forwards} forwards of {taken} operations, {} answers wrong", answer["wrong"]);
+                let what = format!("{name}: {forwards} forwards of {taken} operations");
                 progress("forwards", &format!("{replicas} of 3 nodes own each key: {what}"));
                 findings.push((is_right, format!("{what} (N = {replicas})")));
                 wipe(&watcher).await;
@@ -101,9 +98,7 @@ pub fn one_retry(settings: &Settings, kills: u64) -> Finding {
 /// retried.
 async fn kill_under_load(cluster: &mut Cluster, watcher: &Client, kills: u64) -> (Vec<(bool, String)>, u64) {
     meet(watcher).await;
-    // All at the same time, so that they meet the same failures.
-    let start = |program: Program| (program.name, program.start("strict", &cluster.endpoints(), 0));
-    let running: Vec<_> = programs().into_iter().map(start).collect();
+    let load = strict::Load::start(&cluster.endpoints());
     sleep(BACK).await;
     for round in 0..kills {
         let node = (round % 3) as usize;
@@ -115,19 +110,10 @@ async fn kill_under_load(cluster: &mut Cluster, watcher: &Client, kills: u64) ->
         meet(watcher).await;
     }
     let (mut findings, mut all_retries) = (Vec::new(), 0);
-    for (name, running) in running {
-        let answer = tokio::task::block_in_place(|| running.finish(TEST_TIMEOUT));
-        let errors: u64 =
-            answer["errors"].as_object().into_iter().flatten().filter_map(|(_, count)| count.as_u64()).sum();
-        let (operations, retries) = (number(&answer, "operations"), number(&answer, "retries"));
-        all_retries += retries;
-        let what = format!(
-            "{name}: {operations} operations, {retries} sent a second time, {errors} failed{}, {} read wrongly",
-            if errors > 0 { format!(" ({})", answer["errors"]) } else { String::new() },
-            answer["wrong"]
-        );
-        progress("one-retry", &what);
-        findings.push((errors == 0 && answer["wrong"] == 0 && operations > 0, what));
+    for summary in load.finish().await {
+        all_retries += summary.retries;
+        progress("one-retry", &summary.to_string());
+        findings.push((summary.is_clean(), summary.to_string()));
     }
     (findings, all_retries)
 }
@@ -139,8 +125,9 @@ pub fn memory(settings: &Settings, calls: u64) -> Finding {
         let mut findings = Vec::new();
         for program in programs() {
             let started = Instant::now();
-            let answer = run_apart(&program, "memory", &cluster, calls).await;
-            let (before, after) = (number(&answer, "before_bytes"), number(&answer, "after_bytes"));
+            let client = program.start(&cluster.endpoints(), None);
+            let (before, after) = load::memory::run(&client, calls).await;
+            client.finish().await;
             let rise = after.saturating_sub(before);
             let what = format!(
                 "{}: {:+.1} MiB on {:.0} MiB after {calls} calls in {:.0} s",
@@ -155,13 +142,6 @@ pub fn memory(settings: &Settings, calls: u64) -> Finding {
         }
         together(&findings)
     })
-}
-
-async fn run_apart(program: &Program, task: &str, cluster: &Cluster, operations: u64) -> Value {
-    let running = program.start(task, &cluster.endpoints(), operations);
-    // This only detects a hang, so it grows with the work.
-    let limit = TEST_TIMEOUT.mul_f64(quorate_tests::times().max(1.0)) + Duration::from_millis(10 * operations);
-    tokio::task::block_in_place(|| running.wait(limit))
 }
 
 /// One finding from several; without one of the languages it does not pass.
@@ -208,8 +188,4 @@ async fn careless(cluster: &Cluster) {
     stream.write_all(&frames).await.expect("the node reads");
     // Its answers are ignored, but it needs a moment.
     sleep(Duration::from_secs(1)).await;
-}
-
-fn number(answer: &Value, name: &str) -> u64 {
-    answer[name].as_u64().unwrap_or(0)
 }

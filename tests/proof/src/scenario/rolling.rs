@@ -5,15 +5,14 @@
 use std::time::{Duration, Instant};
 
 use quorate::Level;
-use quorate_tests::{TEST_TIMEOUT, cluster::Options};
+use quorate_tests::cluster::Options;
 use tokio::{task::block_in_place, time::sleep};
 
 use super::{Settings, finish, progress, stability::meet};
 use crate::{
     changing::quorate,
     figures::Finding,
-    load::OPERATION_TIMEOUT,
-    programs::programs,
+    load::{OPERATION_TIMEOUT, strict},
     proxied::Proxied,
     workload::{Habits, Workload},
 };
@@ -36,10 +35,7 @@ pub fn rolling_restart(settings: &Settings, rounds: u64) -> Finding {
         let habits =
             Habits { level, keys: KEYS, reads_percent: 50, value_bytes_max: 600, pause: Duration::from_millis(1) };
         let workload = Workload::start(&clients, 0..12, OPERATION_TIMEOUT, habits, settings.seed);
-        let running: Vec<_> = programs()
-            .into_iter()
-            .map(|program| (program.name, program.start("strict", &cluster.endpoints(), 0)))
-            .collect();
+        let load = strict::Load::start(&cluster.endpoints());
         sleep(BACK).await;
         let mut longest = Duration::ZERO;
         for node in (0..rounds).flat_map(|_| 0..3) {
@@ -54,15 +50,9 @@ pub fn rolling_restart(settings: &Settings, rounds: u64) -> Finding {
             meet(&clients[0]).await;
         }
         let mut findings = Vec::new();
-        for (name, running) in running {
-            let answer = block_in_place(|| running.finish(TEST_TIMEOUT));
-            let errors: u64 =
-                answer["errors"].as_object().into_iter().flatten().filter_map(|(_, count)| count.as_u64()).sum();
-            let told = if errors > 0 { format!(" ({})", answer["errors"]) } else { String::new() };
-            let operations = answer["operations"].as_u64().unwrap_or(0);
-            let what = format!("{name}: {operations} operations, {errors} failed{told}, {} wrong", answer["wrong"]);
-            progress("rolling-restart", &what);
-            findings.push((errors == 0 && answer["wrong"] == 0 && operations > 0, what));
+        for summary in load.finish().await {
+            progress("rolling-restart", &summary.to_string());
+            findings.push((summary.is_clean(), summary.to_string()));
         }
         let (report, tally, rest) = finish("rolling-restart", settings, &mut cluster, &clients, workload, KEYS).await;
         let failed = tally.failed_count();
