@@ -45,7 +45,6 @@ mod faults {
     mod detection;
     mod failures;
     mod full_disk;
-    mod hostile;
     mod latency;
     mod losses;
     mod memory_limit;

@@ -73,7 +73,7 @@ fn start(mut shell: Command, folder: &Path) -> Node {
     node
 }
 
-pub(super) fn anonymous_bytes(process: u32) -> u64 {
+fn anonymous_bytes(process: u32) -> u64 {
     let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("the node is running");
     line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10

@@ -153,6 +153,11 @@ fn scenarios(settings: &Settings, calls: u64) -> Vec<Scenario> {
         ),
         ("harms", format!("{harms} faults of 8 kinds in turn, 0 acknowledged lost"), with(scenario::harms, harms)),
         (
+            "malformed",
+            "oversized frames, garbage and silence: resident memory +64 MiB at most, the node keeps serving".to_owned(),
+            with(|settings, _| scenario::malformed(settings), 0),
+        ),
+        (
             "hostile",
             "1000 hostile connections of 4 kinds: resident memory +64 MiB at most, no honest operation fails; the honest p99 is reported".to_owned(),
             with(|settings, _| scenario::hostile(settings), 0),

@@ -39,7 +39,7 @@ pub use self::{
     corruptions::corruptions,
     debian::debian,
     harms::harms,
-    hostile::hostile,
+    hostile::{hostile, malformed},
     hot_keys::hot_keys,
     kills::kills,
     month::month,

@@ -1,8 +1,11 @@
 //! Row "hostile": a thousand attacking connections to one node: some announce frames and don't send them, some send
 //! byte by byte, some ask for large values and never read, and some call without end. The node's memory must stay
 //! bounded, and honest clients must be served as before.
+//!
+//! Row "malformed" sends only invalid or incomplete frames. Unlike "hostile", it does not need an idle machine.
 
 use std::{
+    io::ErrorKind,
     net::SocketAddr,
     sync::{
         Arc,
@@ -12,10 +15,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use dynamo::operation::{Action, Address, Consistency, Operation};
+use dynamo::{
+    operation::{Action, Address, Consistency, Operation},
+    random::Random,
+};
 use quorate::Client;
 use quorate_fuzz::seeds::{call, introduction};
-use quorate_tests::cluster::{Cluster, Options};
+use quorate_tests::{
+    TEST_TIMEOUT,
+    cluster::{Cluster, Options, PRODUCTION},
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -23,12 +32,22 @@ use tokio::{
 };
 
 use super::{Settings, progress};
-use crate::{figures::Finding, load::unhurried, proxied::as_in_production};
+use crate::{
+    figures::Finding,
+    load::{connect, unhurried},
+    proxied::as_in_production,
+};
 
 const ATTACKERS: usize = 1000;
 
 /// The allowed increase of the node's memory.
 const RISE_BYTES_MAX: u64 = 64 << 20;
+
+/// The anonymous memory of an idle node. A release build's code adds 20 MiB, which makes 64.
+const IDLE_BYTES_MAX: u64 = 44 << 20;
+
+/// The frame sizes that attackers announce.
+const FRAME_WORDS: [u32; 3] = [(64 << 20) / 8, 1000, u32::MAX];
 
 /// The aim for the honest clients' 99th percentile, relative to that without attackers. It is reported and decides
 /// nothing: attackers and node share the machine with everything else that runs there.
@@ -98,6 +117,64 @@ pub fn hostile(settings: &Settings) -> Finding {
     })
 }
 
+pub fn malformed(settings: &Settings) -> Finding {
+    settings.run(async {
+        let cluster = Cluster::start_with(&Options { nodes: 1, ..Options::default() }.set(&PRODUCTION));
+        let send = async |bytes: &[u8]| {
+            let mut stream = TcpStream::connect(cluster.address(0)).await.expect("the node accepts");
+            stream.write_all(bytes).await.expect("the bytes fit in the socket's buffer");
+            stream
+        };
+        assert_serves(&cluster, "before").await;
+        let idle = cluster.resident_bytes(0);
+        let allocated = anonymous_bytes(cluster.process_id(0).expect("the node runs"));
+        let mut rise = 0;
+        for words in FRAME_WORDS {
+            let mut attackers = Vec::new();
+            for _ in 0..ATTACKERS {
+                attackers.push(send(&header(words)).await);
+            }
+            assert_serves(&cluster, &format!("during announcements of {words} words")).await;
+            rise = rise.max(cluster.resident_bytes(0).saturating_sub(idle));
+        }
+        for seed in 0..300 {
+            // After a plausible header, the garbage is parsed as a message.
+            let mut bytes = if seed % 2 == 0 { header(32) } else { Vec::new() };
+            bytes.extend(Random::new(seed).bytes(256));
+            let mut stream = send(&bytes).await;
+            // The node may have closed the connection already.
+            let _ = stream.shutdown().await;
+            assert!(is_cut(stream).await, "garbage with seed {seed} leaves its connection open");
+        }
+        assert_serves(&cluster, "after garbage").await;
+        let silent = send(&[]).await;
+        assert!(is_cut(send(&header(100)).await).await, "a connection with half a frame stays open");
+        assert!(is_cut(silent).await, "a silent connection stays open");
+        assert_serves(&cluster, "after silence").await;
+        let seen = format!("{} MiB allocated when idle, +{} MiB resident under attack", allocated >> 20, rise >> 20);
+        Finding::new(allocated <= IDLE_BYTES_MAX && rise <= RISE_BYTES_MAX, seen)
+    })
+}
+
+/// Writes and reads a key over a new connection.
+async fn assert_serves(cluster: &Cluster, when: &str) {
+    let client = connect(unhurried(Client::builder()).endpoints(&cluster.endpoints())).await;
+    client.put(when, "a value").await.expect(when);
+    assert_eq!(client.get(when).await.expect(when).expect(when).value().expect(when), "a value");
+    client.close().await;
+}
+
+async fn is_cut(mut stream: TcpStream) -> bool {
+    let ended = timeout(TEST_TIMEOUT, until_cut(&mut stream)).await;
+    ended.is_ok_and(|read| read.err().is_none_or(|error| error.kind() == ErrorKind::ConnectionReset))
+}
+
+fn anonymous_bytes(process: u32) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status")).expect("the node runs");
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("the status has RssAnon");
+    line.trim().trim_end_matches(" kB").parse::<u64>().expect("RssAnon is a number") << 10
+}
+
 /// Reads and writes as honest clients do; returns the number of failed operations, and the 99th percentile of their
 /// times.
 async fn honest(client: &Client) -> (usize, Duration) {
@@ -150,10 +227,7 @@ async fn attack(number: usize, address: SocketAddr, counts: Arc<[AtomicU64; 2]>)
 
 /// Announces a frame with eight bytes, and sends nothing more.
 async fn announce(mut stream: TcpStream, number: usize) -> std::io::Result<()> {
-    let words = [(64 << 20) / 8, 1000, u32::MAX][number / 4 % 3];
-    let mut header = [0; 8];
-    header[4..].copy_from_slice(&words.to_le_bytes());
-    stream.write_all(&header).await?;
+    stream.write_all(&header(FRAME_WORDS[number / 4 % 3])).await?;
     until_cut(&mut stream).await
 }
 
@@ -204,6 +278,11 @@ async fn call_without_end(stream: TcpStream, calls: &AtomicU64) -> std::io::Resu
         ended = reader => ended,
         ended = writer => ended,
     }
+}
+
+/// The segment table of a frame with one segment.
+fn header(words: u32) -> Vec<u8> {
+    [[0; 4], words.to_le_bytes()].concat()
 }
 
 fn get(key: &str) -> Operation {
