@@ -3,11 +3,11 @@
 use dynamo::{
     ident::StoreKey,
     token::{self, TokenKey},
-    version::{Actor, Dot, put::ReadContext, register::Ballot},
+    version::{Actor, Dot, guard::GuardSummary, put::ReadContext, register::Ballot},
 };
 use quorate::Context;
 
-use super::{SECRET, assert_frozen, hex};
+use super::{SECRET, assert_frozen, bytes, hex};
 
 #[track_caller]
 fn check(bucket: &str, key: &str, text: &str, seen: ReadContext) {
@@ -43,4 +43,25 @@ fn the_contexts_of_missing_keys_are_frozen() {
     check("carts", "nothing", "AQAAAADWuUxKiOXcOEtMxpWm8sh5", ReadContext::default());
     check("strong", "nothing", "AQAAAABKAGiUcwWksDd7s-2iAeQ_", ReadContext::default());
     assert_frozen("the condition that a key is absent", &token::ABSENT[..], &[0]);
+}
+
+/// Release 0.3.0 added guards, as words that older nodes take for fingerprints. These are written out field by field.
+#[test]
+fn the_contexts_with_guards_are_frozen() {
+    const TAG_BYTES: usize = 16;
+    let (token_key, store_key) = (TokenKey([7; 32]), StoreKey::of(b"carts", b"c0"));
+    let (guard_mark, pins_mark) = (hex(b"guarded:"), hex(b"unspent:"));
+    // The fence, the digest and one fingerprint.
+    let words = format!("{guard_mark} 0100000000000000 0200000000000000 0300000000000000");
+    for (pins, golden) in [
+        (Some(Vec::new()), format!("01 0000 0400 {words}")),
+        (Some(vec![[4, 5]]), format!("01 0000 0700 {words} {pins_mark} 0400000000000000 0500000000000000")),
+        (None, format!("01 0000 0500 {words} {pins_mark}")),
+    ] {
+        let guard = GuardSummary { fence: 1, digest: 2, unspent: pins.map(Vec::into_boxed_slice) };
+        let seen = ReadContext { guard: Some(guard), spent: vec![3], ..ReadContext::default() };
+        let sealed = token::seal(&token_key, &store_key, &seen);
+        assert_frozen("the encoded context", hex(&sealed[..sealed.len() - TAG_BYTES]), hex(&bytes(&golden)));
+        assert_frozen("the decoded context", token::open(&token_key, &store_key, &sealed), Ok(seen));
+    }
 }

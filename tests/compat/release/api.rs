@@ -1,6 +1,6 @@
-//! The public API of the `quorate` crate in release 0.2.0 (bab6b04b), including the types that it re-exports from other
-//! crates, which cargo-semver-checks does not follow. This file only has to compile. If it does not, a released program
-//! may not either, so fix the crate and not the list.
+//! The public API of the `quorate` crate in releases 0.2.0 (bab6b04b) and 0.3.0 (5880542b), including the types that it
+//! re-exports from other crates, which cargo-semver-checks does not follow. This file only has to compile. If it does not,
+//! a released program may not either, so fix the crate and not the list.
 //!
 //! `_` stands for a type that programs can't name. Hidden items are omitted, as are methods whose arguments programs
 //! can't obtain.
@@ -12,6 +12,7 @@ use std::{
     fmt::{Debug, Display},
     hash::Hash,
     net::SocketAddr,
+    ops::{RangeFrom, RangeInclusive},
     path::{Path, PathBuf},
     str::FromStr,
     sync::Arc,
@@ -545,4 +546,62 @@ fn released_api() {
     exported! { bridge::log::Level, bridge::parse_conflict_rule, Codec, Completer, IntoBytes, bridge::DeleteEntry,
         bridge::Parts, bridge::PutEntry, bridge::Sink, codec::Codec, codec::CodecError, codec::TypedBucket,
         operators::Commit, operators::Decision, operators::Extremes, operators::Staging }
+}
+
+#[rustfmt::skip]
+fn added_in_0_3_0() {
+    methods! { Bucket as T: changes(&T) -> Feed, ranking(&T, Bytes) -> Ranking,
+        expire(&T, Bytes, Option<Duration>).await -> Result<bool, Error>,
+        increment_within(&T, Bytes, i64, RangeFrom<i64>, Option<Duration>).await -> Result<i64, Error>,
+        increment_within(&T, Bytes, i64, RangeInclusive<i64>, Option<Duration>).await -> Result<i64, Error> }
+    open_struct! { BucketInfo: max_bytes: Option<u64>, when_full: WhenFull, compression: Compression }
+    methods! { Builder as T: background(T, bool) -> T }
+    methods! { Client as T: changes(&T) -> Feed, ranking(&T, Bytes) -> Ranking,
+        expire(&T, Bytes, Option<Duration>).await -> Result<bool, Error> }
+    open_enum! { Compression: None, Zstd }
+    methods! { EnsureBucket as T: max_bytes(T, u64) -> T, when_full(T, WhenFull) -> T, feed(T, Duration) -> T,
+        deletion_protection(T, bool) -> T, compression(T, Compression) -> T }
+    methods! { Feed as T: since(T, &str) -> T, existing(T, bool) -> T, segment(T, Segment) -> T,
+        start(&mut T).await -> Result<(), Error>, token(&T) -> String, close(&mut T) -> (),
+        next_batch(&mut T).await -> Result<Vec<FeedEvent>, Error> }
+    is::<Result<FeedEvent, Error>>(any::<<Feed as Stream>::Item>());
+    open_struct! { FeedChange: bucket: String, group: Option<Bytes>, key: Bytes, found: Option<Found> }
+    methods! { FeedChange as T: name(&T) -> KeyName, content(&T) -> Option<types::Value> }
+    open_enum! { FeedEvent: Change { 0: FeedChange }, Reset, Synced, CaughtUp }
+    methods! { FeedEvent as T: kind(&T) -> &str }
+    methods! { Found as T: content(&T) -> Option<types::Value> }
+    methods! { Group as T: count(&T).await -> Result<u64, Error>, trim(&T, u64).await -> Result<u64, Error>,
+        clear(&T).await -> Result<u64, Error> }
+    methods! { OpId as T: of_lock(T) -> T, is_lock(&T) -> bool }
+    methods! { Ranking as T: add(&T, &str, i64) -> types::Update, remove(&T, &str) -> types::Update,
+        score(&T, &str).await -> Result<Option<i64>, Error>, top(&T, usize).await -> Result<RankingPage, Error>,
+        top_after(&T, usize, &str).await -> Result<RankingPage, Error>,
+        rank(&T, &str).await -> Result<Option<u64>, Error>, count(&T).await -> Result<u64, Error>,
+        clear(&T).await -> Result<u64, Error> }
+    open_struct! { RankingPage: entries: Vec<(String, i64)>, next: Option<String> }
+    methods! { Scanned as T: content(&T) -> Option<types::Value> }
+    methods! { Version as T: is_state(&T) -> bool, is_demoted(&T) -> bool }
+    open_enum! { WhenFull: Reject, Evict }
+    open_enum! { bridge::BucketCall: EnsureWith { 0: Option<ConflictRule>, 1: Option<Level>, 2: bridge::OptionChange } }
+    methods! { bridge::BucketCall as T:
+        ensure(Option<ConflictRule>, Option<Level>, [Option<String>; 5]) -> Result<T, Error> }
+    open_enum! { bridge::GroupCall: Count, Trim { 0: u64 }, Clear, Score { 0: String }, Rank { 0: String }, MemberCount,
+        ClearMembers, Top { 0: usize, 1: String } }
+    open_struct! { bridge::OptionChange: max_bytes: Option<u64>, when_full: Option<WhenFull>,
+        compression: Option<Compression>, feed_ms: Option<u64>, deletion_protection: Option<bool> }
+    methods! { bridge::OptionChange as T: new(Option<u64>, Option<WhenFull>, Option<Compression>) -> T,
+        with_feed(T, Option<u64>) -> T, with_deletion_protection(T, Option<bool>) -> T,
+        parse(Option<&str>, Option<&str>, Option<&str>) -> Result<T, String>, is_empty(&T) -> bool }
+    open_enum! { bridge::Request: Expire { 0: Bytes, 1: Option<Duration> }, Group { 0: bridge::GroupCall },
+        IncrementWithin { key: Bytes, by: i64, bounds: (Option<i64>, Option<i64>), ttl_if_new: Option<Duration>,
+        bucket_ttl: Option<Duration>, magnitude_max: Option<u64> } }
+    methods! { types::Map as T: edit(&T, Vec<types::Edit>) -> types::Update }
+    functions! { bridge::view_siblings(&[Bytes]) -> Option<(types::Kind, Vec<Bytes>)> }
+    constants! { hlc::NEVER_FROM: u64, operators::ClusterVersion::FENCES: operators::ClusterVersion }
+    implement! { [Clone, Debug, Default, Eq, Send, Sync] RankingPage }
+    implement! { [Clone, Debug, Eq, Send, Sync] FeedChange, FeedEvent, bridge::GroupCall }
+    implement! { [Clone, Debug, Send, Sync] Ranking }
+    implement! { [Copy, Debug, Default, Eq, FromStr, Send, Sync] Compression, WhenFull }
+    implement! { [Copy, Debug, Default, Eq, Send, Sync] bridge::OptionChange }
+    implement! { [Send, Stream, Sync, Unpin] Feed }
 }
