@@ -15,7 +15,7 @@ pytestmark = pytest.mark.long
 RELEASES = Path(binary()).resolve().parents[1] / "releases"
 
 
-@pytest.mark.parametrize("release", [None, "bab6b04b"])
+@pytest.mark.parametrize("release", [None, "bab6b04b", "5880542b"])
 def test_a_node_that_is_always_busy_as_a_replica_can_be_drained(release):
     if release:
         subprocess.run([Path(__file__).with_name("build-releases"), RELEASES], check=True)

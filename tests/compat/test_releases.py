@@ -1,8 +1,10 @@
 """Clusters that mix this release with real builds of the earlier ones, and their clients."""
 
 import os
+import shutil
 import subprocess
 import sys
+from itertools import takewhile
 from pathlib import Path
 
 import pytest
@@ -16,11 +18,14 @@ pytestmark = pytest.mark.long
 
 HERE = Path(__file__).parent
 RELEASES = Path(binary()).resolve().parents[1] / "releases"
-FIRST, SECOND, THIRD = (RELEASES / commit / "quorate" for commit in ("42c0db0", "c68df649", "bab6b04b"))
+COMMITS = ("42c0db0", "c68df649", "bab6b04b", "5880542b")
+FIRST, SECOND, THIRD, FOURTH = (RELEASES / commit / "quorate" for commit in COMMITS)
 
-# The releases that nodes can roll back to, with their cluster versions.
-UPGRADES = pytest.mark.parametrize(("release", "version"), [(SECOND, 2), (THIRD, 3)], ids=["c68df649", "bab6b04b"])
-FORMATS = {2: 5, 3: 6}
+# The releases that nodes can roll back to until finalization, with their cluster versions.
+OLDER_VERSIONS = [pytest.param(SECOND, 2, id="c68df649"), pytest.param(THIRD, 3, id="bab6b04b")]
+# An upgrade from this release has nothing to finalize, so nodes can roll back at any time.
+SAME_VERSION = pytest.param(FOURTH, 4, id="5880542b")
+FORMATS = {2: 5, 3: 6, 4: 7}
 NAMES = {2: "0.1.0 (c68df649)", 3: "0.2.0"}
 
 
@@ -55,7 +60,7 @@ class Application:
         return self.rounds()
 
 
-@UPGRADES
+@pytest.mark.parametrize(("release", "version"), [*OLDER_VERSIONS, SAME_VERSION])
 def test_a_loaded_cluster_rolls_forward_back_and_forward_and_is_finalized(release, version):
     with Cluster(nodes=3, program=release) as cluster:
         operator = Operator(cluster)
@@ -66,9 +71,10 @@ def test_a_loaded_cluster_rolls_forward_back_and_forward_and_is_finalized(releas
         operator.run("kv", "put", "under the lock", "0", "--bucket", "carts")
         operator.token = operator.ask("auth", "add", "root", "--operator")["token"]
         token = add_user(operator, "shop", "--write", "carts,strong", "--read", "carts,strong")
-        arguments = [cluster, token] + ["--data-types"] * (version >= 3)
+        arguments = [cluster, token] + ["--data-types"] * (version >= 3) + ["--rankings"] * (version >= 4)
         applications = [Application("old", release, *arguments), Application("new", None, *arguments)]
         tokens = []
+        upgraded = "complete" if release == FOURTH else "pending"
 
         def roll(program, end, name):
             for node in cluster.nodes:
@@ -82,9 +88,9 @@ def test_a_loaded_cluster_rolls_forward_back_and_forward_and_is_finalized(releas
             assert [format_of(node) for node in cluster.nodes] == [FORMATS[version]] * 3
 
         try:
-            roll(None, "pending", "forward")
+            roll(None, upgraded, "forward")
             roll(release, "complete", "back")
-            roll(None, "pending", "again")
+            roll(None, upgraded, "again")
             operator.run("upgrade", "finalize")
             assert (operator.state(), [format_of(node) for node in cluster.nodes]) == (("complete", 4), [7] * 3)
             applications.append(Application("late", release, *arguments))
@@ -105,6 +111,8 @@ def test_a_loaded_cluster_rolls_forward_back_and_forward_and_is_finalized(releas
             if version >= 3:
                 assert db.bucket("carts").counter("counter").get() == sum(rounds.values())
                 assert db.bucket("carts").map("map").get() == rounds
+            if version >= 4:
+                assert dict(db.bucket("carts").ranking("rounds").top(10)) == rounds
             for name, count in rounds.items():
                 keys = [f"{name} {at}" for at in range(count)]
                 for bucket in ("carts", "strong"):
@@ -216,7 +224,7 @@ def add_user(operator, name, *rights):
     return token
 
 
-@UPGRADES
+@pytest.mark.parametrize(("release", "version"), OLDER_VERSIONS)
 def test_an_old_node_blocks_finalization_and_is_refused_afterwards(release, version):
     with Cluster(nodes=3, program=release) as cluster:
         operator, (n1, n2, n3) = Operator(cluster), cluster.nodes
@@ -286,6 +294,49 @@ def test_the_old_release_restores_a_backup_from_before_finalization(tmp_path: Pa
         assert "needs cluster version 4" in target.run("backup", "restore", after, program=THIRD, code=None)
         target.run("backup", "restore", before, program=THIRD)
         assert target.run("kv", "get", "key 1") == "value 1"
+
+
+def test_compression_feeds_and_backups_continue_through_an_upgrade_and_a_rollback(tmp_path: Path) -> None:
+    backup, expected = str(tmp_path / "backup"), {}
+    with Cluster(nodes=3, program=FOURTH) as cluster, quorate.connect(cluster.endpoints, timeout=60) as db:
+        operator = Operator(cluster)
+        until("the cluster has version 4", lambda: operator.state() == ("complete", 4))
+        db.ensure_bucket("pages", compression="zstd", feed="1d")
+        pages = db.bucket("pages", level="all")
+        _, token = read_feed(pages, None)
+        operator.run("backup", "create", backup, program=FOURTH)
+        for program in (None, FOURTH):
+            for node in cluster.nodes:
+                key = f"page {len(expected)}".encode()
+                expected[key] = key * 500
+                pages.put(key, expected[key])
+                operator.restart(node, program)
+                assert {key: pages.get_value(key) for key in expected} == expected
+                events, token = read_feed(pages, token)
+                assert "reset" not in {event.kind for event in events}
+                assert (key, expected[key]) in [(event.key, event.value) for event in events if event.kind == "put"]
+                operator.run("backup", "create", backup, program=program)
+            # It must not prevent the rollback.
+            operator.run("upgrade", "finalize")
+    for program in (None, FOURTH):
+        with Cluster(nodes=1, program=program) as cluster, quorate.connect(cluster.endpoints, timeout=60) as db:
+            Operator(cluster).run("backup", "restore", backup, program=program)
+            assert {item.key: item.value for item in db.bucket("pages").scan(values=True)} == expected
+
+
+def read_feed(bucket, token):
+    """Returns the events since the token, and the next token."""
+    with bucket.changes(since=token) as feed:
+        return list(takewhile(lambda event: event.kind != "caught_up", feed)), feed.token
+
+
+def test_the_released_node_client_runs_a_program_on_these_nodes(tmp_path: Path) -> None:
+    (tmp_path / "node_modules").mkdir()
+    (tmp_path / "node_modules/quorate").symlink_to(FOURTH.parent / "node")
+    program = shutil.copy(HERE / "release/program.mjs", tmp_path)
+    variables = {name: value for name, value in os.environ.items() if not name.startswith("QUORATE_")}
+    output = subprocess.check_output(["node", program], env=variables | {"QUORATE_BINARY": binary()}, text=True)
+    assert output.rstrip().endswith("done")
 
 
 def test_a_replaced_node_of_the_old_release_hands_over_once_it_is_upgraded():

@@ -1,6 +1,6 @@
 """An application that works until its standard input closes, with whichever release of the client it is given.
 
-    workload.py NAME ENDPOINTS TOKEN [--data-types]
+    workload.py NAME ENDPOINTS TOKEN [--data-types] [--rankings]
 
 It prints a line after each round. Any failed operation or wrong answer ends it with an exception.
 """
@@ -30,6 +30,9 @@ def main() -> None:
                 carts.put("under the lock", str(int(found.value) + 1), context=found.context)
             if "--data-types" in options:
                 update_data_types(carts, name, rounds)
+            if "--rankings" in options:
+                carts.ranking("rounds").add(name, 1)
+                assert dict(carts.ranking("rounds").top(10))[name] == rounds + 1
             rounds += 1
             print(rounds, flush=True)
 

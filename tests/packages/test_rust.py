@@ -1,4 +1,4 @@
-"""Compiles the last release's Rust tests and examples, from Git history, against the current `quorate` crate.
+"""Compiles earlier releases' Rust tests and examples, from Git history, against the current `quorate` crate.
 
 They run with the packaged server, or with the current scripted nodes where they inject faults. The crate's unit tests
 can't run, because they use its private items.
@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 from support import ROOT, TARGET, clean_environment, run
-from test_suites import RELEASE, STAGE
+from test_suites import RELEASES, STAGE
 
 # Shared with tests/clients/install, as are the profile and the flags, so that dependencies are compiled once.
 BUILD = TARGET / "install/build"
 # The tests embed this path, and Cargo would not rebuild them if it changed.
-SOURCE = TARGET / "install" / RELEASE
+SOURCE = TARGET / "install/released"
 
 # Replaces the release's crate, and keeps its tests, examples and documentation comments.
 PACKAGE = """
@@ -38,6 +38,7 @@ bytes.workspace = true
 futures-util = { workspace = true, features = ["async-await-macro"] }
 quorate.workspace = true
 quorate-dynamo.workspace = true
+quorate-schema.workspace = true
 quorate-snippets.workspace = true
 quorate-stage.workspace = true
 quorate-tests.workspace = true
@@ -48,7 +49,7 @@ tokio.workspace = true
 tracing.workspace = true
 """
 
-# The scripted nodes record operations in an internal type, which the release's tests match against the public one.
+# The scripted nodes record operations in an internal type, which the tests of 0.2.0 match against the public one.
 ADAPTER = """
 pub(crate) struct Seen {
     pub operation: Operation,
@@ -81,17 +82,19 @@ def test_the_released_rust_code_passes_with_the_current_crate(suite: str) -> Non
     cargo("test", "--no-fail-fast", *SUITES[suite].split())
 
 
-@pytest.fixture(scope="module")
-def workspace(prefix: Path) -> None:
+@pytest.fixture(scope="module", params=RELEASES)
+def workspace(request: pytest.FixtureRequest, prefix: Path) -> None:
     shutil.rmtree(SOURCE, ignore_errors=True)
     (SOURCE / "bin").mkdir(parents=True)
-    run("git", "archive", "--output", SOURCE / "source.tar", RELEASE, cwd=ROOT)
-    run("tar", "-xf", "source.tar", cwd=SOURCE)
+    run("git", "archive", "--output", SOURCE / "source.tar", request.param, cwd=ROOT)
+    # With today's time on the files, or Cargo would take the other release's tests for up to date.
+    run("tar", "-xmf", "source.tar", cwd=SOURCE)
     (SOURCE / "Cargo.toml").write_text(manifest())
     shutil.copy(ROOT / "Cargo.lock", SOURCE)
     (SOURCE / "sdk-rust/Cargo.toml").write_text(PACKAGE)
-    with (SOURCE / "sdk-rust/tests/client/support.rs").open("a") as support:
-        support.write(ADAPTER)
+    if request.param == "bab6b04b":
+        with (SOURCE / "sdk-rust/tests/client/support.rs").open("a") as support:
+            support.write(ADAPTER)
 
     code = "".join(file.read_text() for file in sorted(SOURCE.glob("sdk-rust/src/**/*.rs")))
     comments = "".join(f"//!{line}\n" for line in re.findall(r"^ *//[/!](.*)", code, re.MULTILINE))

@@ -1,6 +1,6 @@
 """Runs the SDKs' test suites against the installed packages, which are linked and assembled unlike a source build.
 
-The suites and documentation examples of the last release run too, unchanged, from Git history.
+The suites and documentation examples of releases 0.2.0 and 0.3.0 run too, unchanged, from Git history.
 """
 
 import os
@@ -16,11 +16,11 @@ from support import ROOT, TARGET, clean_environment, only, run
 
 from quorate.testing import LocalCluster
 
-RELEASE = "bab6b04b"
+RELEASES = ["bab6b04b", "5880542b"]
 STAGE = os.environ.get("QUORATE_STAGE", str(TARGET / "debug/quorate-stage"))
 
 
-@pytest.fixture(params=["current", RELEASE])
+@pytest.fixture(params=["current", *RELEASES])
 def source(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     if request.param == "current":
         return ROOT
@@ -83,7 +83,7 @@ def test_the_node_suite_passes_with_the_npm_packages(source: Path, project: Path
     run_suite("node", "--test", "--test-timeout=300000", *files, cwd=project)
 
 
-@pytest.mark.parametrize("source", [RELEASE], indirect=True)
+@pytest.mark.parametrize("source", RELEASES, indirect=True)
 def test_the_documentation_examples_print_what_they_show(source: Path, python: Path, project: Path) -> None:
     """Follows the conventions of tests/repo/documents.rs, which runs the current examples."""
     snippets = source / "tests/repo/snippets"
