@@ -114,7 +114,7 @@ impl MaintenanceConfig {
             // still being copied.
             copies_max: 4,
             // Ten thousand differences in some ten seconds, and no more than a few hundredths of what clients could have: measured
-            // with three nodes on two cores (server/daemon/benches/repair.rs).
+            // with three nodes on two cores.
             work_per_second: 10_000,
         }
     }
