@@ -1,5 +1,5 @@
 //! Passes the commit to the command, for `--version` and `status`: the variable `BUILD_COMMIT`, or else Git's `HEAD`. Debug builds don't
-//! ask Git, or every commit would rebuild the command and its tests.
+//! ask Git, or every commit would rebuild the command and its tests. Also passes the optimization level.
 
 use std::{env, path::Path, process::Command};
 
@@ -9,6 +9,7 @@ fn main() {
     let commit = env::var("BUILD_COMMIT").ok().or_else(|| is_release.then(head).flatten()).unwrap_or_default();
     assert!(commit.bytes().all(|byte| byte.is_ascii_alphanumeric()), "BUILD_COMMIT must be letters and digits");
     println!("cargo::rustc-env=BUILD_COMMIT={commit}");
+    println!("cargo::rustc-env=BUILD_OPT_LEVEL={}", env::var("OPT_LEVEL").unwrap_or_default());
 }
 
 fn head() -> Option<String> {

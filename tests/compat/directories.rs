@@ -6,10 +6,8 @@ mod format_5;
 
 use std::{
     fs, io,
-    os::{
-        linux::net::SocketAddrExt,
-        unix::net::{SocketAddr, UnixListener},
-    },
+    net::TcpListener,
+    ops::RangeInclusive,
     path::Path,
     process::{Child, Command, Output, Stdio},
     thread::sleep,
@@ -19,7 +17,8 @@ use std::{
 use quorate_tests::{
     TEST_TIMEOUT,
     command::{binary, quorate_at},
-    is_in_own_network, languages, repository,
+    is_in_own_network, languages, repository, skip,
+    system::{Claim, claim_name, is_portable},
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -40,15 +39,13 @@ struct Released {
     token: Option<String>,
     processes: Vec<Child>,
     /// Rings remember addresses, so two clusters that were made alike can't run at the same time.
-    _alone: UnixListener,
+    _alone: Claim,
 }
 
 impl Released {
     /// Unpacks the directories of so many nodes.
     fn unpack(archive: &str, count: usize) -> Self {
-        let addresses = if archive.contains("-dev") { "dev" } else { "made" };
-        let name = SocketAddr::from_abstract_name(format!("quorate-tests-directories-{addresses}")).expect("a name");
-        let alone = wait_for("another run has ended", || UnixListener::bind_addr(&name).ok());
+        let alone = wait_for("another run has ended", || claim_name("quorate-tests-directories").ok());
         let folder = TempDir::with_prefix("quorate-released-").expect("a temporary folder");
         extract(&repository::root().join("tests/compat/directories").join(archive), folder.path());
         let listen = |node| {
@@ -138,6 +135,24 @@ impl Drop for Released {
     }
 }
 
+/// Reserves the ports of a sample. Other tests may hold them for long, so if possible the test runs again in a network
+/// namespace of its own. `None` means that the test is over.
+fn reserve(ports: RangeInclusive<u16>) -> Option<Vec<Claim>> {
+    let claim = |port| wait_for("a port is free", || claim_name(&format!("quorate-local-127.0.0.1:{port}")).ok());
+    let namespace = Command::new("unshare").args(["-rn", "ip", "link", "set", "lo", "up"]).output();
+    let has_namespaces = !is_portable() && namespace.is_ok_and(|tried| tried.status.success());
+    (!has_namespaces || is_in_own_network("true")).then(|| ports.map(claim).collect())
+}
+
+/// Whether the addresses in the rings of formats 2 to 4 exist. By default, macOS has only 127.0.0.1.
+fn has_loopback_addresses() -> bool {
+    let missing = (1..=4).map(|node| format!("127.66.0.{node}")).find(|host| TcpListener::bind((&**host, 0)).is_err());
+    if let Some(host) = &missing {
+        skip(&format!("no loopback address {host}; on macOS, run `sudo ifconfig lo0 alias {host}`"));
+    }
+    missing.is_none()
+}
+
 /// Extracts a `.tar.gz` or a `.tar.zst`. The latter is decompressed here, because `tar` would need the `zstd` program.
 fn extract(archive: &Path, folder: &Path) {
     let file = fs::File::open(archive).expect("the archive exists");
@@ -187,6 +202,9 @@ fn check(released: &Released) {
 
 #[test]
 fn nodes_that_kept_hints_deliver_them() {
+    if !has_loopback_addresses() {
+        return;
+    }
     let released = Released::unpack("format-2.tar.gz", 4).serve();
     released.wait_for_hinted_handoff();
     check(&released);
@@ -195,6 +213,9 @@ fn nodes_that_kept_hints_deliver_them() {
 /// Their nodes were killed with writes that only their journals had.
 #[test]
 fn nodes_with_journals_and_without_blocks_serve_on() {
+    if !has_loopback_addresses() {
+        return;
+    }
     for archive in ["format-3.tar.gz", "format-4.tar.gz"] {
         let released = Released::unpack(archive, 4).serve();
         released.status();
@@ -207,6 +228,9 @@ fn nodes_with_journals_and_without_blocks_serve_on() {
 /// What a release stored of its partitions and layouts is read anew by a change of the ring: all data of a node moves.
 #[test]
 fn a_ring_that_a_release_founded_can_be_changed() {
+    if !has_loopback_addresses() {
+        return;
+    }
     let released = Released::unpack("format-2.tar.gz", 4).serve();
     released.status();
     let ring = |arguments: &[&str]| {
@@ -245,18 +269,27 @@ fn a_directory_of_quorate_dev_serves_on() {
     check_records(&released);
 }
 
-/// Its ports are among those that other tests reserve, so this test runs in a network namespace of its own.
 #[test]
 #[ignore = "long"]
 fn the_regions_and_backups_of_format_6_are_complete() {
-    let Some(python) = languages::python("the data of release 0.2.0") else { return };
-    if !is_in_own_network("true") {
-        return;
-    }
+    check_sample(6);
+}
+
+#[test]
+fn the_regions_and_backups_of_format_7_are_complete() {
+    check_sample(7);
+}
+
+/// Runs a sample's Python tests.
+fn check_sample(format: u8) {
+    let Some(python) = languages::python(&format!("the data of format {format}")) else { return };
+    let Some(_ports) = reserve(26_601..=26_644) else { return };
     let source = repository::root().join("tests/compat/directories");
     let folder = TempDir::with_prefix("quorate-released-").expect("a temporary folder");
-    extract(&source.join("format-6.tar.zst"), folder.path());
+    extract(&source.join(format!("format-{format}.tar.zst")), folder.path());
     let mut pytest = Command::new(python);
-    pytest.args(["-m", "pytest", "-q", "-p", "no:cacheprovider"]).arg(source.join("format_6.py"));
+    pytest.args(["-m", "pytest", "-q", "-p", "no:cacheprovider"]).arg(source.join(format!("format_{format}.py")));
+    // Lets pytest show the values in the shared module's failed assertions.
+    pytest.args(["-o", "python_files=sample.py"]);
     assert!(pytest.current_dir(&folder).env("QUORATE_BINARY", binary()).status().expect("Python starts").success());
 }

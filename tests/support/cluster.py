@@ -6,6 +6,7 @@ them use `quorate.testing`.
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import random
@@ -14,10 +15,11 @@ import shutil
 import socket
 import ssl
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from itertools import cycle
 from pathlib import Path
 from typing import Self
@@ -58,7 +60,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 }
 """
 
-_reservations: list[socket.socket] = []
+_reservations: list[ExitStack] = []
 
 
 class Cluster:
@@ -279,21 +281,27 @@ def binary() -> str:
 def free_port() -> int:
     """A loopback port that is free, and that no other test uses while this process runs.
 
-    It is reserved by the same name in the kernel's abstract socket namespace as in `src/ports.rs`, which says why.
+    It is reserved by the same name as in `src/ports.rs`, which says why.
     """
     first = random.SystemRandom().randrange(len(PORTS))
     for offset in range(len(PORTS)):
         port = PORTS[(first + offset) % len(PORTS)]
-        reservation = socket.socket(socket.AF_UNIX)
-        try:
-            reservation.bind(f"\0quorate-local-127.0.0.1:{port}")
+        with suppress(OSError), ExitStack() as reservation:
+            _claim(f"quorate-local-127.0.0.1:{port}", reservation)
             socket.create_server(("127.0.0.1", port)).close()
-        except OSError:
-            reservation.close()
-        else:
-            _reservations.append(reservation)
+            _reservations.append(reservation.pop_all())
             return port
     raise OSError(f"there is no free port from {PORTS[0]} to {PORTS[-1]}")
+
+
+def _claim(name: str, held: ExitStack) -> None:
+    """Claims a name as server/cli/src/local/claim.rs does, or raises OSError."""
+    if sys.platform == "linux" and "_QUORATE_PORTABLE" not in os.environ:
+        held.enter_context(socket.socket(socket.AF_UNIX)).bind(f"\0{name}")
+    else:
+        folder = Path(f"/tmp/quorate-{os.geteuid()}")
+        folder.mkdir(mode=0o700, exist_ok=True)
+        fcntl.flock(held.enter_context((folder / name).open("a")), fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
 def skewed_clock(folder: Path, seconds: int) -> str:

@@ -164,6 +164,9 @@ impl Bench {
         if self.increments && self.reads > 0 {
             return Err(CommandError::new(Exit::Usage, "--increments needs --reads 0"));
         }
+        if let Some(warning) = crate::unoptimized_warning() {
+            eprintln!("quorate: warning: {warning}");
+        }
         let mut endings = TerminationSignals::listen()?;
         // Dropping the work ends the nodes that it started and removes their temporary directory.
         select! {

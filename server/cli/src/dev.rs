@@ -104,6 +104,9 @@ impl Dev {
     }
 
     async fn dev(self) -> Result<Exit, CommandError> {
+        if let Some(warning) = crate::unoptimized_warning() {
+            eprintln!("quorate: warning: {warning}");
+        }
         // Before any node is started: from here on, a signal stops the nodes in order.
         let mut endings = TerminationSignals::listen()?;
         let setup = Setup {

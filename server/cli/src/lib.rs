@@ -181,6 +181,12 @@ impl Cli {
     }
 }
 
+/// What `dev`, `serve` and `bench` say in an unoptimized build, so that its speed is not taken for the product's.
+fn unoptimized_warning() -> Option<&'static str> {
+    matches!(env!("BUILD_OPT_LEVEL"), "0")
+        .then_some("this build is unoptimized and several times slower; use cargo's --release for real workloads")
+}
+
 fn print_error(text: fmt::Arguments<'_>) {
     // There is nowhere left to report a failure.
     let _ = io::stderr().write_fmt(text);

@@ -5,13 +5,15 @@
 //! this process ends, even by SIGKILL, the kernel closes it, and the node drains and exits
 //! (`serve --until-stdin-closes`).
 
-mod claim;
 mod directory;
 pub mod links;
 mod new_ports;
 mod ports;
 mod process;
 mod regions;
+pub mod system;
+#[cfg(test)]
+mod system_tests;
 
 use std::{
     collections::BTreeSet,

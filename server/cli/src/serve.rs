@@ -121,6 +121,9 @@ impl Serve {
         allocator::fit_memory_limit();
         let _logging = log::start(&config.log);
         notes.iter().for_each(|note| tracing::warn!("{note}"));
+        if let Some(warning) = crate::unoptimized_warning() {
+            tracing::warn!("{warning}");
+        }
         raise_file_limit(config.admission.connections_max);
         if until_stdin_closes && let Err(error) = end_when_stdin_closes() {
             tracing::error!("cannot monitor standard input: {error}");
@@ -206,14 +209,16 @@ const BESIDE_CONNECTIONS: u64 = 512;
 /// refuses all new connections, including those from its peers.
 fn raise_file_limit(connections: usize) {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    if current != maximum
-        && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
+    let needed = connections as u64 + BESIDE_CONNECTIONS;
+    // macOS has no hard limit, but may refuse an unlimited soft limit.
+    let wanted = maximum.unwrap_or(needed);
+    if current.is_some_and(|current| current < wanted)
+        && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum })
     {
         tracing::warn!(%error, "cannot raise the open file limit");
     }
     // `None` means no limit.
     let Some(limit) = getrlimit(Resource::Nofile).current else { return };
-    let needed = connections as u64 + BESIDE_CONNECTIONS;
     if limit < needed {
         tracing::warn!(
             limit,

@@ -6,13 +6,10 @@
 
 use std::fs;
 
-use quorate_tests::{
-    command::{Ran, run_with},
-    is_in_own_network,
-};
+use quorate_tests::command::{Ran, run_with};
 use serde_json::{Value, json};
 
-use super::Released;
+use super::{Released, reserve};
 
 const RECORDS: u64 = 6_432;
 
@@ -22,12 +19,9 @@ const EXIT_REFUSED: i32 = 8;
 /// The context of `strong/visits`, as the release returned it.
 const STRONG_CONTEXT: &str = "AQEAngB3sQW6Uql1BDaxokEBAAAAxC11tiAGJ8ROnUsx3Y54TQ";
 
-/// Its ports are among those that other tests reserve, so this test runs in a network namespace of its own.
 #[test]
 fn the_directories_open_whole_before_and_after_finalization() {
-    if !is_in_own_network("true") {
-        return;
-    }
+    let Some(_ports) = reserve(26_501..=26_504) else { return };
     let mut released = Released::unpack("format-5.tar.zst", 4);
     let facts = fs::read(released.folder.path().join("facts.json")).expect("the archive has facts");
     let facts: Value = serde_json::from_slice(&facts).expect("they are JSON");

@@ -11,6 +11,7 @@ use std::{
 use quorate_tests::{
     TEST_TIMEOUT,
     command::{Ran, quorate, quorate_at, run_with, signal},
+    system::command_lines,
     wait_until,
 };
 use rustix::process::Signal;
@@ -116,14 +117,6 @@ pub(crate) fn endings() -> Vec<Signal> {
 /// The processes of nodes whose configuration stands in a directory.
 pub(crate) fn nodes_in(directory: &Path) -> Vec<u32> {
     let wanted = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
-    let wanted = wanted.to_str().unwrap().as_bytes().to_vec();
-    let processes = fs::read_dir("/proc").unwrap().flatten();
-    processes
-        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-        .filter(|pid: &u32| {
-            let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            let has = |part: &[u8]| command.windows(part.len()).any(|window| window == part);
-            has(b"\0serve\0") && has(&wanted)
-        })
-        .collect()
+    let is_node = |command: &str| command.contains(" serve ") && command.contains(wanted.to_str().unwrap());
+    command_lines().unwrap().into_iter().filter(|(_, command)| is_node(command)).map(|(process, _)| process).collect()
 }

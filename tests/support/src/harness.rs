@@ -7,7 +7,7 @@ use std::{io::Write, time::Duration};
 /// How long a test waits for an expected event before it fails. It detects hangs and says nothing about speed.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The scale of sizes and repetitions: `QUORATE_PROOF`, or 1. The default tier of `tests/run` sets 0.1.
+/// The scale of sizes and repetitions: `QUORATE_PROOF`, or 1. Without `--all`, `tests/run` sets 0.1.
 pub fn times() -> f64 {
     std::env::var("QUORATE_PROOF").map_or(1.0, |times| times.parse().expect("QUORATE_PROOF is a number"))
 }

@@ -19,7 +19,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub use self::harness::{TEST_TIMEOUT, scaled, skip, times};
+pub use self::{
+    harness::{TEST_TIMEOUT, scaled, skip, times},
+    ports::system,
+};
 
 /// Pauses a client in a closed loop. At a small scale, its load must not take the CPU from other tests for as long as its
 /// scenario waits for nodes.

@@ -15,6 +15,7 @@ use rustix::process::Signal;
 use crate::{
     command::{quorate, signal},
     ports::free_addresses,
+    system::is_portable,
     wait_until,
 };
 
@@ -182,10 +183,19 @@ impl Node {
     }
 
     fn has_workers(&self) -> bool {
+        if is_portable() {
+            // Only Linux shows the names of threads. Unlike them, this depends on the log's level and format.
+            return self.said().contains("serving name=");
+        }
         self.of_threads("comm").any(|name| name.starts_with("worker"))
     }
 
     fn is_paused(&self) -> bool {
+        if is_portable() {
+            let process = self.process_id().expect("the node runs").to_string();
+            let state = Command::new("ps").args(["-o", "state=", "-p", &process]).output().expect("ps runs");
+            return state.stdout.trim_ascii_start().starts_with(b"T");
+        }
         // The state follows the name, which may contain anything but ends with the last parenthesis. A thread that has
         // ended does not run, either.
         self.of_threads("stat")

@@ -1,26 +1,26 @@
 //! Loopback ports for nodes that a test starts, stops and restarts, reserved until the test's process ends.
 //!
 //! The workers of a node share its port, so the system would let a second node listen where another test's node is
-//! about to, and clients would reach either. So a port is reserved by a socket with its number in the kernel's abstract
-//! name space, as `quorate dev` does, and chosen below the range from which the system assigns ports to connections: a
-//! stopped node keeps its port.
+//! about to, and clients would reach either. So a port is reserved by claiming its name, as `quorate dev` does, and
+//! chosen below the range from which the system assigns ports to connections: a stopped node keeps its port.
+
+#[path = "../../../server/cli/src/local/system.rs"]
+pub mod system;
 
 use std::{
     net::{Ipv4Addr, SocketAddr, TcpListener},
-    os::{
-        linux::net::SocketAddrExt,
-        unix::net::{SocketAddr as UnixAddr, UnixListener},
-    },
     sync::{Mutex, PoisonError},
     time::{SystemTime, UNIX_EPOCH},
 };
+
+use self::system::{Claim, claim_name};
 
 /// The range of ports: above the well-known ones and those of `quorate dev`, below the system's own.
 const PORT_FIRST: u16 = 10_000;
 const PORT_LAST: u16 = 31_999;
 
 /// The ports reserved by this process, and where the search continues.
-static RESERVED: Mutex<(Option<u16>, Vec<UnixListener>)> = Mutex::new((None, Vec::new()));
+static RESERVED: Mutex<(Option<u16>, Vec<Claim>)> = Mutex::new((None, Vec::new()));
 
 /// Addresses that are free, and that no other test uses while this process runs.
 pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
@@ -56,8 +56,7 @@ fn first() -> u16 {
     PORT_FIRST + (drawn % u32::from(PORT_LAST - PORT_FIRST + 1)) as u16
 }
 
-fn reserve(address: SocketAddr) -> Option<UnixListener> {
-    let name = UnixAddr::from_abstract_name(format!("quorate-local-{address}")).ok()?;
-    let reserved = UnixListener::bind_addr(&name).ok()?;
+fn reserve(address: SocketAddr) -> Option<Claim> {
+    let reserved = claim_name(&format!("quorate-local-{address}")).ok()?;
     TcpListener::bind(address).ok().map(|_| reserved)
 }

@@ -1,9 +1,9 @@
 //! The control socket of `quorate dev`: another `quorate dev` asks the one that runs the nodes to start or kill some.
-//! One line of JSON each way, over a socket in the kernel's abstract name space that is named after a node's address:
-//! any address of the cluster finds it, no file is left on a disk, and only processes of the same user are served. It
-//! touches only processes that it started itself, and a node that was killed on request does not end the others.
+//! One line of JSON each way, over a Unix socket that is named after a node's address: any address of the cluster finds
+//! it, and only processes of the same user are served. It touches only processes that it started itself, and a node
+//! that was killed on request does not end the others.
 
-use std::{io, net::SocketAddr, time::Duration};
+use std::{fs, io, net::SocketAddr, path::PathBuf, time::Duration};
 
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -16,7 +16,7 @@ use tokio::{
 
 use crate::{
     exit::{CommandError, Exit},
-    local::{LocalCluster, Node, NodeFiles},
+    local::{LocalCluster, Node, NodeFiles, system},
 };
 
 /// Most bytes of a line: a request is a command and a name, a reply the addresses of at most a hundred nodes.
@@ -91,7 +91,7 @@ impl Control {
     }
 
     pub(super) fn listen_at(&self, address: SocketAddr) -> Result<(), CommandError> {
-        let listener = UnixListener::bind(name(address))
+        let listener = bind(address)
             .map_err(|error| CommandError::failed(format!("can't listen on the control socket: {error}")))?;
         tokio::spawn(serve(listener, self.sender.clone()));
         Ok(())
@@ -136,7 +136,8 @@ async fn exchange(stream: UnixStream, request: &Request) -> io::Result<Result<Re
 
 async fn connect(endpoints: &[String]) -> Option<UnixStream> {
     for address in endpoints.iter().filter_map(|endpoint| endpoint.parse::<SocketAddr>().ok()) {
-        if let Ok(stream) = UnixStream::connect(name(address)).await
+        if let Ok(path) = path(address)
+            && let Ok(stream) = UnixStream::connect(path).await
             && is_mine(&stream)
         {
             return Some(stream);
@@ -182,9 +183,17 @@ fn is_mine(stream: &UnixStream) -> bool {
     stream.peer_cred().is_ok_and(|peer| peer.uid() == geteuid().as_raw())
 }
 
-/// The path of a socket in the abstract name space begins with a zero.
-fn name(address: SocketAddr) -> String {
-    format!("\0quorate-dev-{address}")
+fn bind(address: SocketAddr) -> io::Result<UnixListener> {
+    let path = path(address)?;
+    // This process has reserved the address, so a socket file is left over from an earlier cluster.
+    if path.exists() {
+        fs::remove_file(&path)?;
+    }
+    UnixListener::bind(path)
+}
+
+fn path(address: SocketAddr) -> io::Result<PathBuf> {
+    system::socket_path(&format!("quorate-dev-{address}"))
 }
 
 pub(super) async fn carry_out(order: PendingRequest, cluster: &mut LocalCluster, control: &Control) {

@@ -16,10 +16,9 @@ use store::Store;
 use tempfile::TempDir;
 
 use super::{
-    NODES_MAX,
-    claim::{Claim, claim_name},
-    new_ports,
+    NODES_MAX, new_ports,
     ports::{self, Reserved},
+    system::{Claim, claim_name},
 };
 use crate::{arguments::Identity, certs, exit::CommandError};
 

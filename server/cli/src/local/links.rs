@@ -5,6 +5,7 @@
 //! A cut link behaves like a network that carries nothing: connections stay open, bytes wait, and when the link is
 //! healed they arrive late, as after a retransmission by TCP. Datagrams are lost.
 
+mod lsof;
 mod origin;
 mod relays;
 

@@ -10,7 +10,7 @@ use std::{
     ops::RangeInclusive,
 };
 
-use super::claim::{Claim, claim_name};
+use super::system::{Claim, claim_name};
 
 /// The first port that is tried: the default one of all commands.
 const PORT_FIRST: u16 = 7601;

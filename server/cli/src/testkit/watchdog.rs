@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{
     exit::{CommandError, Exit},
-    local::own_executable,
+    local::{own_executable, system::command_lines},
 };
 
 /// The prefix of the folders that may be removed.
@@ -72,13 +72,10 @@ pub(super) fn run(folder: &Path) -> Result<Exit, CommandError> {
 
 /// Kills every process that runs with a configuration in this folder.
 fn end_nodes(folder: &Path) -> io::Result<()> {
-    let wanted = [b"\0--config\0", folder.as_os_str().as_bytes(), b"/"].concat();
-    for entry in fs::read_dir("/proc")?.flatten() {
-        let process = entry.file_name().to_str().and_then(|name| name.parse().ok()).and_then(Pid::from_raw);
-        // A process that has just ended has no command line.
-        let line = fs::read(entry.path().join("cmdline")).unwrap_or_default();
-        if let Some(process) = process
-            && line.windows(wanted.len()).any(|window| window == wanted)
+    let wanted = format!(" serve --until-stdin-closes --config {}/", folder.display());
+    for (process, line) in command_lines()? {
+        if line.contains(&wanted)
+            && let Some(process) = Pid::from_raw(process.cast_signed())
         {
             // It may have ended meanwhile.
             let _ = kill_process(process, Signal::KILL);

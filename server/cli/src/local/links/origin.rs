@@ -1,5 +1,5 @@
-//! Finds the process behind a connection, in the tables of Linux. The address that was called does not tell it: all
-//! nodes use the same address for a node, because they must agree on the layout.
+//! Finds the process behind a connection, in the tables of Linux or with `lsof`. The address that was called does not
+//! tell it: all nodes use the same address for a node, because they must agree on the layout.
 //!
 //! A lookup can take milliseconds, so a thread of its own does it, once for all connections that wait: nodes that connect
 //! again after a timeout must not delay the others.
@@ -16,7 +16,8 @@ use std::{
 
 use tokio::sync::oneshot;
 
-use super::{LinkEnd, Shared};
+use super::{LinkEnd, Shared, lsof};
+use crate::local::system::is_portable;
 
 /// More than the kernel returns of its table at a time.
 const READ_BYTES: usize = 64 << 10;
@@ -26,6 +27,10 @@ pub(super) type Question = (SocketAddr, SocketAddr, oneshot::Sender<LinkEnd>);
 
 /// Answers questions until all senders are dropped.
 pub(super) fn start(shared: &Arc<Shared>) -> std::io::Result<mpsc::Sender<Question>> {
+    if is_portable() {
+        // Without `lsof`, fail now instead of closing every connection.
+        lsof::connections(&[Some(std::process::id())])?;
+    }
     let (sender, receiver) = mpsc::channel();
     let shared = Arc::downgrade(shared);
     thread::Builder::new().name("origins".to_owned()).spawn(move || answer(&shared, &receiver))?;
@@ -38,6 +43,10 @@ fn answer(shared: &Weak<Shared>, receiver: &mpsc::Receiver<Question>) {
         let Some(shared) = shared.upgrade() else { return };
         let processes = shared.processes.lock().unwrap_or_else(PoisonError::into_inner).clone();
         drop(shared);
+        if is_portable() {
+            answer_with_lsof(questions, &processes);
+            continue;
+        }
         // Reading the table takes longer the more sockets the machine has, so it is only the fallback.
         let table = LazyCell::new(sockets);
         let open = |(caller, called, answer): Question| {
@@ -49,6 +58,14 @@ fn answer(shared: &Weak<Shared>, receiver: &mpsc::Receiver<Question>) {
             // The receiver may have given up.
             let _ = answer.send(holders.get(&inode).map_or(LinkEnd::Clients, |node| LinkEnd::Node(*node)));
         }
+    }
+}
+
+fn answer_with_lsof(questions: Vec<Question>, processes: &[Option<u32>]) {
+    // Connections without an answer are closed, and their callers connect again.
+    let Ok(connections) = lsof::connections(processes) else { return };
+    for (caller, called, answer) in questions {
+        let _ = answer.send(connections.get(&(caller, called)).map_or(LinkEnd::Clients, |node| LinkEnd::Node(*node)));
     }
 }
 
