@@ -9,6 +9,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
+# The default compression level of zlib.
+DEFAULT_LEVEL = 6
+
 
 @dataclass(frozen=True)
 class Entry:
@@ -48,10 +51,10 @@ def with_parents(tree: Mapping[str, Entry]) -> Tree:
     return dict(sorted({**parents, **tree}.items()))
 
 
-def write_tar_gz(path: Path, tree: Mapping[str, Entry], timestamp: int) -> None:
+def write_tar_gz(path: Path, tree: Mapping[str, Entry], timestamp: int, level: int = DEFAULT_LEVEL) -> None:
     with (
         path.open("wb") as output,
-        gzip.GzipFile("", "wb", compresslevel=6, fileobj=output, mtime=0) as compressed,
+        gzip.GzipFile("", "wb", compresslevel=level, fileobj=output, mtime=0) as compressed,
         tarfile.open(fileobj=compressed, mode="w") as archive,
     ):
         for name, entry in tree.items():
@@ -62,14 +65,14 @@ def write_tar_gz(path: Path, tree: Mapping[str, Entry], timestamp: int) -> None:
             archive.addfile(info, io.BytesIO(entry.data or b""))
 
 
-def write_zip(path: Path, tree: Mapping[str, Entry], timestamp: int) -> None:
+def write_zip(path: Path, tree: Mapping[str, Entry], timestamp: int, level: int = DEFAULT_LEVEL) -> None:
     # The format cannot represent dates before 1980.
     date = max(time.gmtime(timestamp)[:6], (1980, 1, 1, 0, 0, 0))
     with zipfile.ZipFile(path, "w") as archive:
         for name, entry in tree.items():
             info = zipfile.ZipInfo(name, date)
             info.external_attr = (0o100000 | entry.mode) << 16
-            archive.writestr(info, entry.data or b"", zipfile.ZIP_DEFLATED)
+            archive.writestr(info, entry.data or b"", zipfile.ZIP_DEFLATED, level)
 
 
 def write_directory(root: Path, tree: Mapping[str, Entry]) -> None:

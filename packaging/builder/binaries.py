@@ -1,5 +1,6 @@
 """Compiles the server, the Python module and the Node addon in one Cargo run, so that they share dependencies."""
 
+import json
 import os
 from dataclasses import dataclass
 from pathlib import Path
@@ -10,6 +11,12 @@ from .project import ROOT, TARGET_DIRECTORY, BuildError, run
 from .tools import tool
 
 CRATES = ("quorate-server", "quorate-python", "quorate-napi")
+
+# The module uses the stable ABI, so the build need not depend on the local interpreter, or be repeated for another.
+WITHOUT_PYTHON = {"PYO3_NO_PYTHON": "1"}
+
+# With the workspace-hack crate, this reuses what `cargo run` and `tests/run` have compiled.
+DEV_SELECTION = tuple(f"--package={crate}" for crate in (*CRATES, "quorate-workspace-hack"))
 
 
 @dataclass(frozen=True)
@@ -29,8 +36,7 @@ def compile_for(platform: Platform, *, with_pgo: bool = False) -> Binaries:
         # The line tables of the profile would be stripped anyway, and generating them takes time.
         "CARGO_PROFILE_DIST_DEBUG": "false",
         "CARGO_PROFILE_DIST_STRIP": "symbols",
-        # The module uses the stable ABI, so the build does not depend on the local interpreter.
-        "PYO3_NO_PYTHON": "1",
+        **WITHOUT_PYTHON,
     }
     command: list[str | Path]
     if platform.is_linux:
@@ -53,6 +59,16 @@ def compile_for(platform: Platform, *, with_pgo: bool = False) -> Binaries:
         pgo.build(command, env, output / "quorate")
     else:
         run(*command, env=env)
+    return binaries_in(output, platform)
 
+
+def compile_unoptimized(host: Platform) -> Binaries:
+    run("cargo", "build", "--locked", *DEV_SELECTION, env=WITHOUT_PYTHON)
+    # Cargo's configuration files can move the target directory.
+    workspace = json.loads(run("cargo", "metadata", "--locked", "--no-deps", "--format-version=1"))
+    return binaries_in(Path(workspace["target_directory"]) / "debug", host)
+
+
+def binaries_in(output: Path, platform: Platform) -> Binaries:
     suffix = "so" if platform.is_linux else "dylib"
     return Binaries(output / "quorate", output / f"lib_native.{suffix}", output / f"libquorate_napi.{suffix}")

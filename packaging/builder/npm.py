@@ -81,5 +81,9 @@ def platform_dependencies(prefix: str) -> dict[str, Any]:
 
 
 def pack(release: Release, manifest: dict[str, Any], files: Tree) -> None:
+    if release.is_dev:
+        # npm refuses to publish a private package.
+        manifest = manifest | {"private": True}
     tree = under("package", {"package.json": text(json.dumps(manifest, indent=2) + "\n"), **files})
-    write_tar_gz(release.output / f"{manifest['name']}-{VERSION}.tgz", tree, release.timestamp)
+    path = release.output / f"{manifest['name']}-{VERSION}.tgz"
+    write_tar_gz(path, tree, release.timestamp, release.compression_level)

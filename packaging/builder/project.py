@@ -11,6 +11,7 @@ TARGET_DIRECTORY = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target").r
 
 _WORKSPACE = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]
 VERSION: str = _WORKSPACE["version"]
+RUST_VERSION: str = _WORKSPACE["rust-version"]
 LICENSE: str = _WORKSPACE["license"]
 
 SERVER_SUMMARY = "Server and command-line tool for Quorate, a replicated key-value store"

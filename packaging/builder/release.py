@@ -6,7 +6,7 @@ from functools import cached_property
 from pathlib import Path
 
 from . import licenses
-from .archives import Tree, file, gzipped, text
+from .archives import DEFAULT_LEVEL, Tree, file, gzipped, text
 from .binaries import Binaries, compile_for
 from .platforms import Platform
 from .project import run
@@ -22,6 +22,12 @@ class Release:
     timestamp: int
     # Whether packages may name each other as dependencies, which makes npm look them up in a registry.
     is_for_registry: bool
+    # Whether the binaries are unoptimized, and linked only for this machine.
+    is_dev: bool
+
+    @property
+    def compression_level(self) -> int:
+        return 1 if self.is_dev else DEFAULT_LEVEL
 
     @cached_property
     def server_licenses(self) -> Tree:

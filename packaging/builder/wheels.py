@@ -19,7 +19,8 @@ from .tools import tool
 
 def build(release: Release) -> None:
     source, quiet = ROOT / "sdk-python", {"CARGO_TERM_QUIET": "true"}
-    run(tool("maturin"), "sdist", "--out", release.output, cwd=source, env=quiet)
+    if not release.is_dev:
+        run(tool("maturin"), "sdist", "--out", release.output, cwd=source, env=quiet)
     with tempfile.TemporaryDirectory() as directory:
         options = ["--metadata-directory", directory, "--interpreter", sys.executable]
         run(tool("maturin"), "pep517", "write-dist-info", *options, cwd=source, env=quiet)
@@ -66,13 +67,17 @@ def metadata(headers: list[str], notices: Tree, readme: str) -> Tree:
 
 def write_wheel(release: Release, stem: str, interpreter: str, files: Tree, dist_info: Tree) -> None:
     platforms = release.platform.wheel_tags
+    if release.is_dev and release.platform.is_linux:
+        # It needs this machine's C library, so it is not a manylinux wheel.
+        platforms = [f"linux_{release.platform.cpu}"]
     wheel = ["Wheel-Version: 1.0", "Generator: quorate-packaging", "Root-Is-Purelib: false"]
     wheel += [f"Tag: {interpreter}-{platform}" for platform in platforms]
     tree = files | under(f"{stem}.dist-info", dist_info | {"WHEEL": text("\n".join([*wheel, ""]))})
     record = f"{stem}.dist-info/RECORD"
     rows = [record_row(name, entry.data or b"") for name, entry in tree.items()]
     tree[record] = text("\n".join([*rows, f"{record},,", ""]))
-    write_zip(release.output / f"{stem}-{interpreter}-{'.'.join(sorted(platforms))}.whl", tree, release.timestamp)
+    path = release.output / f"{stem}-{interpreter}-{'.'.join(sorted(platforms))}.whl"
+    write_zip(path, tree, release.timestamp, release.compression_level)
 
 
 def record_row(name: str, data: bytes) -> str:

@@ -18,8 +18,8 @@ LIMIT_SECONDS = 60
 
 PIP_ALL = "pip install --no-index --find-links dist 'quorate[server]'"
 PIP_CLIENT = "pip install --no-index --find-links dist quorate"
-NPM_ALL = "npm install ./dist/*.tgz"
-NPM_CLIENT = "npm install ./dist/quorate-[0-9dl]*.tgz"
+NPM_ALL = "npm install ./dist/quorate-[0-9]*.tgz\nnpm install --save-optional ./dist/quorate-[dls]*.tgz"
+NPM_CLIENT = "npm install ./dist/quorate-[0-9]*.tgz\nnpm install --save-optional ./dist/quorate-[dl]*.tgz"
 
 PYTHON_PROGRAM = """
 from quorate.testing import LocalCluster
@@ -71,7 +71,7 @@ def project(dist: Path, tmp_path: Path) -> Project:
 
 @pytest.mark.parametrize("command", [PIP_ALL, PIP_CLIENT, NPM_ALL, NPM_CLIENT])
 def test_the_install_page_shows_the_tested_command(command: str) -> None:
-    assert command in (ROOT / "docs/install.md").read_text().splitlines()
+    assert f"\n{command}\n" in (ROOT / "docs/install.md").read_text()
 
 
 def test_python_goes_from_nothing_to_a_cluster_within_a_minute(project: Project) -> None:

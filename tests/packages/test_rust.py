@@ -112,7 +112,7 @@ def manifest() -> str:
     old, new = ((root / "Cargo.toml").read_text() for root in (SOURCE, ROOT))
     workspace = old[old.index("[workspace.package]") : old.index("[profile.dev]")]
     workspace = re.sub(r'path = "(?!tests/support"|tests/repo/snippets")', f'path = "{ROOT}/', workspace)
-    profile = new[new.index("[profile.dev]") : new.index("[profile.release]")]
+    profile = new[new.index("[profile.dev]") : new.index("[profile.ci]")]
     return f'[workspace]\nresolver = "3"\nmembers = ["sdk-rust"]\n{workspace}{profile}'
 
 

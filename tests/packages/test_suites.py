@@ -17,7 +17,7 @@ from support import ROOT, TARGET, clean_environment, only, run
 from quorate.testing import LocalCluster
 
 RELEASES = ["bab6b04b", "5880542b"]
-STAGE = os.environ.get("QUORATE_STAGE", str(TARGET / "debug/quorate-stage"))
+STAGE = os.environ.get("QUORATE_STAGE", str(TARGET / "ci/quorate-stage"))
 
 
 @pytest.fixture(params=["current", *RELEASES])
