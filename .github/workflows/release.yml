@@ -30,7 +30,7 @@ jobs:
     name: ${{ matrix.target }}
     needs: advisories
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 60
+    timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
@@ -66,6 +66,12 @@ jobs:
       - name: Install Buildah
         if: runner.os == 'Linux'
         run: sudo apt-get update && sudo apt-get install --yes buildah
+
+      - name: Run the README's commands
+        if: runner.os == 'macOS'
+        run: |
+          cargo run -- dev --exit-after-demo
+          tests/run
 
       - name: Build
         run: packaging/build --target "$TARGET" --out dist python npm tarball ${{ matrix.extra }}

@@ -12,12 +12,7 @@ const { generateTypeDef, parseTriple, readNapiConfig, writeJsBinding } = require
 const folder = join(__dirname, '..');
 const run = (command, ...options) => execFileSync(command, options, { cwd: folder, encoding: 'utf8', maxBuffer: 1 << 26 });
 
-async function main() {
-  const typeDefDir = process.env.NAPI_TYPE_DEF_TMP_FOLDER;
-  if (typeDefDir === undefined) {
-    throw new Error('NAPI_TYPE_DEF_TMP_FOLDER must name the folder that it named when the addon was compiled');
-  }
-  const config = await readNapiConfig(join(folder, 'package.json'));
+async function generate(config, typeDefDir) {
   const { exports, dts } = await generateTypeDef({ typeDefDir, cwd: folder, declareBindingTarget: (names) => names.length > 0 });
   if (exports.length === 0) {
     throw new Error(`${typeDefDir} has no types: the addon was not compiled with NAPI_TYPE_DEF_TMP_FOLDER set`);
@@ -32,13 +27,21 @@ async function main() {
     version: config.packageJson.version,
     outputDir: folder,
   });
+}
 
-  const { target_directory: target } = JSON.parse(run('cargo', 'metadata', '--format-version', '1', '--no-deps', '--locked'));
+async function main() {
+  const config = await readNapiConfig(join(folder, 'package.json'));
+  // It names the folder that the addon's macros wrote to. Without it, the checked-in loader and types are used.
+  const typeDefDir = process.env.NAPI_TYPE_DEF_TMP_FOLDER;
+  if (typeDefDir !== undefined) {
+    await generate(config, typeDefDir);
+  }
+
   const { platformArchABI } = parseTriple(/^host: (.*)$/m.exec(run('rustc', '-vV'))[1]);
   const library = process.platform === 'darwin' ? 'libquorate_napi.dylib' : 'libquorate_napi.so';
   const addon = join(folder, `${config.binaryName}.${platformArchABI}.node`);
   // Replaced, not overwritten: a process may have loaded the old one.
-  copyFileSync(join(target, 'debug', library), `${addon}.new`);
+  copyFileSync(join(process.argv[2], library), `${addon}.new`);
   renameSync(`${addon}.new`, addon);
 }
 

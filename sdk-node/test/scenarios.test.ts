@@ -21,6 +21,8 @@ interface Entry extends Play {
 
 const FILE = JSON.parse(readFileSync(join(REPOSITORY, 'tests/clients/scenarios/scenarios.json'), 'utf8')) as { scenarios: Entry[]; wrong: Entry[] };
 
+const WORLDS = process.env.QUORATE_WORLDS;
+
 const NODES = 3;
 
 /** How long one scenario may take: several times what the slowest needs on a busy machine. */
@@ -42,6 +44,7 @@ after(async () => {
 
 describe('the Node client does what the scenarios say', () => {
   for (const [at, scenario] of FILE.scenarios.entries()) {
+    if (WORLDS && !WORLDS.split(',').includes(scenario.world)) continue;
     it(`${scenario.world}: ${scenario.name}`, { timeout: TIMEOUT_MS }, async () => {
       const world = await { nodes: () => (nodes ??= World.testkit(NODES)), 'own nodes': () => World.testkit(NODES), regions: () => World.testkit(1, '--regions=eu,us'), stage: () => World.stage(NODES) }[scenario.world]();
       try {

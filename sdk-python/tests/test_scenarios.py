@@ -17,6 +17,9 @@ from world import REPOSITORY, World
 
 FILE: dict[str, Any] = json.loads((REPOSITORY / "tests/clients/scenarios/scenarios.json").read_text())
 
+WORLDS = os.environ.get("QUORATE_WORLDS", "")
+SELECTED = [at for at, each in enumerate(FILE["scenarios"]) if not WORLDS or each["world"] in WORLDS.split(",")]
+
 NODES = 3
 SCENARIO_SECONDS = 120
 """Several times what the slowest needs on a busy machine."""
@@ -57,7 +60,7 @@ def play(scenario: dict[str, Any], bucket: str, world: World, surface_name: str)
 
 
 @pytest.mark.parametrize("surface_name", PASSED)
-@pytest.mark.parametrize("at", range(len(FILE["scenarios"])), ids=lambda at: f"{FILE['scenarios'][at]['world']}: {FILE['scenarios'][at]['name']}")
+@pytest.mark.parametrize("at", SELECTED, ids=lambda at: f"{FILE['scenarios'][at]['world']}: {FILE['scenarios'][at]['name']}")
 def test_the_python_clients_do_what_the_scenarios_say(at: int, surface_name: str, nodes: Callable[[], World]) -> None:
     scenario = FILE["scenarios"][at]
     worlds: dict[str, Callable[[], World]] = {

@@ -1,4 +1,4 @@
-//! The first ten minutes: put, get, conditional put, delete. Needs a cluster: `cargo run --release -- dev`, then
+//! The first ten minutes: put, get, conditional put, delete. Needs a cluster: `cargo run -- dev`, then
 //! `cargo run --example quickstart`. Looks for a node at `QUORATE_ENDPOINTS`, or at 127.0.0.1:7601.
 
 use quorate::{Client, Error, Level};

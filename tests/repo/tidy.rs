@@ -373,7 +373,7 @@ fn every_file_says_what_it_is() {
 fn the_readme_has_two_commands_on_its_first_screen_and_they_exist() {
     let readme = repository::read("README.md");
     let screen: String = readme.lines().take(40).collect::<Vec<_>>().join("\n");
-    for command in ["cargo run --release -- dev", "tests/run"] {
+    for command in ["cargo run -- dev", "tests/run"] {
         assert!(screen.contains(command), "the README's first screen lacks {command}");
     }
     for name in readme_commands(&readme) {

@@ -66,6 +66,8 @@ def prepare(*, build: bool, profile: Literal["dist", "debug"] = "dist") -> Envir
     python = python_environment(target / "bench-sdk" / "python")
     node_folder = node_packages(target / "bench-sdk" / "node")
     built = target / profile
+    if profile == "debug" and (named := os.environ.get("QUORATE_BINARY")):
+        built = Path(named).absolute().parent
     if build:
         packages = ["-p", "quorate-server", "-p", "quorate-python", "-p", "quorate-napi"]
         variables = {"PYO3_PYTHON": str(python), "PYO3_BUILD_EXTENSION_MODULE": "1"}

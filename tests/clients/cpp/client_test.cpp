@@ -1,4 +1,4 @@
-// The client of client.h against the nodes that QUORATE_ENDPOINTS names: `cargo run --release -- dev` starts three. QUORATE_KILL is the process
+// The client of client.h against the nodes that QUORATE_ENDPOINTS names: `cargo run -- dev` starts three. QUORATE_KILL is the process
 // of the first one, which is killed at the end.
 
 #include <signal.h>
@@ -158,7 +158,7 @@ static void anotherNodeAnswersWhenOneIsKilled(Client& db, pid_t victim) {
 int main() {
   const char* endpoints = std::getenv("QUORATE_ENDPOINTS");
   if (!endpoints) {
-    std::cerr << "QUORATE_ENDPOINTS names no node: cargo run --release -- dev, then QUORATE_ENDPOINTS=127.0.0.1:7601\n";
+    std::cerr << "QUORATE_ENDPOINTS names no node: cargo run -- dev, then QUORATE_ENDPOINTS=127.0.0.1:7601\n";
     return 2;
   }
   Texts addresses;

@@ -1,6 +1,6 @@
 package client
 
-// These run against the nodes that QUORATE_ENDPOINTS names: `cargo run --release -- dev` starts three.
+// These run against the nodes that QUORATE_ENDPOINTS names: `cargo run -- dev` starts three.
 
 import (
 	"context"
@@ -25,7 +25,7 @@ func connect(t *testing.T) (context.Context, *Client, string) {
 	t.Helper()
 	endpoints := os.Getenv("QUORATE_ENDPOINTS")
 	if endpoints == "" {
-		t.Fatal("QUORATE_ENDPOINTS names no node: cargo run --release -- dev, then QUORATE_ENDPOINTS=127.0.0.1:7601 go test")
+		t.Fatal("QUORATE_ENDPOINTS names no node: cargo run -- dev, then QUORATE_ENDPOINTS=127.0.0.1:7601 go test")
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	t.Cleanup(cancel)

@@ -1,7 +1,7 @@
 //! `tests/clients/parity.md`: the methods of each client and the scenarios it has passed, side by side.
 //!
 //! The tests of Python and Node write their results to the folder `QUORATE_CONFORMANCE`; Rust's methods are read from
-//! its sources. `tests/run` makes this comparison last; `QUORATE_UPDATE=1` writes the page.
+//! its sources. `tests/run --ci` makes this comparison last; `QUORATE_UPDATE=1` writes the page.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -52,7 +52,7 @@ const CALLED: [&str; 2] = ["Client", "Bucket"];
 type Surface = BTreeMap<String, BTreeSet<String>>;
 
 #[test]
-#[ignore = "needs what the tests of all clients saw: tests/run makes it last"]
+#[ignore = "needs what the tests of all clients saw: tests/run --ci makes it last"]
 fn the_table_of_clients_is_what_they_are() {
     let folder =
         conformance::folder().expect("QUORATE_CONFORMANCE names the folder that the clients' tests wrote into");
@@ -83,7 +83,7 @@ fn every_method_of_the_rust_client_stands_in_the_table() {
         for member in members {
             assert!(
                 section.contains(&format!("| `{member}` |")),
-                "{PAGE} lacks {name}.{member}: tests/run with QUORATE_UPDATE=1"
+                "{PAGE} lacks {name}.{member}: tests/run --ci with QUORATE_UPDATE=1"
             );
         }
     }

@@ -28,12 +28,16 @@ fn play(scenario: &Value, bucket: &str, world: &Arc<Mutex<World>>) -> Result<Val
 #[test]
 fn the_rust_client_does_what_the_scenarios_say() {
     let only = std::env::var("QUORATE_SCENARIO").unwrap_or_default();
+    let worlds = std::env::var("QUORATE_WORLDS").unwrap_or_default();
     let (file, mut shared) = (file(), None);
     let (mut passed, mut failed) = (Vec::new(), Vec::new());
     let scenarios = file["scenarios"].as_array().expect("there are scenarios");
     for (at, scenario) in scenarios.iter().enumerate() {
         let name = scenario["name"].as_str().expect("a scenario has a name");
-        if !name.contains(&only) && scenario["world"] != only {
+        if !name.contains(&only) {
+            continue;
+        }
+        if !worlds.is_empty() && !worlds.split(',').any(|world| scenario["world"] == world) {
             continue;
         }
         let bucket = format!("rust-{at}");

@@ -1,13 +1,17 @@
 """Which jobs there are, in the stages in which they run: checks, builds, packages, tests."""
 
+import enum
 import json
 import os
+import shlex
 import shutil
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+
+from builder import toolchains
 
 from . import tools
 from .job import REPORT, ROOT, Format, Job, Lane
@@ -30,8 +34,8 @@ COMPUTING = ("quorate-dynamo", "quorate-history", "quorate-sim", "quorate-store"
 # The Rust packages whose tests are about the disk.
 STORAGE = ("server/journal", "server/store")
 
-# The rows of the proof in the default tier. The others are large, or repeat a fault of these rows or of tests/e2e.
-DEFAULT_ROWS = ("power", "corruptions", "harms", "fallbacks", "forwards", "rolling-restart")
+# The rows of the proof in the CI tier. The others are large, or repeat a fault of these rows or of tests/e2e.
+CI_ROWS = ("power", "corruptions", "harms", "fallbacks", "forwards", "rolling-restart", "malformed")
 
 # The folders with pytest files.
 PYTEST_FOLDERS = (
@@ -43,6 +47,7 @@ PYTEST_FOLDERS = (
     "tests/e2e",
     "tests/kubernetes",
     "tests/models",
+    "tests/newcomer",
     "tests/proof/soak",
     "tests/repo/lint",
     "tests/support/runner",
@@ -63,6 +68,18 @@ NODE_PROJECTS = ("tests/adapters/node", "examples/shop/typescript")
 # It compares what the tests of all clients have recorded, so it runs after them.
 PARITY = "tests/clients::parity::the_table_of_clients_is_what_they_are"
 
+# These run a second time, with the code that local clusters and their tests use on macOS.
+PORTABLE_PREFIX = "portable: "
+PORTABLE = (
+    "tests/e2e::cli::dev::nodes_are_added_killed_started_and_replaced_from_another_terminal",
+    "tests/e2e::cli::dev::the_data_of_a_directory_is_there_in_the_next_run",
+    "tests/e2e::cli::dev::a_copy_beside_its_original_gets_ports_of_its_own_and_keeps_them",
+    "tests/e2e::cli::testkit::a_partition_separates_nodes_and_clients_until_it_is_healed",
+    "tests/e2e::cli::testkit::nothing_is_left_when_it_is_killed_itself",
+    "tests/e2e::faults::failures::a_frozen_node_costs_time_but_no_operation",
+    "tests/e2e/http/test_feed_route.py",
+)
+
 # It runs rustdoc, which needs Cargo's lock.
 SITE = "tests/e2e/docs/test_site.py"
 
@@ -80,7 +97,9 @@ ALONE_ROWS = ("tests/proof row hostile", "tests/proof row refresh-storm")
 OUTAGES = "tests/e2e::cli::reaping::disk_use_levels_off_with_a_node_away_a_third_of_the_time"
 # Sixty nodes have to keep up with reaping.
 FLEET = "tests/proof/soak/test_fleet.py"
-ALONE = (*ALONE_ROWS, FLEET, OUTAGES, "bench/peers, every row once", KUBERNETES, PACKAGES, PARITY)
+# It compiles the unoptimized build, unless the quick tier has done so.
+FIRST_BUILD = "tests/newcomer/test_first_build.py"
+ALONE = (*ALONE_ROWS, FLEET, OUTAGES, "bench/peers, every row once", KUBERNETES, PACKAGES, FIRST_BUILD, PARITY)
 
 OWN_WRAPPER = str(ROOT / "tests/support/rustc")
 WRAPPER = {
@@ -89,7 +108,13 @@ WRAPPER = {
     "QUORATE_RUSTC_WRAPPER": os.environ.get("RUSTC_WRAPPER", "").replace(OWN_WRAPPER, ""),
 }
 
-CARGO_TEST = ("cargo", "test", "--workspace", "--locked", "--no-fail-fast")
+CARGO_TEST = ("cargo", "test", "--profile=ci", "--workspace", "--locked", "--no-fail-fast")
+
+
+class Tier(enum.Enum):
+    QUICK = "quick"
+    CI = "ci"
+    ALL = "all"
 
 
 @dataclass(frozen=True)
@@ -97,32 +122,33 @@ class Crate:
     name: str
     # Whether its tests need the `quorate` binary.
     starts_nodes: bool
-    # The names of all packages in the workspace.
-    workspace: Sequence[str]
 
 
 class Plan:
-    def __init__(self, target: Path, scratch: Path, *, is_all: bool) -> None:
+    def __init__(self, target: Path, scratch: Path, tier: Tier) -> None:
         """`scratch` is the run's temporary folder, which may be in memory."""
         self._in_scratch = {"TMPDIR": str(scratch)}
         self._target = target
-        self._is_all = is_all
+        self._is_quick = tier is Tier.QUICK
+        self._is_all = tier is Tier.ALL
+        self._built = target / ("debug" if self._is_quick else "ci")
         self._messages = scratch / "cargo.json"
         self._python = target / "python/bin/python"
-        self._no_python = tools.lacks_python()
-        self._no_node = tools.lacks_node()
+        self._no_python = toolchains.lacks_python()
+        self._no_node = toolchains.lacks_node()
 
     def environment(self) -> dict[str, str]:
         """The variables through which tests find what was built."""
         variables = {
-            "QUORATE_BINARY": str(self._target / "debug/quorate"),
-            # The addon's macros write its types here while it is compiled.
-            "NAPI_TYPE_DEF_TMP_FOLDER": str(self._target / "napi-types"),
+            "QUORATE_BINARY": str(self._built / "quorate"),
             "PATH": f"{os.environ['PATH']}{os.pathsep}{self._target / 'tools/bin'}",
             # The plugins of installed tools would add seconds to each start of pytest.
             "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
             "PYTHON": os.environ.get("PYTHON", sys.executable),
         }
+        if not self._is_quick:
+            # The addon's macros write its types here while it is compiled.
+            variables["NAPI_TYPE_DEF_TMP_FOLDER"] = str(self._target / "napi-types")
         if not self._no_python:
             variables["QUORATE_PYTHON"] = str(self._python)
         if not self._no_node:
@@ -144,33 +170,45 @@ class Plan:
             types.mkdir(parents=True, exist_ok=True)
             (ROOT / "sdk-node/native/lib.rs").touch()
         targets = "--lib --bins --tests --example quickstart --example conflicts --example bulk"
-        script = f'exec cargo build --workspace {targets} --locked --message-format=json-render-diagnostics > "$0"'
-        yield Job("build: Rust", ["sh", "-c", script, self._messages], format=Format.STEP, environment=WRAPPER)
-        if not self._no_python:
-            yield Job("build: Python tools", ["tests/support/build-python", "--tools"], format=Format.STEP)
-        if not self._no_node:
-            yield Job("build: Node tools", ["tests/support/build-node", "--tools"], format=Format.STEP)
+        build = ["cargo", "build", "--profile=ci", "--workspace", *targets.split()]
+        yield replace(self._cargo(build), environment=WRAPPER)
+        yield from self._sdks("tools", "--tools")
         if self._is_all:
             yield Job("build: capnpc-rust", ["schema/install-plugin", self._target / "tools"], format=Format.STEP)
             releases: list[str | Path] = ["tests/compat/build-releases", self._target / "releases"]
             yield Job("build: earlier releases", releases, format=Format.STEP)
 
     def packages(self) -> Iterator[Job]:
-        if not self._no_python:
-            yield Job("build: Python package", ["tests/support/build-python", "--built"], format=Format.STEP)
-        if not self._no_node:
-            yield Job("build: Node package", ["tests/support/build-node", "--built"], format=Format.STEP)
+        yield from self._sdks("package", "--built", self._built)
 
     def tests(self) -> Iterator[Job]:
-        """Every test of both tiers. Without recorded durations they start in this order, the slow kinds first."""
-        yield from self._proof_rows()
+        """Every test, long or not. Without recorded durations they start in this order, the slow kinds first."""
+        jobs = [*self._proof_rows(), *self._script_tests(), *self._compilations(), *self._rust_tests()]
+        yield from jobs
+        for name in PORTABLE:
+            job = next(job for job in jobs if job.name == name)
+            environment = {**job.environment, "_QUORATE_PORTABLE": "1"}
+            yield replace(job, name=f"{PORTABLE_PREFIX}{name}", environment=environment)
+
+    def _cargo(self, *commands: Sequence[str]) -> Job:
+        """Runs Cargo commands in turn, and keeps their messages, which name the test executables."""
+        options = ["--locked", "--message-format=json-render-diagnostics"]
+        script = " && ".join(shlex.join([*command, *options]) for command in commands)
+        return Job("build: Rust", ["sh", "-c", f'({script}) > "$0"', self._messages], format=Format.STEP)
+
+    def _sdks(self, step: str, *options: str | Path) -> Iterator[Job]:
+        if not self._no_python:
+            quick = ["--quick"] if self._is_quick else []
+            yield Job(f"build: Python {step}", ["tests/support/build-python", *quick, *options], format=Format.STEP)
+        if not self._no_node:
+            yield Job(f"build: Node {step}", ["tests/support/build-node", *options], format=Format.STEP)
+
+    def _script_tests(self) -> Iterator[Job]:
         for job in (*self._pytest_files(), *self._node_files()):
             yield replace(job, environment=self._in_scratch)
-        yield from self._compilations()
-        yield from self._rust_tests()
 
     def _proof_rows(self) -> Iterator[Job]:
-        program = self._target / "debug/quorate-proof"
+        program = self._built / "quorate-proof"
         times = float(os.environ["QUORATE_PROOF"])
         size = ["--seconds", str(max(5, round(20 * times))), "--calls", str(round(100_000 * times))]
         for row in subprocess.check_output([program, "--list"], text=True).split():
@@ -179,7 +217,7 @@ class Plan:
                 command: list[str | Path] = [program, "--only", row, "--keep", self._target / "proof", *size]
                 # At full size they use a real disk.
                 place = {} if self._is_all else self._in_scratch
-                yield Job(f"tests/proof row {row}", command, environment=place, is_long=row not in DEFAULT_ROWS)
+                yield Job(f"tests/proof row {row}", command, environment=place, is_long=row not in CI_ROWS)
 
     def _pytest_files(self) -> Iterator[Job]:
         tier = [] if self._is_all else ["-m", "not long"]
@@ -213,7 +251,7 @@ class Plan:
         yield Job("install: npm package", ["tests/clients/install", "--package", "npm"], missing=self._no_node)
 
     def _clippy(self, packages: str) -> Job:
-        clippy = ["cargo", "clippy", packages, "--all-targets", "--locked", "--", "-D", "warnings"]
+        clippy = ["cargo", "clippy", "--profile=ci", packages, "--all-targets", "--locked", "--", "-D", "warnings"]
         return Job("lint: clippy", clippy, Lane.CARGO, environment=WRAPPER, missing=tools.lacks_clippy())
 
     def _compilations(self) -> Iterator[Job]:
@@ -275,8 +313,9 @@ class Plan:
 class CratePlan(Plan):
     """The Rust tests of one crate. Our crates are compiled incrementally, beside the artifacts of full runs."""
 
-    def __init__(self, target: Path, scratch: Path, crate: Crate, *, is_all: bool) -> None:
-        super().__init__(target, scratch, is_all=is_all)
+    def __init__(self, target: Path, scratch: Path, crate: Crate, tier: Tier) -> None:
+        super().__init__(target, scratch, tier)
+        self._built = target / "debug"
         self._crate = crate
 
     def environment(self) -> dict[str, str]:
@@ -285,13 +324,10 @@ class CratePlan(Plan):
         return {name: value for name, value in super().environment().items() if name not in unbuilt}
 
     def builds(self) -> Iterator[Job]:
-        build = ["cargo", "build", "--locked", "--config=profile.dev.incremental=true"]
-        for name in self._crate.workspace:
-            settings = ("codegen-units=256", f"opt-level={int(name in COMPUTING)}")
-            build += [f"--config=profile.dev.package.{name}.{setting}" for setting in settings]
-        script = '"$@" --package quorate-server && ' if self._crate.starts_nodes else ""
-        script += f'exec "$@" --package {self._crate.name} --tests --message-format=json-render-diagnostics > "$0"'
-        yield Job("build: Rust", ["sh", "-c", script, self._messages, *build], format=Format.STEP, environment=WRAPPER)
+        build = ["cargo", "build", "--config=profile.dev.incremental=true"]
+        build += [f"--config=profile.dev.package.{name}.opt-level=1" for name in COMPUTING]
+        server = [[*build, "--bin=quorate"]] if self._crate.starts_nodes else []
+        yield replace(self._cargo(*server, [*build, f"--package={self._crate.name}", "--tests"]), environment=WRAPPER)
 
     def packages(self) -> Iterator[Job]:
         yield from ()

@@ -6,7 +6,7 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -48,8 +48,11 @@ class Pool:
         # Cluster jobs can starve those at a low priority, whose timeouts therefore count from here.
         self._last_cluster_job = 0.0
 
-    def run(self, jobs: Sequence[Job]) -> Generator[Finished, None, None]:
-        """Starts the jobs of each lane in their order, and yields them as they finish."""
+    def run(
+        self, jobs: Sequence[Job], on_poll: Callable[[Sequence[Running], int], None] = lambda _running, _waiting: None
+    ) -> Generator[Finished, None, None]:
+        """Starts the jobs of each lane in their order, and yields them as they finish. `on_poll` gets the running jobs
+        and the number of waiting ones."""
         waiting = {lane: [job for job in reversed(jobs) if job.lane is lane] for lane in Lane}
         running: list[Running] = []
         try:
@@ -61,6 +64,7 @@ class Pool:
                             running.append(started)
                         else:
                             yield started
+                on_poll(running, sum(map(len, waiting.values())))
                 time.sleep(POLL_SECONDS)
                 if any(one.job.lane is Lane.CLUSTER for one in running):
                     self._last_cluster_job = time.monotonic()
@@ -100,11 +104,13 @@ class Pool:
         job, seconds = running.job, time.monotonic() - running.started
         starved = 0.0 if job.lane is Lane.CLUSTER else max(0.0, self._last_cluster_job - running.started)
         is_late = seconds - starved > self._timeout_seconds
-        # The process is left unreaped here, so that the id of its group can't be reused before the group is killed.
-        if not is_late and not os.waitid(os.P_PID, running.process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+        if is_late:
+            kill_group(running.process)
+        exited, status, usage = os.wait4(running.process.pid, 0 if is_late else os.WNOHANG)
+        if not exited:
             return None
+        # A group's id is not reused while it has a member.
         kill_group(running.process)
-        _, status, usage = os.wait4(running.process.pid, 0)
         code = running.process.returncode = os.waitstatus_to_exitcode(status)
         output = running.log.read_text(errors="replace")
         running.log.unlink()
@@ -117,5 +123,6 @@ class Pool:
 
 def kill_group(process: subprocess.Popen[bytes]) -> None:
     """Kills a job and everything that it has started."""
-    with contextlib.suppress(ProcessLookupError):
+    # macOS reports a group of zombies as a permission error.
+    with contextlib.suppress(ProcessLookupError, PermissionError):
         os.killpg(process.pid, signal.SIGKILL)

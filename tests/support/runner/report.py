@@ -4,15 +4,20 @@ import json
 import shlex
 import shutil
 import subprocess
+import sys
 import tempfile
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
-from .job import ROOT, Outcome, Result
-from .pool import Finished
+from .job import ROOT, Format, Outcome, Result
+from .pool import Finished, Running
 
 # Jobs that take less than this and pass are only counted.
 SHOWN_SECONDS = 5
+
+# A run is never silent for longer than this.
+PROGRESS_SECONDS = 15
 
 SLOWEST_SHOWN = 10
 
@@ -25,6 +30,7 @@ class Report:
         """`command` runs this tier at this scale; a job's name after it runs that job."""
         self._command = command
         self._started = time.monotonic()
+        self._progress_shown = self._started
         self._finished: list[Finished] = []
 
     def add(self, finished: Finished) -> None:
@@ -33,6 +39,19 @@ class Report:
             print(f"FAILED {finished.job.name}\n{finished.output}\nreproduce: {self._reproduce(finished)}", flush=True)
         elif finished.seconds >= SHOWN_SECONDS:
             print(f"{time.monotonic() - self._started:4.0f} s  {timing(finished)}", flush=True)
+
+    def show_progress(self, running: Sequence[Running], waiting: int) -> None:
+        now = time.monotonic()
+        if not running or now - self._progress_shown < PROGRESS_SECONDS:
+            return
+        self._progress_shown = now
+        oldest = running[0]
+        if oldest.job.format is Format.STEP:
+            last_line = oldest.log.read_text(errors="replace").strip().rpartition("\n")[2].strip()
+            state = f"{oldest.job.name}  {last_line}"
+        else:
+            state = f"{self._counts()}; jobs left: {len(running) + waiting}"
+        print(f"{now - self._started:4.0f} s  {state}", file=sys.stderr, flush=True)
 
     def results(self, outcome: Outcome) -> list[Result]:
         return [result for finished in self._finished for result in finished.results if result.outcome is outcome]
@@ -65,8 +84,11 @@ class Report:
                     lines.append(f"only {free >> 20} MiB are free in {folder}")
         cpu_seconds = sum(finished.cpu_seconds for finished in self._finished)
         lines.append(f"took {time.monotonic() - self._started:.0f} s, {cpu_seconds:.0f} s of CPU time")
-        lines.append(", ".join(f"{len(self.results(outcome))} {outcome.value}" for outcome in Outcome))
+        lines.append(self._counts())
         return "\n".join(lines)
+
+    def _counts(self) -> str:
+        return ", ".join(f"{len(self.results(outcome))} {outcome.value}" for outcome in Outcome)
 
     def _reproduce(self, finished: Finished) -> str:
         return f"{self._command} {shlex.quote(finished.job.name)}"

@@ -1,10 +1,12 @@
 """The runner counts honestly: failures stay failures, skips are not passes, and nothing outlives its job."""
 
 import os
+import resource
 import sys
 import time
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -13,6 +15,7 @@ from runner.job import REPORT, ROOT, Format, Job, Lane, Outcome
 from runner.main import main, memory_folder
 from runner.plan import PARITY
 from runner.pool import Pool
+from runner.quick import QuickPlan, listed
 from runner.report import Report, durations, load
 from runner.selection import Part, find_crate, select
 
@@ -133,7 +136,7 @@ def test_a_lane_runs_as_many_jobs_at_once_as_it_has_slots(tmp_path):
 
 
 def test_durations_are_kept_and_a_damaged_record_is_ignored(tmp_path):
-    file = tmp_path / "default.json"
+    file = tmp_path / "ci.json"
     file.write_text('{"job": ')
     assert durations(file) == {}
     report = Report("tests/run")
@@ -149,6 +152,46 @@ def test_the_table_of_clients_is_selected_with_the_scenarios_that_it_needs():
     jobs = [Job(name, []) for name in (PARITY, "sdk-python/tests/test_scenarios.py", "other")]
     assert select(jobs, [PARITY]) == jobs[:2]
     assert select(jobs, ["other"]) == jobs[2:]
+
+
+def test_the_quick_tier_has_exactly_the_listed_jobs():
+    jobs = [Job("a::one", []), Job("a::long", [], is_long=True), Job("b", ["pytest"], format=Format.JUNIT_DESELECTING)]
+    single, matched = listed(["b -k 'x or y' QUORATE_PROOF=2", "a::*"], jobs)
+    assert (single.command, single.environment) == (["pytest", "-k", "x or y"], {"QUORATE_PROOF": "2"})
+    assert single.format is Format.JUNIT, "selecting no test is a failure"
+    assert matched == jobs[0]
+    with pytest.raises(SystemExit, match="a::renamed, which matches no job"):
+        list(listed(["a::renamed"], jobs))
+
+
+def test_the_runner_needs_nothing_that_python_lacks_on_macos(monkeypatch, capsys, tmp_path):
+    limits = []
+    monkeypatch.delattr(os, "sched_getaffinity")
+    monkeypatch.delattr(os, "waitid")
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (256, resource.RLIM_INFINITY))
+    monkeypatch.setattr(resource, "setrlimit", lambda _, limit: limits.append(limit))
+    monkeypatch.setattr("signal.signal", lambda *_: None)
+    monkeypatch.setenv("CARGO_TARGET_DIR", str(tmp_path))
+    for stage, jobs in (("builds", []), ("packages", []), ("tests", [shell("true")])):
+        monkeypatch.setattr(QuickPlan, stage, lambda _, jobs=jobs: jobs)
+    with patch.dict(os.environ):
+        assert main([]) == 0
+    assert limits == [(10_240, resource.RLIM_INFINITY)]
+    printed = capsys.readouterr().out
+    assert "tests/run --ci" in printed
+    assert printed.endswith("1 passed, 0 failed, 0 skipped\n")
+
+
+def test_a_build_shows_its_progress_while_it_runs(monkeypatch, capsys, tmp_path):
+    monkeypatch.setattr("runner.report.PROGRESS_SECONDS", 0)
+    build = shell("echo Compiling; until test -e shown; do sleep 0.01; done", Format.STEP, folder=tmp_path)
+
+    def poll(running, waiting):
+        Report("").show_progress(running, waiting)
+        if "job  Compiling" in capsys.readouterr().err:
+            (tmp_path / "shown").touch()
+
+    assert outcomes(Pool(tmp_path, SLOTS, 120).run([build], poll)) == []
 
 
 def test_each_job_is_in_one_part_and_the_table_of_clients_with_its_scenarios():
@@ -189,7 +232,7 @@ def test_a_toolchain_that_is_too_old_counts_as_missing(monkeypatch, tmp_path, ve
     (tmp_path / "go").write_text(f"#!/bin/sh\necho go version go{version} linux/amd64\n")
     (tmp_path / "go").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(tools.InstallError, match="no Node 20") as raised:
+    with pytest.raises(tools.InstallError, match="Node 20") as raised:
         tools.require_toolchains()
     assert ("https://go.dev" not in str(raised.value)) == is_enough
 

@@ -1,19 +1,22 @@
 """The tools that tests use: finds those that are missing, and installs system packages on Debian and Ubuntu."""
 
 import os
-import re
 import shlex
 import shutil
 import subprocess
 import sys
 from collections.abc import Mapping
 
+from builder.toolchains import lacks, lacks_compilers, lacks_node, lacks_python, output
+
 # A program or file, and the Debian package that has it.
-DEFAULT_TIER = {
+CI_TIER = {
     "chromium": "chromium",
     "curl": "curl",
+    "lsof": "lsof",
     "mkfs.ext4": "e2fsprogs",
     "promtool": "prometheus",
+    "ps": "procps",
     "redis-server": "redis-server",
     "shellcheck": "shellcheck",
     "strace": "strace",
@@ -30,7 +33,7 @@ KUBERNETES = {
     "runc": "runc",
 }
 ALL = {
-    **DEFAULT_TIER,
+    **CI_TIER,
     **KUBERNETES,
     "/usr/include/capnp/ez-rpc.h": "libcapnp-dev",
     "buildah": "buildah",
@@ -82,25 +85,25 @@ def install(tools: Mapping[str, str]) -> None:
         raise error
 
 
+def check_toolchains() -> None:
+    """Fails if nothing can be built, and otherwise says which language's tests will be skipped."""
+    lacking = {"Python": lacks_python(), "Node": lacks_node()}
+    if compilers := lacks_compilers():
+        raise InstallError("; ".join(filter(None, [compilers, *lacking.values()])))
+    for language, problem in lacking.items():
+        if problem:
+            print(f"tests/run: skipping the {language} tests. {problem}", file=sys.stderr, flush=True)
+
+
 def require_toolchains() -> None:
     """Fails if a toolchain is missing. Debian's are too old or not the user's, so none is installed here."""
-    lacking = [lacks_python(), lacks_node(), lacks_go(), lacks_clippy(), lacks_rustfmt()]
+    lacking = [lacks_compilers(), lacks_python(), lacks_node(), lacks_go(), lacks_clippy(), lacks_rustfmt()]
     if any(lacking):
         raise InstallError(f"some tests need toolchains that are missing: {'; '.join(filter(None, lacking))}")
 
 
-def lacks_python() -> str | None:
-    has_venv = output(sys.executable, "-c", "import ensurepip, venv") is not None
-    return None if has_venv else "Python has no venv (Debian: apt-get install python3-venv)"
-
-
-def lacks_node() -> str | None:
-    is_recent = version("node", "--version") >= (20, 0) and shutil.which("npm")
-    return None if is_recent else "no Node 20 or later with npm (https://nodejs.org/en/download)"
-
-
 def lacks_go() -> str | None:
-    return None if version("go", "version") >= (1, 23) else "no Go 1.23 or later (https://go.dev/doc/install)"
+    return lacks("Go", "1.23", "install it from https://go.dev/doc/install", "go", "version")
 
 
 def lacks_clippy() -> str | None:
@@ -109,17 +112,3 @@ def lacks_clippy() -> str | None:
 
 def lacks_rustfmt() -> str | None:
     return None if output("cargo", "fmt", "--version") else "no rustfmt (rustup component add rustfmt)"
-
-
-def version(*command: str) -> tuple[int, int]:
-    """The major and minor version that a program prints; zeros if it is missing."""
-    found = re.search(r"(\d+)\.(\d+)", output(*command) or "")
-    return (int(found[1]), int(found[2])) if found else (0, 0)
-
-
-def output(*command: str) -> str | None:
-    """What a program prints, or None if it is missing or fails."""
-    if not shutil.which(command[0]):
-        return None
-    ran = subprocess.run(command, capture_output=True, text=True, check=False)
-    return ran.stdout if ran.returncode == 0 else None

@@ -1,0 +1,59 @@
+"""The quick tier: the jobs that tests/quick.txt lists, on the unoptimized build of `cargo run`."""
+
+import fnmatch
+import re
+import shlex
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+
+from builder.binaries import WITHOUT_PYTHON
+
+from .job import ROOT, Format, Job, Lane
+from .plan import Plan
+
+LIST = ROOT / "tests/quick.txt"
+
+VARIABLE = re.compile(r"[A-Z_]+=")
+
+# Only these are built. Unit tests compile their crate a second time, so only those of `dynamo` are included.
+PROGRAMS = ("quorate", "quorate-sim", "quorate-stage")
+TEST_PROGRAMS = ("clients", "compat", "e2e", "journal", "repo", "store")
+BUILD = (
+    *("cargo", "build", "--workspace", "--lib"),
+    *(f"--bin={name}" for name in PROGRAMS),
+    *(f"--test={name}" for name in TEST_PROGRAMS),
+)
+
+
+class QuickPlan(Plan):
+    def builds(self) -> Iterator[Job]:
+        unit_tests = ["cargo", "test", "--no-run", "--lib", "--package=quorate-dynamo"]
+        yield replace(self._cargo(BUILD, unit_tests), environment=WITHOUT_PYTHON)
+        yield from self._sdks("tools", "--tools")
+
+    def tests(self) -> Iterator[Job]:
+        yield self._clippy("--workspace")
+        lines = (line.partition("#")[0].strip() for line in LIST.read_text().splitlines())
+        simulator = Job("quorate-sim", [self._built / "quorate-sim"])
+        yield from listed(filter(None, lines), [*self._script_tests(), simulator, *self._rust_tests()])
+
+
+def listed(entries: Iterable[str], jobs: Sequence[Job]) -> Iterator[Job]:
+    """The jobs that the entries name, in their order. A renamed test must not drop out of the tier unnoticed."""
+    for entry in entries:
+        pattern, *words = shlex.split(entry)
+        matching = [job for job in jobs if fnmatch.fnmatchcase(job.name, pattern) and not job.is_long]
+        if not matching:
+            raise SystemExit(f"tests/run: {LIST.name} lists {pattern}, which matches no job")
+        variables = dict(word.split("=", 1) for word in words if VARIABLE.match(word))
+        arguments = [word for word in words if not VARIABLE.match(word)]
+        for job in matching:
+            yield replace(
+                job,
+                name=" ".join([job.name, *words]),
+                # At a low priority, other programs on a busy laptop would starve it.
+                lane=Lane.CLUSTER,
+                command=[*job.command, *arguments],
+                environment={**job.environment, **variables},
+                format=Format.JUNIT if job.format is Format.JUNIT_DESELECTING else job.format,
+            )
