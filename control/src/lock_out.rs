@@ -1,4 +1,5 @@
-//! Locks replaced nodes out while other nodes are absent (decision 87). The rule is in [`dynamo::departures::lock_out`].
+//! Locks replaced nodes out while other nodes are absent (`docs/design/reaping.md`). The rule is in
+//! [`dynamo::departures::lock_out`].
 //!
 //! An audit stores its lock-outs on the custodians and on a majority of the acceptors. A node that missed it may become a
 //! custodian in a later layout, so it *refreshes* its departures from the acceptors before it trusts a leaving node.

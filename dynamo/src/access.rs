@@ -5,8 +5,8 @@
 //! commutative, associative and idempotent: any node takes a change and passes it on, and all agree in the end, also when
 //! two nodes have changed one user without knowing of each other.
 //!
-//! A merge grants no access that neither side granted (decision 70). In particular, a table without users restricts
-//! nothing only if it is new, or its last user was removed deliberately.
+//! A merge grants no access that neither side granted (`docs/design/security.md`). In particular, a table without users
+//! restricts nothing only if it is new, or its last user was removed deliberately.
 
 mod account;
 mod codec;

@@ -1,6 +1,6 @@
 //! The change feed. Owners durably log which keys have changed ([`log`]), and a consumer ([`Feed`]) delivers the current
 //! state of each. Atomic reads never go back, so the order of a key's events needs neither clocks nor a merge of the
-//! logs. Intermediate values can be skipped. `docs/decisions/0082-change-feed.md` explains the rules.
+//! logs. Intermediate values can be skipped. `docs/design/watches.md` explains the rules.
 
 mod cache;
 mod calls;

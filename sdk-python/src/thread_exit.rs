@@ -1,7 +1,7 @@
 //! Keeps daemon threads from crashing the process when the interpreter exits.
 //!
 //! Before 3.14, CPython calls `pthread_exit` in any thread that requests the GIL during finalization. glibc then unwinds
-//! the stack, which crashes in Rust frames (docs/decisions/0072-python-exit.md). Other C libraries do not unwind.
+//! the stack, which crashes in Rust frames (docs/design/clients.md). Other C libraries do not unwind.
 
 use std::marker::PhantomData;
 

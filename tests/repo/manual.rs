@@ -103,8 +103,7 @@ fn every_page_is_in_the_table_of_contents_and_the_index() {
         let listed = links(&text);
         for file in pages() {
             let Some(page) = file.strip_prefix("docs/") else { continue };
-            // docs/build lists the numbered decision records.
-            let is_exempt = page == "SUMMARY.md" || page == list || page.starts_with("decisions/0");
+            let is_exempt = page == "SUMMARY.md" || page == list;
             assert!(is_exempt || listed.contains(&page), "docs/{list} does not list {page}");
         }
     }

@@ -1,5 +1,5 @@
 //! Detects a region that has started from old copies of its data directories. Its nodes agree with each other, so only
-//! another region, the *witness*, can tell (decision 71).
+//! another region, the *witness*, can tell (`docs/design/regions.md`).
 //!
 //! A region counts *generations* for each witness. It stores each on its own acceptors first, and then on those of the
 //! witness. Before a process replicates with a region, it verifies that its ring has the generation which that region

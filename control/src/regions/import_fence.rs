@@ -1,4 +1,5 @@
-//! Lets audits do without a gateway, which may hold any record in memory (decision 87, `tests/models/audit.pml`).
+//! Lets audits do without a gateway, which may hold any record in memory (`docs/design/reaping.md`,
+//! `tests/models/audit.pml`).
 //!
 //! A ring with custodians raises its *import fence* before each drain that other regions rely on. A gateway stamps an
 //! import with the fence that it had when it issued the import's token, and owners refuse lower stamps than their own.

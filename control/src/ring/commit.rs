@@ -87,8 +87,8 @@ pub async fn commit_or_recover(
     Ok(decided)
 }
 
-/// Decides a layout without Paxos (decision 85). No remaining member has a later one, and the acceptors can't decide one any
-/// more. Only the first remaining member does this, so that concurrent or repeated requests agree.
+/// Decides a layout without Paxos (`docs/design/membership.md`). No remaining member has a later one, and the acceptors
+/// can't decide one any more. Only the first remaining member does this, so that concurrent or repeated requests agree.
 async fn decide_alone(
     host: &impl Host,
     survey: &MemberReports,

@@ -1,5 +1,6 @@
-//! Gives a region's generations to its next acceptors before the layout that names them is proposed (decision 71).
-//! Votes on the list of regions, and lock-outs that absent nodes may have missed, are handed over in the same way.
+//! Gives a region's generations to its next acceptors before the layout that names them is proposed
+//! (`docs/design/regions.md`). Votes on the list of regions, and lock-outs that absent nodes may have missed, are
+//! handed over in the same way.
 //!
 //! The proposer *seals* the epoch on a majority of its acceptors, so no generation is stored under it afterward. Their
 //! replies have all earlier ones. Only the next layout ends a seal, because a failed proposal may still be decided.

@@ -1,4 +1,4 @@
-//! The entries of one user, and how concurrent changes of them merge (decision 70).
+//! The entries of one user, and how concurrent changes of them merge (`docs/design/security.md`).
 
 use alloc::{collections::BTreeMap, vec::Vec};
 

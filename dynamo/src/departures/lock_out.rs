@@ -1,4 +1,4 @@
-//! Locks a replaced node out one partition at a time (decision 87, `tests/models/lock_out.pml`).
+//! Locks a replaced node out one partition at a time (`docs/design/reaping.md`, `tests/models/lock_out.pml`).
 //!
 //! An acknowledged write may be on just the replaced node and one other custodian. So a partition is first *checked*: it
 //! is stable, and every other node that may hold it responds. It is locked out once the replaced node is overdue and that

@@ -2,7 +2,7 @@
 //!
 //! The I/O thread keeps all timers, and takes the sockets back as soon as it has other work or the caller stops polling.
 //! So a lease changes only who does the work. It is granted only while polling pays: replies are quick and follow each
-//! other closely, and no other thread uses the client (`docs/decisions/0061-callers-drive-their-reads.md`).
+//! other closely, and no other thread uses the client (`docs/design/clients.md`).
 
 use std::{
     sync::{

@@ -1,5 +1,5 @@
-//! The caller's side of `quorate init`, which founds a ring exactly once (decision 57). The nodes' side is in
-//! `node/waiting.rs`.
+//! The caller's side of `quorate init`, which founds a ring exactly once (`docs/design/membership.md`). The nodes' side
+//! is in `node/waiting.rs`.
 //!
 //! 1. Probe the endpoints, and every address in their `--join` lists. All must answer, and none may have a ring.
 //! 2. Have each node reserve its random id.

@@ -1,5 +1,5 @@
 //! Whether this node knows if its cluster has users. The empty table of a new data directory says nothing: the cluster may be
-//! new, or the disk. Until the node knows, its table is *pending*, and it serves no client (decision 47).
+//! new, or the disk. Until the node knows, its table is *pending*, and it serves no client (`docs/design/security.md`).
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},

@@ -1,5 +1,5 @@
 //! Limits background writes to a share of the node's time while it has other clients
-//! (`docs/decisions/0031-coordinators-pace-bulk-writes.md`).
+//! (`docs/design/requests.md`).
 //!
 //! They run in rounds, and pause after each in proportion to its length. No latency of another client feeds into this.
 

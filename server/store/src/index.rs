@@ -1,4 +1,5 @@
-//! What a shard derives from its records to answer lists: indexes on disk, and rankings in memory (decision 79).
+//! What a shard derives from its records to answer lists: indexes on disk, and rankings in memory
+//! (`docs/design/data-types.md`).
 
 pub(crate) mod entries;
 pub(crate) mod jobs;

@@ -1,5 +1,5 @@
-//! Local indexes of large groups and small buckets (decision 79). They are derived from the records, so they share the
-//! table `trees`, which a salvage discards. Their keys sort behind the tree nodes:
+//! Local indexes of large groups and small buckets (`docs/design/data-types.md`). They are derived from the records, so
+//! they share the table `trees`, which a salvage discards. Their keys sort behind the tree nodes:
 //!
 //! | kind | key | value, followed by a checksum of both |
 //! |---|---|---|

@@ -1,5 +1,5 @@
-//! Rankings: the counters of a group, ordered by score in memory (decision 79). A shard's writer builds one when it is
-//! first read, and updates it before it acknowledges a write. The least recently read ones are evicted.
+//! Rankings: the counters of a group, ordered by score in memory (`docs/design/data-types.md`). A shard's writer builds
+//! one when it is first read, and updates it before it acknowledges a write. The least recently read ones are evicted.
 
 use std::{
     collections::{BTreeMap, VecDeque},

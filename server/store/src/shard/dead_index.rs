@@ -1,5 +1,5 @@
-//! Tells sweeps which records to read (decision 51). It is in memory only, and only nominates: a sweep judges each
-//! record as it is stored.
+//! Tells sweeps which records to read (`docs/design/reaping.md`). It is in memory only, and only nominates: a sweep
+//! judges each record as it is stored.
 //!
 //! The records that are due first have an entry each. For the others, each span of keys has a lower bound of their
 //! times, and is walked when that is due. At first, one span covers all keys and is due at once.
