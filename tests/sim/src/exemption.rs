@@ -1,7 +1,7 @@
 //! Everything that the oracles excuse, in one table. An oracle that accepts a violation of a guarantee, or skips a check,
 //! does so through [`Exemption::excuses`], so that a run can report how often that happened.
 //!
-//! A test requires each row's sentence to be in `docs/concepts/guarantees.md`.
+//! A test requires each row's sentence to be in `docs/concepts/guarantees.md` or `docs/reference/edge-cases.md`.
 
 use std::{cell::RefCell, collections::BTreeMap};
 
@@ -53,7 +53,7 @@ exemptions! {
         manual: "In an `lww` bucket, a write can lose to an earlier one that it did not replace and that has a higher clock.";
     PinsOverflowed: Inherent,
         reason: "A record of bounded size cannot tell every old twin from a concurrent write, so it keeps the value.",
-        manual: "If a key's pins overflow, an overwritten value can return as a sibling, also beside a delete.";
+        manual: "An overwritten or deleted value can reappear as a sibling.";
     FenceNotSeen: Inherent,
         reason: "A coordinator that has heard nothing of the retry can detect a late attempt only by its clock.",
         manual: "If the later write did not read the earlier one from a quorum, the old value can return as a \

@@ -25,7 +25,9 @@ fn a_twin_returns_as_a_sibling_only_after_pins_overflow() {
 
 #[test]
 fn the_manual_states_every_exemption() {
-    let page = include_str!("../../../../docs/concepts/guarantees.md").split_whitespace().collect::<Vec<_>>().join(" ");
-    let missing: Vec<_> = TABLE.iter().filter(|row| !page.contains(row.manual)).collect();
-    assert!(missing.is_empty(), "docs/concepts/guarantees.md lacks {missing:#?}");
+    let guarantees = include_str!("../../../../docs/concepts/guarantees.md");
+    let edge_cases = include_str!("../../../../docs/reference/edge-cases.md");
+    let text = guarantees.split_whitespace().chain(edge_cases.split_whitespace()).collect::<Vec<_>>().join(" ");
+    let missing: Vec<_> = TABLE.iter().filter(|row| !text.contains(row.manual)).collect();
+    assert!(missing.is_empty(), "neither guarantees.md nor edge-cases.md states {missing:#?}");
 }
