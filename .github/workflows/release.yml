@@ -26,6 +26,16 @@ jobs:
       - name: Check the dependencies against the RustSec database
         run: tests/repo/deny advisories
 
+  oldest-rust:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Check that the oldest supported Rust compiles the workspace
+        run: tests/repo/oldest-rust
+
   build:
     name: ${{ matrix.target }}
     needs: advisories

@@ -434,7 +434,7 @@ impl Reading {
         }
         if !is_stored_name(name) {
             let problem =
-                format_args!("a name must be 1 to 64 bytes from [A-Za-z0-9._-]; this one has {} bytes", name.len());
+                format!("a name must be 1 to 64 bytes from [A-Za-z0-9._-]; this one has {} bytes", name.len());
             return Err(invalid("bucket", problem).into());
         }
         self.bucket = Some(self.add(name)?);

@@ -71,13 +71,15 @@ impl Caller {
                 let name = origin.certificate.as_ref().map(|certificate| certificate.name.clone());
                 (name.filter(|name| name != ANONYMOUS).unwrap_or_default(), None)
             }
-            token if let Some(user) = access.user_of_delegation(token) => (user, None),
-            token => {
-                let user = access.user_of(token).inspect_err(|failure| {
-                    tracing::warn!(target: "audit", from = %origin.address, client, "audit: refused: {}", failure.message);
-                })?;
-                (user, Some(*blake3::hash(token).as_bytes()))
-            }
+            token => match access.user_of_delegation(token) {
+                Some(user) => (user, None),
+                None => {
+                    let user = access.user_of(token).inspect_err(|failure| {
+                        tracing::warn!(target: "audit", from = %origin.address, client, "audit: refused: {}", failure.message);
+                    })?;
+                    (user, Some(*blake3::hash(token).as_bytes()))
+                }
+            },
         };
         let entry = Client::new(user.clone(), origin, client);
         let caller = Rc::new(Self {

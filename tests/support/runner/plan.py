@@ -122,6 +122,8 @@ class Crate:
     name: str
     # Whether its tests need the `quorate` binary.
     starts_nodes: bool
+    # The names of all packages in the workspace.
+    workspace: Sequence[str]
 
 
 class Plan:
@@ -259,6 +261,7 @@ class Plan:
         yield self._clippy("--workspace")
         # Without micromamba it compiles cargo-deny first.
         yield Job("lint: cargo-deny", ["tests/repo/deny"], Lane.CARGO, is_long=True)
+        yield Job("lint: oldest Rust", ["tests/repo/oldest-rust"], Lane.CARGO, is_long=True)
         yield Job("doc tests", [*CARGO_TEST, "--doc"], Lane.CARGO, Format.LIBTEST)
         # For the whole workspace, although two packages have failpoints: for those alone, their dependencies would be
         # compiled again with fewer features.
@@ -315,7 +318,6 @@ class CratePlan(Plan):
 
     def __init__(self, target: Path, scratch: Path, crate: Crate, tier: Tier) -> None:
         super().__init__(target, scratch, tier)
-        self._built = target / "debug"
         self._crate = crate
 
     def environment(self) -> dict[str, str]:
@@ -324,8 +326,10 @@ class CratePlan(Plan):
         return {name: value for name, value in super().environment().items() if name not in unbuilt}
 
     def builds(self) -> Iterator[Job]:
-        build = ["cargo", "build", "--config=profile.dev.incremental=true"]
-        build += [f"--config=profile.dev.package.{name}.opt-level=1" for name in COMPUTING]
+        build = ["cargo", "build", "--profile=ci", "--config=profile.ci.incremental=true"]
+        for name in self._crate.workspace:
+            settings = ("codegen-units=256", f"opt-level={int(name in COMPUTING)}")
+            build += [f"--config=profile.ci.package.{name}.{setting}" for setting in settings]
         server = [[*build, "--bin=quorate"]] if self._crate.starts_nodes else []
         yield replace(self._cargo(*server, [*build, f"--package={self._crate.name}", "--tests"]), environment=WRAPPER)
 
