@@ -159,6 +159,10 @@ pub(crate) fn allocate(file: &File, from: u64, to: u64) -> Result<bool, Errno> {
     if to.saturating_sub(from.max(occupied_bytes(file))) > takeable_bytes(file) {
         return Err(Errno::NOSPC);
     }
+    // On macOS, rustix emulates the call with `ftruncate`, which would cut off the file after `to`.
+    if cfg!(target_vendor = "apple") {
+        return Ok(false);
+    }
     match rustix::fs::fallocate(file, FallocateFlags::empty(), from, to.saturating_sub(from)) {
         Ok(()) => Ok(true),
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(false),

@@ -2,6 +2,7 @@
 
 mod agreed;
 mod bucket_sizes;
+#[cfg(target_os = "linux")]
 mod cold;
 mod compaction;
 mod crash;
