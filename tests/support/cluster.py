@@ -295,7 +295,7 @@ def free_port() -> int:
 
 
 def _claim(name: str, held: ExitStack) -> None:
-    """Claims a name as server/cli/src/local/claim.rs does, or raises OSError."""
+    """Claims a name as server/cli/src/local/system.rs does, or raises OSError."""
     if sys.platform == "linux" and "_QUORATE_PORTABLE" not in os.environ:
         held.enter_context(socket.socket(socket.AF_UNIX)).bind(f"\0{name}")
     else:

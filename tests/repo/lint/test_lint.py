@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-# These start the real tools two dozen times. The default tier runs them on the repository itself.
+# These start the real tools two dozen times. The CI tier runs them on the repository itself.
 pytestmark = pytest.mark.long
 
 RUN = Path(__file__).resolve().with_name("run")

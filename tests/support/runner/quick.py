@@ -10,6 +10,7 @@ from builder.binaries import WITHOUT_PYTHON
 
 from .job import ROOT, Format, Job, Lane
 from .plan import Plan
+from .tools import lacks_curl
 
 LIST = ROOT / "tests/quick.txt"
 
@@ -17,9 +18,10 @@ VARIABLE = re.compile(r"[A-Z_]+=")
 
 # Only these are built. Unit tests compile their crate a second time, so only those of `dynamo` are included.
 PROGRAMS = ("quorate", "quorate-sim", "quorate-stage")
-TEST_PROGRAMS = ("clients", "compat", "e2e", "journal", "repo", "store")
+TEST_PROGRAMS = ("clients", "compat", "e2e", "journal", "store")
 BUILD = (
     *("cargo", "build", "--workspace", "--lib"),
+    *(f"--exclude=quorate-{name}" for name in ("fuzz", "history", "proof", "repo", "scale", "snippets")),
     *(f"--bin={name}" for name in PROGRAMS),
     *(f"--test={name}" for name in TEST_PROGRAMS),
 )
@@ -35,7 +37,8 @@ class QuickPlan(Plan):
         yield self._clippy("--workspace")
         lines = (line.partition("#")[0].strip() for line in LIST.read_text().splitlines())
         simulator = Job("quorate-sim", [self._built / "quorate-sim"])
-        yield from listed(filter(None, lines), [*self._script_tests(), simulator, *self._rust_tests()])
+        for job in listed(filter(None, lines), [*self._script_tests(), simulator, *self._rust_tests()]):
+            yield replace(job, missing=lacks_curl()) if job.name.startswith("tests/e2e::http::") else job
 
 
 def listed(entries: Iterable[str], jobs: Sequence[Job]) -> Iterator[Job]:

@@ -53,4 +53,4 @@ def find_crate(name: str, packages: Sequence[Mapping[str, Any]]) -> Crate | None
     if package is None:
         return None
     starts_nodes = any(one["name"] == "quorate-tests" for one in [package, *package["dependencies"]])
-    return Crate(package["name"], starts_nodes)
+    return Crate(package["name"], starts_nodes, [one["name"] for one in packages])

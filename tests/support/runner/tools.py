@@ -86,13 +86,13 @@ def install(tools: Mapping[str, str]) -> None:
 
 
 def check_toolchains() -> None:
-    """Fails if nothing can be built, and otherwise says which language's tests will be skipped."""
-    lacking = {"Python": lacks_python(), "Node": lacks_node()}
+    """Fails if nothing can be built, and otherwise says which tests this machine can't run."""
+    lacking = {"Python": lacks_python(), "Node": lacks_node(), "HTTP": lacks_curl()}
     if compilers := lacks_compilers():
         raise InstallError("; ".join(filter(None, [compilers, *lacking.values()])))
-    for language, problem in lacking.items():
+    for subject, problem in lacking.items():
         if problem:
-            print(f"tests/run: skipping the {language} tests. {problem}", file=sys.stderr, flush=True)
+            print(f"tests/run: can't run the {subject} tests: {problem}", file=sys.stderr, flush=True)
 
 
 def require_toolchains() -> None:
@@ -100,6 +100,10 @@ def require_toolchains() -> None:
     lacking = [lacks_compilers(), lacks_python(), lacks_node(), lacks_go(), lacks_clippy(), lacks_rustfmt()]
     if any(lacking):
         raise InstallError(f"some tests need toolchains that are missing: {'; '.join(filter(None, lacking))}")
+
+
+def lacks_curl() -> str | None:
+    return None if shutil.which("curl") else "curl is required (Debian: apt-get install curl)"
 
 
 def lacks_go() -> str | None:

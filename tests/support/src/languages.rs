@@ -13,7 +13,7 @@ const GO_MINOR_MIN: u32 = 23;
 
 /// A Python with the package: that of `QUORATE_PYTHON`, or the one that `tests/support/build-python` builds. `what` is what needs it.
 pub fn python(what: &str) -> Option<PathBuf> {
-    if !succeeds("python3", &["-c", "import sys, venv; assert sys.version_info >= (3, 11)"]) {
+    if !succeeds("python3", &["-c", "import ensurepip, sys, venv; assert sys.version_info >= (3, 11)"]) {
         skip(&format!("{what}: no Python >= 3.11 with venv on this machine"));
         return None;
     }
@@ -22,9 +22,10 @@ pub fn python(what: &str) -> Option<PathBuf> {
 
 /// The folder of the built Node package: that of `QUORATE_NODE_PACKAGE`, or the one that `tests/support/build-node` builds. `what` is what needs it.
 pub fn node_package(what: &str) -> Option<PathBuf> {
-    let is_recent = "process.exit(Number(process.versions.node.split('.')[0]) < 20 ? 1 : 0)";
+    let is_recent =
+        "const [major, minor] = process.versions.node.split('.'); assert(major > 20 || major == 20 && minor >= 9)";
     if !succeeds("node", &["-e", is_recent]) || !succeeds("npm", &["--version"]) {
-        skip(&format!("{what}: no Node >= 20 with npm on this machine"));
+        skip(&format!("{what}: no Node >= 20.9 with npm on this machine"));
         return None;
     }
     Some(std::env::var_os("QUORATE_NODE_PACKAGE").map_or_else(|| built("tests/support/build-node"), PathBuf::from))
