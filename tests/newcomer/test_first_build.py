@@ -27,7 +27,9 @@ def run(*command, cwd=ROOT, **variables):
 def artifacts(*command, **variables):
     """Whether Cargo found each file up to date. A library's file name has a hash of its features and dependencies."""
     messages = map(json.loads, run(*command, "--locked", "--message-format=json", **variables).stdout.splitlines())
-    return {file: message["fresh"] for message in messages for file in message.get("filenames", [])}
+    files = {file: message["fresh"] for message in messages for file in message.get("filenames", [])}
+    # Cargo drops the hash from the .rlib of a selected package, but not from its .rmeta.
+    return {file: is_fresh for file, is_fresh in files.items() if not file.endswith(".rlib")}
 
 
 def block(page, language, containing):

@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+from itertools import takewhile
 
 import pytest
 from cluster import ROOT, WAIT_SECONDS, binary, free_port
@@ -59,7 +60,7 @@ def test_development_packages_cannot_pass_for_a_release(tmp_path, option):
 
 def warning(*arguments):
     command = [binary(), *arguments]
-    result = subprocess.run(command, input="", capture_output=True, text=True, timeout=WAIT_SECONDS)
+    result = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_SECONDS)
     assert "unoptimized" not in result.stdout
     [line] = (line for line in result.stderr.splitlines() if "unoptimized" in line)
     return line
@@ -72,6 +73,9 @@ def test_dev_and_bench_say_that_they_are_unoptimized():
 
 def test_serve_says_so_in_the_format_of_its_log(tmp_path):
     options = [f"--listen=127.0.0.1:{free_port()}", f"--data={tmp_path}", "--set=any_filesystem=true"]
-    line = warning("serve", *options, "--set=log.format=json", "--until-stdin-closes")
+    command = [binary(), "serve", *options, "--set=log.format=json", "--until-stdin-closes"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as node:
+        startup = takewhile(lambda line: '"serving"' not in line, node.stderr)
+        [line] = (line for line in startup if "unoptimized" in line)
     assert "--release" in line
     assert json.loads(line)["level"] == "WARN"
