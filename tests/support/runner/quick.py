@@ -16,7 +16,7 @@ LIST = ROOT / "tests/quick.txt"
 
 VARIABLE = re.compile(r"[A-Z_]+=")
 
-# Only these are built. Unit tests compile their crate a second time, so only those of `dynamo` are included.
+# Only these are built. Unit tests compile their crate a second time, so most are left to the CI tier.
 PROGRAMS = ("quorate", "quorate-sim", "quorate-stage")
 TEST_PROGRAMS = ("clients", "compat", "e2e", "journal", "store")
 BUILD = (
@@ -25,12 +25,15 @@ BUILD = (
     *(f"--bin={name}" for name in PROGRAMS),
     *(f"--test={name}" for name in TEST_PROGRAMS),
 )
+BUILD_UNIT_TESTS = (
+    *("cargo", "test", "--no-run", "--lib"),
+    *(f"--package=quorate-{name}" for name in ("dynamo", "store", "workspace-hack")),
+)
 
 
 class QuickPlan(Plan):
     def builds(self) -> Iterator[Job]:
-        unit_tests = ["cargo", "test", "--no-run", "--lib", "--package=quorate-dynamo"]
-        yield replace(self._cargo(BUILD, unit_tests), environment=WITHOUT_PYTHON)
+        yield replace(self._cargo(BUILD, BUILD_UNIT_TESTS), environment=WITHOUT_PYTHON)
         yield from self._sdks("tools", "--tools")
 
     def tests(self) -> Iterator[Job]:
