@@ -145,7 +145,10 @@ fn closing_fails_pending_calls_as_disconnected_and_ends_the_other_side_in_order(
         assert_eq!(failure.kind, capnp::ErrorKind::Disconnected);
         assert_eq!(handle.closed().await, CloseReason::Closed);
         assert_eq!(server.reasons(1).await, [CloseReason::PeerClosed]);
-        assert_eq!(server.shared.running.get(), 0);
+        // The reason is published first. The RPC layer drops the handler on a later turn, long before it would return.
+        while server.shared.running.get() > 0 {
+            tokio::task::yield_now().await;
+        }
         assert!(echo(&client, b"too late").await.is_err());
     });
 }
