@@ -5,7 +5,7 @@
 
 import { inspect, types } from 'node:util';
 
-import { ask } from './ask.js';
+import { ask, type Scope } from './ask.js';
 import type { Bridge, Read } from './bridge.js';
 import { Context } from './context.js';
 import { Counter, ReplicatedMap, ReplicatedSet, TypedKey } from './data-types.js';
@@ -26,6 +26,7 @@ import type {
   DeleteEntry,
   DeleteOptions,
   GetOptions,
+  HandleOptions,
   IncrementOptions,
   Input,
   Key,
@@ -342,9 +343,11 @@ export abstract class Keyspace<T = Buffer> {
   }
 
   /** Returns a handle to the counter at `key`. Counters, sets and maps need a bucket with siblings, which is the default. */
-  counter(key: Key): Counter {
-    refuseField('counter', arguments[1]);
-    return new Counter(new TypedKey(this, key, 'Counter'));
+  counter(key: Key, options?: HandleOptions): Counter;
+  // The last signature has no options, so that `keys.map(bucket.counter, bucket)` compiles. So too for `map` and `group`.
+  counter(key: Key): Counter;
+  counter(key: Key, options?: HandleOptions): Counter {
+    return new Counter(new TypedKey(this.scopeWith(names.HANDLE_OPTIONS, options), key, 'Counter'));
   }
 
   /** Returns a handle to the set at `key`. To write a value, use `put`. */
@@ -357,9 +360,27 @@ export abstract class Keyspace<T = Buffer> {
   }
 
   /** Returns a handle to the map at `key`. */
-  map<V = Json>(key: Key): ReplicatedMap<V> {
-    refuseField('map', arguments[1]);
-    return new ReplicatedMap(new TypedKey(this, key, 'Map'));
+  map<V = Json>(key: Key, options?: HandleOptions): ReplicatedMap<V>;
+  map<V = Json>(key: Key): ReplicatedMap<V>;
+  map<V = Json>(key: Key, options?: HandleOptions): ReplicatedMap<V> {
+    return new ReplicatedMap(new TypedKey(this.scopeWith(names.HANDLE_OPTIONS, options), key, 'Map'));
+  }
+
+  /** @internal */
+  protected scopeWith(known: names.OptionNames, options: HandleOptions | undefined): Scope {
+    // A number is the index that `keys.map(...)` passes.
+    if (options === undefined || options === null || typeof options === 'number') {
+      return this;
+    }
+    known.check(options);
+    const { ttlMs, trace, maxStalenessMs } = defaultsOf(this.format.bucket, options);
+    const defaults = {
+      ...settingsOf(this.defaults, options),
+      ttlMs: ttlMs || this.defaults.ttlMs,
+      trace: trace ?? this.defaults.trace,
+      maxStalenessMs: maxStalenessMs || this.defaults.maxStalenessMs,
+    };
+    return { bridge: this.bridge, defaults, format: this.format };
   }
 
   /** Watches the plain keys of a bucket, or the items of a group, starting now or from a resume token. */
@@ -413,11 +434,17 @@ export class Bucket<T = Buffer> extends Keyspace<T> {
     return `${this.constructor.name}(${inspect(this.name)})`;
   }
 
-  /** Returns a handle to a group of this bucket, with this handle's options. A group does not have to be created. */
-  group(name: Key): Group<T> {
-    refuseField('group', arguments[1]);
+  /** Returns a handle to a group of this bucket. `options` override this handle's. A group does not have to be created. */
+  group(name: Key, options?: BucketOptions<T> & { readonly codec?: undefined }): Group<T>;
+  /** Returns a handle to a group with a codec of its own. It does not inherit the bucket's resolver. */
+  group<U>(name: Key, options: BucketOptions<U> & { readonly codec: Codec<U> }): Group<U>;
+  group(name: Key): Group<T>;
+  group(name: Key, options?: BucketOptions<T> & { readonly codec?: Codec<T> | undefined }): Group<T> {
+    const { defaults } = this.scopeWith(names.GROUP_HANDLE_OPTIONS, options);
+    const { codec, resolver } = options?.codec ? options : this.format;
+    const format = formatOf(this.name, { codec, resolver: options?.resolver ?? resolver });
     const group = Buffer.from(textOf('group', name));
-    return new Group(this.bridge, { ...this.defaults, group }, this.format.in(this.name, group));
+    return new Group(this.bridge, { ...defaults, group }, format.in(this.name, group));
   }
 
   /** Reads this bucket's change feed, including the items of its groups. Enable the feed with `ensureBucket`. */
@@ -521,7 +548,7 @@ export class Group<T = Buffer> extends Keyspace<T> {
   }
 }
 
-/** `map(key, field).delete()` must not delete the whole map. A number is the index that `keys.map(...)` passes. */
+/** `ranking(name, member).clear()` must not clear the whole ranking. A number is the index that `keys.map(...)` passes. */
 function refuseField(method: string, extra: unknown): void {
   if (extra !== undefined && typeof extra !== 'number') {
     throw new TypeError(`${method}(key) returns a handle and takes no other argument; set ttlMs on the bucket or the call`);

@@ -164,6 +164,15 @@ export class Client extends Bucket {
     return new Bucket(this.bridge, name, options);
   }
 
+  /** @internal */
+  protected override scopeWith(...[known, options]: Parameters<Bucket['scopeWith']>): ReturnType<Bucket['scopeWith']> {
+    // Release 0.3.0 promises this refusal.
+    if (options?.ttlMs) {
+      throw new TypeError("ttlMs: unsupported option on a client's own handles; create the handle from client.bucket(name)");
+    }
+    return super.scopeWith(known, options);
+  }
+
   /**
    * Creates a bucket unless it exists, and returns a handle. Any number of clients may call this concurrently, at every
    * start.

@@ -236,6 +236,9 @@ export interface BucketOptions<T = Buffer> {
   readonly maxStalenessMs?: number | undefined;
 }
 
+/** Defaults for the calls of a counter or a map, which override those of its bucket or group. */
+export type HandleOptions = Omit<BucketOptions, 'resolver'>;
+
 /** Options for `ensureBucket`. Those declared here and `level` are stored in the cluster; the rest are the handle's defaults. */
 export interface EnsureBucketOptions<T = Buffer> extends BucketOptions<T> {
   /** The conflict rule that the bucket must have. A new bucket gets `siblings` by default. */

@@ -210,6 +210,10 @@ export const WATCH_OPTIONS = new OptionNames('prefix segment since resync timeou
   feature('(resume)?token from after (start)?revision', ['since']),
 ]);
 export const BUCKET_OPTIONS = new OptionNames(BUCKET, [LEVELS, ...EXPIRING]);
+/** `map(key, { field }).delete()` must not delete the whole map. */
+const HANDLE = [LEVELS, ...EXPIRING, BOUNDS, { ...SELECTION, advice: 'a handle covers the whole key or group' }];
+export const HANDLE_OPTIONS = new OptionNames(BUCKET.replace(' codec resolver', ''), HANDLE);
+export const GROUP_HANDLE_OPTIONS = new OptionNames(BUCKET, HANDLE);
 export const ENSURE_BUCKET_OPTIONS = new OptionNames(
   `${BUCKET} conflictRule maxBytes whenFull compression feed deletionProtection signal`,
   [LEVELS, ...EXPIRING, feature('(conflict)?rule strong', ['conflictRule'])],

@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { after, before, it } from 'node:test';
 
-import { type Client, Context, InvalidRequestError } from 'quorate';
+import { type Client, codecs, Context, InvalidRequestError } from 'quorate';
 import type { Bucket } from 'quorate';
 import { LocalCluster } from 'quorate/testing';
 
@@ -157,4 +157,27 @@ it('handles refuse a TTL instead of ignoring it', () => {
   for (const handle of [db.counter, db.set, db.map, db.group, db.ranking]) {
     assert.throws(() => Reflect.apply(handle, db, ['key', { ttlMs: 60 }]), TypeError);
   }
+});
+
+it('counters, maps and groups apply their options over those of their bucket', async () => {
+  const bucket = db.bucket('handles', { ttlMs: 86_400_000 });
+  const hourly = { ttlMs: 3_600_000 };
+  await bucket.counter('counter', hourly).add();
+  await bucket.map('map', hourly).put('tea', 1);
+  await bucket.group('group', hourly).put('item', 'tea');
+  await bucket.group('group').counter('nested', hourly).add();
+  await bucket.counter('inherited', { level: 'all' }).add();
+  await bucket.counter('call', hourly).add(1, { ttlMs: 7_200_000 });
+  const found = await Promise.all([
+    ...['item', 'nested'].map((key) => bucket.group('group').get(key)),
+    ...['counter', 'map', 'inherited', 'call'].map((key) => bucket.get(key)),
+  ]);
+  const hours = found.map((each) => Math.round((Number(each?.expiresAt) - Date.now()) / 3_600_000));
+  assert.deepEqual(hours, [1, 1, 1, 1, 24, 2]);
+  assert.equal(await bucket.group('group', { codec: codecs.text }).getValue('item'), 'tea');
+  await assert.rejects(db.counter('replicas', { w: 9 }).add(), InvalidRequestError);
+  for (const options of ['tea', ['tea'], { field: 'tea' }, { ttl: 60 }]) {
+    assert.throws(() => bucket.map('map', wrong(options)), TypeError);
+  }
+  assert.equal(['a', 'b'].map(bucket.counter, bucket).length, ['a', 'b'].map(bucket.group, bucket).length);
 });
