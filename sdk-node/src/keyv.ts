@@ -30,6 +30,8 @@ export interface KeyvQuorateOptions {
   readonly maxBytes?: number | string | undefined;
   /** What the bucket does at its quota. With `maxBytes`, the default is `evict`. */
   readonly whenFull?: 'reject' | 'evict' | undefined;
+  /** Whether a write that does not fit fails and keeps the old entry. By default, it is skipped and deletes that entry. */
+  readonly strictWrites?: boolean | undefined;
 }
 
 /** An entry for `setMany`. The TTL is in milliseconds. */
@@ -50,7 +52,9 @@ export class KeyvQuorate extends EventEmitter {
   namespace: string | undefined = undefined;
   readonly #ownClient: Client | undefined;
   readonly #bucket: () => Promise<Bucket>;
+  readonly #strictWrites: boolean;
   #nextWarningMs = 0;
+  #servesKeyv5 = false;
 
   /** Takes a `quorate://` URL, or a client that the caller remains responsible for closing. */
   constructor(cluster: string | Client, options: KeyvQuorateOptions = {}) {
@@ -63,6 +67,14 @@ export class KeyvQuorate extends EventEmitter {
     const { conflictRule, maxBytes, whenFull = maxBytes ? 'evict' : undefined } = options;
     const name = options.bucket ?? bucketInUrl(client) ?? 'keyv';
     this.#bucket = lazyBucket(client, name, { conflictRule, maxBytes, whenFull });
+    this.#strictWrites = options.strictWrites ?? false;
+    // Keyv tells an adapter neither its version nor its options, but only Keyv 5 reads the dialect.
+    this.opts = new Proxy(this.opts, {
+      get: (opts, property) => {
+        this.#servesKeyv5 ||= property === 'dialect';
+        return Reflect.get(opts, property);
+      },
+    });
   }
 
   // Keyv 6 detects an adapter's abilities by its methods being `async`, so all of them must be.
@@ -91,16 +103,21 @@ export class KeyvQuorate extends EventEmitter {
     return inBatches(keys, (key) => this.has(key));
   }
 
-  /** If the entry does not fit, deletes the old one and emits a process warning instead of failing. */
-  async set(key: string, value: string, ttl?: number): Promise<void> {
-    await this.#store({ key, value, ttl });
+  /** If the entry does not fit, deletes the old one and returns `false`. With `throwOnErrors`, Keyv 5 then throws. */
+  async set(key: string, value: string, ttl?: number): Promise<boolean> {
+    const refusal = await this.#store({ key, value, ttl });
+    // Keyv 5 turns an error into `false` unless the caller asked for errors. Keyv 6 would throw it by default.
+    if (refusal !== undefined && this.#servesKeyv5) {
+      throw refusal;
+    }
+    return refusal === undefined;
   }
 
   /** Stores the entries, not atomically. If a key is repeated, its last entry wins. */
   async setMany(entries: KeyvQuorateEntry[]): Promise<boolean[]> {
     const latest = new Map(entries.map((entry) => [entry.key, entry]));
-    const results = await inBatches([...latest.values()], (entry) => this.#store(entry));
-    const stored = new Set([...latest.keys()].filter((_, index) => results[index]));
+    const refusals = await inBatches([...latest.values()], (entry) => this.#store(entry));
+    const stored = new Set([...latest.keys()].filter((_, index) => refusals[index] === undefined));
     return entries.map(({ key }) => stored.has(key));
   }
 
@@ -129,13 +146,16 @@ export class KeyvQuorate extends EventEmitter {
     await this.#ownClient?.close();
   }
 
-  /** Returns false if the write was skipped. */
-  async #store({ key, value, ttl }: KeyvQuorateEntry): Promise<boolean> {
+  /** Returns the reason if the write was skipped. */
+  async #store({ key, value, ttl }: KeyvQuorateEntry): Promise<QuorateError | undefined> {
     try {
       await this.#keys.put({ key, value, ttlMs: ttl === 0 || ttl === Infinity ? undefined : ttl });
-      return true;
+      return undefined;
     } catch (error) {
-      if (!(error instanceof QuorateError && ['storage_full', 'too_large'].includes(error.code))) {
+      if (
+        this.#strictWrites ||
+        !(error instanceof QuorateError && ['storage_full', 'too_large'].includes(error.code))
+      ) {
         throw error;
       }
       if (performance.now() >= this.#nextWarningMs) {
@@ -143,7 +163,7 @@ export class KeyvQuorate extends EventEmitter {
         process.emitWarning(`the cache skipped a write: ${error.message}`, 'QuorateWarning');
       }
       await this.delete(key);
-      return false;
+      return error;
     }
   }
 

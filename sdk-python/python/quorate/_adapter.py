@@ -45,10 +45,11 @@ class LoggedOut(Exception):
 
 
 class CacheOptions(NamedTuple):
-    """The options of a cache's bucket. `max_bytes` implies eviction."""
+    """The options of a cache. `max_bytes` implies eviction, and `strict_writes` turns off skipping."""
 
     max_bytes: int | str | None
     when_full: WhenFull | None
+    strict_writes: bool
 
 
 class Storage:
@@ -161,7 +162,7 @@ class Storage:
         self._client.empty_bucket(self.bucket.name)
 
     def _ensure(self) -> None:
-        max_bytes, when_full = self._cache or (None, None)
+        max_bytes, when_full = self._cache[:2] if self._cache else (None, None)
         when_full = when_full or ("evict" if max_bytes else None)
         try:
             self._client.ensure_bucket(self._name, conflict_rule=self.rule, max_bytes=max_bytes, when_full=when_full)
@@ -186,7 +187,9 @@ class Storage:
 
     def _skips(self, result: object) -> bool:
         """Whether this is a cache and a write did not fit, which it logs."""
-        if not (self._cache and isinstance(result, QuorateError) and result.code in ("storage_full", "too_large")):
+        if self._cache is None or self._cache.strict_writes:
+            return False
+        if not (isinstance(result, QuorateError) and result.code in ("storage_full", "too_large")):
             return False
         if (now := time.monotonic()) >= self._next_log:
             self._next_log = now + _LOG_INTERVAL_SECONDS

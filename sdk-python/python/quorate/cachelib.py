@@ -46,7 +46,8 @@ class Cache(BaseCache):
     unavailable, calls raise `QuorateError`, except that `set_many` and `delete_many` report the keys that succeeded.
 
     With `max_bytes`, the bucket evicts entries at that size per node, unless `when_full` is `reject`. A write that does
-    not fit is skipped and logged. `add`, `inc` and `dec` are atomic only if `conflict_rule` is `strong`.
+    not fit is skipped and logged, or with `strict_writes` fails and keeps the old entry. `add`, `inc` and `dec` are
+    atomic only if `conflict_rule` is `strong`.
     """
 
     serializer = BaseSerializer()
@@ -63,11 +64,12 @@ class Cache(BaseCache):
         max_bytes: int | str | None = None,
         when_full: WhenFull | None = None,
         conflict_rule: ConflictRule = "strong",
+        strict_writes: bool = False,
     ) -> None:
         super().__init__(default_timeout, ignore_delete_many_errors)
         self.key_prefix = (key_prefix or "") + _flask_caching_prefix()
-        options = CacheOptions(max_bytes, when_full)
-        if self._holds_sessions and options != (None, None):
+        options = CacheOptions(max_bytes, when_full, strict_writes)
+        if self._holds_sessions and (max_bytes, when_full) != (None, None):
             raise TypeError("SessionCache takes neither max_bytes nor when_full, because eviction would end sessions")
         self._storage = storage(url, self._default_bucket, conflict_rule, None if self._holds_sessions else options)
 
@@ -168,7 +170,8 @@ class SessionCache(Cache):
             _loaded.set(None)
         # Where a cut-off region has changed the session, a new version of the old data would compete with the change.
         may_touch = self._storage.rule != "strong" and loaded and decode(loaded, self.serializer.loads) == value
-        if may_touch and ttl and bucket.touch(self._key(key), ttl):
+        # A touch also succeeds on the marker of a logout.
+        if may_touch and ttl and bucket.touch(self._key(key), ttl) and self.has(key):
             return True
         try:
             bucket.update(self._key(key), lambda stored: self._merge(loaded, data, stored), ttl=ttl)

@@ -26,6 +26,7 @@ class Cache(BaseCache):
 
     Without `LOCATION`, it uses the cluster of `quorate.from_env`. With `max_bytes` in `OPTIONS`, the bucket evicts
     entries at that size per node, unless `when_full` is `reject`. A write that does not fit is skipped and logged.
+    With the option `strict_writes`, it fails instead and keeps the old entry.
     `add`, `incr` and `decr` are atomic only if the option `conflict_rule` is `strong`, the default.
     """
 
@@ -34,7 +35,7 @@ class Cache(BaseCache):
         # Django's own options are in upper case, and those of its Redis and Memcached backends in lower case.
         options = {name.lower(): value for name, value in params.get("OPTIONS", {}).items()}
         url = location if isinstance(location, str) else ",".join(location)
-        limits = CacheOptions(options.get("max_bytes"), options.get("when_full"))
+        limits = CacheOptions(options.get("max_bytes"), options.get("when_full"), bool(options.get("strict_writes")))
         self._storage = storage(url, "django-cache", options.get("conflict_rule", "strong"), limits)
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:

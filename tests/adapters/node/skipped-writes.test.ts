@@ -1,0 +1,37 @@
+/** A write that the Keyv adapter does not store is never reported as stored. */
+
+import Keyv5 from 'keyv';
+import Keyv6 from 'keyv6';
+import { Client, TooLargeError } from 'quorate';
+import { KeyvQuorate } from 'quorate/keyv';
+import { afterAll, expect, inject, it } from 'vitest';
+
+const HUGE = 'x'.repeat(1024 * 1024 + 1);
+const ENTRIES = [HUGE, 'small'].map((value, at) => ({ key: `key-${at}`, value }));
+
+const client = Client.lazy(`quorate://${inject('endpoints')}/skipped?timeout=30s`);
+afterAll(() => client.close());
+
+it('returns false and deletes the old entry', async () => {
+  const store = () => new KeyvQuorate(client);
+  for (const cache of [store(), new Keyv5(store()), new Keyv6(store())]) {
+    expect([await cache.set('key', 'old'), await cache.set('key', HUGE)]).toEqual([true, false]);
+    expect(await cache.has('key')).toBe(false);
+    expect(await cache.setMany(ENTRIES)).toEqual([false, true]);
+  }
+});
+
+it('throws if the caller asked for errors', async () => {
+  const cache = new Keyv5(new KeyvQuorate(client), { throwOnErrors: true });
+  await cache.set('key', 'old');
+  await expect(cache.set('key', HUGE)).rejects.toThrow(TooLargeError);
+  expect(await cache.has('key')).toBe(false);
+});
+
+it('fails and keeps the old entry with strictWrites', async () => {
+  const store = new KeyvQuorate(client, { strictWrites: true });
+  await store.set('key-0', 'old');
+  await expect(store.set('key-0', HUGE)).rejects.toThrow(TooLargeError);
+  await expect(store.setMany(ENTRIES)).rejects.toThrow(TooLargeError);
+  expect(await store.get('key-0')).toBe('old');
+});
