@@ -15,7 +15,7 @@ import { Store } from 'express-session';
 import type { SessionData } from 'express-session';
 
 import { Client } from './client.js';
-import { bucketInUrl, Namespace, lazyBucket } from './namespace.js';
+import { bucketInUrl, isObject, Namespace, lazyBucket, Validator } from './namespace.js';
 import { milliseconds, wrongType } from './options.js';
 
 /** A cookie without an expiry lasts until the browser closes, which the server never learns. */
@@ -66,7 +66,13 @@ export class SessionStore extends Store {
     if (conflictRule !== 'strong' && conflictRule !== 'siblings') {
       throw wrongType('conflictRule', 'strong or siblings, so that a logout wins', conflictRule);
     }
-    this.#keys = new Namespace(lazyBucket(client, bucket, { conflictRule }), 'session', conflictRule === 'siblings');
+    const validator = new Validator(bucket, (text) => {
+      const session = JSON.parse(text);
+      // The middleware, which adds `generate` to its store, fails without a cookie. Other callers need none.
+      return isObject('generate' in this ? session.cookie : session);
+    });
+    const open = lazyBucket(client, bucket, { conflictRule });
+    this.#keys = new Namespace(open, 'session', validator, conflictRule === 'siblings');
     this.#defaultTtlMs = milliseconds('ttlMs', options.ttlMs) || DEFAULT_TTL_MS;
   }
 

@@ -14,7 +14,7 @@ import { EventEmitter } from 'node:events';
 import type { Bucket } from './bucket.js';
 import { Client } from './client.js';
 import { QuorateError } from './errors.js';
-import { bucketInUrl, inBatches, Namespace, lazyBucket } from './namespace.js';
+import { bucketInUrl, inBatches, isObject, Namespace, lazyBucket, Validator } from './namespace.js';
 import { wrongType } from './options.js';
 
 /** A full cache skips every write, which must not flood the log. */
@@ -32,6 +32,8 @@ export interface KeyvQuorateOptions {
   readonly whenFull?: 'reject' | 'evict' | undefined;
   /** Whether a write that does not fit fails and keeps the old entry. By default, it is skipped and deletes that entry. */
   readonly strictWrites?: boolean | undefined;
+  /** Whether text that is not a JSON object is a miss. Set it unless you have changed the format in which Keyv writes. */
+  readonly requireJson?: boolean | undefined;
 }
 
 /** An entry for `setMany`. The TTL is in milliseconds. */
@@ -52,6 +54,7 @@ export class KeyvQuorate extends EventEmitter {
   namespace: string | undefined = undefined;
   readonly #ownClient: Client | undefined;
   readonly #bucket: () => Promise<Bucket>;
+  readonly #validator: Validator;
   readonly #strictWrites: boolean;
   #nextWarningMs = 0;
   #servesKeyv5 = false;
@@ -67,6 +70,7 @@ export class KeyvQuorate extends EventEmitter {
     const { conflictRule, maxBytes, whenFull = maxBytes ? 'evict' : undefined } = options;
     const name = options.bucket ?? bucketInUrl(client) ?? 'keyv';
     this.#bucket = lazyBucket(client, name, { conflictRule, maxBytes, whenFull });
+    this.#validator = new Validator(name, (text) => !options.requireJson || isObject(JSON.parse(text)));
     this.#strictWrites = options.strictWrites ?? false;
     // Keyv tells an adapter neither its version nor its options, but only Keyv 5 reads the dialect.
     this.opts = new Proxy(this.opts, {
@@ -168,6 +172,6 @@ export class KeyvQuorate extends EventEmitter {
   }
 
   get #keys(): Namespace {
-    return new Namespace(this.#bucket, this.namespace ?? '');
+    return new Namespace(this.#bucket, this.namespace ?? '', this.#validator);
   }
 }

@@ -4,6 +4,7 @@ import { createHash } from 'node:crypto';
 
 import type { Bucket } from './bucket.js';
 import type { Client } from './client.js';
+import * as codecs from './codecs.js';
 import { ConflictError, QuorateError } from './errors.js';
 import { wrongType } from './options.js';
 import type { EnsureBucketOptions } from './options.js';
@@ -26,6 +27,30 @@ export interface Entry {
   readonly key: string;
   readonly value: string;
   readonly ttlMs: number | undefined;
+}
+
+/** Decides which texts an adapter can decode, and warns about the first value that it cannot. */
+export class Validator {
+  #hasWarned = false;
+
+  /** `accepts` may throw instead of returning false. */
+  constructor(
+    private readonly bucket: string,
+    readonly accepts: (text: string) => boolean,
+  ) {}
+
+  /** The warning leaves out the key, which may be a session ID. */
+  warn(): void {
+    if (!this.#hasWarned) {
+      this.#hasWarned = true;
+      const outcome = 'such values are misses until they are replaced';
+      process.emitWarning(`cannot decode a value in the bucket ${this.bucket}; ${outcome}`, 'QuorateWarning');
+    }
+  }
+}
+
+export function isObject(value: unknown): boolean {
+  return typeof value === 'object' && value !== null && !Array.isArray(value);
 }
 
 /** The bucket that the client's URL names, if any. */
@@ -75,11 +100,13 @@ export function lazyBucket(
 export class Namespace {
   readonly #bucket: () => Promise<Bucket>;
   readonly #prefix: string;
+  readonly #validator: Validator;
   readonly #marksDeletes: boolean;
 
-  constructor(bucket: () => Promise<Bucket>, namespace: string, marksDeletes = false) {
+  constructor(bucket: () => Promise<Bucket>, namespace: string, validator: Validator, marksDeletes = false) {
     const escaped = namespace.replace(/[%/]/g, encodeURIComponent);
     this.#bucket = bucket;
+    this.#validator = validator;
     this.#marksDeletes = marksDeletes;
     this.#prefix = `${escaped.length > NAMESPACE_LENGTH_MAX ? sha256(namespace) : escaped}/`;
   }
@@ -92,15 +119,12 @@ export class Namespace {
     const bucket = await this.#bucket();
     const stored = this.#storedKey(key);
     const found = await bucket.get(stored);
-    if (found === null || this.#isMarker(found.value)) {
-      return undefined;
-    }
-    return { value: this.#decode(stored, found.value)[1], expiresAt: found.expiresAt };
+    const entry = found && this.#decode(stored, found.value);
+    return entry ? { value: entry[1], expiresAt: found.expiresAt } : undefined;
   }
 
   async has(key: string): Promise<boolean> {
-    const bucket = await this.#bucket();
-    return bucket.exists(this.#storedKey(key));
+    return (await this.get(key)) !== undefined;
   }
 
   async put({ key, value, ttlMs }: Entry): Promise<void> {
@@ -118,11 +142,11 @@ export class Namespace {
     const stored = this.#storedKey(key);
     const absent = new Error('the key has no value');
     const merge = (values: readonly Buffer[]): string => {
-      const current = latest(values);
-      if (values.length === 0 || this.#isMarker(current)) {
+      const entry = values.length > 0 && this.#decode(stored, latest(values));
+      if (!entry) {
         throw absent;
       }
-      return this.#encode(key, change(this.#decode(stored, current)[1]));
+      return this.#encode(key, change(entry[1]));
     };
     await bucket.update(stored, merge, { ttlMs }).catch((error: unknown) => {
       if (error !== absent) {
@@ -168,16 +192,16 @@ export class Namespace {
   async *entries(): AsyncGenerator<[key: string, value: string], void> {
     const bucket = await this.#bucket();
     for await (const { key, found } of bucket.scan({ prefix: this.#prefix, values: true })) {
-      if (found !== undefined && !this.#isMarker(found.value)) {
-        yield this.#decode(key, found.value);
+      const entry = found && this.#decode(key, found.value);
+      if (entry) {
+        yield entry;
       }
     }
   }
 
   async count(): Promise<number> {
-    const bucket = await this.#bucket();
     let count = 0;
-    for await (const _ of this.#marksDeletes ? this.entries() : bucket.scan({ prefix: this.#prefix })) {
+    for await (const _ of this.entries()) {
       count += 1;
     }
     return count;
@@ -224,8 +248,24 @@ export class Namespace {
     return Buffer.byteLength(this.#prefix + key) < KEY_BYTES_MAX ? value : `${JSON.stringify(key)}\n${value}`;
   }
 
-  #decode(stored: Buffer, bytes: Buffer): [key: string, value: string] {
-    const text = bytes.toString();
+  /** Returns `undefined` for a delete marker or an undecodable value. Counters, sets and maps are not UTF-8. */
+  #decode(stored: Buffer, bytes: Buffer): [key: string, value: string] | undefined {
+    if (this.#isMarker(bytes)) {
+      return undefined;
+    }
+    try {
+      const entry = this.#split(stored, codecs.text.decode(bytes));
+      if (typeof entry[0] === 'string' && this.#validator.accepts(entry[1])) {
+        return entry;
+      }
+    } catch {
+      // Reported below.
+    }
+    this.#validator.warn();
+    return undefined;
+  }
+
+  #split(stored: Buffer, text: string): [key: string, value: string] {
     if (stored.length < KEY_BYTES_MAX) {
       return [stored.toString().slice(this.#prefix.length), text];
     }

@@ -7,17 +7,22 @@ from __future__ import annotations
 
 import hashlib
 import logging
+import re
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Any, Literal, NamedTuple, TypeAlias
+from typing import Any, Literal, NamedTuple, TypeAlias, cast
 
 from quorate import Bucket, Client, ConflictError, Context, Found, QuorateError, connect, from_env
 from quorate._types import ConflictRule, WhenFull
 
 SessionRule: TypeAlias = Literal["strong"] | Literal["siblings"]
 Fields = dict[str, Any]
+Decode: TypeAlias = Callable[[bytes], Any]
+
+MISS: Any = object()
+"""The result of reading an absent or undecodable value. A cache can hold `None`."""
 
 KEY_BYTES_MAX = 1024
 """The longest key that nodes accept."""
@@ -35,6 +40,7 @@ _LOG_INTERVAL_SECONDS = 60
 """A full cache skips every write, which must not flood the log."""
 
 _SERIALIZED = b"!"
+_COUNTER = re.compile(rb"\s*[+-]?\d+\s*")
 _COUNTER_RANGE = range(-(2**63), 2**63)
 
 _log = logging.getLogger("quorate.cache")
@@ -52,6 +58,24 @@ class CacheOptions(NamedTuple):
     strict_writes: bool
 
 
+class Decoder:
+    """Turns the values of a bucket that cannot be decoded into misses, and logs the first."""
+
+    def __init__(self, bucket: str) -> None:
+        self._bucket, self._has_logged = bucket, False
+
+    def __call__(self, data: bytes, decode: Decode) -> Any:
+        try:
+            return decode(data)
+        except Exception as error:  # Unpickling can raise anything.
+            if not self._has_logged:
+                self._has_logged = True
+                # The key may be a session ID, and the error's message may quote the value.
+                message = "cannot decode a value in the bucket %s (%s); such values are misses until they are replaced"
+                _log.warning(message, self._bucket, type(error).__name__)
+            return MISS
+
+
 class Storage:
     """An adapter's bucket. Nothing is sent until its first use.
 
@@ -62,6 +86,7 @@ class Storage:
         if cache is None:
             check_session_rule(rule)
         self.rule: ConflictRule = rule
+        self.decoder = Decoder(name)
         self._client, self._name, self._cache = client, name, cache
         self._exists = self._evicts = False
         self._next_log = time.monotonic()
@@ -76,21 +101,30 @@ class Storage:
 
     def get(self, key: bytes) -> Found | None:
         found = self.bucket.get(key)
-        return None if found is None or found.value == LOGGED_OUT else found
+        return None if found is None or self._is_logout(found) else found
 
-    def add(self, key: bytes, value: bytes, ttl: float | None) -> bool:
-        """Writes a value unless the key has one. With a `ttl` that is not positive, it only checks."""
-        if is_over(ttl):
-            return not self.bucket.exists(key)
-        if self.rule != "strong":
-            return not self.bucket.exists(key) and self.set(key, value, ttl)
-        try:
-            self.bucket.put(key, value, context=Context.ABSENT, ttl=ttl)
-        except QuorateError as error:
-            if isinstance(error, ConflictError) or self._skips(error):
-                return False
-            raise
-        return True
+    def load(self, key: bytes, decode: Decode) -> Any:
+        """Returns the key's decoded value, or `MISS`."""
+        return self.decoded(self.bucket.get(key), decode)
+
+    def decoded(self, found: Found | None, decode: Decode) -> Any:
+        return MISS if found is None or self._is_logout(found) else self.decoder(found.value, decode)
+
+    def add(self, key: bytes, value: bytes, ttl: float | None, decode: Decode) -> bool:
+        """Writes a value unless the key has a decodable one. With a `ttl` that is not positive, it only checks."""
+        if is_over(ttl) or self.rule != "strong":
+            return self._vacate(key, decode) and (is_over(ttl) or self.set(key, value, ttl))
+        while True:
+            try:
+                self.bucket.put(key, value, context=Context.ABSENT, ttl=ttl)
+                return True
+            except ConflictError:
+                if not self._vacate(key, decode):
+                    return False
+            except QuorateError as error:
+                if self._skips(error):
+                    return False
+                raise
 
     def set(self, key: bytes, value: bytes, ttl: float | None) -> bool:
         """Writes a value, or deletes the key if `ttl` is not positive. Returns false if the write was skipped."""
@@ -113,11 +147,11 @@ class Storage:
             self.delete_many(skipped)
         return [not isinstance(result, Exception) for result in results]
 
-    def replace(self, key: bytes, value: bytes | None, ttl: float | None) -> bool:
+    def replace(self, key: bytes, value: bytes | None, ttl: float | None, decode: Decode = bytes) -> bool:
         """Like `set`, but only if the key has a value, and returns whether it had. `None` keeps the value."""
         if is_over(ttl):
             return self.delete(key)
-        while (found := self.get(key)) is not None:
+        while (found := self.get(key)) is not None and self.decoded(found, decode) is not MISS:
             try:
                 self.bucket.put(key, found.value if value is None else value, context=found.context, ttl=ttl)
             except ConflictError:
@@ -128,21 +162,12 @@ class Storage:
             return True
         return False
 
-    def increment(self, key: bytes, delta: int, ttl: float | None) -> int:
-        """Returns the sum. Skipping the write loses the counter, so only a cache that asked for eviction does."""
-        try:
-            if self.rule == "strong":
-                return self.bucket.increment(key, delta, ttl=ttl)
-            if (found := self.get(key)) is None:
-                self.bucket.put(key, str(delta), ttl=ttl)
-                return delta
-            total = int(found.value) + delta
-            self.bucket.put(key, str(total), expires_at=found.expires_at)
-            return total
-        except QuorateError as error:
-            if not (self._evicts and self._skips(error)):
-                raise
-        return int(self._take(key) or 0) + delta
+    def increment(self, key: bytes, delta: int, ttl: float | None, decode: Decode) -> int:
+        """Returns the sum. An undecodable value counts as absent, but a decodable one must be an integer."""
+        with suppress(ValueError):
+            return self._increment(key, delta, ttl)
+        self._vacate(key, decode)
+        return self._increment(key, delta, ttl)
 
     def delete(self, key: bytes) -> bool:
         """Deletes a key and returns whether it had a value."""
@@ -172,6 +197,35 @@ class Storage:
                 raise
             self._client.ensure_bucket(self._name, conflict_rule=self.rule)
             _log.warning("the cache %s ignores max_bytes and when_full until it restarts: %s", self._name, error)
+
+    def _increment(self, key: bytes, delta: int, ttl: float | None) -> int:
+        """Skipping the write loses the counter, so only a cache that asked for eviction does."""
+        try:
+            if self.rule == "strong":
+                return self.bucket.increment(key, delta, ttl=ttl)
+            if (found := self.get(key)) is None:
+                self.bucket.put(key, str(delta), ttl=ttl)
+                return delta
+            total = _counter(found.value) + delta
+            self.bucket.put(key, str(total), expires_at=found.expires_at)
+            return total
+        except QuorateError as error:
+            if not (self._evicts and self._skips(error)):
+                raise
+        return int(self._take(key) or 0) + delta
+
+    def _is_logout(self, found: Found) -> bool:
+        return self._cache is None and found.value == LOGGED_OUT
+
+    def _vacate(self, key: bytes, decode: Decode) -> bool:
+        """Deletes the key's value if it is undecodable. Returns whether the key is then free."""
+        while (found := self.bucket.get(key)) is not None:
+            if self._is_logout(found) or self.decoder(found.value, decode) is not MISS:
+                return False
+            with suppress(ConflictError):
+                self.bucket.delete(key, context=found.context)
+                break
+        return True
 
     def _take(self, key: bytes) -> bytes | None:
         while (found := self.get(key)) is not None:
@@ -256,11 +310,24 @@ def encode(value: object, serialize: Callable[[Any], bytes]) -> bytes:
 
 
 def decode(data: bytes, deserialize: Callable[[bytes], Any]) -> Any:
-    return int(data) if is_counter(data) else deserialize(data[len(_SERIALIZED) :])
+    return _counter(data) if is_counter(data) else deserialize(data[len(_SERIALIZED) :])
 
 
 def is_counter(data: bytes) -> bool:
     return not data.startswith(_SERIALIZED)
+
+
+def _counter(data: bytes) -> int:
+    # `int` also accepts underscores, which nodes do not.
+    if not _COUNTER.fullmatch(data):
+        raise ValueError("the value is not an integer; nothing was changed")
+    return int(data)
+
+
+def session_fields(value: object) -> Fields:
+    if not isinstance(value, dict):
+        raise TypeError("a session must be a dict")
+    return cast("Fields", value)
 
 
 def merge_fields(loaded: Fields, own: Fields, stored: list[Fields], serialize: Callable[[Any], object]) -> Fields:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import inspect
+import pickle
 from contextvars import ContextVar
 from datetime import timedelta
 from itertools import islice
-from typing import Any, cast
+from typing import Any
 
 from cachelib import BaseCache
 from cachelib.serializers import BaseSerializer
@@ -15,6 +16,7 @@ from quorate import Found
 from quorate._adapter import (
     LOGGED_OUT,
     LOGGED_OUT_SECONDS,
+    MISS,
     CacheOptions,
     Fields,
     LoggedOut,
@@ -22,6 +24,7 @@ from quorate._adapter import (
     encode,
     is_over,
     merge_fields,
+    session_fields,
     sibling_logout_ttl,
     storage,
     stored_key,
@@ -80,10 +83,10 @@ class Cache(BaseCache):
         return [self._decode(found) for found in self._storage.bucket.get_many(map(self._key, keys), raise_errors=True)]
 
     def has(self, key: str) -> bool:
-        return self._storage.bucket.exists(self._key(key))
+        return self._storage.load(self._key(key), self._parse) is not MISS
 
     def add(self, key: str, value: Any, timeout: _Timeout = None) -> bool:
-        return self._storage.add(self._key(key), self._encode(value), self._ttl(timeout))
+        return self._storage.add(self._key(key), self._encode(value), self._ttl(timeout), self._parse)
 
     def set(self, key: str, value: Any, timeout: _Timeout = None) -> bool:
         return self._storage.set(self._key(key), self._encode(value), self._ttl(timeout))
@@ -117,7 +120,7 @@ class Cache(BaseCache):
 
     def inc(self, key: str, delta: int = 1) -> int:
         """Adds atomically. A new counter gets the default timeout, and an existing one keeps its expiry."""
-        return self._storage.increment(self._key(key), delta, self._ttl(None))
+        return self._storage.increment(self._key(key), delta, self._ttl(None), self._parse)
 
     def dec(self, key: str, delta: int = 1) -> int:
         return self.inc(key, -delta)
@@ -138,7 +141,12 @@ class Cache(BaseCache):
         return data
 
     def _decode(self, found: Found | None) -> Any:
-        return None if found is None or found.value == LOGGED_OUT else decode(found.value, self.serializer.loads)
+        value = self._storage.decoded(found, self._parse)
+        return None if value is MISS else value
+
+    def _parse(self, data: bytes) -> Any:
+        # The default serializer would log every failure, and return what looks like a stored `None`.
+        return decode(data, pickle.loads if type(self.serializer) is BaseSerializer else self.serializer.loads)
 
 
 class SessionCache(Cache):
@@ -154,11 +162,9 @@ class SessionCache(Cache):
 
     def get(self, key: str) -> Any:
         found = self._storage.get(self._key(key))
-        _loaded.set(None if found is None else (self, key, found.value))
-        return self._decode(found)
-
-    def has(self, key: str) -> bool:
-        return self._storage.get(self._key(key)) is not None
+        value = self._decode(found)
+        _loaded.set(None if found is None or value is None else (self, key, found.value))
+        return value
 
     def set(self, key: str, value: Any, timeout: _Timeout = None) -> bool:
         if is_over(ttl := self._ttl(timeout)):
@@ -169,7 +175,7 @@ class SessionCache(Cache):
             loaded = last[2]
             _loaded.set(None)
         # Where a cut-off region has changed the session, a new version of the old data would compete with the change.
-        may_touch = self._storage.rule != "strong" and loaded and decode(loaded, self.serializer.loads) == value
+        may_touch = self._storage.rule != "strong" and loaded and self._fields(loaded) == value
         # A touch also succeeds on the marker of a logout.
         if may_touch and ttl and bucket.touch(self._key(key), ttl) and self.has(key):
             return True
@@ -188,7 +194,7 @@ class SessionCache(Cache):
     def _merge(self, loaded: bytes | None, data: bytes, stored: list[bytes]) -> bytes:
         if stored in ([], [loaded]):
             return data
-        before, own = self._fields(loaded), self._fields(data)
+        before, own = self._fields(loaded) or {}, self._fields(data) or {}
         if LOGGED_OUT in stored:
             # Showing the last flashed message also deletes a session. That must not discard a login.
             if before.keys() - {"_permanent"} != {"_flashes"} or own.keys() <= before.keys():
@@ -196,11 +202,15 @@ class SessionCache(Cache):
             before.pop("_permanent", None)
         if not (before and own):
             return data
-        return self._encode(merge_fields(before, own, [self._fields(each) for each in stored], self._serialize))
+        versions = [fields for fields in map(self._fields, stored) if fields is not None]
+        return self._encode(merge_fields(before, own, versions, self._serialize))
 
-    def _fields(self, data: bytes | None) -> Fields:
-        value = decode(data, self.serializer.loads) if data else None
-        return cast("Fields", value) if isinstance(value, dict) else {}
+    def _fields(self, data: bytes | None) -> Fields | None:
+        fields: Fields = self._storage.decoder(data, self._parse) if data else {}
+        return None if fields is MISS else fields
+
+    def _parse(self, data: bytes) -> Fields:
+        return session_fields(super()._parse(data))
 
     # The batches of `Cache` would bypass `set` and `delete`.
 

@@ -5,6 +5,7 @@ app.add_middleware(SessionMiddleware, store=SessionStore("quorate://127.0.0.1:76
 
 from __future__ import annotations
 
+import inspect
 import json
 from contextvars import ContextVar
 from datetime import timedelta
@@ -16,6 +17,8 @@ from quorate import AsyncBucket, AsyncClient, connect_async
 from quorate._adapter import (
     LOGGED_OUT,
     LOGGED_OUT_SECONDS,
+    MISS,
+    Decoder,
     Fields,
     LoggedOut,
     SessionRule,
@@ -23,6 +26,7 @@ from quorate._adapter import (
     latest,
     level_for,
     merge_fields,
+    session_fields,
     sibling_logout_ttl,
     stored_key,
 )
@@ -61,10 +65,18 @@ class SessionStore(starsessions.SessionStore):
             bucket = db.name
         self._db, self._name, self._idle_ttl = db, bucket or _BUCKET, idle_ttl
         self._exists = False
+        self._decoder = Decoder(self._name)
 
     async def read(self, session_id: str, lifetime: int) -> bytes:
+        # starsessions does not tell the store its serializer, so only the caller's frame has it. A caller that wraps
+        # this store may transform the data, so frames further up do not count.
+        caller = getattr(inspect.currentframe(), "f_back", None)
+        handler = caller and caller.f_globals.get("__name__") == "starsessions.session" and caller.f_locals.get("self")
+        serializer = getattr(handler, "serializer", None)
         found = await (await self._bucket()).get(_key(session_id))
         data = b"" if found is None else found.value
+        if data and serializer and self._decoder(data, lambda it: _check_session(serializer.deserialize(it))) is MISS:
+            data = b""
         _loaded.set((session_id, data))
         return data
 
@@ -104,12 +116,18 @@ class SessionStore(starsessions.SessionStore):
         return self._db.bucket(self._name, level=level_for(self._rule), resolver=latest)
 
 
+def _check_session(value: object) -> None:
+    metadata = session_fields(session_fields(value).get(_METADATA, {}))
+    if not all(isinstance(metadata.get(name, 0), int | float) for name in ("created", "lifetime")):
+        raise TypeError("the times of a session must be numbers")
+
+
 def _merge(loaded: bytes | None, data: bytes, stored: list[bytes]) -> bytes:
     if LOGGED_OUT in stored:
         raise LoggedOut
     if stored in ([], [loaded]) or not ((before := _fields(loaded)) and (own := _fields(data))):
         return data
-    return json.dumps(merge_fields(before, own, [_fields(each) for each in stored], json.dumps)).encode()
+    return json.dumps(merge_fields(before, own, [it for it in map(_fields, stored) if it], json.dumps)).encode()
 
 
 def _fields(data: bytes | None) -> Fields:

@@ -13,7 +13,7 @@ from typing import Any
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
-from quorate._adapter import CacheOptions, decode, encode, is_counter, storage, stored_key
+from quorate._adapter import MISS, CacheOptions, decode, encode, is_counter, storage, stored_key
 
 __all__ = ["Cache"]
 
@@ -39,23 +39,21 @@ class Cache(BaseCache):
         self._storage = storage(url, "django-cache", options.get("conflict_rule", "strong"), limits)
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
-        key = self._key(key, version)
-        found = self._storage.bucket.get(key)
-        return default if found is None else decode(found.value, pickle.loads)
+        value = self._storage.load(self._key(key, version), _decode)
+        return default if value is MISS else value
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
-        key = self._key(key, version)
-        return self._storage.bucket.exists(key)
+        return self._storage.load(self._key(key, version), _decode) is not MISS
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        return self._storage.add(self._key(key, version), encode(value, pickle.dumps), self._ttl(timeout))
+        return self._storage.add(self._key(key, version), encode(value, pickle.dumps), self._ttl(timeout), _decode)
 
     def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         self._storage.set(self._key(key, version), encode(value, pickle.dumps), self._ttl(timeout))
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         # Before cluster version 4, `Bucket.expire` cannot shorten a TTL in a last-writer-wins bucket.
-        return self._storage.replace(self._key(key, version), None, self._ttl(timeout))
+        return self._storage.replace(self._key(key, version), None, self._ttl(timeout), _decode)
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         return self._storage.delete(self._key(key, version))
@@ -63,19 +61,19 @@ class Cache(BaseCache):
     def incr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
         name = self._key(key, version)
         found = self._storage.bucket.get(name)
-        if found is None:
+        if found is None or self._storage.decoded(found, _decode) is MISS:
             raise ValueError(f"Key {key!r} not found")
         if not is_counter(found.value):
             raise TypeError(f"the value of {key!r} is not a 64-bit integer; nothing was changed")
         # If the key expires after the read, the increment must not create a counter that stays for ever.
         end = found.expires_at
         ttl = None if end is None else max((end - datetime.now(UTC)).total_seconds(), _TTL_MIN)
-        return self._storage.increment(name, delta, ttl)
+        return self._storage.increment(name, delta, ttl, _decode)
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         names = {key: self._key(key, version) for key in keys}
         results = zip(names, self._storage.bucket.get_many(names.values(), raise_errors=True), strict=True)
-        return {key: decode(found.value, pickle.loads) for key, found in results if found is not None}
+        return {key: value for key, found in results if (value := self._storage.decoded(found, _decode)) is not MISS}
 
     def set_many(self, data: dict[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> list[Any]:
         entries = [(self._key(key, version), encode(value, pickle.dumps)) for key, value in data.items()]
@@ -111,3 +109,7 @@ class Cache(BaseCache):
 
     def _ttl(self, timeout: Any) -> float | None:
         return self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
+
+
+def _decode(data: bytes) -> Any:
+    return decode(data, pickle.loads)

@@ -11,8 +11,9 @@ from typing import Any
 
 from django.conf import settings
 from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
+from django.core import signing
 
-from quorate._adapter import LOGGED_OUT, Storage, sibling_logout_ttl, storage, stored_key
+from quorate._adapter import LOGGED_OUT, MISS, Fields, Storage, session_fields, sibling_logout_ttl, storage, stored_key
 
 __all__ = ["SessionStore"]
 
@@ -32,14 +33,14 @@ class SessionStore(SessionBase):
     _get_new_session_key: Any
 
     def exists(self, session_key: str | None) -> bool:
-        return session_key is not None and _storage().get(_key(session_key)) is not None
+        return session_key is not None and _storage().load(_key(session_key), self._decode) is not MISS
 
     def load(self) -> dict[str, Any]:
-        found = None if self.session_key is None else _storage().get(_key(self.session_key))
-        if found is None:
+        fields: Fields = MISS if self.session_key is None else _storage().load(_key(self.session_key), self._decode)
+        if fields is MISS:
             self._session_key = None
             return {}
-        return self.decode(found.value.decode())
+        return fields
 
     def create(self) -> None:
         while True:
@@ -57,7 +58,7 @@ class SessionStore(SessionBase):
             return
         key, value, ttl = _key(self.session_key), self.encode(data).encode(), self.get_expiry_age()
         if must_create:
-            if not _storage().add(key, value, ttl):
+            if not _storage().add(key, value, ttl, self._decode):
                 raise CreateError
         elif not _storage().replace(key, value, ttl):
             raise UpdateError
@@ -74,6 +75,12 @@ class SessionStore(SessionBase):
     @classmethod
     def clear_expired(cls) -> None:
         """Does nothing, because sessions expire by themselves."""
+
+    def _decode(self, data: bytes) -> Fields:
+        if type(self).decode is not SessionBase.decode:
+            return session_fields(self.decode(data.decode()))
+        # The inherited `decode` would log every failure, and return what looks like an empty session.
+        return session_fields(signing.loads(data.decode(), salt=self.key_salt, serializer=self.serializer))
 
 
 def _storage() -> Storage:

@@ -1,0 +1,57 @@
+/** A value that an adapter cannot decode is a miss, which can be overwritten and deleted, and is logged once. */
+
+import { promisify } from 'node:util';
+import middleware, { type SessionData } from 'express-session';
+import Keyv from 'keyv';
+import { Client } from 'quorate';
+import { SessionStore } from 'quorate/express-session';
+import { KeyvQuorate } from 'quorate/keyv';
+import { afterAll, afterEach, describe, expect, inject, it, vi } from 'vitest';
+
+const client = Client.lazy(`quorate://${inject('endpoints')}?timeout=30s`);
+afterAll(() => client.close());
+afterEach(() => vi.restoreAllMocks());
+
+describe.each(['strong', 'siblings'] as const)('in a %s bucket', (conflictRule) => {
+  const options = { bucket: `undecodable-${conflictRule}`, conflictRule };
+
+  /** Calls `check` with each kind of undecodable value in the key. */
+  async function spoil(key: string, texts: string[], check: () => Promise<void>): Promise<void> {
+    const warn = vi.spyOn(process, 'emitWarning').mockReturnValue();
+    await client.ensureBucket(options.bucket, { conflictRule });
+    const bucket = client.bucket(options.bucket, conflictRule === 'strong' ? {} : { level: 'all' });
+    for (const value of [Buffer.from([0x81, 0xff]), Buffer.from([0x80]), ...texts]) {
+      await bucket.put(key, value);
+      await check();
+    }
+    if (conflictRule === 'siblings') {
+      await bucket.delete(key);
+      await bucket.counter(key).add(1);
+      await check();
+    }
+    expect(warn).toHaveBeenCalledOnce();
+  }
+
+  it.each([false, true])('Keyv misses, with requireJson %s', async (requireJson) => {
+    const keyv = new Keyv(new KeyvQuorate(client, { ...options, requireJson }), { throwOnErrors: true });
+    await spoil('keyv/keyv:key', requireJson ? ['', 'text', 'null', '[1]', '{"value":'] : [], async () => {
+      expect([await keyv.get('key'), ...(await keyv.getMany(['key']))]).toEqual([undefined, undefined]);
+      expect([await keyv.has('key'), ...(await keyv.hasMany(['key']))]).toEqual([false, false]);
+      expect(await keyv.iterator?.(undefined).next()).toMatchObject({ done: true });
+      expect([await keyv.set('key', 1), await keyv.get('key')]).toEqual([true, 1]);
+    });
+  });
+
+  it('express-session misses', async () => {
+    const store = new SessionStore({ client, ...options });
+    middleware({ store, secret: 'test', resave: false, saveUninitialized: false });
+    const session: SessionData = { cookie: { originalMaxAge: null } };
+    await spoil('session/id', ['text', 'null', '7', '[1]', '{"cookie":', '{"user":"ann"}'], async () => {
+      await promisify(store.touch).call(store, 'id', session);
+      expect(await promisify(store.get).call(store, 'id')).toBeNull();
+      expect([await promisify(store.all).call(store), await promisify(store.length).call(store)]).toEqual([{}, 0]);
+      await promisify(store.set).call(store, 'id', session);
+      expect(await promisify(store.get).call(store, 'id')).toEqual(session);
+    });
+  });
+});
