@@ -328,14 +328,3 @@ def session_fields(value: object) -> Fields:
     if not isinstance(value, dict):
         raise TypeError("a session must be a dict")
     return cast("Fields", value)
-
-
-def merge_fields(loaded: Fields, own: Fields, stored: list[Fields], serialize: Callable[[Any], object]) -> Fields:
-    """Applies a request's changes to the stored versions of its session. A removal wins: it may be a logout."""
-    merged = dict(loaded)
-    for version in [*stored, own]:
-        for name, value in version.items():
-            if name not in loaded or serialize(value) != serialize(loaded[name]):
-                merged[name] = value
-    removed = {name for version in [*stored, own] for name in loaded.keys() - version.keys()}
-    return {name: value for name, value in merged.items() if name not in removed}

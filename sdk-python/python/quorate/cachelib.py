@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import pickle
+from collections.abc import Iterable
 from contextvars import ContextVar
 from datetime import timedelta
 from itertools import islice
@@ -23,12 +24,12 @@ from quorate._adapter import (
     decode,
     encode,
     is_over,
-    merge_fields,
     session_fields,
     sibling_logout_ttl,
     storage,
     stored_key,
 )
+from quorate._session_merge import SessionMerger
 from quorate._types import ConflictRule, WhenFull
 
 __all__ = ["Cache", "SessionCache"]
@@ -154,11 +155,24 @@ class SessionCache(Cache):
 
     After `delete`, it refuses to `set` the key for a day. Flask-Session saves a session at the end of every request,
     which in an ordinary cache undoes a concurrent logout. For the same reason, a `set` after a `get` writes only the
-    fields that have changed.
+    fields that have changed, and none if another request has meanwhile changed the session's user.
+
+    `identity_fields` names the fields that say who is logged in. The default recognizes names such as `user_id`.
     """
 
     _default_bucket = "flask-sessions"
     _holds_sessions = True
+
+    def __init__(
+        self,
+        url: str | None = None,
+        default_timeout: int | timedelta = 300,
+        *,
+        identity_fields: Iterable[str] | None = None,
+        **options: Any,
+    ) -> None:
+        super().__init__(url, default_timeout, **options)
+        self._merger = SessionMerger(identity_fields, self._serialize)
 
     def get(self, key: str) -> Any:
         found = self._storage.get(self._key(key))
@@ -179,11 +193,18 @@ class SessionCache(Cache):
         # A touch also succeeds on the marker of a logout.
         if may_touch and ttl and bucket.touch(self._key(key), ttl) and self.has(key):
             return True
+        is_saved = True
+
+        def merge(stored: list[bytes]) -> bytes:
+            nonlocal is_saved
+            merged, is_saved = self._merge(loaded, data, stored)
+            return merged
+
         try:
-            bucket.update(self._key(key), lambda stored: self._merge(loaded, data, stored), ttl=ttl)
+            bucket.update(self._key(key), merge, ttl=ttl)
         except LoggedOut:
             return False
-        return True
+        return is_saved
 
     def delete(self, key: str) -> bool:
         found = self._storage.bucket.get(self._key(key))
@@ -191,9 +212,9 @@ class SessionCache(Cache):
         self._storage.set(self._key(key), LOGGED_OUT, ttl)
         return found is not None and found.value != LOGGED_OUT
 
-    def _merge(self, loaded: bytes | None, data: bytes, stored: list[bytes]) -> bytes:
+    def _merge(self, loaded: bytes | None, data: bytes, stored: list[bytes]) -> tuple[bytes, bool]:
         if stored in ([], [loaded]):
-            return data
+            return data, True
         before, own = self._fields(loaded) or {}, self._fields(data) or {}
         if LOGGED_OUT in stored:
             # Showing the last flashed message also deletes a session. That must not discard a login.
@@ -201,9 +222,10 @@ class SessionCache(Cache):
                 raise LoggedOut
             before.pop("_permanent", None)
         if not (before and own):
-            return data
+            return data, True
         versions = [fields for fields in map(self._fields, stored) if fields is not None]
-        return self._encode(merge_fields(before, own, versions, self._serialize))
+        merged, is_saved = self._merger.merge(before, own, versions)
+        return self._encode(merged), is_saved
 
     def _fields(self, data: bytes | None) -> Fields | None:
         fields: Fields = self._storage.decoder(data, self._parse) if data else {}

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import inspect
 import json
+from collections.abc import Iterable
 from contextvars import ContextVar
 from datetime import timedelta
 from typing import cast
@@ -25,11 +26,11 @@ from quorate._adapter import (
     check_session_rule,
     latest,
     level_for,
-    merge_fields,
     session_fields,
     sibling_logout_ttl,
     stored_key,
 )
+from quorate._session_merge import SessionMerger
 
 __all__ = ["SessionStore"]
 
@@ -47,6 +48,9 @@ class SessionStore(starsessions.SessionStore):
 
     `db` is a client or a URL. The default bucket is the one in the URL's path, or `starlette-sessions`. `idle_ttl` is
     how long a session without a lifetime is kept after its last request.
+
+    Concurrent changes are merged unless the session's user has changed. `identity_fields` names the fields that say who
+    is logged in. The default recognizes names such as `user_id`.
     """
 
     def __init__(
@@ -56,6 +60,7 @@ class SessionStore(starsessions.SessionStore):
         bucket: str | None = None,
         idle_ttl: float | timedelta = timedelta(days=30),
         conflict_rule: SessionRule = "strong",
+        identity_fields: Iterable[str] | None = None,
     ) -> None:
         check_session_rule(conflict_rule)
         self._rule: SessionRule = conflict_rule
@@ -66,6 +71,7 @@ class SessionStore(starsessions.SessionStore):
         self._db, self._name, self._idle_ttl = db, bucket or _BUCKET, idle_ttl
         self._exists = False
         self._decoder = Decoder(self._name)
+        self._merger = SessionMerger(identity_fields, json.dumps)
 
     async def read(self, session_id: str, lifetime: int) -> bytes:
         # starsessions does not tell the store its serializer, so only the caller's frame has it. A caller that wraps
@@ -89,14 +95,16 @@ class SessionStore(starsessions.SessionStore):
         seconds = max(ttl, 1) if lifetime else self._idle_ttl
         bucket = await self._bucket()
         try:
-            await bucket.update(_key(session_id), lambda stored: _merge(loaded, data, stored), ttl=seconds)
+            await bucket.update(
+                _key(session_id), lambda stored: _merge(self._merger, loaded, data, stored), ttl=seconds
+            )
             if loaded:
                 _loaded.set((session_id, data))
         except LoggedOut:
             # starsessions also removes a session whose last flash message was shown. That must not discard a login.
             session_id, before = starsessions.generate_session_id(), _fields(loaded)
             added = {name: value for name, value in _fields(data).items() if name not in before or name == _METADATA}
-            if before and added.keys() - {_METADATA}:
+            if before and not self._merger.identity(before) and added.keys() - {_METADATA}:
                 await bucket.put(_key(session_id), json.dumps(added), ttl=seconds)
             else:
                 await bucket.put(_key(session_id), LOGGED_OUT, ttl=LOGGED_OUT_SECONDS)
@@ -122,12 +130,13 @@ def _check_session(value: object) -> None:
         raise TypeError("the times of a session must be numbers")
 
 
-def _merge(loaded: bytes | None, data: bytes, stored: list[bytes]) -> bytes:
+def _merge(merger: SessionMerger, loaded: bytes | None, data: bytes, stored: list[bytes]) -> bytes:
     if LOGGED_OUT in stored:
         raise LoggedOut
     if stored in ([], [loaded]) or not ((before := _fields(loaded)) and (own := _fields(data))):
         return data
-    return json.dumps(merge_fields(before, own, [it for it in map(_fields, stored) if it], json.dumps)).encode()
+    merged, _ = merger.merge(before, own, [it for it in map(_fields, stored) if it])
+    return json.dumps(merged).encode()
 
 
 def _fields(data: bytes | None) -> Fields:
