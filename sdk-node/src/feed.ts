@@ -18,8 +18,25 @@ export interface FeedOptions {
   readonly signal?: AbortSignal | undefined;
 }
 
-/** An event of a change feed. */
-export class FeedEvent<T = Buffer> {
+/** An event of a change feed. Checking its `kind` narrows `found` and `value`. */
+export type FeedEvent<T = Buffer> = FeedPutEvent<T> | FeedOtherEvent<T>;
+
+/** A feed event that has a value. */
+export interface FeedPutEvent<T> extends BaseFeedEvent<T> {
+  readonly kind: 'put';
+  readonly found: Found<T>;
+  readonly value: T;
+}
+
+/** A feed event that has no value. */
+export interface FeedOtherEvent<T> extends BaseFeedEvent<T> {
+  readonly kind: 'delete' | 'reset' | 'synced' | 'caught_up';
+  readonly found: null;
+  readonly value: null;
+}
+
+/** The properties of every {@link FeedEvent}. */
+export class BaseFeedEvent<T> {
   /**
    * - `put`: the key has the value in `found`.
    * - `delete`: the key was deleted or has expired.

@@ -24,7 +24,7 @@ export { Counter, ReplicatedMap, ReplicatedSet } from './data-types.js';
 export type { MapChanges, ViewOptions } from './data-types.js';
 export * from './errors.js';
 export { Feed } from './feed.js';
-export type { FeedEvent, FeedOptions } from './feed.js';
+export type { BaseFeedEvent, FeedEvent, FeedOptions, FeedOtherEvent, FeedPutEvent } from './feed.js';
 export { Absent, Found, Sibling, Stored } from './found.js';
 export type { Receipt, Scanned } from './found.js';
 export type { Json, JsonOptions } from './json.js';

@@ -23,7 +23,7 @@ from quorate._native import Absent, Context, Found, Scanned, Session, Stored
 from quorate._types import AsyncMerge, BucketDefaults, Compression, ConflictRule, Data, Duration, Entries, EntriesOf, Level, Resolver, T, WhenFull
 from quorate.codecs import Codec
 from quorate.errors import ForkedClientError, InvalidRequestError, QuorateError
-from quorate.values import BucketInfo, Change, Explanation, FeedEvent, Page, Ring, Stats
+from quorate.values import BucketInfo, Change, Explanation, Page, Ring, Stats
 
 _V = TypeVar("_V")
 _R = TypeVar("_R")
@@ -847,7 +847,7 @@ class AsyncFeed(_AsyncChanges[T]):
 
     __slots__ = ()
 
-    async def __anext__(self) -> FeedEvent[T]:
+    async def __anext__(self) -> _contents.TaggedFeedEvent[T]:
         return _contents.feed_event(await self._next())
 
 

@@ -4,14 +4,39 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from typing import Any
+from dataclasses import dataclass, field
+from typing import Any, Literal, TypeAlias, cast
 
 from quorate import _native
-from quorate._native import Scanned
+from quorate._native import Found, Scanned
 from quorate._types import T
 from quorate.values import Change, FeedEvent
 
 __all__ = ["change", "content", "feed_event", "fields", "members"]
+
+
+@dataclass(frozen=True)
+class _PutEvent(FeedEvent[T]):
+    kind: Literal["put"]
+    found: Found[T] = field(init=False)
+
+    @property
+    def value(self) -> T:
+        return self.found.value
+
+
+@dataclass(frozen=True)
+class _OtherEvent(FeedEvent[T]):
+    kind: Literal["delete", "reset", "synced", "caught_up"]
+    found: None = None
+
+    @property
+    def value(self) -> None:
+        return None
+
+
+# Type checkers narrow only unions. At run time, every event is a plain `FeedEvent`.
+TaggedFeedEvent: TypeAlias = _PutEvent[T] | _OtherEvent[T]
 
 
 def members(texts: Sequence[bytes]) -> frozenset[str]:
@@ -35,11 +60,11 @@ def change(item: Scanned[T], has_codec: bool) -> Change[T]:
     return Change(item.bucket, item.key, value, written.clock, written.expires, group=item.group, content=decoded)
 
 
-def feed_event(item: Scanned[T]) -> FeedEvent[T]:
+def feed_event(item: Scanned[T]) -> TaggedFeedEvent[T]:
     """The event that an item of a feed's page stands for."""
     key, found = item.key, item.found
     kind: Any = item.bucket if not key else "delete" if found is None else "put"
-    return FeedEvent(kind, key, item.group, found)
+    return cast("TaggedFeedEvent[T]", FeedEvent(kind, key, item.group, found))
 
 
 def content(values: Sequence[bytes]) -> int | frozenset[str] | dict[str, Any] | None:

@@ -17,7 +17,7 @@ from quorate._native import Absent, Context, Found, Scanned, Session, Stored
 from quorate._types import BucketDefaults, Compression, ConflictRule, Data, Duration, Entries, EntriesOf, Level, Merge, Resolver, T, WhenFull
 from quorate.codecs import Codec
 from quorate.errors import ForkedClientError, InvalidRequestError, QuorateError
-from quorate.values import BucketInfo, Change, Explanation, FeedEvent, Page, Ring, Stats
+from quorate.values import BucketInfo, Change, Explanation, Page, Ring, Stats
 
 _V = TypeVar("_V")
 
@@ -807,7 +807,7 @@ class Feed(_Changes[T]):
 
     __slots__ = ()
 
-    def __next__(self) -> FeedEvent[T]:
+    def __next__(self) -> _contents.TaggedFeedEvent[T]:
         return _contents.feed_event(self._next())
 
 
