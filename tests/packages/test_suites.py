@@ -1,6 +1,7 @@
 """Runs the SDKs' test suites against the installed packages, which are linked and assembled unlike a source build.
 
-The suites and documentation examples of releases 0.2.0 and 0.3.0 run too, unchanged, from Git history.
+The SDK suites, adapter suites and documentation examples of releases 0.2.0 and 0.3.0 run too, unchanged, from Git
+history. The adapter suites of 0.2.0 run with the option for strict writes, as the upgrade guide advises.
 """
 
 import os
@@ -18,6 +19,38 @@ from quorate.testing import LocalCluster
 
 RELEASES = ["bab6b04b", "5880542b"]
 STAGE = os.environ.get("QUORATE_STAGE", str(TARGET / "ci/quorate-stage"))
+
+STRICT_WRITES_PLUGIN = """
+import functools, quorate.cachelib, quorate.django
+
+def strict(self, location, params, init=quorate.django.Cache.__init__):
+    init(self, location, params | {"OPTIONS": params.get("OPTIONS", {}) | {"strict_writes": True}})
+
+quorate.django.Cache.__init__ = strict
+quorate.cachelib.Cache.__init__ = functools.partialmethod(quorate.cachelib.Cache.__init__, strict_writes=True)
+"""
+
+STRICT_WRITES_SETUP = """
+import { vi } from 'vitest';
+
+vi.mock('quorate/keyv', async (original) => ({
+  KeyvQuorate: class extends (await original()).KeyvQuorate {
+    constructor(cluster, options) {
+      super(cluster, { ...options, strictWrites: true });
+    }
+  },
+}));
+"""
+
+STRICT_WRITES_CONFIG = """
+import released from './vitest.config.ts';
+
+export default { test: { ...released.test, setupFiles: './strict-writes.js' } };
+"""
+
+adapter_releases = pytest.mark.parametrize(
+    ("source", "strict_writes"), [(release, release == "bab6b04b") for release in RELEASES], indirect=["source"]
+)
 
 
 @pytest.fixture(params=["current", *RELEASES])
@@ -53,14 +86,14 @@ def project(dist: Path, tmp_path: Path) -> Path:
     return project
 
 
-def run_suite(*command: str | Path, cwd: Path) -> None:
+def run_suite(*command: str | Path, cwd: Path, **variables: str) -> None:
     """The server comes from the packages too. Only the scripted nodes of the scenarios are a development build."""
     environment = clean_environment() | {
         "QUORATE_STAGE": STAGE,
         "QUORATE_PROOF": "0.1",
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
     }
-    subprocess.run(command, cwd=cwd, env=environment, check=True)
+    subprocess.run(command, cwd=cwd, env=environment | variables, check=True)
 
 
 def test_the_python_suite_passes_with_the_wheels(source: Path, python: Path) -> None:
@@ -81,6 +114,38 @@ def test_the_node_suite_passes_with_the_npm_packages(source: Path, project: Path
     files = sorted(project.glob("test-dist/*.test.js"))
     assert files
     run_suite("node", "--test", "--test-timeout=300000", *files, cwd=project)
+
+
+@adapter_releases
+def test_the_released_python_adapter_suites_pass(source: Path, strict_writes: bool, python: Path) -> None:
+    options = ["-q", "-p", "no:cacheprovider"]
+    if strict_writes:
+        (source / "strict_writes.py").write_text(STRICT_WRITES_PLUGIN)
+        options += ["-p", "strict_writes"]
+    # These two test example applications, which use no adapter.
+    examples = ("test_shop.py", "test_search_mirror.py")
+    files = sorted(file for file in source.glob("tests/adapters/test_*.py") if file.name not in examples)
+    assert files
+    variables = {"QUORATE_BINARY": str(python.with_name("quorate")), "CARGO_TARGET_DIR": str(TARGET)}
+    # Each file configures Django, which a process can do only once.
+    for file in files:
+        run_suite(python, "-m", "pytest", *options, file, cwd=source, **variables)
+
+
+@adapter_releases
+def test_the_released_node_adapter_suites_pass(source: Path, strict_writes: bool, project: Path, prefix: Path) -> None:
+    suite = shutil.copytree(source / "tests/adapters/node", project / "adapters")
+    run_suite("npm", "ci", "--no-audit", "--no-fund", cwd=suite)
+    # The suite copies a package that contains its addon, as a source build does.
+    package = project / "node_modules/quorate"
+    shutil.copy(only(project, "node_modules/**/quorate.*.node"), package)
+    options = []
+    if strict_writes:
+        (suite / "strict-writes.js").write_text(STRICT_WRITES_SETUP)
+        (suite / "strict.config.js").write_text(STRICT_WRITES_CONFIG)
+        options = ["--config", "strict.config.js"]
+    variables = {"QUORATE_BINARY": str(prefix / "bin/quorate"), "QUORATE_NODE_PACKAGE": str(package)}
+    run_suite("npm", "test", "--", *options, cwd=suite, **variables)
 
 
 @pytest.mark.parametrize("source", RELEASES, indirect=True)
