@@ -62,7 +62,7 @@ def test_a_change_of_user_wins_over_a_request_of_the_previous_one(bucket, race):
         ({"user": "ann"}, {"admin_id": "bob"}),
         ({"auth": {"id": 1}, "csrf": 1}, {"auth": {"id": 2}, "csrf": 1}),
         ({"pilot": "ann", "csrf": 1}, {"pilot": "bob"}),
-        ({"_permanent": True, "pilot": "ann", "role": 1}, {"pilot": "bob", "role": 1}),
+        ({"_permanent": True, "pilot": "ann", "active": True}, {"_permanent": True, "pilot": "bob", "active": True}),
     ]:
         for saves in permutations([ann | PASSED, after]):
             assert race(bucket, ann, saves) == after, saves

@@ -22,7 +22,7 @@ _IDENTITY_NAMES = (
 )
 """The usual names of identity fields, without case and separators. Only the first pattern with a match counts."""
 
-_FRAMEWORK_FIELDS = {"_permanent", "_flashes", "__metadata__"}
+_FRAMEWORK_FIELDS = {"_flashes", "__metadata__"}
 
 
 class SessionMerger:
@@ -52,7 +52,7 @@ class SessionMerger:
         """Selects the versions that may be merged."""
         if self._names is None and not any(map(self.identity, [loaded, *versions])):
             return [it for it in versions if self._looks_cleared(loaded, it)][-1:] or versions
-        if self.identity(loaded) and (ends := [it for it in versions if self._ends_login(loaded, it)]):
+        if self.identity(loaded) and (ends := [it for it in versions if not self._has_user_of(loaded, it)]):
             # An earlier logout stays in effect, provided that the merge leaves no user to inherit its fields.
             merged = self._merge_fields(loaded, ends)
             has_login = any(self._logs_in(loaded, it) for it in [*ends[:-1], merged])
@@ -64,9 +64,6 @@ class SessionMerger:
         last = next((it for it in reversed(versions) if self._logs_in(loaded, it)), loaded)
         return [it for it in versions if self._has_user_of(it, last)]
 
-    def _ends_login(self, loaded: Fields, version: Fields) -> bool:
-        return not self._has_user_of(loaded, version) or _lost_permanence(loaded, version)
-
     def _logs_in(self, loaded: Fields, version: Fields) -> bool:
         return not self._has_user_of(version, loaded)
 
@@ -75,12 +72,9 @@ class SessionMerger:
         return all(self._equal(value, theirs.get(name)) for name, value in self.identity(one).items())
 
     def _looks_cleared(self, loaded: Fields, version: Fields) -> bool:
-        """Without a known identity field, only an unchanged field shows that the user is the same."""
-        fields = {name: value for name, value in loaded.items() if name not in _FRAMEWORK_FIELDS}
-        if all(isinstance(value, bool | list) for value in fields.values()):
-            return False  # None of them can be a user.
-        is_kept = any(self._equal(value, version.get(name)) for name, value in fields.items())
-        return not is_kept or _lost_permanence(loaded, version)
+        """Without a known identity field, whether every field that could be one has changed."""
+        names = [name for name in loaded.keys() - _FRAMEWORK_FIELDS if not isinstance(loaded[name], bool | list | None)]
+        return bool(names) and not any(self._equal(loaded[name], version.get(name)) for name in names)
 
     def _equal(self, one: object, other: object) -> bool:
         # Equal values can have different pickles, and copies of an object can be unequal.
@@ -112,8 +106,3 @@ def _identifying_part(value: object) -> object:
         return value
     record = cast("Fields", value)
     return (record.get("id"), _usual_identity(record) or record)
-
-
-def _lost_permanence(loaded: Fields, version: Fields) -> bool:
-    """Only `clear` removes this field of Flask's."""
-    return "_permanent" in loaded and "_permanent" not in version
