@@ -462,7 +462,11 @@ struct ListRequest @0xd1e6a3c48b7f2059 {
   # Those results include the values.
   byScore @9 :Bool;
   # List a ranking. A sort key is then the score XOR 2^63 - 1 as 8 big-endian bytes, followed by the member. `end` and
-  # `reverse` do not apply.
+  # `reverse` apply only together, and list upwards from `end` instead of downwards from `start`. Nodes before 0.4.0
+  # ignore both, and report 0 as `ahead`.
+  skip @10 :UInt32;
+  # Count up to so many items (at most 10,000) instead of listing any. Nodes before 0.4.0 ignore it, as does an owner
+  # whose partition is moving.
 }
 
 struct ListItem @0xa8f35c07e2d9b614 {
@@ -492,7 +496,14 @@ struct ListReply @0xe59b27d4f0c6a831 {
   members @7 :UInt64;
   # The size of the ranking.
   ahead @8 :UInt64;
-  # The members before `start`, not counting the one that it names.
+  # The members before `start`, not counting the one that it names. When listing upwards, all members before `end`.
+  hasSkipped @9 :Bool;
+  # The node has followed `skip`. The next fields hold for the group only if a quorum of owners agrees on all three.
+  skipped @10 :UInt32;
+  skippedChecksum @11 :UInt64;
+  # Of the skipped items' sort keys and versions.
+  lastSkipped @12 :Data;
+  # The sort key after which the range continues; empty at its end.
 }
 
 # ---- watching

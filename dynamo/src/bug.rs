@@ -573,6 +573,18 @@ bugs! {
     ReapWithoutVotes,
     /// A hint is deleted on the answer of a node that was force-removed while it was sent.
     HintLeftToRemovedNode,
+    /// A client sends a call without waiting for its earlier calls on the key.
+    CallsOvertake,
+    /// A client does not check that the last put of a pipeline has replaced the others.
+    PipelineNotVerified,
+    /// A coordinator writes a client's puts of one key in the order in which they have caught up.
+    CatchUpReordersPuts,
+    /// A strong update restores the expiry that it has read.
+    UpdateUndoesTouch,
+    /// A member takes one place in a page for each score that owners have for it.
+    MemberTakesTwoPlaces,
+    /// Owners that have skipped equally many items are taken to have the same ones.
+    SkipComparesCounts,
 }
 
 /// Whether this failpoint is switched on.

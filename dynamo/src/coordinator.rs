@@ -50,6 +50,7 @@ mod forwarding;
 mod local_get;
 mod lock_queue;
 mod proposal;
+mod put_order;
 mod quorum_read;
 mod reading;
 mod regions;
@@ -314,6 +315,7 @@ pub struct Coordinator {
     operations: Slab<PendingOperation>,
     deadlines: Deadlines,
     silence_checks: Deadlines,
+    put_order: put_order::PutOrder,
 }
 
 impl Coordinator {
@@ -329,6 +331,7 @@ impl Coordinator {
             operations: Slab::new(),
             deadlines: Deadlines::default(),
             silence_checks: Deadlines::default(),
+            put_order: put_order::PutOrder::default(),
         }
     }
 
@@ -509,7 +512,7 @@ impl Coordinator {
         match start::begin(request, slot, waiting, &mut self.shared) {
             Ok(pending) => {
                 entry.insert(pending);
-                self.set_timers(slot);
+                self.begin_stage(slot);
             }
             Err(failure) => {
                 let receipt = Receipt { epoch: self.shared.config.ring.epoch(), ..Receipt::default() };
@@ -544,13 +547,15 @@ impl Coordinator {
             Transition::Unmatched => self.shared.counters.unclaimed += 1,
             Transition::End => {
                 pending.leave_queue(&mut self.shared);
+                self.put_order.remove(pending);
                 self.shared.awaiting_late_replies -= usize::from(awaited_late_replies);
                 self.shared.awaiting_late_replies_bytes -= pending.state.late_replies_bytes;
                 self.operations.remove(slot);
             }
-            Transition::Write(write) => {
-                self.enter(slot, |state, shared| start::write(*write, state, shared));
-            }
+            Transition::Write(write) => match put_order::Position::of(pending) {
+                Some(position) => self.put_order.insert(position, Some(write)),
+                None => self.enter(slot, |state, shared| start::write(*write, state, shared)),
+            },
             Transition::WriteBack(read) => {
                 self.enter(slot, |state, shared| WritingBack::begin(*read, state, shared).map(Stage::WritingBack));
             }
@@ -558,14 +563,18 @@ impl Coordinator {
             Transition::Coordinate => self.enter(slot, start::coordinate),
             Transition::Restart => {
                 pending.leave_queue(&mut self.shared);
+                self.put_order.remove(pending);
                 let before = mem::replace(&mut pending.stage, Stage::AwaitingLayout(None));
                 self.enter(slot, |state, shared| start::restart(before, state, shared));
             }
         }
     }
 
-    /// Tells the operations in the queues of registers that they have the turn, or were decided.
+    /// Resumes the operations that have waited for others: pipelined puts, and those in the queues of registers.
     fn deliver_notices(&mut self) {
+        while let Some((slot, write)) = self.put_order.next_write() {
+            self.enter(slot, |state, shared| start::write(*write, state, shared));
+        }
         while let Some((place, notice)) = self.shared.registers.next_notice() {
             // One that got the turn may have ended since, and has passed it on.
             if let Some(pending) = self.operations.get(place.slot).filter(|pending| pending.is_at(place)) {
@@ -578,12 +587,13 @@ impl Coordinator {
     /// over, or the whole operation again under a newer view. The stage gets new call ids, so late answers to calls of
     /// the previous stage are ignored.
     fn enter(&mut self, slot: usize, begin: impl FnOnce(&mut OperationState, &mut Shared) -> Result<Stage, Failure>) {
+        self.put_order.remove(&self.operations[slot]);
         let PendingOperation { state, stage } = &mut self.operations[slot];
         state.calls = self.shared.calls(slot);
         match begin(state, &mut self.shared) {
             Ok(next) => {
                 *stage = next;
-                self.set_timers(slot);
+                self.begin_stage(slot);
             }
             Err(failure) => {
                 let need = state.route.write_quorums(&state.consistency).map_or(0, |quorums| quorums.need());
@@ -592,6 +602,13 @@ impl Coordinator {
                 self.operations.remove(slot);
             }
         }
+    }
+
+    fn begin_stage(&mut self, slot: usize) {
+        if let Some(position) = put_order::Position::of(&self.operations[slot]) {
+            self.put_order.insert(position, None);
+        }
+        self.set_timers(slot);
     }
 
     /// Wakes the operations whose deadline or next hedge is due.

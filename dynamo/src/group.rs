@@ -5,6 +5,8 @@
 //! [`crate::range_read`] chooses the owners.
 
 pub mod ranking;
+pub mod score;
+pub mod skip;
 #[cfg(test)]
 mod tests;
 
@@ -35,9 +37,12 @@ pub struct Query {
     pub reverse: bool,
     /// From 1 to [`PAGE_ITEMS_MAX`].
     pub limit: usize,
-    /// Lists a ranking: sort keys are [positions](ranking::Position), and `end` and `reverse` do not apply.
+    /// Lists a ranking: sort keys are [positions](ranking::Position). `end` and `reverse` apply only together, and
+    /// `start` is then ignored.
     pub by_score: bool,
     pub detail: Detail,
+    /// Asks to [`skip`] up to so many items instead of listing any. Nodes before 0.4.0 ignore it.
+    pub skip: usize,
 }
 
 /// What an owner returns with each sort key.
@@ -75,6 +80,7 @@ pub struct OwnerList {
     pub unreadable: u32,
     /// For a ranking. Nodes before 0.3.0 list by sort key instead, and have none.
     pub standing: Option<ranking::Standing>,
+    pub skipped: Option<skip::Skipped>,
 }
 
 /// An owner's walk over the records that have a group's [`Query::prefix`], in any order.
@@ -95,6 +101,9 @@ pub struct Merge {
     /// The last sort key up to which all lists are complete; `None` if none was cut.
     horizon: Option<Bytes>,
     lists: usize,
+    /// For a ranking: where each member is in `best`, and how many lists have it.
+    members: Option<BTreeMap<Bytes, (Bytes, usize)>>,
+    skipped: Option<skip::Skipped>,
 }
 
 /// The candidates for a page. An owner may list an item whose delete it has missed, so those without a result
@@ -103,6 +112,10 @@ pub struct Merge {
 pub struct Merged {
     /// In the query's order.
     pub items: Vec<Item>,
+    /// For a ranking: the members that are in every list.
+    pub unanimous: Vec<Bytes>,
+    /// What all owners have skipped, if they agree.
+    pub skipped: Option<skip::Skipped>,
     /// The sort key after which the next page begins; `None` at the end of the range.
     last: Option<Bytes>,
 }
@@ -233,7 +246,7 @@ impl Selection {
             is_cut: self.best.is_cut,
             unreadable: self.unreadable,
             items: self.best.into_ordered(),
-            standing: None,
+            ..OwnerList::default()
         }
     }
 }
@@ -241,10 +254,12 @@ impl Selection {
 impl Merge {
     pub fn new(query: &Query) -> Self {
         let mut best = FirstItems::new(query);
-        if bug::is_on(Bug::ListPassesCut) {
+        // A member's score can change before the next round, which would then miss it. So every listed member is read.
+        let members = (query.by_score && !bug::is_on(Bug::MemberTakesTwoPlaces)).then(BTreeMap::new);
+        if members.is_some() || bug::is_on(Bug::ListPassesCut) {
             best.limit = usize::MAX;
         }
-        Self { best, horizon: None, lists: 0 }
+        Self { best, horizon: None, lists: 0, members, skipped: None }
     }
 
     /// Adds an owner's list. Returns whether it counts: one with unreadable records may lack any item.
@@ -257,8 +272,14 @@ impl Merge {
         {
             self.horizon = Some(last.sort_key.clone());
         }
+        self.skipped = list.skipped.filter(|skipped| self.lists == 0 || self.skipped.as_ref() == Some(skipped));
         self.lists += 1;
-        for item in list.items {
+        for mut item in list.items {
+            if let Some(members) = &mut self.members {
+                let member = item.sort_key.slice_ref(ranking::Position::decode(&item.sort_key).member);
+                let (first, lists) = members.entry(member).or_insert((item.sort_key, 0));
+                (item.sort_key, *lists) = (first.clone(), *lists + 1);
+            }
             if self.best.make_room(&item.sort_key) {
                 self.best.add(item);
             }
@@ -270,7 +291,7 @@ impl Merge {
     pub fn finish(mut self) -> Merged {
         let is_cut = self.best.is_cut || self.horizon.is_some();
         // Beyond the horizon, an owner has items that it did not send, and that the others may lack.
-        if let Some(horizon) = self.horizon.filter(|_| !bug::is_on(Bug::ListPassesCut)) {
+        if let Some(horizon) = self.horizon.take_if(|_| self.members.is_none() && !bug::is_on(Bug::ListPassesCut)) {
             let reverse = self.best.reverse;
             self.best.items.retain(|key, _| if reverse { *key >= horizon } else { *key <= horizon });
         }
@@ -278,7 +299,12 @@ impl Merge {
             item.result.take_if(|_| item.digest == 0 || *copies < self.lists && !bug::is_on(Bug::ListTrustsOneOwner));
         }
         let items = self.best.into_ordered();
-        Merged { last: items.last().filter(|_| is_cut).map(|item| item.sort_key.clone()), items }
+        let last = match self.members {
+            Some(_) => self.horizon,
+            None => items.last().filter(|_| is_cut).map(|item| item.sort_key.clone()),
+        };
+        let unanimous = self.members.into_iter().flatten().filter(|(_, (_, lists))| *lists == self.lists);
+        Merged { items, unanimous: unanimous.map(|(member, _)| member).collect(), skipped: self.skipped, last }
     }
 }
 

@@ -95,6 +95,12 @@ impl<C> Basis<C> {
 /// As a duration this would be two million years; as a clock it is in 2004.
 pub const TTL_IS_CLOCK_FROM: u64 = 1 << 56;
 
+/// The time to live for a put that keeps the expiry which its read has returned. In a strong bucket, the put then also
+/// keeps any later touch. The mark is one tick past the millisecond, so nodes before 0.4.0 just apply that expiry.
+pub fn inherited_expiry(expires: u64) -> u64 {
+    if expires == 0 { 0 } else { crate::hlc::clock_of(crate::hlc::wall_ms_of(expires)) + 1 }
+}
+
 /// An operation of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {

@@ -436,13 +436,16 @@ impl Native {
 impl Connected {
     fn bucket(&mut self, target: &Target) -> napi::Result<&Bucket> {
         if self.target != *target {
-            let Target { bucket, trace, session, max_staleness, group } = target;
+            let Target { bucket, trace, session, max_staleness, group, expires_at } = target;
             let bucket = self.client.bucket(std::str::from_utf8(bucket).map_err(|_| misused())?);
             let trace = trace.as_deref().and_then(|trace| std::str::from_utf8(trace).ok());
             let bucket = trace.into_iter().fold(bucket, Bucket::traceparent);
             let bucket = (*max_staleness).into_iter().fold(bucket, Bucket::max_staleness);
             let bucket = match group {
-                Some(group) => bucket.group(Bytes::copy_from_slice(group)).into(),
+                Some(group) => {
+                    let group = bucket.group(Bytes::copy_from_slice(group));
+                    (*expires_at).into_iter().fold(group, quorate::Group::expires_at).into()
+                }
                 None => bucket,
             };
             self.bucket = match *session {

@@ -57,6 +57,8 @@ pub(crate) struct Target {
     pub(crate) max_staleness: Option<Duration>,
     /// The group whose items the call's keys are.
     pub(crate) group: Option<Bytes>,
+    /// When that group expires.
+    pub(crate) expires_at: Option<SystemTime>,
 }
 
 impl Target {
@@ -125,6 +127,7 @@ pub(crate) fn read(requests: &mut &[u8]) -> Result<Call, Malformed> {
         session: if has(HeaderField::Session) { rest.try_get_u32_le()? } else { 0 },
         max_staleness: if has(HeaderField::MaxStaleness) { time(rest)? } else { None },
         group: has(HeaderField::Group).then(|| text(rest)).transpose()?,
+        expires_at: has(HeaderField::ExpiresAt).then(|| date(rest)).transpose()?,
     };
     let want = decode(opcode, rest, &options, level)?;
     if rest.has_remaining() {

@@ -26,6 +26,7 @@ import type {
   DeleteEntry,
   DeleteOptions,
   GetOptions,
+  GroupExpiry,
   HandleOptions,
   IncrementOptions,
   Input,
@@ -435,16 +436,21 @@ export class Bucket<T = Buffer> extends Keyspace<T> {
   }
 
   /** Returns a handle to a group of this bucket. `options` override this handle's. A group does not have to be created. */
-  group(name: Key, options?: BucketOptions<T> & { readonly codec?: undefined }): Group<T>;
+  group(name: Key, options?: BucketOptions<T> & GroupExpiry & { readonly codec?: undefined }): Group<T>;
   /** Returns a handle to a group with a codec of its own. It does not inherit the bucket's resolver. */
-  group<U>(name: Key, options: BucketOptions<U> & { readonly codec: Codec<U> }): Group<U>;
+  group<U>(name: Key, options: BucketOptions<U> & GroupExpiry & { readonly codec: Codec<U> }): Group<U>;
   group(name: Key): Group<T>;
-  group(name: Key, options?: BucketOptions<T> & { readonly codec?: Codec<T> | undefined }): Group<T> {
+  group(name: Key, options?: BucketOptions<T> & GroupExpiry & { readonly codec?: Codec<T> | undefined }): Group<T> {
     const { defaults } = this.scopeWith(names.GROUP_HANDLE_OPTIONS, options);
     const { codec, resolver } = options?.codec ? options : this.format;
     const format = formatOf(this.name, { codec, resolver: options?.resolver ?? resolver });
     const group = Buffer.from(textOf('group', name));
-    return new Group(this.bridge, { ...defaults, group }, format.in(this.name, group));
+    const expiresAt = options?.expiresAt ?? undefined;
+    if (expiresAt !== undefined && options?.ttlMs !== undefined) {
+      throw new TypeError('pass ttlMs or expiresAt, not both');
+    }
+    const expiry = expiresAt === undefined ? {} : { expiresAt: unixTime('expiresAt', expiresAt), ttlMs: 0 };
+    return new Group(this.bridge, { ...defaults, ...expiry, group }, format.in(this.name, group));
   }
 
   /** Reads this bucket's change feed, including the items of its groups. Enable the feed with `ensureBucket`. */
@@ -461,9 +467,10 @@ export class Bucket<T = Buffer> extends Keyspace<T> {
   }
 
   /** Returns a handle to a ranking. It does not have to be created, and needs a bucket with siblings. */
-  ranking(name: Key): Ranking {
-    refuseField('ranking', arguments[1]);
-    return new Ranking(this.group(name));
+  ranking(name: Key, options?: HandleOptions & GroupExpiry): Ranking;
+  ranking(name: Key): Ranking;
+  ranking(name: Key, options?: HandleOptions & GroupExpiry): Ranking {
+    return new Ranking(this.group(name, options));
   }
 
   /** Iterates over this bucket's plain keys and their values, in no particular order. */
@@ -545,13 +552,6 @@ export class Group<T = Buffer> extends Keyspace<T> {
   /** Deletes all items, and returns their number. It is not atomic, and the timeout applies to each page. */
   clear(options?: WriteOptions): Promise<number> {
     return ask(this, Opcode.GroupClear, names.GROUP_OPTIONS, options, readCount, () => []);
-  }
-}
-
-/** `ranking(name, member).clear()` must not clear the whole ranking. A number is the index that `keys.map(...)` passes. */
-function refuseField(method: string, extra: unknown): void {
-  if (extra !== undefined && typeof extra !== 'number') {
-    throw new TypeError(`${method}(key) returns a handle and takes no other argument; set ttlMs on the bucket or the call`);
   }
 }
 

@@ -33,7 +33,7 @@ export type { LogRecord } from './log.js';
 export type * from './options.js';
 export type { Page, ScannedValue, ScanPosition } from './page.js';
 export { Ranking } from './ranking.js';
-export type { RankingPage, TopOptions } from './ranking.js';
+export type { Neighbors, RankingPage, TopOptions } from './ranking.js';
 export * as resolvers from './resolvers.js';
 export { Session } from './session.js';
 export { Watch } from './watch.js';

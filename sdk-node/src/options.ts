@@ -239,6 +239,12 @@ export interface BucketOptions<T = Buffer> {
 /** Defaults for the calls of a counter or a map, which override those of its bucket or group. */
 export type HandleOptions = Omit<BucketOptions, 'resolver'>;
 
+/** Lets a group or a ranking expire as a whole. */
+export interface GroupExpiry {
+  /** When everything that is written through the handle expires. It replaces the bucket's `ttlMs`. */
+  readonly expiresAt?: Date | undefined;
+}
+
 /** Options for `ensureBucket`. Those declared here and `level` are stored in the cluster; the rest are the handle's defaults. */
 export interface EnsureBucketOptions<T = Buffer> extends BucketOptions<T> {
   /** The conflict rule that the bucket must have. A new bucket gets `siblings` by default. */

@@ -42,6 +42,8 @@ export interface Defaults {
   readonly name: Buffer;
   /** The group whose items its keys are. */
   readonly group: Buffer | undefined;
+  /** When that group expires, in milliseconds since 1970. */
+  readonly expiresAt?: number | undefined;
   readonly level: number;
   readonly r: number;
   readonly w: number;
@@ -98,6 +100,7 @@ export function settingsOf(bucket: Defaults, options: (ReadOptions & WriteOption
   return {
     name: bucket.name,
     group: bucket.group,
+    expiresAt: bucket.expiresAt,
     level: levelNumber(options.level) || bucket.level,
     r: replicas('r', options.r) || bucket.r,
     w: replicas('w', options.w) || bucket.w,
@@ -193,7 +196,7 @@ export class RequestWriter {
 
   /** Writes a request, replacing one that was not completed. */
   begin<O extends Opcode>(opcode: O, settings: Settings, args: Arguments[O]): void {
-    const { name, group, level, r, w, n = 0, timeoutMs, trace, session, maxStalenessMs } = settings;
+    const { name, group, expiresAt, level, r, w, n = 0, timeoutMs, trace, session, maxStalenessMs } = settings;
     const start = this.#start;
     this.#at = start;
     this.#reserve(HEADER_BYTES);
@@ -207,7 +210,8 @@ export class RequestWriter {
       (trace === undefined ? 0 : HeaderField.Trace) |
       (session === undefined ? 0 : HeaderField.Session) |
       (maxStalenessMs === 0 ? 0 : HeaderField.MaxStaleness) |
-      (group === undefined ? 0 : HeaderField.Group);
+      (group === undefined ? 0 : HeaderField.Group) |
+      (expiresAt === undefined ? 0 : HeaderField.ExpiresAt);
     view.setUint16(start + FLAGS_AT, fields, true);
     view.setFloat64(start + TIMEOUT_AT, timeoutMs, true);
     this.#at = start + HEADER_BYTES;
@@ -224,6 +228,9 @@ export class RequestWriter {
     }
     if (group !== undefined) {
       this.#bytes(group);
+    }
+    if (expiresAt !== undefined) {
+      this.time(expiresAt);
     }
     ENCODERS[opcode](this, args);
   }

@@ -213,7 +213,7 @@ export const BUCKET_OPTIONS = new OptionNames(BUCKET, [LEVELS, ...EXPIRING]);
 /** `map(key, { field }).delete()` must not delete the whole map. */
 const HANDLE = [LEVELS, ...EXPIRING, BOUNDS, { ...SELECTION, advice: 'a handle covers the whole key or group' }];
 export const HANDLE_OPTIONS = new OptionNames(BUCKET.replace(' codec resolver', ''), HANDLE);
-export const GROUP_HANDLE_OPTIONS = new OptionNames(BUCKET, HANDLE);
+export const GROUP_HANDLE_OPTIONS = new OptionNames(`${BUCKET} expiresAt`, HANDLE);
 export const ENSURE_BUCKET_OPTIONS = new OptionNames(
   `${BUCKET} conflictRule maxBytes whenFull compression feed deletionProtection signal`,
   [LEVELS, ...EXPIRING, feature('(conflict)?rule strong', ['conflictRule'])],

@@ -48,7 +48,7 @@ const CALLS: Record<string, string[]> = {
   count: [],
   trim: ['keep_last'],
   clear: [],
-  ranking: ['key', 'call', 'member', 'by', 'limit', 'after'],
+  ranking: ['key', 'call', 'member', 'by', 'score', 'count', 'limit', 'after', 'expires_at_ms'],
   scan: ['values', 'prefix', 'segment', 'after', 'limit'],
   scan_all: ['values', 'prefix', 'segment', 'after', 'limit'],
   ensure_bucket: ['conflict_rule', 'max_bytes', 'when_full', 'compression', 'feed', 'deletion_protection'],
@@ -260,7 +260,10 @@ export class Scenario {
       count: () => whole.group(pattern.data(step.group)).count(options),
       trim: () => whole.group(pattern.data(step.group)).trim({ ...options, keepLast: Number(step.keep_last) }),
       clear: () => whole.group(pattern.data(step.group)).clear(options),
-      ranking: () => this.#ranking(whole.ranking(pattern.data(step.key)), step, options),
+      ranking: () => {
+        const { expiresAt, ...rest } = options;
+        return this.#ranking(whole.ranking(pattern.data(step.key), { expiresAt: expiresAt as Date | undefined }), step, rest);
+      },
       ensure_bucket: () => {
         const storage: object = {
           maxBytes: step.max_bytes,
@@ -403,6 +406,12 @@ export class Scenario {
     const member = String(step.member);
     const methods: Record<string, () => Promise<unknown>> = {
       add: () => ranking.add(member, step.by as number | undefined, options),
+      set: () => ranking.set(member, Number(step.score), options),
+      set_best: async () => valued(await ranking.setBest(member, Number(step.score), options)),
+      around: async () => {
+        const page = await ranking.around(member, Number(step.count), options);
+        return { is: 'top', entries: page, first_rank: page.firstRank };
+      },
       remove: () => ranking.remove(member, options),
       score: async () => valued(await ranking.score(member, options)),
       rank: async () => valued(await ranking.rank(member, options)),

@@ -128,6 +128,7 @@ macro_rules! methods {
                     w: argument::replicas(w, "w")?,
                     timeout: argument::duration(timeout, "timeout")?,
                     ttl: argument::duration(ttl, "ttl")?,
+                    expires_at: None,
                     traceparent,
                     session: session.map(|session| session.get().0.clone()),
                     max_staleness: argument::duration(max_staleness, "max_staleness")?,
@@ -135,9 +136,11 @@ macro_rules! methods {
                 self.0.bucket(name, defaults, Format::new(codec, resolver)?).map(Self)
             }
 
-            #[pyo3(signature = (name, /))]
-            fn group(&self, name: &Bound<'_, PyAny>) -> PyResult<Self> {
-                self.0.group(name.py(), argument::data(name, "group")?).map(Self)
+            #[pyo3(signature = (name, expires_at, /))]
+            fn group(&self, name: &Bound<'_, PyAny>, expires_at: Optional<'_, '_>) -> PyResult<Self> {
+                let _guard = ExitGuard::new();
+                let expires_at = expires_at.map(|time| argument::time(time, "expires_at")).transpose()?;
+                self.0.group(name.py(), argument::data(name, "group")?, expires_at).map(Self)
             }
 
             #[getter]

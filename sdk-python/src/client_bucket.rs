@@ -1,7 +1,10 @@
 //! A bucket or group of a client: the target of calls. It keeps its settings, so that a lazy client can recreate it in
 //! each process.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use bytes::Bytes;
 use pyo3::{Bound, PyAny, PyResult, Python};
@@ -36,6 +39,8 @@ pub(crate) struct Defaults {
     pub(crate) w: u8,
     pub(crate) timeout: Option<Duration>,
     pub(crate) ttl: Option<Duration>,
+    /// Only of a group.
+    pub(crate) expires_at: Option<SystemTime>,
     pub(crate) traceparent: Option<String>,
     pub(crate) session: Option<quorate::Session>,
     pub(crate) max_staleness: Option<Duration>,
@@ -79,8 +84,9 @@ impl ClientBucket {
     }
 
     /// A group of this bucket.
-    pub(crate) fn group(&self, py: Python<'_>, group: Bytes) -> PyResult<Self> {
-        Ok(Self { group: Some(group), ..self.bucket(&self.name, self.defaults.clone(), self.format.clone_ref(py))? })
+    pub(crate) fn group(&self, py: Python<'_>, group: Bytes, expires_at: Option<SystemTime>) -> PyResult<Self> {
+        let defaults = Defaults { expires_at, ..self.defaults.clone() };
+        Ok(Self { group: Some(group), ..self.bucket(&self.name, defaults, self.format.clone_ref(py))? })
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -144,7 +150,13 @@ impl ClientBucket {
         self.own.get_or_make(|| {
             let client = self.connection.client()?.clone();
             let bucket = self.defaults.apply(client.bucket(&self.name));
-            let bucket = self.group.iter().fold(bucket, |bucket, group| bucket.group(group.clone()).into());
+            let bucket = self.group.iter().fold(bucket, |bucket, group| {
+                self.defaults
+                    .expires_at
+                    .into_iter()
+                    .fold(bucket.group(group.clone()), quorate::Group::expires_at)
+                    .into()
+            });
             Ok(Own { client, bucket })
         })
     }

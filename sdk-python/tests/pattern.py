@@ -152,7 +152,8 @@ def shown(result: Any) -> dict[str, Any]:
             decoded = [_content(item.content) for item in page.items]
             return {"is": "page", **listed, "contents": decoded, "more": page.next is not None}
         case quorate.RankingPage():
-            return {"is": "top", "entries": [list(entry) for entry in result], "more": result.next is not None}
+            entries = [list(entry) for entry in result]
+            return {"is": "top", "entries": entries, "more": result.next is not None, "first_rank": result.first_rank}
         case Changes():
             return {"is": "changes", "changes": [_change(change) for change in result.changes]}
         case bool():

@@ -40,7 +40,10 @@ CALLS: dict[str, tuple[set[str], tuple[str, ...]]] = {
     "count": (set(), ("level", "timeout")),
     "trim": ({"keep_last"}, ("keep_last", "level", "timeout")),
     "clear": (set(), ("level", "timeout")),
-    "ranking": ({"key", "call", "member", "by", "limit", "after"}, ("member", "by", "limit", "after", "level", "timeout")),
+    "ranking": (
+        {"key", "call", "member", "by", "score", "count", "limit", "after", "expires_at_ms"},
+        ("member", "by", "score", "count", "limit", "after", "expires_at", "level", "timeout"),
+    ),
     "ensure_bucket": (
         {"conflict_rule", "max_bytes", "when_full", "compression", "feed", "deletion_protection"},
         ("conflict_rule", "level", "max_bytes", "when_full", "compression", "feed", "deletion_protection"),
@@ -201,7 +204,8 @@ class Scenario:
             return await self._manage(name, client, about.name, given)
         method, arguments = getattr(about, name), self._arguments(name, step)
         if name in ("counter", "set", "map", "ranking"):
-            return await self._datatype(method(*arguments), step, given)
+            expiry = {"expires_at": given.pop("expires_at")} if "expires_at" in given else {}
+            return await self._datatype(method(*arguments, **expiry), step, given)
         if name == "get_value":
             return pattern.Value(await self._called(method, *arguments, **given))
         if name not in ("scan", "scan_all"):
@@ -217,7 +221,7 @@ class Scenario:
         arguments += [*step.get("members", ()), *step.get("fields", ())]
         result = await self._called(getattr(handle, step["call"]), *arguments, **options, **step.get("changes", {}))
         match step["do"], step["call"]:
-            case ("counter", "get") | ("ranking", "score" | "rank" | "count" | "clear"):
+            case ("counter", "get") | ("ranking", "score" | "set_best" | "rank" | "count" | "clear"):
                 return pattern.Value(result)
             case "set", "get":
                 return pattern.Value(sorted(result))

@@ -26,8 +26,9 @@ REPLACEMENTS: tuple[tuple[str, str], ...] = (
     (r'\A""".*?"""\n', ""),
     (r"from asyncio import .*\n", ""),
     (r"from inspect import isawaitable\n", ""),
+    (r"from typing import TypeVar\n", ""),
     (r"ClassVar, TypeVar\n", "ClassVar\n"),
-    (r'\n_R = TypeVar\("_R"\)(\n(?=\n\nclass _AsyncDatatype))?', ""),
+    (r'\n_R = TypeVar\("_R"\)(\n(?=\n\nclass (_AsyncDatatype|AsyncRanking)))?', ""),
     (r"_async_(datatypes|ranking)", r"_sync_\1"),
     # A blocking call is not cancelled here: the native module does it when a signal handler raises.
     (

@@ -3,7 +3,7 @@
 use std::{
     fmt,
     sync::Arc,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use bytes::Bytes;
@@ -17,8 +17,11 @@ use schema::convert::TraceContext;
 use crate::{
     Batch, Delete, DeleteEntry, Error, Exists, Explanation, Found, Get, IntoBytes, Lookup, Put, PutEntry, Session,
     Stored,
+    deadline::Until,
     handle::Handle,
+    many::running::Terms,
     request::{self, Defaults, Request},
+    submission::Started,
 };
 
 /// A namespace of keys, with default options for its requests. Created by [`crate::Client::bucket`] and cheap to clone.
@@ -128,6 +131,11 @@ impl Bucket {
         self
     }
 
+    pub(crate) fn expiring_at(mut self, time: SystemTime) -> Self {
+        (self.defaults.ttl, self.defaults.expires_at) = (None, Some(request::clock_at(time)));
+        self
+    }
+
     /// Attaches a [`Session`], which gives reads the read-your-writes and monotonic-reads guarantees.
     #[must_use]
     pub fn session(mut self, session: &Session) -> Self {
@@ -148,9 +156,17 @@ impl Bucket {
         self
     }
 
-    /// The same bucket without a session, and with reads that ask nodes.
+    /// The same bucket without a session, and with reads that ask nodes and wait for no other call.
     pub(crate) fn outside(&self) -> Self {
-        Self { handle: Arc::clone(self.handle.own()), ..self.clone() }
+        Self { handle: Arc::clone(self.handle.own()), ..self.clone() }.unordered()
+    }
+
+    /// Lets calls overtake others on their keys. For the HTTP server, whose callers must not wait for each other.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unordered(mut self) -> Self {
+        self.defaults.is_unordered = true;
+        self
     }
 
     /// Attaches operations to an application trace, given as a W3C `traceparent` header value.
@@ -231,8 +247,27 @@ impl Bucket {
     }
 
     /// Carries out one operation by a deadline.
-    pub(crate) async fn carry_out(&self, operation: Operation, deadline: Instant) -> Result<Reply, Error> {
-        Request::with_deadline(Arc::clone(self.handle.fresh()), operation, deadline, self.defaults.trace).await
+    pub(crate) fn carry_out(&self, operation: Operation, deadline: Instant) -> Request {
+        Request::with_deadline(Arc::clone(self.handle.fresh()), operation, deadline, self.defaults)
+    }
+
+    /// Starts a call that reads a key and then writes it. It takes its place among the client's calls on the key at once,
+    /// and later ones wait until `then` has ended, which must use the handle that it is given.
+    pub(crate) fn read_then<T, F>(
+        &self,
+        key: Bytes,
+        without_values: bool,
+        until: Instant,
+        then: impl FnOnce(Self, Lookup) -> F + Send + 'static,
+    ) -> Started<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send,
+    {
+        let mut read = self.carry_out(self.operation(key, Action::Get { without_values }), until);
+        let (guard, bucket) = (read.submit_holding(true), self.clone().unordered());
+        let call = async move { then(bucket, Lookup::from_reply(read.await?)?).await };
+        Box::pin(self.handle.shared.run_guarded(guard, call))
     }
 
     /// Where a key of this handle is stored. Every operation gets its address here, so all of them work in groups.
@@ -248,6 +283,7 @@ impl Bucket {
     }
 
     pub(crate) fn operation(&self, key: impl IntoBytes, action: Action) -> Operation {
+        let action = self.defaults.with_expiry(action);
         Operation { address: self.address(key), consistency: self.defaults().consistency, action }
     }
 
@@ -278,8 +314,12 @@ impl Bucket {
         operations: impl Iterator<Item = Result<Operation, Error>>,
         read: fn(Reply) -> Result<T, Error>,
     ) -> Batch<T> {
-        let Defaults { timeout, trace, .. } = self.defaults;
-        Batch::new(Arc::clone(&self.handle), (timeout, trace), operations.collect(), read)
+        Batch::new(self.batch_terms(Until::After(self.defaults.timeout)), operations.collect(), read)
+    }
+
+    pub(crate) fn batch_terms(&self, until: Until) -> Terms {
+        let (trace, order) = (self.defaults.trace.map(Into::into), self.defaults.order());
+        Terms { handle: Arc::clone(&self.handle), until, trace, order }
     }
 
     /// A request that fails at once if its action could not be made.
@@ -291,7 +331,7 @@ impl Bucket {
     }
 
     fn request(&self, key: impl IntoBytes, action: Action) -> Request {
-        Request::new(Arc::clone(&self.handle), self.defaults(), self.address(key), action)
+        Request::new(Arc::clone(&self.handle), self.defaults(), self.address(key), self.defaults.with_expiry(action))
     }
 }
 

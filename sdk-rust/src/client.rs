@@ -8,7 +8,7 @@ use std::{
 use dynamo::{
     ident::OpId,
     layout::{Layout, NodeIndex},
-    operation::{self, Basis, Consistency, Reply},
+    operation::{self, Basis, Reply},
     released::{self, Action, Operation},
 };
 use schema::convert::Status;
@@ -51,8 +51,7 @@ impl Client {
     }
 
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        let defaults =
-            Defaults { consistency: Consistency::default(), timeout: shared.config.timeout, ttl: None, trace: None };
+        let defaults = Defaults { timeout: shared.config.timeout, ..Defaults::default() };
         Self { bucket: Bucket::new(Arc::new(Handle::new(Arc::clone(&shared))), &shared.config.bucket, defaults) }
     }
 
@@ -236,7 +235,14 @@ impl Client {
         let operation = operation.into();
         // The bucket's level applies instead of the client's, but no bucket can provide these two.
         let level = Some(self.shared().config.level).filter(|level| level.is_atomic() || level.is_each_quorum());
-        self.bucket.handle().submit_with_level(level.unwrap_or_default(), operation, (deadline, None), token, completer)
+        self.bucket.handle().submit_as(
+            level.unwrap_or_default(),
+            u64::MAX,
+            operation,
+            (deadline, None),
+            token,
+            completer,
+        )
     }
 
     /// Like [`Client::submit`], as a future with the client's timeout. For load generators.
@@ -246,7 +252,7 @@ impl Client {
         operation: O,
     ) -> impl Future<Output = Result<Reply, Error>> + use<O> {
         let deadline = deadline::after(self.shared().config.timeout);
-        Request::with_deadline(Arc::clone(self.bucket.handle()), operation.into(), deadline, None)
+        Request::with_deadline(Arc::clone(self.bucket.handle()), operation.into(), deadline, Defaults::default())
     }
 
     /// Cancels a pending operation. Its completer is not called, unless that call is already in progress. A write that

@@ -10,6 +10,7 @@ mod connecting;
 mod dispatcher;
 pub(crate) mod endpoints;
 mod feed;
+mod guards;
 pub(crate) mod jobs;
 mod lease;
 mod queue;
@@ -43,6 +44,7 @@ use crate::{
 };
 use busy_poll::BusyPoll;
 use dispatcher::Dispatcher;
+pub(crate) use guards::{KeyGuard, PendingWrite, TaskGuard};
 pub use lease::Lease;
 pub(crate) use queue::Contents;
 use queue::Job;
@@ -130,7 +132,8 @@ impl Driver {
             }
             loop {
                 self.pass();
-                if self.shared.is_closed() && queue.is_empty() && self.engine().is_idle() {
+                let has_tasks = || self.thread == 0 && self.shared.guarded_tasks.load(Ordering::SeqCst) > 0;
+                if self.shared.is_closed() && !has_tasks() && queue.is_empty() && self.engine().is_idle() {
                     return Poll::Ready(());
                 }
                 let at = self.engine().due();
@@ -185,6 +188,7 @@ impl Driver {
         contents.submissions.drain(..).for_each(|submission| engine.submit(now, submission));
         engine.cancel(now, &mut contents.cancelled);
         contents.cancelled.clear();
+        engine.release_keys(now, &mut contents.released);
         engine.sweep(now);
         self.dispatch(engine, now);
         let jobs: Vec<Job> = contents.jobs.drain(..).collect();
@@ -328,7 +332,10 @@ impl Driver {
                     .versions
                     .is_none_or(|versions| versions.prepared < dynamo::upgrade::Feature::Stamps.since())
                 {
-                    self.shared.saw_no_increments();
+                    self.shared.saw_no_increments(false);
+                }
+                if connection.hello.versions.is_none_or(|it| it.cluster < dynamo::upgrade::Feature::Bounds.since()) {
+                    self.shared.saw_no_increments(true);
                 }
                 self.connections.borrow_mut().insert(link, connection);
                 self.input(|engine, now| {

@@ -12,11 +12,15 @@
 mod attempts;
 mod backoff;
 mod completion;
+mod edits;
+mod increments;
 mod large;
 pub(crate) mod link;
 mod locality;
+mod order;
 mod overload;
 mod paced;
+mod pipeline;
 pub(crate) mod region;
 mod silence;
 mod stamps;
@@ -46,12 +50,13 @@ use crate::{
     random::Random,
     retry::{AttemptError, Budget},
     routing::{self, Health, Kind, Route},
-    submission::Submission,
+    submission::{Nobody, Order, Submission},
     trace::Trace,
 };
 use large::{has_room, large_bytes, time_to_carry};
 use link::{Link, LinkId};
 use locality::{Locality, may_forward};
+use order::KeyQueues;
 use region::RegionRules;
 use stamps::Stamps;
 use subset::Subset;
@@ -81,7 +86,7 @@ const GATHER_WRITES_MAX: Duration = Duration::from_millis(5);
 const CALLS_MAX: u32 = 64;
 
 /// Most operations in one call: with more, node and client would take turns instead of working at the same time, while
-/// the call's own cost is spread over enough operations already.
+/// the call's own cost is spread over enough operations already. Only the rest of a [`pipeline`] may exceed it.
 const CALL_OPERATIONS_MAX: usize = if BATCH_OPERATIONS_MAX < 256 { BATCH_OPERATIONS_MAX } else { 256 };
 
 /// How many nodes may fail an operation before all nodes are considered again.
@@ -175,6 +180,7 @@ pub(crate) struct Engine {
     subset: Option<Subset>,
     stamps: Stamps,
     pub(crate) seen_clocks: Arc<SeenClocks>,
+    queues: KeyQueues,
     updates: Updates,
     locality: Locality,
     bypassed: HashMap<LinkId, attempts::Bypass>,
@@ -212,6 +218,7 @@ impl Engine {
             seen_clocks: Arc::default(),
             region: RegionRules::default(),
             subset: None,
+            queues: KeyQueues::default(),
             updates: Updates::default(),
             locality: Locality::default(),
             bypassed: HashMap::new(),
@@ -248,10 +255,8 @@ impl Engine {
         let kind = if submission.operation.action.is_write() { Kind::Write } else { Kind::Read };
         self.note(submission.deadline);
         self.hedges.earn();
-        let Operation { address, action, .. } = &submission.operation;
-        let updated = action.is_update().then_some(address.store_key);
         let ticket = self.table.insert(Entry::new(submission, kind));
-        if updated.is_some_and(|key| !self.take_turn(ticket, key)) {
+        if !self.enqueue(ticket) || !self.take_turn(ticket) {
             return;
         }
         if self.in_flight >= self.settings.in_flight_max {
@@ -269,7 +274,10 @@ impl Engine {
         sequences.sort_unstable();
         // All are removed before any other starts, or one of them might be sent in another's place.
         for ticket in self.table.find(sequences) {
-            self.counts.cancelled += u64::from(self.remove(ticket, false).is_some());
+            match self.table.get_mut(ticket).filter(|entry| entry.answers_gets) {
+                Some(put) => put.submission.completer = Arc::new(Nobody(Order::Ordered)),
+                None => self.counts.cancelled += u64::from(self.remove(ticket, false).is_some()),
+            }
         }
         self.start_waiting(now);
     }
@@ -406,7 +414,7 @@ impl Engine {
 
     /// Operations under way and operations that wait.
     pub(crate) fn load(&self) -> (usize, usize) {
-        (self.in_flight, self.backlog.len())
+        (self.in_flight, self.backlog.len() + self.queues.queued)
     }
 
     /// Starts an operation that was waiting or has just been submitted.
@@ -422,7 +430,7 @@ impl Engine {
     fn route(&mut self, now: Instant, ticket: OperationTicket) {
         let Some(entry) = self.table.get(ticket) else { return };
         // Before the first attempt the caller has just submitted it; sending checks again.
-        if entry.attempt > 0 && !entry.submission.is_wanted() {
+        if entry.attempt > 0 && !entry.is_wanted() {
             return self.forget(now, ticket);
         }
         if let Some(error) = self.region_refusal(entry) {
@@ -469,6 +477,7 @@ impl Engine {
     /// Puts an operation on a link.
     fn gather(&mut self, now: Instant, ticket: OperationTicket, link: LinkId) {
         let link = self.detour(ticket, link).unwrap_or(link);
+        let Some(link) = self.follow_pipeline(now, ticket, link) else { return };
         if self.waits_for_fence(now, ticket, link) {
             return;
         }
@@ -530,6 +539,7 @@ impl Engine {
         let usual_timeout = self.attempt_timeout();
         let rounds = 1.0 + self.backlog.len() as f64 / self.settings.in_flight_max.max(1) as f64;
         while let Some(ticket) = self.links[link.0].queue(is_remote).front().copied() {
+            let follows_in_call = self.previous_put(ticket).map(|it| it.stage == Stage::Sent { link, call });
             let here = |entry: &&mut Entry| entry.attempt == ticket.attempt && entry.stage == Stage::Gathered { link };
             let Some(entry) = self.table.get_mut(ticket).filter(here) else {
                 self.links[link.0].queue(is_remote).pop_front();
@@ -541,25 +551,29 @@ impl Engine {
             let until_deadline = entry.submission.deadline.saturating_duration_since(now);
             let timeout = paced::attempt_timeout(usual_timeout, paced, rounds, entry, now).max(entry.timeout_min);
             let this = (entry.kind, timeout.min(until_deadline));
-            let full = tickets.len() == CALL_OPERATIONS_MAX.min(self.links[link.0].window.limit / 2)
+            let full = tickets.len() >= CALL_OPERATIONS_MAX.min(self.links[link.0].window.limit / 2) && follows_in_call.is_none()
                 || !paced.is_zero() && first.is_some_and(|first| !paced::may_share(this, first))
                 || bytes + more > BATCH_BYTES_MAX
                 || entry.alone
                 || waits_its_turn
-                // A call belongs to one trace.
-                || entry.submission.trace.as_ref().map(Trace::application) != trace;
+                // A call belongs to one trace, unless that would split a pipeline.
+                || entry.submission.trace.as_ref().map(Trace::application) != trace && follows_in_call.is_none();
             if full && !tickets.is_empty() {
                 break;
             }
             let target = &mut self.links[link.0];
             target.queue(is_remote).pop_front();
             target.gathered_bytes = target.gathered_bytes.saturating_sub(if is_remote { 0 } else { more });
-            if !entry.submission.is_wanted() {
+            if !entry.is_wanted() {
                 unwanted.push(ticket);
                 continue;
             }
             if now >= entry.submission.deadline {
                 // Its deadline has passed; the next sweep fails it.
+                continue;
+            }
+            if follows_in_call == Some(false) {
+                self.await_previous_put(now, ticket);
                 continue;
             }
             // Until an attempt may have been applied, each gets a fresh stamp: an old one might be refused.
@@ -586,7 +600,11 @@ impl Engine {
                 break;
             }
         }
-        unwanted.into_iter().for_each(|ticket| self.forget(now, ticket));
+        for ticket in unwanted {
+            self.forget(now, ticket);
+            // Its successor may now wait on a link that has had its turn to send.
+            self.note(now);
+        }
         if self.links[link.0].gathered.is_empty() {
             self.links[link.0].gathered_bytes = 0;
         }

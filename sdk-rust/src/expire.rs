@@ -9,8 +9,12 @@ use dynamo::{
     operation::{Action, Basis, Sibling},
     token::{self, Undelete},
 };
+use futures_util::future::err;
 
-use crate::{Bucket, Error, Found, IntoBytes, Lookup, Stored, deadline, expiry, request, types, update::pause_after};
+use crate::{
+    Bucket, Error, Found, IntoBytes, Lookup, Stored, Touch, deadline, expiry, request, submission::Started, types,
+    update::pause_after,
+};
 
 impl Bucket {
     /// Makes a key expire `ttl` from now, or never for `None`, and returns whether the key has a value. It needs a
@@ -22,24 +26,33 @@ impl Bucket {
     /// * For other values, it needs cluster version 4, and a concurrent put or delete still replaces the value. A key
     ///   with siblings fails with [`Error::Siblings`].
     pub async fn expire(&self, key: impl IntoBytes, ttl: Option<Duration>) -> Result<bool, Error> {
+        self.start_expire(key.into_bytes(), ttl).await
+    }
+
+    /// Takes its place among the client's calls on the key at once.
+    pub(crate) fn start_expire(&self, key: Bytes, ttl: Option<Duration>) -> Started<bool> {
         let (own, client) = (self.defaults().consistency, self.handle().shared.config.level);
         let is_each_quorum = own.is_each_quorum() || own.level.is_none() && client.is_each_quorum();
         // A weaker read could find a value that was already replaced or deleted.
         let bucket = if is_each_quorum { self.clone() } else { self.clone().level(Level::Quorum) };
-        let (key, until) = (key.into_bytes(), deadline::after(self.defaults().timeout));
+        let until = deadline::after(self.defaults().timeout);
         match ttl {
             Some(Duration::ZERO) => {
-                Err(Error::invalid("ttl: must be above zero; nothing was sent. Use delete instead"))
+                Box::pin(err(Error::invalid("ttl: must be above zero; nothing was sent. Use delete instead")))
             }
-            Some(ttl) => bucket.expire_after(key, ttl, until).await,
-            None => Ok(bucket.find(&key, expiry::touch(Duration::MAX), until).await?.is_some()),
+            Some(ttl) => bucket.read_then(key.clone(), true, until, move |bucket, before| async move {
+                bucket.expire_after(key, before, ttl, until).await
+            }),
+            None => {
+                let mut touch = bucket.carry_out(bucket.operation(key, expiry::touch(Duration::MAX)), until);
+                touch.submit();
+                Box::pin(Touch(touch))
+            }
         }
     }
 
-    async fn expire_after(&self, key: Bytes, ttl: Duration, until: Instant) -> Result<bool, Error> {
-        let Some(before) = self.find(&key, Action::Get { without_values: true }, until).await? else {
-            return Ok(false);
-        };
+    async fn expire_after(&self, key: Bytes, before: Lookup, ttl: Duration, until: Instant) -> Result<bool, Error> {
+        let Some(before) = before.found() else { return Ok(false) };
         self.await_epoch(before.receipt().epoch, until).await?;
         if let Some(end) = before.expires_at() {
             // The nodes' clocks decide whether the new expiry is later.
@@ -70,7 +83,7 @@ impl Bucket {
             let value = seen.ok_or_else(|| Error::invalid("the key has no value"))?.value.clone();
             Ok(Action::put(value, Basis::Local, request::ttl_ms(ttl)))
         };
-        let written = self.replace(key, until, put).await;
+        let written = self.replace(key, None, until, put).await;
         if is_found { written.map(|_| true) } else { Ok(false) }
     }
 

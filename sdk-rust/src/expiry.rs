@@ -12,6 +12,7 @@ use crate::{
     Bucket, Error, Found, Get, IntoBytes, Lookup, Touch,
     handle::Handle,
     request::{self, Defaults, Request},
+    submission::Started,
 };
 
 /// How long a read waits for its renewal, which then continues in the background. A renewal needs a majority of the owners,
@@ -38,12 +39,15 @@ impl Get {
 
     /// Like [`Get::renew`], with the result of [`Get::lookup`].
     pub async fn lookup_and_renew(self, ttl: Duration) -> Result<Lookup, Error> {
-        let source = self.0.source();
-        let lookup = self.lookup().await?;
-        Ok(match source {
-            Some((handle, defaults, address)) => renew(lookup, handle, defaults, address, ttl).await,
-            None => lookup,
-        })
+        self.start_renewing(ttl).await
+    }
+
+    /// Later writes of the key wait for the renewal, which could otherwise extend their values.
+    pub(crate) fn start_renewing(mut self, ttl: Duration) -> Started<Lookup> {
+        let Some((handle, defaults, address)) = self.0.source() else { return Box::pin(self.lookup()) };
+        let (shared, guard) = (Arc::clone(&handle.shared), self.0.submit_holding(false));
+        let call = async move { Ok(renew(self.lookup().await?, handle, defaults, address, ttl).await) };
+        Box::pin(shared.run_guarded(guard, call))
     }
 }
 
@@ -51,18 +55,17 @@ pub(crate) fn touch(ttl: Duration) -> Action {
     Action::touch(request::ttl_ms(ttl))
 }
 
-/// Renews what a read has found, if that is due.
+/// Renews what a read has found, if that is due. It runs on an I/O thread.
 async fn renew(mut lookup: Lookup, handle: Arc<Handle>, defaults: Defaults, address: Address, ttl: Duration) -> Lookup {
     let Lookup::Found(found) = &mut lookup else { return lookup };
     let left = found.expires_at().map(|end| end.duration_since(SystemTime::now()).unwrap_or_default());
     if left.is_none_or(|left| left > ttl / 2) {
         return lookup;
     }
-    let shared = Arc::clone(&handle.shared);
     let consistency = Some(defaults.consistency).filter(Consistency::is_each_quorum).unwrap_or_default();
-    let renewal = Request::new(handle, Defaults { consistency, ..defaults }, address, touch(ttl));
+    let renewal = Request::new(handle, Defaults { consistency, is_unordered: true, ..defaults }, address, touch(ttl));
     let wait = RENEWAL_WAIT.min(defaults.timeout);
-    if let Ok(Ok(Ok(Ok(reply)))) = shared.on_thread(0, move |_| timeout(wait, spawn_local(renewal))).await
+    if let Ok(Ok(Ok(reply))) = timeout(wait, spawn_local(renewal)).await
         && let Ok(touched) = Lookup::from_reply(reply)
     {
         found.extend_like(touched.siblings());

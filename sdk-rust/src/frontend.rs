@@ -78,6 +78,7 @@ impl Frontend {
             let result = backend.execute(it.operation).await;
             shared.release(1);
             it.completer.complete(it.token, result);
+            it.completer.flush();
         };
         let serve = async |request| match request {
             Request::Scan(node, epoch, scan, page) => _ = page.send(backend.scan(node, epoch, scan).await),

@@ -1,11 +1,24 @@
 //! Ordered groups: a bucket's handle whose keys are the sort keys of one group.
 
-use std::{fmt, ops::Deref, time::Duration};
+use std::{
+    fmt,
+    ops::Deref,
+    time::{Duration, SystemTime},
+};
 
 use bytes::Bytes;
-use dynamo::{group::PAGE_ITEMS_MAX, layout::Level};
+use dynamo::{
+    group::{
+        PAGE_ITEMS_MAX, Query,
+        skip::{SKIP_MAX, Skipped},
+    },
+    layout::Level,
+};
 
-use crate::{Bucket, Client, Error, IntoBytes, List, Session};
+use crate::{Bucket, Client, Error, IntoBytes, List, Session, deadline, list::Part};
+
+/// The items that are listed when the owners first disagree about those to skip: most often, only about the newest.
+const DISPUTED_ITEMS: usize = 8;
 
 /// The items of a bucket that share a partition, and can be listed in byte order of their sort keys.
 ///
@@ -60,9 +73,9 @@ impl Group {
         List::new(&self.0)
     }
 
-    /// Counts the items by listing their keys. The timeout applies to each page.
+    /// Counts the items, which the owners have to read. The timeout applies to each request.
     pub async fn count(&self) -> Result<u64, Error> {
-        Ok(self.delete_beyond(u64::MAX).await?.0)
+        Ok(self.skip_last(u64::MAX).await?.0)
     }
 
     /// Deletes all items but those with the `keep_last` highest sort keys, and returns how many it deleted.
@@ -70,7 +83,21 @@ impl Group {
     /// It lists and deletes a page at a time, each with its own timeout. It is not atomic, and can be repeated after an
     /// error. An item that is written meanwhile may or may not be deleted.
     pub async fn trim(&self, keep_last: u64) -> Result<u64, Error> {
-        Ok(self.delete_beyond(keep_last).await?.1)
+        let Some(rest) = self.skip_last(keep_last).await?.1 else { return Ok(0) };
+        let (mut deleted, mut next) = (0, Some(String::new()));
+        while let Some(after) = next {
+            let page = self.list().reverse().end(rest.clone()).limit(PAGE_ITEMS_MAX).after(&after).await;
+            let page = page.map_err(|error| error.with_doubt(deleted > 0))?;
+            let keys: Vec<Bytes> = page.items.into_iter().map(|item| item.key).collect();
+            let results = self.delete_many(keys).await;
+            deleted += results.iter().flatten().count() as u64;
+            if let Some(error) = results.into_iter().filter_map(Result::err).max_by_key(Error::maybe_applied) {
+                let is_partial = deleted > 0 || error.maybe_applied();
+                return Err(error.with_doubt(is_partial));
+            }
+            next = page.next;
+        }
+        Ok(deleted)
     }
 
     /// Deletes all items, as [`trim`](Self::trim) does.
@@ -78,23 +105,40 @@ impl Group {
         self.trim(0).await
     }
 
-    /// Returns how many items were kept, and how many deleted.
-    async fn delete_beyond(&self, keep_last: u64) -> Result<(u64, u64), Error> {
-        let (mut kept, mut deleted, mut next) = (0, 0, Some(String::new()));
-        while let Some(after) = next {
-            let page = self.list().reverse().limit(PAGE_ITEMS_MAX).after(&after).await;
-            let mut page = page.map_err(|error| error.with_doubt(deleted > 0))?;
-            let rest = page.items.split_off((keep_last - kept).min(page.items.len() as u64) as usize);
-            let keys: Vec<Bytes> = rest.into_iter().map(|item| item.key).collect();
-            let results = self.delete_many(keys).await;
-            deleted += results.iter().flatten().count() as u64;
-            if let Some(error) = results.into_iter().filter_map(Result::err).max_by_key(Error::maybe_applied) {
-                let is_partial = deleted > 0 || error.maybe_applied();
-                return Err(error.with_doubt(is_partial));
-            }
-            (kept, next) = (kept + page.items.len() as u64, page.next);
+    /// Counts up to `wanted` of the last items. Also returns the [`List::end`] of the others, unless there are none.
+    ///
+    /// Items are listed only where the owners disagree, because a stale owner would count deleted ones.
+    async fn skip_last(&self, wanted: u64) -> Result<(u64, Option<Bytes>), Error> {
+        let list = self.list().reverse();
+        let (mut query, mut count, mut skip, mut limit) = (list.query()?, 0, SKIP_MAX, DISPUTED_ITEMS);
+        let deadline = || deadline::after(self.defaults().timeout);
+        while count < wanted {
+            let left = usize::try_from(wanted - count).unwrap_or(usize::MAX);
+            let mut skipping = Query { skip: skip.min(left), limit: 1, ..query.clone() };
+            let (found, last) = match list.part(&mut skipping, deadline()).await?.skipped {
+                Some(Skipped { count, last, .. }) => {
+                    skip = (2 * skip).min(SKIP_MAX);
+                    (count.into(), Some(last).filter(|last| !last.is_empty()))
+                }
+                None => {
+                    query.limit = limit.min(left);
+                    let Part { items, last, .. } = list.part(&mut query, deadline()).await?;
+                    (skip, limit) = ((skip / 2).max(PAGE_ITEMS_MAX), (4 * limit).min(PAGE_ITEMS_MAX));
+                    (items.len() as u64, last)
+                }
+            };
+            count += found;
+            let Some(last) = last else { return Ok((count, None)) };
+            query.resume_after(&last);
         }
-        Ok((kept, deleted))
+        Ok((count, Some(query.end)))
+    }
+
+    /// Makes everything that is written through this handle expire at one time, so that the group expires as a whole.
+    /// This replaces the handle's [`ttl`](Self::ttl); the TTL of a single call still overrides it.
+    #[must_use]
+    pub fn expires_at(self, time: SystemTime) -> Self {
+        Self(self.0.expiring_at(time))
     }
 
     /// See [`Bucket::level`].

@@ -11,7 +11,7 @@ use dynamo::{
 };
 use tokio::sync::watch;
 
-use crate::{Completer, Error, Session, client_level, driver::Shared, outlet::Outlet, trace::Trace};
+use crate::{Completer, Error, Session, client_level, driver::Shared, outlet::Outlet, submission::Order, trace::Trace};
 
 /// Through it operations are submitted. Dropping the last clone closes the client.
 pub(crate) struct Handle {
@@ -81,19 +81,23 @@ impl Handle {
         token: u64,
         completer: Arc<dyn Completer>,
     ) -> Result<OpId, Error> {
-        self.submit_with_level(self.shared.config.level, operation, (deadline, trace), token, completer)
+        self.submit_as(self.shared.config.level, u64::MAX, operation, (deadline, trace), token, completer)
     }
 
-    /// The same with another level in place of the client's.
-    pub(crate) fn submit_with_level(
+    /// The same with another level in place of the client's, and after only the batches with a number below `batch`.
+    pub(crate) fn submit_as(
         &self,
         level: Consistency,
+        batch: u64,
         operation: Operation,
         until: (Instant, Option<Trace>),
         token: u64,
         completer: Arc<dyn Completer>,
     ) -> Result<OpId, Error> {
         let Self { shared, session, max_staleness, .. } = self;
+        if !matches!(completer.order(), Order::Unordered) {
+            shared.unsent.submit_key(&operation.address.store_key, batch);
+        }
         if shared.is_connected() {
             let route = Route { shared, session: session.as_ref(), max_staleness: *max_staleness, level };
             return route.submit(operation, until, token, completer);

@@ -94,6 +94,7 @@ pub mod testing;
 mod trace;
 mod transport;
 pub mod types;
+mod unsent;
 mod update;
 mod update_queue;
 mod url;

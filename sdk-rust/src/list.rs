@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use dynamo::{
-    group::{Item, PAGE_ITEMS_MAX, Query, ranking::Standing},
+    group::{Item, PAGE_ITEMS_MAX, Query, ranking::Standing, skip::Skipped},
     layout::Level,
     operation::Consistency,
 };
@@ -80,6 +80,9 @@ pub(crate) struct Part {
     /// The last sort key that was listed; `None` at the end of the range.
     pub(crate) last: Option<Bytes>,
     pub(crate) standing: Standing,
+    /// For a ranking: the members that every owner has listed.
+    pub(crate) unanimous: Vec<Bytes>,
+    pub(crate) skipped: Option<Skipped>,
 }
 
 impl List {
@@ -226,7 +229,7 @@ impl List {
         last.iter().for_each(|last| query.resume_after(last));
         // An owner that has missed some deletes may have missed many.
         query.limit = (2 * query.limit).min(PAGE_ITEMS_MAX);
-        Ok(Part { items, last, standing })
+        Ok(Part { items, last, standing, unanimous: merged.unanimous, skipped: merged.skipped })
     }
 
     pub(crate) fn query(&self) -> Result<Query, Error> {

@@ -130,7 +130,7 @@ impl LockRequest {
         let (commands, received) = mpsc::unbounded_channel();
         let (published, state) = watch::channel(State::default());
         let task = Task {
-            bucket: bucket.without_client_level(),
+            bucket: bucket.without_client_level().unordered(),
             entry,
             auto_renew,
             commands: received,

@@ -18,7 +18,7 @@ use crate::{
     Error,
     engine::{Effect, Engine, Settings, link::LinkId, region::RegionRules},
     random::Random,
-    submission::{Nobody, Submission},
+    submission::{Nobody, Order, Submission},
 };
 
 /// The settings of a machine, as in [`crate::Builder`].
@@ -94,8 +94,17 @@ impl Machine {
         Self { engine: Engine::new(settings, layout, Random::new(seed), start), start, submitted: 0 }
     }
 
-    /// Submits an operation. Its result comes out as [`MachineEffect::Complete`].
+    /// Submits an operation that may overtake others on its key. Its result comes out as [`MachineEffect::Complete`].
     pub fn submit(&mut self, now: Duration, operation: Operation, deadline: Duration, token: u64) {
+        self.submit_with(Order::Unordered, now, operation, deadline, token);
+    }
+
+    /// The same for an operation that keeps its order, like an application's call.
+    pub fn submit_ordered(&mut self, now: Duration, operation: Operation, deadline: Duration, token: u64) {
+        self.submit_with(Order::Ordered, now, operation, deadline, token);
+    }
+
+    fn submit_with(&mut self, order: Order, now: Duration, operation: Operation, deadline: Duration, token: u64) {
         self.submitted += 1;
         let submission = Submission {
             operation,
@@ -104,7 +113,7 @@ impl Machine {
             deadline: self.start + deadline,
             trace: None,
             token,
-            completer: Arc::new(Nobody),
+            completer: Arc::new(Nobody(order)),
         };
         self.engine.submit(self.start + now, submission);
     }

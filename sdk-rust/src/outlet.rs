@@ -11,7 +11,12 @@ use dynamo::{
     operation::{Action, Consistency, Operation, ReadQuorum, Reply},
 };
 
-use crate::{Completer, Error, driver::Shared, trace::Trace};
+use crate::{
+    Completer, Error,
+    driver::{PendingWrite, Shared},
+    submission::Order,
+    trace::Trace,
+};
 
 /// Submits operations, or answers reads that may be as old as this.
 #[derive(Clone)]
@@ -26,6 +31,7 @@ struct Noting {
     key: StoreKey,
     /// When a read was begun.
     read_at: Option<Instant>,
+    _write: Option<PendingWrite>,
     completer: Arc<dyn Completer>,
 }
 
@@ -50,7 +56,8 @@ impl Outlet {
             (action, _) if action.is_write() && shared.has_recent_reads() => None,
             _ => return shared.submit(operation, deadline, trace, token, completer),
         };
-        let noting = Noting { shared: Arc::clone(shared), key, read_at, completer };
+        let _write = read_at.is_none().then(|| PendingWrite::new(shared, key));
+        let noting = Noting { shared: Arc::clone(shared), key, read_at, _write, completer };
         shared.submit(operation, deadline, trace, token, Arc::new(noting))
     }
 
@@ -111,5 +118,9 @@ impl Completer for Noting {
 
     fn is_session(&self) -> bool {
         self.completer.is_session()
+    }
+
+    fn order(&self) -> Order {
+        self.completer.order()
     }
 }

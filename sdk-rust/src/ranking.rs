@@ -1,20 +1,29 @@
-//! Rankings: groups of counters that can be read in the order of their scores.
+//! Rankings: groups that can be read in the order of their members' scores. This file has the calls on one member.
+
+mod pages;
+
+use std::time::{Instant, SystemTime};
 
 use bytes::Bytes;
-use dynamo::group::{
-    PAGE_ITEMS_MAX, Query,
-    ranking::{Position, Standing, TopPage, score_of},
+use dynamo::{
+    group::score::{PlainScore, score_of},
+    layout::ConflictRule,
+    operation::{Action, Basis, Receipt},
 };
 
 use crate::{
-    Bucket, Client, Error, Found, Group, IntoBytes, deadline,
-    list::{Part, token},
-    types::Update,
+    Bucket, Client, Context, Error, Found, Group, IntoBytes, Lookup, PutEntry, Stored, request, submission::Started,
+    types::Update, update::pause_after,
 };
+pub use pages::RankingPage;
+
+/// With this many versions, even a lower score replaces them with their highest, long before the limit of siblings.
+const VERSIONS_MAX: usize = 16;
 
 /// Members with integer scores, the highest first. Ties are in byte order of the members.
 ///
-/// A ranking is the [`Group`] of the same name, with a [counter](crate::types::Counter) for each member, so it stays
+/// A ranking is the [`Group`] of the same name, with an item for each member. Change its scores with only one of
+/// [`add`](Self::add), [`set`](Self::set) and [`set_best`](Self::set_best). It stays
 /// writable during partitions and merges across regions. Scores are read at the handle's consistency level. The order
 /// can lag while the owners disagree; `docs/guides/groups.md` says when.
 ///
@@ -28,16 +37,6 @@ use crate::{
 /// ```
 #[derive(Clone, Debug)]
 pub struct Ranking(Group);
-
-/// Consecutive members of a ranking.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct RankingPage {
-    /// The members with their scores.
-    pub entries: Vec<(String, i64)>,
-    /// The token for [`Ranking::top_after`], or `None` on the last page.
-    pub next: Option<String>,
-}
 
 impl Bucket {
     /// Returns a handle to a ranking, with this handle's defaults. Its name follows the rules of [`Bucket::group`].
@@ -54,63 +53,37 @@ impl Client {
 }
 
 impl Ranking {
+    /// Makes the ranking expire as a whole. See [`Group::expires_at`].
+    #[must_use]
+    pub fn expires_at(self, time: SystemTime) -> Self {
+        Self(self.0.expires_at(time))
+    }
+
     /// Adds `by`, which may be negative, to a member's score. A new member starts at 0.
     pub fn add(&self, member: &str, by: i64) -> Update {
         self.0.counter(member).add(by)
     }
 
-    /// Removes a member. Concurrent additions survive.
+    /// Sets a member's score. Of concurrent calls, the last one wins.
+    pub fn set(&self, member: &str, score: i64) -> Update {
+        let put = self.entry(member, score).and_then(|entry| self.0.put_operation(entry));
+        Update(self.0.checked_request(member, put.map(|put| put.action)))
+    }
+
+    /// Sets a member's score unless it has a higher one, and returns its best score. Of concurrent calls, the highest
+    /// score wins.
+    pub async fn set_best(&self, member: &str, score: i64) -> Result<i64, Error> {
+        self.start_set_best(member, score).await
+    }
+
+    /// Removes a member. Concurrent changes survive.
     pub fn remove(&self, member: &str) -> Update {
-        self.0.counter(member).delete()
+        Update(self.0.checked_request(member, check_rule(&self.0).map(|()| request::delete(Basis::Local))))
     }
 
     /// Reads a member's score, or `None` if it is not a member.
     pub async fn score(&self, member: &str) -> Result<Option<i64>, Error> {
         score(self.0.get(member).await?.as_ref())
-    }
-
-    /// Reads the best members. `limit` is from 1 to 1,000.
-    pub async fn top(&self, limit: usize) -> Result<RankingPage, Error> {
-        self.top_after(limit, "").await
-    }
-
-    /// Continues after the page with this [`RankingPage::next`]. A member whose score changes between two pages may be in
-    /// both, or in neither.
-    pub async fn top_after(&self, limit: usize, after: &str) -> Result<RankingPage, Error> {
-        if !(1..=PAGE_ITEMS_MAX).contains(&limit) {
-            return Err(Error::invalid("limit: a page of a ranking has 1 to 1,000 members; nothing was sent"));
-        }
-        let (list, deadline) = (self.0.list().values(), deadline::after(self.0.defaults().timeout));
-        let mut query = Query { by_score: true, limit, ..list.query()? };
-        token::parse(&query, after)?.iter().for_each(|last| query.resume_after(last));
-        let mut page = TopPage::new(query.start.clone());
-        loop {
-            let Part { items, last, .. } = list.part(&mut query, deadline).await?;
-            for item in &items {
-                score(item.found.as_ref())?.into_iter().for_each(|score| page.add(item.name().key, score));
-            }
-            let positions = page.up_to(last.as_ref());
-            if positions.len() >= limit || last.is_none() {
-                let has_more = positions.len() > limit || last.is_some();
-                let entries = positions.iter().take(limit).map(|position| Position::decode(position));
-                return Ok(RankingPage {
-                    entries: entries.map(|it| (String::from_utf8_lossy(it.member).into_owned(), it.score())).collect(),
-                    next: has_more.then(|| token::to_text(&query, positions[limit - 1].clone())),
-                });
-            }
-        }
-    }
-
-    /// Reads a member's place, which is 1 for the best, or `None` if it is not a member.
-    pub async fn rank(&self, member: &str) -> Result<Option<u64>, Error> {
-        let deadline = deadline::after(self.0.defaults().timeout);
-        let Some(score) = self.score(member).await? else { return Ok(None) };
-        Ok(Some(self.standing(Position::new(score, member.as_bytes()).encode(), deadline).await?.ahead + 1))
-    }
-
-    /// Reads the number of members.
-    pub async fn count(&self) -> Result<u64, Error> {
-        Ok(self.standing(Bytes::new(), deadline::after(self.0.defaults().timeout)).await?.members)
     }
 
     /// Removes all members, and returns how many there were. See [`Group::clear`].
@@ -120,12 +93,56 @@ impl Ranking {
         self.0.clear().await
     }
 
-    /// Asks one owner, because counts can't be merged. The first is preferred: it coordinates the writes.
-    async fn standing(&self, start: Bytes, deadline: std::time::Instant) -> Result<Standing, Error> {
-        let list = if self.0.is_strong() { self.0.list() } else { self.0.list().r(1) };
-        let mut query = Query { by_score: true, limit: 1, start, ..list.query()? };
-        Ok(list.part(&mut query, deadline).await?.standing)
+    /// The put of [`Ranking::set`].
+    pub(crate) fn entry(&self, member: &str, score: i64) -> Result<PutEntry, Error> {
+        check_rule(&self.0).map(|()| PutEntry::new(member, PlainScore::Latest(score).encode()))
     }
+
+    /// Takes its place among the client's calls on the member at once.
+    pub(crate) fn start_set_best(&self, member: &str, score: i64) -> Started<i64> {
+        let (member, until) = (member.into_bytes(), self.deadline());
+        self.0.read_then(member.clone(), false, until, move |group, mut seen| async move {
+            check_rule(&group)?;
+            let mut refusals = 0;
+            loop {
+                match raise(&group, &member, &seen, score, until).await {
+                    Err(Error::TooManySiblings(_)) if Instant::now() < until => refusals += 1,
+                    result => return result,
+                }
+                tokio::time::sleep(pause_after(refusals)).await;
+                let read = group.operation(member.clone(), Action::Get { without_values: false });
+                seen = Lookup::from_reply(group.carry_out(read, until).await?)?;
+            }
+        })
+    }
+}
+
+/// Makes a member's score at least `score`. It replaces only the versions that were `seen`, so a higher one survives.
+async fn raise(group: &Bucket, member: &Bytes, seen: &Lookup, score: i64, until: Instant) -> Result<i64, Error> {
+    let known = score_of(seen.siblings()).map_err(Error::from_failure)?;
+    let best = known.map_or(score, |known| known.max(score));
+    if known == Some(best) && is_durable(group, seen.receipt()) {
+        return Ok(best);
+    }
+    // Writing the known score again could undo a removal that the read has missed.
+    let replaces = best == score || seen.siblings().len() >= VERSIONS_MAX;
+    let (score, context) = if replaces { (best, seen.context().clone()) } else { (score, Context::EMPTY) };
+    let put = group.put_operation(PutEntry::new(member.clone(), PlainScore::Best(score).encode()).context(context))?;
+    group.carry_out(put, until).await.and_then(Stored::from_reply).map(|_| best)
+}
+
+/// Whether what a read has found is as safe as a write would make it: a majority of the owners agreed on it.
+fn is_durable(group: &Bucket, read: &Receipt) -> bool {
+    let needs_regions =
+        [group.defaults().consistency, group.handle().shared.config.level].iter().any(|it| it.is_each_quorum());
+    !needs_regions && !read.repaired && read.stand_ins == 0 && 2 * read.answered.len() > read.replicas.into()
+}
+
+pub(crate) fn check_rule(group: &Bucket) -> Result<(), Error> {
+    if group.handle().shared.layout().bucket(group.name()).conflict_rule == ConflictRule::Siblings {
+        return Ok(());
+    }
+    Err(Error::invalid("a ranking needs a bucket with the conflict rule siblings; nothing was written"))
 }
 
 fn score(found: Option<&Found>) -> Result<Option<i64>, Error> {

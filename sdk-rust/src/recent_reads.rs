@@ -1,6 +1,7 @@
 //! What a client has read lately, for reads that may be a little old.
 
 use std::{
+    collections::{HashMap, hash_map::Entry},
     sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
@@ -20,7 +21,11 @@ const KEYS_EXPECTED: usize = 1_000;
 const READ_BYTES: usize = 200;
 
 /// What a client has read lately.
-pub(crate) struct RecentReads(Mutex<Cache<StoreKey, Read, ByBytes>>);
+pub(crate) struct RecentReads {
+    reads: Mutex<Cache<StoreKey, Read, ByBytes>>,
+    /// The number of unfinished writes of each key.
+    writes: Mutex<HashMap<StoreKey, usize>>,
+}
 
 struct Read {
     /// When it was begun, or a write ended.
@@ -34,16 +39,31 @@ struct ByBytes;
 
 impl RecentReads {
     pub(crate) fn new() -> Self {
-        Self(Mutex::new(Cache::with_weighter(KEYS_EXPECTED, BYTES_MAX, ByBytes)))
+        Self { reads: Mutex::new(Cache::with_weighter(KEYS_EXPECTED, BYTES_MAX, ByBytes)), writes: Mutex::default() }
     }
 
     pub(crate) fn find(&self, key: &StoreKey, limit: Duration) -> Option<Reply> {
+        if self.writes().contains_key(key) {
+            return None;
+        }
         self.lock().get(key).filter(|read| read.at.elapsed() <= limit).and_then(|read| read.reply.clone())
     }
 
     /// Keeps the reply to a read that was begun at this time, unless something later is known.
     pub(crate) fn keep(&self, key: StoreKey, at: Instant, reply: &Reply) {
         copied(reply).into_iter().for_each(|copy| self.note(key, at, Some(copy)));
+    }
+
+    /// Nothing is found for the key until [`RecentReads::end_write`].
+    pub(crate) fn begin_write(&self, key: StoreKey) {
+        *self.writes().entry(key).or_default() += 1;
+    }
+
+    pub(crate) fn end_write(&self, key: StoreKey) {
+        match self.writes().entry(key) {
+            Entry::Occupied(count) if *count.get() == 1 => _ = count.remove(),
+            count => _ = count.and_modify(|count| *count -= 1),
+        }
     }
 
     /// The client has written: what was read before does not count any more.
@@ -66,7 +86,11 @@ impl RecentReads {
     }
 
     fn lock(&self) -> MutexGuard<'_, Cache<StoreKey, Read, ByBytes>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reads.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn writes(&self) -> MutexGuard<'_, HashMap<StoreKey, usize>> {
+        self.writes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

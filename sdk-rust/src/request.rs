@@ -22,7 +22,12 @@ use dynamo::{
 use schema::convert::TraceContext;
 
 use crate::{
-    Completer, Context, Error, Found, Lookup, Stored, deadline, driver::Lease, found::Origin, handle::Handle,
+    Completer, Context, Error, Found, Lookup, Stored,
+    deadline::Until,
+    driver::{KeyGuard, Lease},
+    found::Origin,
+    handle::Handle,
+    submission::Order,
     trace::Trace,
 };
 use slot::Slot;
@@ -56,18 +61,11 @@ pub(crate) struct Request {
     handle: Arc<Handle>,
     until: Until,
     trace: Option<TraceContext>,
+    order: Order,
     stage: Stage,
     /// For the result of a get.
     origin: Option<Origin>,
     lease: Option<Lease>,
-}
-
-/// The time limit of a request.
-#[derive(Clone, Copy)]
-enum Until {
-    /// A timeout that begins when the request is first polled.
-    After(Duration),
-    At(Instant),
 }
 
 // Boxing the operation would cost an allocation for each; the future moves only before it is polled.
@@ -80,14 +78,35 @@ enum Stage {
 }
 
 /// The defaults that a bucket gives to its requests.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Defaults {
     pub(crate) consistency: Consistency,
     pub(crate) timeout: Duration,
     /// The time to live of values that are put; `None` for no expiry.
     pub(crate) ttl: Option<Duration>,
+    /// The clock at which writes without a time to live expire.
+    pub(crate) expires_at: Option<u64>,
     /// The application's trace that the requests belong to.
     pub(crate) trace: Option<TraceContext>,
+    /// Whether the requests may overtake others on their keys.
+    pub(crate) is_unordered: bool,
+}
+
+impl Defaults {
+    pub(crate) fn with_expiry(&self, mut action: Action) -> Action {
+        if let Action::Put { ttl_ms: ttl @ 0, .. }
+        | Action::PutIfAbsent { ttl_ms: ttl @ 0, .. }
+        | Action::Increment { ttl_ms: ttl @ 0, .. }
+        | Action::Update { ttl_ms: ttl @ 0, .. } = &mut action
+        {
+            *ttl = self.expires_at.unwrap_or(0);
+        }
+        action
+    }
+
+    pub(crate) fn order(&self) -> Order {
+        if self.is_unordered { Order::Unordered } else { Order::Ordered }
+    }
 }
 
 impl Request {
@@ -97,6 +116,7 @@ impl Request {
             handle,
             until: Until::After(defaults.timeout),
             trace: defaults.trace,
+            order: defaults.order(),
             stage: Stage::New(operation),
             origin: None,
             lease: None,
@@ -108,9 +128,22 @@ impl Request {
         handle: Arc<Handle>,
         operation: Operation,
         deadline: Instant,
-        trace: Option<TraceContext>,
+        defaults: Defaults,
     ) -> Self {
-        Self { handle, until: Until::At(deadline), trace, stage: Stage::New(operation), origin: None, lease: None }
+        let Operation { address, consistency, action } = operation;
+        let mut request = Self::new(handle, Defaults { consistency, ..defaults }, address, action);
+        request.until = Until::At(deadline);
+        request
+    }
+
+    /// Submits the first step of a call. Later calls on the key wait until the guard is dropped.
+    pub(crate) fn submit_holding(&mut self, is_exclusive: bool) -> Option<Arc<KeyGuard>> {
+        let Stage::New(operation) = &self.stage else { return None };
+        let guard = matches!(self.order, Order::Ordered)
+            .then(|| KeyGuard::new(&self.handle.shared, operation.address.store_key, is_exclusive));
+        self.order = guard.as_ref().map_or(Order::Unordered, KeyGuard::order);
+        self.submit();
+        guard
     }
 
     /// Keeps the bucket and key, so that the result can name them.
@@ -130,7 +163,8 @@ impl Request {
     /// What a further request for the same key needs; `None` once this one was polled.
     pub(crate) fn source(&self) -> Option<(Arc<Handle>, Defaults, Address)> {
         let (Stage::New(operation), Until::After(timeout)) = (&self.stage, self.until) else { return None };
-        let defaults = Defaults { consistency: operation.consistency, timeout, ttl: None, trace: self.trace };
+        let defaults =
+            Defaults { consistency: operation.consistency, timeout, trace: self.trace, ..Defaults::default() };
         Some((Arc::clone(&self.handle), defaults, operation.address.clone()))
     }
 
@@ -174,14 +208,12 @@ impl Request {
         Poll::Ready(result)
     }
 
-    fn submit(&mut self) {
+    /// Submits a new request without waiting for its first poll.
+    pub(crate) fn submit(&mut self) {
         let Stage::New(operation) = std::mem::replace(&mut self.stage, Stage::Over) else { return };
-        let slot = Arc::new(Slot::default());
+        let slot = Arc::new(Slot::new(std::mem::take(&mut self.order)));
         let completer = Arc::clone(&slot) as Arc<dyn Completer>;
-        let deadline = match self.until {
-            Until::After(timeout) => deadline::after(timeout),
-            Until::At(deadline) => deadline,
-        };
+        let deadline = self.until.deadline();
         self.stage = match self.handle.submit(operation, deadline, self.trace.map(Trace::from), 0, completer) {
             Ok(_) => Stage::Submitted(slot),
             Err(error) => Stage::Wrong(error),

@@ -8,10 +8,12 @@ use std::{
 use bytes::Bytes;
 use dynamo::{
     ident::OpId,
-    operation::{Action, Basis, Increment, Outcome, Reply, Sibling, Waiter},
+    operation::{Action, Basis, Increment, Outcome, Reply, Sibling, Waiter, inherited_expiry},
 };
 
-use crate::{Bucket, Error, IntoBytes, Lookup, PutEntry, Stored, deadline, request, update::pause_after};
+use crate::{
+    Bucket, Error, IntoBytes, Lookup, PutEntry, Stored, deadline, request, submission::Started, update::pause_after,
+};
 
 /// How often the client looks whether it has heard of a new bucket.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
@@ -72,38 +74,54 @@ impl Bucket {
         self.without_client_level().add(key.into_bytes(), by, bounds, ttl, None).await
     }
 
-    /// A sum that is further from zero than `magnitude_max` is refused.
-    pub(crate) async fn add(
+    /// A sum that is further from zero than `magnitude_max` is refused. The call takes its place among the
+    /// client's calls on the key at once.
+    pub(crate) fn add(
         &self,
         key: Bytes,
         by: i64,
         bounds: Option<(i64, i64)>,
         ttl_if_new: Option<Duration>,
         magnitude_max: Option<u64>,
-    ) -> Result<i64, Error> {
+    ) -> Started<i64> {
         let until = deadline::after(self.defaults().timeout);
-        self.check_strong(&key, until).await?;
         let ttl = ttl_if_new.or(self.defaults().ttl);
         let resets_ttl = ttl_if_new.is_none() && ttl.is_some();
         let increment = Increment { by, magnitude_max: magnitude_max.unwrap_or(0), resets_ttl, bounds };
-        if !self.handle().shared.may_have_increments() {
-            return self.add_in_client(key, increment, ttl, until).await;
-        }
         let ttl_ms = ttl.map_or(0, request::ttl_ms);
+        if !self.handle().shared.may_have_increments(bounds.is_some()) {
+            return self.add_in_client(key, increment, ttl_ms, until);
+        }
         let action = Action::Increment { increment, op_id: OpId::NONE, seen_clock: 0, ttl_ms };
-        match self.carry_out(self.operation(key.clone(), action), until).await {
+        let (bucket, mut request) = (self.clone(), self.carry_out(self.operation(key.clone(), action), until));
+        request.submit();
+        Box::pin(async move { bucket.finish_add(request.await, key, increment, ttl_ms, until).await })
+    }
+
+    async fn finish_add(
+        &self,
+        result: Result<Reply, Error>,
+        key: Bytes,
+        increment: Increment,
+        ttl_ms: u64,
+        until: Instant,
+    ) -> Result<i64, Error> {
+        let may_be_too_old = self.handle().shared.has_lacked_increments();
+        match result {
             Ok(Reply { outcome: Outcome::Found { siblings, .. }, .. }) => {
                 let sum = siblings.first().and_then(|sum| str::from_utf8(&sum.value).ok()?.parse().ok());
                 sum.ok_or_else(|| Error::internal("a node's reply to an increment is not a number").with_doubt(true))
             }
             Ok(_) => Err(Error::internal("a node's reply to an increment has no result").with_doubt(true)),
             // The cluster is older than version 3, or 4 with bounds. If the value was the reason, this finds the same one.
-            Err(ref error @ Error::InvalidRequest(_)) if !error.maybe_applied() => {
-                let sum = self.add_in_client(key, increment, ttl, until).await?;
-                if bounds.is_none() {
-                    self.handle().shared.saw_no_increments();
-                }
+            Err(ref error @ Error::InvalidRequest(_)) if !error.maybe_applied() && may_be_too_old => {
+                let sum = self.add_in_client(key, increment, ttl_ms, until).await?;
+                self.handle().shared.saw_no_increments(increment.bounds.is_some());
                 Ok(sum)
+            }
+            Err(error @ Error::InvalidRequest(_)) if !error.maybe_applied() && !self.is_strong() => {
+                let read = self.carry_out(self.operation(key, Action::Get { without_values: true }), until).await?;
+                self.check_strong(read.receipt.epoch, until).await.and(Err(error))
             }
             // An earlier attempt that is still in flight may find a number that is within the bounds.
             Err(error) if error.maybe_applied() => Err(undecided(error)),
@@ -111,28 +129,21 @@ impl Bucket {
         }
     }
 
-    async fn add_in_client(
-        &self,
-        key: Bytes,
-        increment: Increment,
-        ttl: Option<Duration>,
-        until: Instant,
-    ) -> Result<i64, Error> {
-        let mut total = None;
-        let add = |seen: Option<&Sibling>| {
-            let sum = increment.apply(seen.map(|seen| &*seen.value)).map_err(Error::from_failure);
-            total = sum.as_ref().ok().copied();
-            let mut action = request::put(Bytes::from(sum?.to_string()), Basis::Local);
-            match seen.filter(|_| !increment.resets_ttl) {
-                Some(seen) => request::expire_at(&mut action, seen.expires),
-                None => ttl.into_iter().for_each(|ttl| request::expire(&mut action, ttl)),
+    fn add_in_client(&self, key: Bytes, increment: Increment, ttl_ms: u64, until: Instant) -> Started<i64> {
+        self.read_then(key.clone(), false, until, move |bucket, seen| async move {
+            bucket.check_strong(seen.receipt().epoch, until).await?;
+            let mut total = None;
+            let add = |seen: Option<&Sibling>| {
+                let sum = increment.apply(seen.map(|seen| &*seen.value)).map_err(Error::from_failure);
+                total = sum.as_ref().ok().copied();
+                let kept = seen.filter(|_| !increment.resets_ttl).map(|seen| inherited_expiry(seen.expires));
+                Ok(Action::put(Bytes::from(sum?.to_string()), Basis::Local, kept.unwrap_or(ttl_ms)))
+            };
+            match bucket.replace(key, Some(seen), until, add).await {
+                Err(error) if total.is_some() && increment.bounds.is_some() => Err(undecided(error)),
+                written => written.map(|_| total.unwrap_or_default()),
             }
-            Ok(action)
-        };
-        match self.replace(key, until, add).await {
-            Err(error) if total.is_some() && increment.bounds.is_some() => Err(undecided(error)),
-            written => written.map(|_| total.unwrap_or_default()),
-        }
+        })
     }
 
     /// Writes an entry if its key has no value and no other waiter has waited longer. A conflict says when to try again.
@@ -173,33 +184,40 @@ impl Bucket {
         self.without_client_level().put_if_equal(PutEntry::new(key, value), expected.into_bytes()).await
     }
 
-    pub(crate) async fn put_if_equal(&self, entry: PutEntry, expected: Bytes) -> Result<Stored, Error> {
+    /// Takes its place among the client's calls on the key at once.
+    pub(crate) fn put_if_equal(&self, entry: PutEntry, expected: Bytes) -> Started<Stored> {
         let until = deadline::after(self.defaults().timeout);
-        self.check_strong(&entry.key, until).await?;
-        let put = self.put_operation(PutEntry { context: None, ..entry.clone() })?.action;
-        let compare = |seen: Option<&Sibling>| match seen {
-            Some(seen) if seen.value == expected => Ok(put.clone()),
-            _ => {
-                let has = if seen.is_none() { "no value" } else { "another value" };
-                Err(Error::conflict(format!(
-                    "the key has {has}; nothing was written. Read the key again before retrying"
-                )))
-            }
-        };
-        self.replace(entry.key, until, compare).await
+        self.read_then(entry.key.clone(), false, until, move |bucket, seen| async move {
+            bucket.check_strong(seen.receipt().epoch, until).await?;
+            let put = bucket.put_operation(PutEntry { context: None, ..entry.clone() })?.action;
+            let compare = |seen: Option<&Sibling>| match seen {
+                Some(seen) if seen.value == expected => Ok(put.clone()),
+                _ => {
+                    let has = if seen.is_none() { "no value" } else { "another value" };
+                    Err(Error::conflict(format!(
+                        "the key has {has}; nothing was written. Read the key again before retrying"
+                    )))
+                }
+            };
+            bucket.replace(entry.key, Some(seen), until, compare).await
+        })
     }
 
     /// Reads a key and replaces that version by the put that `decide` makes of it, until no other write comes in between.
     pub(crate) async fn replace(
         &self,
         key: Bytes,
+        mut first_read: Option<Lookup>,
         until: Instant,
         mut decide: impl FnMut(Option<&Sibling>) -> Result<Action, Error>,
     ) -> Result<Stored, Error> {
         let mut conflicts = 0;
         loop {
             let read = self.operation(key.clone(), Action::Get { without_values: false });
-            let seen = Lookup::from_reply(self.carry_out(read, until).await?)?;
+            let seen = match first_read.take() {
+                Some(seen) => seen,
+                None => Lookup::from_reply(self.carry_out(read, until).await?)?,
+            };
             let mut put = decide(seen.siblings().first())?;
             request::set_context(&mut put, seen.context().clone())?;
             let written = self.carry_out(self.operation(key.clone(), put), until).await.and_then(Stored::from_reply);
@@ -226,14 +244,11 @@ impl Bucket {
     }
 
     /// Fails if the bucket is not strong: in others a key has no single value that could be compared or counted.
-    async fn check_strong(&self, key: &Bytes, until: Instant) -> Result<(), Error> {
-        self.handle().shared.ready(until).await?;
+    async fn check_strong(&self, epoch: u64, until: Instant) -> Result<(), Error> {
         if self.is_strong() {
             return Ok(());
         }
         // The bucket may be new. Every reply shows the newest epoch, and the client then fetches its layout.
-        let look = self.operation(key.clone(), Action::Get { without_values: true });
-        let epoch = self.carry_out(look, until).await?.receipt.epoch;
         self.await_epoch(epoch, until).await?;
         if self.is_strong() {
             return Ok(());

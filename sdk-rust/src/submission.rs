@@ -1,7 +1,11 @@
 //! An operation on its way into the engine, and the trait through which its result comes back. Futures, batches and the
 //! clients of other languages each have their own [`Completer`]; nothing below them knows which.
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    pin::Pin,
+    sync::{Arc, Weak},
+    time::Instant,
+};
 
 use dynamo::{
     operation::{Operation, Outcome, Reply},
@@ -39,6 +43,38 @@ pub trait Completer: Send + Sync {
     fn is_session(&self) -> bool {
         false
     }
+
+    /// How its operations are ordered among the others on their keys.
+    #[doc(hidden)]
+    fn order(&self) -> Order {
+        Order::Ordered
+    }
+}
+
+/// How an operation is ordered among the client's other operations on its key.
+#[derive(Clone, Default)]
+pub enum Order {
+    /// It takes effect after those that were submitted before it.
+    #[default]
+    Ordered,
+    /// It neither waits for others nor delays them.
+    Unordered,
+    /// It is ordered, and later operations also wait for the rest of its call, whose other steps are unordered.
+    Holding(Hold),
+}
+
+/// A call's claim on its key.
+#[derive(Clone)]
+pub struct Hold {
+    pub(crate) guard: Weak<dyn Send + Sync>,
+    /// Whether reads wait for it too.
+    pub(crate) is_exclusive: bool,
+}
+
+impl Hold {
+    pub(crate) fn has_ended(&self) -> bool {
+        self.guard.strong_count() == 0
+    }
 }
 
 /// A result as applications get it: a write that left siblings has no context.
@@ -50,10 +86,14 @@ pub(crate) fn for_application(mut result: Result<Reply, Error>) -> Result<Reply,
 }
 
 /// The completer of an operation whose result is taken from the engine itself.
-pub(crate) struct Nobody;
+pub(crate) struct Nobody(pub(crate) Order);
 
 impl Completer for Nobody {
     fn complete(&self, _token: u64, _result: Result<Reply, Error>) {}
+
+    fn order(&self) -> Order {
+        self.0.clone()
+    }
 }
 
 /// An operation as it was submitted.
@@ -74,3 +114,6 @@ impl Submission {
         self.completer.is_wanted(self.token)
     }
 }
+
+/// The result of a call that has already taken its place in its key's queue.
+pub(crate) type Started<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + Sync>>;

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use dynamo::{
     hlc,
-    operation::{Action, Address, Basis, Operation},
+    operation::{Action, Address, Basis, Operation, inherited_expiry},
 };
 use schema::convert::TraceContext;
 use tokio::{sync::oneshot, time::timeout_at};
@@ -236,7 +236,10 @@ impl Update {
         let read = read.map_err(|error| state.explain(error))?;
         let (context, siblings) = (read.context().clone(), read.siblings());
         let read_at = state.read_at.unwrap_or(self.begun);
-        state.seen = Some(ReadVersions { context, expires: last_expiry(siblings), read_at });
+        // A newer layout may have made the bucket strong.
+        let may_be_strong = self.bucket.is_strong() || read.receipt().epoch > self.handle().shared.layout().epoch;
+        let expires = if may_be_strong { inherited_expiry(last_expiry(siblings)) } else { last_expiry(siblings) };
+        state.seen = Some(ReadVersions { context, expires, read_at });
         Ok(siblings.iter().map(|sibling| sibling.value.clone()).collect())
     }
 
@@ -291,7 +294,7 @@ impl Update {
         set_context(&mut action, seen.context.clone())?;
         match self.defaults.ttl {
             Some(ttl) => request::expire(&mut action, ttl),
-            None => request::expire_at(&mut action, seen.expires),
+            None => request::expire_at(&mut action, self.defaults.expires_at.unwrap_or(seen.expires)),
         }
         state.merged = Some((merged, seen));
         Ok(self.operation(action))
@@ -336,14 +339,18 @@ impl Update {
         let context = stored.context.clone().filter(|_| stored.siblings == 1)?;
         let expires = match self.defaults.ttl {
             Some(ttl) => hlc::clock_of(hlc::wall_ms_of(stored.clock).saturating_add(request::ttl_ms(ttl))),
-            None => seen.expires,
+            None => self.defaults.expires_at.unwrap_or(seen.expires),
         };
         let (seen, options) = (ReadVersions { context, expires, ..seen }, self.options());
         Some(Handover { value, seen, options, unwritten: Vec::new(), unwritten_since: None })
     }
 
     fn options(&self) -> UpdateOptions {
-        (self.defaults.consistency, self.defaults.ttl, self.bucket.handle().session().map(Session::number))
+        (
+            self.defaults.consistency,
+            (self.defaults.ttl, self.defaults.expires_at),
+            self.bucket.handle().session().map(Session::number),
+        )
     }
 
     fn never_began(&self) -> Error {

@@ -49,7 +49,7 @@ struct Waiting {
 }
 
 /// The options of an update: its consistency, its time to live if it sets one, and the number of its session.
-pub(crate) type UpdateOptions = (Consistency, Option<Duration>, Option<usize>);
+pub(crate) type UpdateOptions = (Consistency, (Option<Duration>, Option<u64>), Option<usize>);
 
 /// The relevant part of a read's result.
 #[derive(Clone, Debug)]

@@ -72,6 +72,7 @@ const SDK_RANKS: &[(&str, u8)] = &[
     ("trace", 1),
     ("submission", 2),
     ("open_calls", 1),
+    ("unsent", 1),
     ("object", 0),
     ("found", 2),
     ("entry", 2),

@@ -97,6 +97,11 @@ class Model:
         assert db.group(GROUP).count() == len(self.values)
 
 
+def are_stored(results: Iterable[object]) -> bool:
+    """Whether every write of a batch has succeeded."""
+    return all(isinstance(result, quorate.Stored) for result in results)
+
+
 def sort_key(number: int) -> bytes:
     """Every tenth is so long that an index cuts off its number."""
     return b"item" + b"-" * (1 if number % 10 else 500) + b"%04d" % number

@@ -10,6 +10,7 @@ use dynamo::{
     rebalance_progress::RebalanceProgress,
     ring::Ring,
     staging::{Change, StagingError},
+    upgrade::ClusterVersion,
 };
 use reports::{tolerance, upgrade::STRONG_BUCKET_WARNING};
 use schema::convert::{LoadRange, PlanNode, PlanReport, StagedPlan};
@@ -104,6 +105,10 @@ async fn report(host: &impl Host, ring: &Arc<Ring>, survey: &MemberReports, plan
     let mut warnings = space.warnings(&plan);
     warnings.extend(tolerance::warnings(Some(old), layout));
     warnings.extend(self::warnings(old, survey, layout, &unreachable));
+    // Only a cluster that was founded by 0.1.0 can be at such a version.
+    if layout.has_strong_bucket() && !old.has_strong_bucket() && host.agreed_version() < ClusterVersion::SETTINGS {
+        warnings.push(STRONG_BUCKET_WARNING.to_owned());
+    }
     PlanReport {
         epoch: layout.epoch,
         hash: plan_hash(old, layout),
@@ -168,9 +173,6 @@ fn warnings(old: &Layout, survey: &MemberReports, layout: &Layout, unreachable: 
             zones.len(),
             layout.replicas
         ));
-    }
-    if layout.has_strong_bucket() && !old.has_strong_bucket() {
-        warnings.push(STRONG_BUCKET_WARNING.to_owned());
     }
     let silent = |member: &Member| survey.is_away(member.id);
     for member in &old.members {

@@ -12,7 +12,7 @@ use crate::{
     bug::{self, Bug},
     hlc,
     ident::{OpId, STAMP_MIN},
-    operation::{ErrorCode, Failure, Increment, StaleStamp, Waiter, value_hash},
+    operation::{ErrorCode, Failure, Increment, StaleStamp, Waiter, inherited_expiry, value_hash},
     version::{
         CausalContext, Content, Object, Version,
         applied::{Applied, Recall},
@@ -144,7 +144,7 @@ impl Round {
             Mutation::Set(..) if self.has_written || !self.rules.is_chosen => None,
             Mutation::Set(content, _) => {
                 self.increments_left = 0;
-                Some(self.write(change, stamp, content.clone(), change.expires, None))
+                Some(self.write(change, stamp, content.clone(), self.expiry_of(change), None))
             }
             Mutation::Add(increment) => match increment.apply(self.live_bytes()) {
                 Err(failure) if failure.code == ErrorCode::Conflict => Some(Decision::Conflict { is_certain }),
@@ -195,6 +195,15 @@ impl Round {
         object.register = Some(Register { applied: self.applied.encode(), promised, is_accepted: false });
         object.context.add(self.ballot.dot());
         object
+    }
+
+    /// A touch keeps the version, so a put that [inherits](inherited_expiry) an expiry may have read an outdated one.
+    fn expiry_of(&self, change: &Change) -> u64 {
+        let inherits = matches!(change.mutation, Mutation::Set(_, Expected::Version(_)))
+            && change.expires != 0
+            && change.expires == inherited_expiry(change.expires)
+            && !bug::is_on(Bug::UpdateUndoesTouch);
+        self.live().filter(|_| inherits).map_or(change.expires, |version| version.expires)
     }
 
     fn has(&self, expected: &Expected) -> bool {

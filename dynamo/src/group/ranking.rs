@@ -1,13 +1,11 @@
-//! Rankings: groups of counters that owners list by score.
+//! Rankings: groups that owners list by [score](super::score).
 
 use alloc::{collections::BTreeMap, vec::Vec};
+use core::cmp::Ordering;
 
 use bytes::Bytes;
 
-use crate::{
-    crdt::{self, Kind, State, Value},
-    operation::{Failure, Sibling},
-};
+use super::Query;
 
 /// A place in a ranking: the highest score first, then by name. Its encoding sorts the same way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +26,10 @@ pub struct Standing {
 /// takes its place by the score that was read.
 #[derive(Debug, Default)]
 pub struct TopPage {
-    start: Bytes,
+    range: Query,
+    /// The members that every owner has listed in the first round of each read, sorted.
+    expected: Option<Vec<Bytes>>,
+    is_restarted: bool,
     /// Encoded positions, by member.
     positions: BTreeMap<Bytes, Bytes>,
 }
@@ -54,8 +55,39 @@ impl<'m> Position<'m> {
 }
 
 impl TopPage {
-    pub fn new(start: Bytes) -> Self {
-        Self { start, ..Self::default() }
+    pub fn new(range: &Query) -> Self {
+        Self { range: range.clone(), ..Self::default() }
+    }
+
+    /// Takes [`Merged::unanimous`](super::Merged::unanimous) of each round.
+    pub fn expect(&mut self, members: Vec<Bytes>) {
+        match &mut self.expected {
+            Some(expected) if self.is_restarted => expected.retain(|member| members.binary_search(member).is_ok()),
+            expected => _ = expected.get_or_insert(members),
+        }
+        self.is_restarted = false;
+    }
+
+    /// Forgets the scores, in order to read the range again.
+    pub fn restart(&mut self) {
+        self.positions.clear();
+        self.is_restarted = true;
+    }
+
+    /// The positions of the expected members, and of the best others up to `limit` in all.
+    pub fn with_expected(&self, limit: usize) -> Vec<Bytes> {
+        let is_expected = |it: &Bytes| self.expected.iter().flatten().any(|name| name == Position::decode(it).member);
+        let mut positions = self.up_to(None);
+        positions.sort_by_cached_key(|position| !is_expected(position));
+        positions.truncate(limit);
+        positions.sort_unstable_by(|one, other| self.order(one, other));
+        positions
+    }
+
+    /// Whether a page ends before a member that every owner had listed for it.
+    pub fn has_displaced(&self, page: &[Bytes]) -> bool {
+        let mut expected = self.expected.iter().flatten().filter_map(|member| self.positions.get(member));
+        expected.any(|position| page.last().is_some_and(|last| self.order(position, last).is_gt()))
     }
 
     pub fn add(&mut self, member: &[u8], score: i64) {
@@ -64,17 +96,14 @@ impl TopPage {
 
     /// The encoded positions in order, as far as the owners have listed; `None` if they have reached the end.
     pub fn up_to(&self, listed: Option<&Bytes>) -> Vec<Bytes> {
-        let is_covered = |it: &&Bytes| **it >= self.start && listed.is_none_or(|listed| *it <= listed);
+        let is_covered =
+            |it: &&Bytes| self.range.contains(it) && listed.is_none_or(|listed| self.order(it, listed).is_le());
         let mut positions: Vec<Bytes> = self.positions.values().filter(is_covered).cloned().collect();
-        positions.sort_unstable();
+        positions.sort_unstable_by(|one, other| self.order(one, other));
         positions
     }
-}
 
-/// The score in the result of a get; `None` if it found nothing. Fails for anything but a counter.
-pub fn score_of(siblings: &[Sibling]) -> Result<Option<i64>, Failure> {
-    match crdt::read(siblings.iter().map(|sibling| State::decode(&sibling.value)), Kind::Counter)? {
-        Value::Counter(total) if !siblings.is_empty() => Ok(Some(total)),
-        Value::Counter(_) | Value::Set(_) | Value::Map(_) => Ok(None),
+    fn order(&self, one: &Bytes, other: &Bytes) -> Ordering {
+        if self.range.reverse { other.cmp(one) } else { one.cmp(other) }
     }
 }

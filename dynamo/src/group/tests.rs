@@ -9,6 +9,7 @@ use super::{
     Item, Merge, OwnerList, Query, Selection,
     ranking::{Position, TopPage},
     short_id,
+    skip::Skipped,
 };
 use crate::{
     bug::{Bug, assert_noticed},
@@ -137,7 +138,7 @@ fn a_list_is_cut_only_if_a_live_item_follows() {
 #[test]
 fn a_top_page_has_each_member_once_at_its_last_score_and_only_in_the_listed_range() {
     let at = |score: i64, member: &str| Position::new(score, member.as_bytes()).encode();
-    let mut page = TopPage::new(at(8, "b"));
+    let mut page = TopPage::new(&Query { start: at(8, "b"), ..query(9) });
     for (member, score) in [("fallen", 7), ("a", 8), ("d", 5), ("c", 5), ("b", 8), ("fallen", -1)] {
         page.add(member.as_bytes(), score);
     }
@@ -246,5 +247,53 @@ fn items_without_the_properties_of_their_bucket_are_noticed() {
         let layout = Layout { buckets: [("views".into(), strong.clone())].into(), ..Layout::round_robin(3, 0, 3) };
         assert!(layout.is_strong("views+") && layout.bucket("views+") == strong);
         assert_eq!(query(1).any_address().bucket_name(), b"views");
+    });
+}
+
+#[test]
+fn every_listed_member_is_a_candidate_once_although_owners_have_different_scores() {
+    assert_noticed(Bug::MemberTakesTwoPlaces, || {
+        let at = |(score, member): (i64, &str)| Position::new(score, member.as_bytes()).encode();
+        let query = Query { by_score: true, ..query(3) };
+        let mut merge = Merge::new(&query);
+        for list in [[(9, "a"), (7, "b"), (5, "c")], [(8, "a"), (7, "d"), (4, "c")]] {
+            merge.add(OwnerList { items: list.map(at).map(Item::new).into(), is_cut: true, ..OwnerList::default() });
+        }
+        let merged = merge.finish();
+        let members: Vec<_> = merged.items.iter().map(|item| Position::decode(&item.sort_key).member).collect();
+        assert_eq!((members.concat(), merged.next(4)), (b"abdc".to_vec(), Some(at((5, "c")))));
+
+        // b and d have traded places, and each was read while it was high.
+        let mut page = TopPage::new(&query);
+        page.expect(merged.unanimous.clone());
+        members.into_iter().zip([9, 7, 7, 5]).for_each(|(member, score)| page.add(member, score));
+        assert!(page.has_displaced(&page.up_to(None)[..3]));
+        assert_eq!(page.with_expected(3), [(9, "a"), (7, "b"), (5, "c")].map(at));
+        page.add(b"b", 0);
+        assert!(!page.has_displaced(&page.up_to(None)[..3]));
+    });
+}
+
+#[test]
+fn skipped_items_count_only_if_all_owners_have_the_same_ones() {
+    fn agreed(owners: &[Option<&str>]) -> Option<u32> {
+        let mut merge = Merge::new(&query(1));
+        for sort_keys in owners {
+            let skipped = sort_keys.map(|sort_keys| {
+                let mut skipped = Skipped::default();
+                for (key, bytes) in live(sort_keys).into_iter().chain([stored(b"z", State::Expired)]) {
+                    let record = record::decode(&key, &bytes.into()).unwrap();
+                    skipped.add(&record.key, &record.object, ConflictRule::Siblings, NOW);
+                }
+                skipped
+            });
+            merge.add(OwnerList { skipped, ..OwnerList::default() });
+        }
+        merge.finish().skipped.map(|skipped| skipped.count)
+    }
+    assert_noticed(Bug::SkipComparesCounts, || {
+        assert_eq!(agreed(&[Some("abd"), Some("abd")]), Some(3));
+        assert_eq!(agreed(&[Some("abd"), Some("acd"), Some("acd")]), None);
+        assert_eq!(agreed(&[None, Some("abd")]), None, "an older node does not skip");
     });
 }

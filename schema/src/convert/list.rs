@@ -1,7 +1,11 @@
 //! The list of a group's items on one owner.
 
 use dynamo::{
-    group::{Detail, Item, OwnerList, PAGE_ITEMS_MAX, Query, ranking::Standing},
+    group::{
+        Detail, Item, OwnerList, PAGE_ITEMS_MAX, Query,
+        ranking::Standing,
+        skip::{SKIP_MAX, Skipped},
+    },
     ident::{BUCKET_DEFAULT, KEY_BYTES_MAX},
     operation::Failure,
 };
@@ -25,6 +29,7 @@ pub fn encode_list_query(mut wire: wire::list_request::Builder<'_>, query: &Quer
     wire.set_with_results(query.detail != Detail::Digest);
     wire.set_with_values(query.detail == Detail::Values);
     wire.set_by_score(query.by_score);
+    wire.set_skip(list_length(query.skip));
 }
 
 pub fn decode_list_query(wire: wire::list_request::Reader<'_>) -> Result<Query, Failure> {
@@ -33,9 +38,10 @@ pub fn decode_list_query(wire: wire::list_request::Reader<'_>) -> Result<Query, 
         bucket: if bucket.is_empty() { BUCKET_DEFAULT.to_owned() } else { bucket },
         group: bounded_data("group", wire.get_group(), KEY_BYTES_MAX)?,
         start: bounded_data("start", wire.get_start(), SORT_KEY_BYTES_MAX)?,
-        end: bounded_data("end", wire.get_end(), KEY_BYTES_MAX)?,
+        end: bounded_data("end", wire.get_end(), SORT_KEY_BYTES_MAX)?,
         reverse: wire.get_reverse(),
         by_score: wire.get_by_score(),
+        skip: wire.get_skip() as usize,
         detail: match (wire.get_with_results(), wire.get_with_values()) {
             (false, _) => Detail::Digest,
             (true, false) => Detail::Versions,
@@ -47,6 +53,7 @@ pub fn decode_list_query(wire: wire::list_request::Reader<'_>) -> Result<Query, 
             limit => return Err(too_large("limit", PAGE_ITEMS_MAX, limit, "items")),
         },
     };
+    check_limit("skip", SKIP_MAX, query.skip, "items")?;
     query.check()?;
     Ok(query)
 }
@@ -63,6 +70,12 @@ pub fn encode_owner_list(mut wire: wire::list_reply::Builder<'_>, list: &Result<
         wire.set_is_ranked(true);
         wire.set_members(members);
         wire.set_ahead(ahead);
+    }
+    if let Some(Skipped { count, checksum, last }) = &list.skipped {
+        wire.set_has_skipped(true);
+        wire.set_skipped(*count);
+        wire.set_skipped_checksum(*checksum);
+        wire.set_last_skipped(last);
     }
     let results = list.items.iter().map_while(|item| item.result.as_deref());
     encode_replies(wire.reborrow().init_results(list_length(results.clone().count())), results);
@@ -96,7 +109,10 @@ pub fn decode_owner_list(wire: wire::list_reply::Reader<'_>) -> Result<OwnerList
             result: results.next().map(Box::new),
         })
     };
+    let last = bounded_data("lastSkipped", wire.get_last_skipped(), KEY_BYTES_MAX)?;
+    let skipped = Skipped { count: wire.get_skipped(), checksum: wire.get_skipped_checksum(), last };
     Ok(OwnerList {
+        skipped: wire.get_has_skipped().then_some(skipped),
         items: items.iter().map(item).collect::<Result<_, Failure>>()?,
         is_cut: wire.get_is_cut(),
         unreadable: wire.get_unreadable(),

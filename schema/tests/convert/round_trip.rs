@@ -313,11 +313,12 @@ proptest! {
         detail in prop_oneof![Just(Detail::Digest), Just(Detail::Versions), Just(Detail::Values)],
         standing in option::of(any::<(u64, u64)>().prop_map(|(members, ahead)| Standing { members, ahead })),
         limit in 1..=PAGE_ITEMS_MAX,
+        skipped in option::of((any::<u32>(), any::<u64>(), bytes(0..100))),
         items in vec((bytes(1..100), any::<(u16, u64, u128)>()), 1..20),
         results in vec(reply(), 0..20),
     ) {
         let mut message = message();
-        let query = Query { bucket, group: group.into(), start, end, reverse, limit, by_score, detail };
+        let query = Query { bucket, group: group.into(), start, end, reverse, limit, by_score, detail, skip: limit - 1 };
         let mut wire: kv_capnp::list_request::Builder<'_> = message.init_root();
         convert::encode_list_query(wire.reborrow(), &query);
         prop_assert_eq!(convert::decode_list_query(wire.reborrow_as_reader()), Ok(query));
@@ -327,7 +328,8 @@ proptest! {
         let item = |(sort_key, (siblings, value_bytes, digest))| {
             Item { sort_key, siblings, value_bytes, digest, result: results.next() }
         };
-        let list = Ok(OwnerList { items: items.into_iter().map(item).collect(), is_cut, unreadable, standing });
+        let skipped = skipped.map(|(count, checksum, last)| dynamo::group::skip::Skipped { count, checksum, last });
+        let list = Ok(OwnerList { items: items.into_iter().map(item).collect(), is_cut, unreadable, standing, skipped });
         let mut wire: kv_capnp::list_reply::Builder<'_> = message.init_root();
         convert::encode_owner_list(wire.reborrow(), &list);
         prop_assert_eq!(convert::decode_owner_list(wire.into_reader()), list);

@@ -89,6 +89,22 @@ fn decode(opcode: Opcode, rest: &mut Bytes, options: &CallOptions, level: Option
         Opcode::RankingClear => {
             RequestKind::from(Request::Group(GroupCall::ClearMembers))
         }
+        Opcode::RankingSet => {
+            let (member, score, ttl,) = (string(rest)?, rest.try_get_i64_le()?, time(rest)?,);
+            RequestKind::from(Request::SetScore(member, score, ttl))
+        }
+        Opcode::RankingSetBest => {
+            let (member, score, ttl,) = (string(rest)?, rest.try_get_i64_le()?, time(rest)?,);
+            RequestKind::from(Request::SetBestScore(member, score, ttl))
+        }
+        Opcode::RankingRemove => {
+            let (member,) = (string(rest)?,);
+            RequestKind::from(Request::RemoveMember(member))
+        }
+        Opcode::RankingAround => {
+            let (member, count,) = (string(rest)?, count(rest)?,);
+            RequestKind::from(Request::Group(GroupCall::Around(member, count)))
+        }
         Opcode::RankingScore => {
             let (member,) = (string(rest)?,);
             RequestKind::from(Request::Group(GroupCall::Score(member)))

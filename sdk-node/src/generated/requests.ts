@@ -26,6 +26,10 @@ export interface Arguments {
     [Opcode.GroupTrim]: [keep_last: number];
     [Opcode.GroupClear]: [];
     [Opcode.RankingClear]: [];
+    [Opcode.RankingSet]: [member: string, score: bigint, ttl: number];
+    [Opcode.RankingSetBest]: [member: string, score: bigint, ttl: number];
+    [Opcode.RankingRemove]: [member: string];
+    [Opcode.RankingAround]: [member: string, count: number];
     [Opcode.RankingScore]: [member: string];
     [Opcode.RankingRank]: [member: string];
     [Opcode.RankingCount]: [];
@@ -128,6 +132,23 @@ export const ENCODERS: { readonly [O in Opcode]: (request: RequestWriter, args: 
     [Opcode.GroupClear]() {
     },
     [Opcode.RankingClear]() {
+    },
+    [Opcode.RankingSet](request, [member, score, ttl]) {
+        request.text(member);
+        request.integer(score);
+        request.time(ttl);
+    },
+    [Opcode.RankingSetBest](request, [member, score, ttl]) {
+        request.text(member);
+        request.integer(score);
+        request.time(ttl);
+    },
+    [Opcode.RankingRemove](request, [member]) {
+        request.text(member);
+    },
+    [Opcode.RankingAround](request, [member, count]) {
+        request.text(member);
+        request.count(count);
     },
     [Opcode.RankingScore](request, [member]) {
         request.text(member);

@@ -567,8 +567,11 @@ class AsyncBucket(_AsyncKeyspace[T]):
         """The bucket's name."""
         return self._calls.name
 
-    def group(self, name: Data) -> AsyncGroup[T]:
+    def group(self, name: Data, *, expires_at: datetime | None = None) -> AsyncGroup[T]:
         """Returns a handle to an ordered group, with this bucket's defaults and codec. It does not have to be created.
+
+        With `expires_at`, everything that is written through the handle expires at that time, instead of after the
+        bucket's `ttl`.
 
         >>> views = db.bucket("views", codec=quorate.codecs.text).group("ann")
         >>> results = await views.put_many({"10:00": "tea", "10:05": "jam"})
@@ -576,7 +579,7 @@ class AsyncBucket(_AsyncKeyspace[T]):
         >>> [item.value for item in page.items]
         ['jam', 'tea']
         """
-        return AsyncGroup(self._calls.group(name))
+        return AsyncGroup(self._calls.group(name, expires_at))
 
     def changes(
         self,
@@ -594,15 +597,17 @@ class AsyncBucket(_AsyncKeyspace[T]):
         """
         return AsyncFeed(self, self._calls.feed_pages(since, existing, segment, timeout), since)
 
-    def ranking(self, name: Data) -> AsyncRanking:
+    def ranking(self, name: Data, *, expires_at: datetime | None = None) -> AsyncRanking:
         """Returns a handle to a ranking. It does not have to be created, and needs a bucket with siblings.
+
+        With `expires_at`, it expires as a whole, like a `group`.
 
         >>> sold = db.bucket("sales", level="all").ranking("sold")
         >>> stored = await sold.add("tea", 2)
         >>> await sold.top(10)
         [('tea', 2)]
         """
-        return AsyncRanking(self._calls.group(name))
+        return AsyncRanking(self._calls.group(name, expires_at))
 
     def scan(
         self,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from asyncio import CancelledError, Future
 from collections.abc import Sequence
+from typing import TypeVar
 
 from quorate import _contents, _native
 from quorate._native import Stored
@@ -13,13 +14,15 @@ from quorate.values import RankingPage
 # isort: split
 from quorate._async_datatypes import AsyncCounter
 
+_R = TypeVar("_R")
+
 
 class AsyncRanking:
     """Members ordered by their scores, created by `AsyncBucket.ranking`.
 
-    A ranking is the group of the same name, with one counter per member. Members are non-empty strings. `top`, `rank`
-    and `count` raise `InvalidRequestError` if the group has any other item, and `TooLargeError` if it exceeds a node's
-    memory for rankings.
+    A ranking is the group of the same name, with one item per member. Members are non-empty strings. Change its scores
+    with only one of `add`, `set` and `set_best`. `top`, `around`, `rank` and `count` raise `InvalidRequestError` if the
+    group has any other item, and `TooLargeError` if it exceeds a node's memory for rankings.
     """
 
     __slots__ = ("__weakref__", "_calls")
@@ -37,11 +40,36 @@ class AsyncRanking:
         timeout: Duration | None = None,
     ) -> Stored:
         """Adds `by`, which may be negative, to a member's score. A new member starts at 0."""
-        return await self._counter(member).add(by, ttl=ttl, level=level, timeout=timeout)
+        return await AsyncCounter(self._calls, _member(member)).add(by, ttl=ttl, level=level, timeout=timeout)
+
+    async def set(
+        self,
+        member: str,
+        score: int,
+        *,
+        ttl: Duration | None = None,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored:
+        """Sets a member's score. Of concurrent calls, the last one wins."""
+        return await self._ended(self._calls.ranking_set(member, score, ttl, level, timeout))
+
+    async def set_best(
+        self,
+        member: str,
+        score: int,
+        *,
+        ttl: Duration | None = None,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> int:
+        """Sets a member's score unless it has a higher one, even from a concurrent call. Returns its best score."""
+        (best,) = await self._ended(self._calls.ranking_set_best(member, score, ttl, level, timeout))
+        return int(best)
 
     async def remove(self, member: str, *, level: Level | None = None, timeout: Duration | None = None) -> Stored:
-        """Removes a member. Concurrent additions survive."""
-        return await self._counter(member).delete(level=level, timeout=timeout)
+        """Removes a member. Concurrent changes survive."""
+        return await self._ended(self._calls.ranking_remove(_member(member), level, timeout))
 
     async def score(self, member: str, *, level: Level | None = None, timeout: Duration | None = None) -> int | None:
         """Reads a member's score, or `None` if it is not a member."""
@@ -63,6 +91,23 @@ class AsyncRanking:
         token, *texts = await self._ended(self._calls.ranking_top(limit, after, level, timeout))
         return RankingPage(_contents.fields(texts).items(), token.decode() or None)
 
+    async def around(
+        self,
+        member: str,
+        count: int = 5,
+        *,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> RankingPage:
+        """Reads a member together with up to `count` members (1 to 1,000) on each side of it, in the order of `top`.
+
+        The page's `first_rank` is the rank of its first entry. The page is empty if `member` is not a member.
+        """
+        rank, token, *texts = await self._ended(self._calls.ranking_around(member, count, level, timeout))
+        page = RankingPage(_contents.fields(texts).items(), token.decode() or None)
+        page.first_rank = int(rank) or None
+        return page
+
     async def rank(self, member: str, *, level: Level | None = None, timeout: Duration | None = None) -> int | None:
         """Reads a member's position in the order of `top`, counted from 1, or `None` if it is not a member."""
         texts = await self._ended(self._calls.ranking_rank(member, level, timeout))
@@ -81,17 +126,18 @@ class AsyncRanking:
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._calls.name!r}, {self._calls.group_name!r})"
 
-    def _counter(self, member: object) -> AsyncCounter:
-        if not isinstance(member, str):
-            raise TypeError(f"member: expected str, not {type(member).__name__}")
-        return AsyncCounter(self._calls, member)
-
-    async def _ended(self, call: Future[list[bytes]]) -> list[bytes]:
+    async def _ended(self, call: Future[_R]) -> _R:
         try:
             return await call
         except (CancelledError, GeneratorExit):
             self._calls.withdraw(call)
             raise
+
+
+def _member(member: object) -> str:
+    if not isinstance(member, str):
+        raise TypeError(f"member: expected str, not {type(member).__name__}")
+    return member
 
 
 def _number(texts: Sequence[bytes]) -> int | None:

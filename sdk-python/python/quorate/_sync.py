@@ -527,8 +527,11 @@ class Bucket(_Keyspace[T]):
         """The bucket's name."""
         return self._calls.name
 
-    def group(self, name: Data) -> Group[T]:
+    def group(self, name: Data, *, expires_at: datetime | None = None) -> Group[T]:
         """Returns a handle to an ordered group, with this bucket's defaults and codec. It does not have to be created.
+
+        With `expires_at`, everything that is written through the handle expires at that time, instead of after the
+        bucket's `ttl`.
 
         >>> views = db.bucket("views", codec=quorate.codecs.text).group("ann")
         >>> results = views.put_many({"10:00": "tea", "10:05": "jam"})
@@ -536,7 +539,7 @@ class Bucket(_Keyspace[T]):
         >>> [item.value for item in page.items]
         ['jam', 'tea']
         """
-        return Group(self._calls.group(name))
+        return Group(self._calls.group(name, expires_at))
 
     def changes(
         self,
@@ -554,15 +557,17 @@ class Bucket(_Keyspace[T]):
         """
         return Feed(self, self._calls.feed_pages(since, existing, segment, timeout), since)
 
-    def ranking(self, name: Data) -> Ranking:
+    def ranking(self, name: Data, *, expires_at: datetime | None = None) -> Ranking:
         """Returns a handle to a ranking. It does not have to be created, and needs a bucket with siblings.
+
+        With `expires_at`, it expires as a whole, like a `group`.
 
         >>> sold = db.bucket("sales", level="all").ranking("sold")
         >>> stored = sold.add("tea", 2)
         >>> sold.top(10)
         [('tea', 2)]
         """
-        return Ranking(self._calls.group(name))
+        return Ranking(self._calls.group(name, expires_at))
 
     def scan(
         self,

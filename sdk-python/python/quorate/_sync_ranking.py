@@ -16,9 +16,9 @@ from quorate._sync_datatypes import Counter
 class Ranking:
     """Members ordered by their scores, created by `Bucket.ranking`.
 
-    A ranking is the group of the same name, with one counter per member. Members are non-empty strings. `top`, `rank`
-    and `count` raise `InvalidRequestError` if the group has any other item, and `TooLargeError` if it exceeds a node's
-    memory for rankings.
+    A ranking is the group of the same name, with one item per member. Members are non-empty strings. Change its scores
+    with only one of `add`, `set` and `set_best`. `top`, `around`, `rank` and `count` raise `InvalidRequestError` if the
+    group has any other item, and `TooLargeError` if it exceeds a node's memory for rankings.
     """
 
     __slots__ = ("__weakref__", "_calls")
@@ -36,11 +36,36 @@ class Ranking:
         timeout: Duration | None = None,
     ) -> Stored:
         """Adds `by`, which may be negative, to a member's score. A new member starts at 0."""
-        return self._counter(member).add(by, ttl=ttl, level=level, timeout=timeout)
+        return Counter(self._calls, _member(member)).add(by, ttl=ttl, level=level, timeout=timeout)
+
+    def set(
+        self,
+        member: str,
+        score: int,
+        *,
+        ttl: Duration | None = None,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored:
+        """Sets a member's score. Of concurrent calls, the last one wins."""
+        return self._calls.ranking_set(member, score, ttl, level, timeout)
+
+    def set_best(
+        self,
+        member: str,
+        score: int,
+        *,
+        ttl: Duration | None = None,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> int:
+        """Sets a member's score unless it has a higher one, even from a concurrent call. Returns its best score."""
+        (best,) = self._calls.ranking_set_best(member, score, ttl, level, timeout)
+        return int(best)
 
     def remove(self, member: str, *, level: Level | None = None, timeout: Duration | None = None) -> Stored:
-        """Removes a member. Concurrent additions survive."""
-        return self._counter(member).delete(level=level, timeout=timeout)
+        """Removes a member. Concurrent changes survive."""
+        return self._calls.ranking_remove(_member(member), level, timeout)
 
     def score(self, member: str, *, level: Level | None = None, timeout: Duration | None = None) -> int | None:
         """Reads a member's score, or `None` if it is not a member."""
@@ -62,6 +87,23 @@ class Ranking:
         token, *texts = self._calls.ranking_top(limit, after, level, timeout)
         return RankingPage(_contents.fields(texts).items(), token.decode() or None)
 
+    def around(
+        self,
+        member: str,
+        count: int = 5,
+        *,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> RankingPage:
+        """Reads a member together with up to `count` members (1 to 1,000) on each side of it, in the order of `top`.
+
+        The page's `first_rank` is the rank of its first entry. The page is empty if `member` is not a member.
+        """
+        rank, token, *texts = self._calls.ranking_around(member, count, level, timeout)
+        page = RankingPage(_contents.fields(texts).items(), token.decode() or None)
+        page.first_rank = int(rank) or None
+        return page
+
     def rank(self, member: str, *, level: Level | None = None, timeout: Duration | None = None) -> int | None:
         """Reads a member's position in the order of `top`, counted from 1, or `None` if it is not a member."""
         texts = self._calls.ranking_rank(member, level, timeout)
@@ -80,10 +122,11 @@ class Ranking:
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._calls.name!r}, {self._calls.group_name!r})"
 
-    def _counter(self, member: object) -> Counter:
-        if not isinstance(member, str):
-            raise TypeError(f"member: expected str, not {type(member).__name__}")
-        return Counter(self._calls, member)
+
+def _member(member: object) -> str:
+    if not isinstance(member, str):
+        raise TypeError(f"member: expected str, not {type(member).__name__}")
+    return member
 
 
 def _number(texts: Sequence[bytes]) -> int | None:

@@ -143,6 +143,9 @@ class RankingPage(list[tuple[str, int]]):
     next: str | None
     """The token to pass as `after` for the next page, or `None` on the last page."""
 
+    first_rank: int | None = None
+    """The rank of the first entry, if the page is from `around`."""
+
     def __init__(self, entries: Iterable[tuple[str, int]] = (), next: str | None = None) -> None:
         super().__init__(entries)
         self.next = next

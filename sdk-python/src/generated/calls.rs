@@ -367,6 +367,76 @@ macro_rules! with_calls {
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
+            #[pyo3(signature = (member, score, ttl, level, timeout, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn ranking_set<'py>(
+                this: &Bound<'py, Self>,
+                member: &str,
+                score: &Bound<'py, PyAny>,
+                ttl: Optional<'_, 'py>,
+                level: Optional<'_, 'py>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
+                let options = argument::options(level, None, None, None, timeout)?;
+                let member = member.to_owned();
+                let score = argument::integer(score, "score")?;
+                let ttl = argument::duration(ttl, "ttl")?;
+                let request = Request::SetScore(member, score, ttl);
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
+            #[pyo3(signature = (member, score, ttl, level, timeout, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn ranking_set_best<'py>(
+                this: &Bound<'py, Self>,
+                member: &str,
+                score: &Bound<'py, PyAny>,
+                ttl: Optional<'_, 'py>,
+                level: Optional<'_, 'py>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
+                let options = argument::options(level, None, None, None, timeout)?;
+                let member = member.to_owned();
+                let score = argument::integer(score, "score")?;
+                let ttl = argument::duration(ttl, "ttl")?;
+                let request = Request::SetBestScore(member, score, ttl);
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
+            #[pyo3(signature = (member, level, timeout, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn ranking_remove<'py>(
+                this: &Bound<'py, Self>,
+                member: &str,
+                level: Optional<'_, 'py>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
+                let options = argument::options(level, None, None, None, timeout)?;
+                let member = member.to_owned();
+                let request = Request::RemoveMember(member);
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
+            #[pyo3(signature = (member, count, level, timeout, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn ranking_around<'py>(
+                this: &Bound<'py, Self>,
+                member: &str,
+                count: &Bound<'py, PyAny>,
+                level: Optional<'_, 'py>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
+                let options = argument::options(level, None, None, None, timeout)?;
+                let member = member.to_owned();
+                let count = argument::size(count, "count")?;
+                let request = Request::Group(GroupCall::Around(member, count));
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
             #[pyo3(signature = (member, level, timeout, /))]
             #[allow(clippy::too_many_arguments)]
             fn ranking_score<'py>(

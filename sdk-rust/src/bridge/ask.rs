@@ -9,12 +9,14 @@ use std::{
 use bytes::Bytes;
 use dynamo::{
     crdt,
+    group::score::score_of,
     operation::{Action, Operation, Reply},
 };
+use futures_util::TryFutureExt;
 
 use super::{
-    Answer, Ask, CallOptions, DeleteEntry, Lease, LockCall, Pinged, PutEntry, Request, ScanOptions, ScanPages,
-    ScanRange, Sink, Ticket, WatchOptions, batch, tasks,
+    Answer, Ask, CallOptions, DeleteEntry, GroupCall, Lease, LockCall, Pinged, PutEntry, Request, ScanOptions,
+    ScanPages, ScanRange, Sink, Ticket, WatchOptions, batch, groups, tasks,
 };
 use crate::{
     Bucket, Client, Completer, Error, Get, List, Lookup, Stored, deadline, expiry,
@@ -47,12 +49,10 @@ impl Bucket {
             Ask::Hold(entry, wait) => tasks::begin(&call.of_several(wait), move |bucket| async move {
                 defaults.for_strong(bucket).hold(entry, wait).await.map(Answer::Stored)
             }),
-            Ask::CompareAndSet(entry, expected) => {
-                tasks::begin(&call.of_several(Duration::ZERO), move |bucket| async move {
-                    let bucket = defaults.for_strong(bucket).without_client_level();
-                    bucket.put_if_equal(entry, expected).await.map(Answer::Stored)
-                })
-            }
+            Ask::CompareAndSet(entry, expected) => tasks::begin_ordered(&call.of_several(Duration::ZERO), |bucket| {
+                let bucket = defaults.for_strong(bucket).without_client_level();
+                bucket.put_if_equal(entry, expected).map_ok(Answer::Stored)
+            }),
             Ask::Increment(key, by) => {
                 let increment = Request::Increment { key, by, ttl_if_new: None, bucket_ttl: None, magnitude_max: None };
                 self.call(increment, options, token, sink)
@@ -156,6 +156,29 @@ impl Bucket {
                 let list = List::with(self, call.defaults, options);
                 tasks::begin(&call, |_| async move { list.stored().await.map(Answer::from) })
             }
+            Request::SetScore(member, score, ttl) => {
+                let (call, entry) = (builder(), groups::ranking(self)?.entry(&member, score)?);
+                call.one(call.put(PutEntry { ttl, ..entry })?)
+            }
+            Request::SetBestScore(member, score, ttl) => {
+                let call = builder().of_several(Duration::ZERO);
+                let group = self.clone().consistency(options.consistency().into()).timeout(call.defaults.timeout);
+                let ranking = groups::ranking(&ttl.into_iter().fold(group, Self::ttl))?;
+                let answer = |best| Answer::Values(vec![groups::decimal(best)]);
+                tasks::begin_ordered(&call, |_| ranking.start_set_best(&member, score).map_ok(answer))
+            }
+            Request::RemoveMember(member) => {
+                crate::ranking::check_rule(self)?;
+                self.ask(Ask::Delete(DeleteEntry { key: member.into(), context: None }), options, token, sink)
+            }
+            // A task would start too late to keep its order among the calls on the member.
+            Request::Group(GroupCall::Score(member)) if self.group_name().is_some() => {
+                let call = builder();
+                call.translated(call.operation(member.into(), Action::Get { without_values: false }), |reply| {
+                    let score = score_of(Lookup::from_reply(reply?)?.siblings()).map_err(Error::from_failure)?;
+                    Ok(Answer::Values(score.into_iter().map(groups::decimal).collect()))
+                })
+            }
             Request::Group(call) => {
                 let (asking, consistency) = (builder().of_several(Duration::MAX), options.consistency());
                 let timeout = asking.defaults.timeout;
@@ -181,18 +204,18 @@ impl Bucket {
                 let bounds = crate::single_value::bounds(low.unwrap_or(i64::MIN)..=high.unwrap_or(i64::MAX))?;
                 let call = builder().of_several(Duration::ZERO);
                 let defaults = call.defaults;
-                tasks::begin(&call, move |bucket| async move {
+                tasks::begin_ordered(&call, |bucket| {
                     let bucket =
                         bucket_ttl.into_iter().fold(defaults.for_strong(bucket).without_client_level(), Self::ttl);
-                    let total = bucket.add(key, by, bounds, ttl_if_new, magnitude_max).await?;
-                    Ok(Answer::Values(vec![total.to_string().into()]))
+                    let total = bucket.add(key, by, bounds, ttl_if_new, magnitude_max);
+                    total.map_ok(|total| Answer::Values(vec![total.to_string().into()]))
                 })
             }
             Request::Expire(key, ttl) => {
                 let call = builder().of_several(Duration::ZERO);
                 let defaults = call.defaults;
-                tasks::begin(&call, move |bucket| async move {
-                    defaults.for_strong(bucket).expire(key, ttl).await.map(Answer::Exists)
+                tasks::begin_ordered(&call, |bucket| {
+                    defaults.for_strong(bucket).start_expire(key, ttl).map_ok(Answer::Exists)
                 })
             }
             Request::PutUntil(entry, time) => {
@@ -206,7 +229,7 @@ impl Bucket {
                 let call = builder().of_several(Duration::ZERO);
                 let Operation { address, action, .. } = call.operation(key, Action::Get { without_values: false });
                 let get = Get(request::Request::new(Arc::clone(self.handle()), call.defaults, address, action));
-                tasks::begin(&call, move |_| async move { get.lookup_and_renew(ttl).await.map(Answer::Read) })
+                tasks::begin_ordered(&call, |_| get.start_renewing(ttl).map_ok(Answer::Read))
             }
             Request::Edit { key, kind, edits, ttl } => {
                 let call = builder();

@@ -2,8 +2,7 @@
 //! has ended.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
-    time::Instant,
+    sync::{Arc, Weak},
     vec,
 };
 
@@ -11,33 +10,18 @@ use dynamo::operation::{Operation, Reply};
 
 use super::{Answer, Parts, Sink, Ticket, ask::CallBuilder, call::Call};
 use crate::{
-    Completer, Error,
-    handle::Handle,
-    many::{REFILL, WINDOW},
-    trace::Trace,
+    Error,
+    deadline::Until,
+    many::running::{self, Receiver, RunningBatch},
 };
 
 /// The replies of a batch in the order of its operations.
 pub(super) type Replies = vec::IntoIter<Result<Reply, Error>>;
 
-struct Batch<S: Sink> {
+struct BatchCall<S: Sink> {
     call: Call<S>,
-    handle: Arc<Handle>,
-    deadline: Instant,
-    trace: Option<Trace>,
     writes: bool,
     answer: fn(Replies) -> Answer,
-    state: Mutex<State>,
-    /// A reference to itself: each submitted operation takes one as its completer.
-    this: Weak<Self>,
-}
-
-struct State {
-    /// Operations that were not submitted yet, with their positions.
-    operations: std::iter::Enumerate<vec::IntoIter<Result<Operation, Error>>>,
-    /// `None` once the answer is being delivered.
-    results: Option<Vec<Option<Result<Reply, Error>>>>,
-    open: usize,
 }
 
 /// Begins a batch. An operation that is already an error keeps it as its result.
@@ -52,119 +36,43 @@ pub(super) fn begin<S: Sink + 'static>(
     let call = Call::begin(&handle.shared, asking.token, asking.sink)?;
     asking.sink.expect(asking.token, asking.deadline, writes);
     let ticket = call.ticket();
-    let results = Some(operations.iter().map(|_| None).collect());
-    let trace = handle.shared.with_batch_part(asking.defaults.trace.map(Trace::from), &operations);
-    let state = State { operations: operations.into_iter().enumerate(), results, open: 0 };
-    let batch = Arc::new_cyclic(|this| Batch {
-        call,
-        handle: Arc::clone(handle),
-        deadline: asking.deadline,
-        trace,
-        writes,
-        answer,
-        state: Mutex::new(state),
-        this: Weak::clone(this),
-    });
+    let terms = asking.bucket.batch_terms(Until::At(asking.deadline));
+    let batch = RunningBatch::new(terms, operations, BatchCall { call, writes, answer });
     asking.sink.expect_parts(Arc::downgrade(&batch) as Weak<dyn Parts>);
-    batch.submit_more();
+    batch.advance();
     Ok(ticket)
 }
 
-impl<S: Sink + 'static> Batch<S> {
-    /// Submits as many operations as may be under way, or delivers the answer when all have ended.
-    fn submit_more(&self) {
-        let Some(this) = self.this.upgrade() else { return };
-        loop {
-            let mut state = self.lock();
-            if state.operations.len() > 0 && Instant::now() >= self.deadline {
-                state.leave_out();
-            }
-            let room = state.open < WINDOW;
-            let next = if room { state.operations.next() } else { return };
-            let Some((at, operation)) = next else {
-                let ended = if state.open == 0 { state.results.take() } else { None };
-                drop(state);
-                // Two threads may find that the last operation has ended. The second finds no results and delivers
-                // nothing.
-                let Some(results) = ended else { return };
-                let missing = || Err(Error::internal("an operation ended without a result"));
-                let results: Vec<_> = results.into_iter().map(|result| result.unwrap_or_else(missing)).collect();
-                return self.call.deliver(Ok((self.answer)(results.into_iter())));
-            };
-            state.open += 1;
-            drop(state);
-            let completer = Arc::clone(&this) as Arc<dyn Completer>;
-            let submit =
-                |operation| self.handle.submit(operation, self.deadline, self.trace.clone(), at as u64, completer);
-            if let Err(error) = operation.and_then(submit) {
-                self.complete(at as u64, Err(error));
-            }
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl State {
-    /// The deadline has passed: operations that were not submitted yet have timed out.
-    fn leave_out(&mut self) {
-        let Some(results) = &mut self.results else { return };
-        for (at, operation) in self.operations.by_ref() {
-            let late = || Error::timeout("the call timed out before the operation could be sent; nothing was sent");
-            results[at] = Some(Err(operation.err().unwrap_or_else(late)));
-        }
-    }
-}
-
-impl<S: Sink + 'static> Parts for Batch<S> {
-    fn give_up(&self) -> Option<Answer> {
-        let mut state = self.lock();
-        state.leave_out();
-        let results = state.results.take()?;
-        drop(state);
-        self.call.leave();
-        let late = || Err(Error::timeout("the call timed out before the response arrived").with_doubt(self.writes));
-        let results: Vec<_> = results.into_iter().map(|result| result.unwrap_or_else(late)).collect();
-        Some((self.answer)(results.into_iter()))
-    }
-}
-
-impl<S: Sink + 'static> Completer for Batch<S> {
-    fn complete(&self, token: u64, result: Result<Reply, Error>) {
-        let mut state = self.lock();
-        let (results, at) = (state.results.as_mut(), usize::try_from(token).ok());
-        if let Some(place) = results.zip(at).and_then(|(results, at)| results.get_mut(at)) {
-            *place = Some(result);
-        }
-        state.open -= 1;
-    }
-
-    fn flush(&self) {
-        let state = self.lock();
-        let left = state.operations.len();
-        let due = if left > 0 { state.open <= REFILL } else { state.open == 0 };
-        drop(state);
-        if due {
-            self.submit_more();
-        }
-    }
-
-    fn is_wanted(&self, _token: u64) -> bool {
+impl<S: Sink + 'static> Receiver for BatchCall<S> {
+    fn is_wanted(&self) -> bool {
         self.call.is_wanted()
+    }
+
+    fn deliver(&self, replies: running::Replies) {
+        self.call.deliver(Ok((self.answer)(replies.into_iter())));
+    }
+}
+
+impl<S: Sink + 'static> Parts for RunningBatch<BatchCall<S>> {
+    fn give_up(&self) -> Option<Answer> {
+        let replies = self.give_up(self.receiver.writes)?;
+        self.receiver.call.leave();
+        Some((self.receiver.answer)(replies.into_iter()))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{cell::Cell, time::Duration};
+    use std::{
+        cell::Cell,
+        time::{Duration, Instant},
+    };
 
     use dynamo::operation::Action;
 
-    use super::{Answer, Arc, CallBuilder, Completer, Error, Instant, Replies, begin};
+    use super::{Answer, Arc, CallBuilder, Error, Replies, begin};
     use crate::{
-        Client, Lookup,
+        Client, Completer, Lookup,
         bridge::Outbox,
         driver::{Contents, Shared},
         request::Defaults,

@@ -81,6 +81,12 @@ pub enum Request {
     Top(Bytes, usize),
     /// Count, trim or clear the group that the handle belongs to, or read it as a ranking.
     Group(GroupCall),
+    /// [`Ranking::set`](crate::Ranking::set) of a member, with a TTL that overrides the handle's: [`Answer::Stored`].
+    SetScore(String, i64, Option<Duration>),
+    /// The same for [`Ranking::set_best`](crate::Ranking::set_best): [`Answer::Values`], with the result as decimal text.
+    SetBestScore(String, i64, Option<Duration>),
+    /// [`Ranking::remove`](crate::Ranking::remove) of a member: [`Answer::Stored`].
+    RemoveMember(String),
 }
 
 /// A call on a lock; see [`Lock`](crate::Lock).

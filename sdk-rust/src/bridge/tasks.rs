@@ -3,10 +3,11 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::FutureExt;
 use tokio::{task::spawn_local, time::timeout_at};
 
 use super::{Answer, Sink, Ticket, ask::CallBuilder, call::Call};
-use crate::{Bucket, Error, deadline};
+use crate::{Bucket, Error, deadline, driver::TaskGuard};
 
 /// Begins a call whose answer is the result of a future, or a timeout at the call's deadline.
 pub(super) fn begin<S, F>(
@@ -17,8 +18,28 @@ where
     S: Sink + 'static,
     F: Future<Output = Result<Answer, Error>> + 'static,
 {
+    let call = Call::begin(&asking.bucket.handle().shared, asking.token, asking.sink)?;
+    Ok(spawn(asking, call, work))
+}
+
+/// The same for a call on one key. `start` runs at once, and must submit its first operation, which fixes its order.
+pub(super) fn begin_ordered<S, F>(asking: &CallBuilder<'_, S>, start: impl FnOnce(Bucket) -> F) -> Result<Ticket, Error>
+where
+    S: Sink + 'static,
+    F: Future<Output = Result<Answer, Error>> + Send + 'static,
+{
     let shared = &asking.bucket.handle().shared;
-    let call = Call::begin(shared, asking.token, asking.sink)?;
+    let (guard, call) = (TaskGuard::new(shared), Call::begin(shared, asking.token, asking.sink)?);
+    let answer = start(asking.bucket.clone()).inspect(move |_| drop(guard));
+    Ok(spawn(asking, call, move |_| answer))
+}
+
+fn spawn<S, F>(asking: &CallBuilder<'_, S>, call: Call<S>, work: impl FnOnce(Bucket) -> F + Send + 'static) -> Ticket
+where
+    S: Sink + 'static,
+    F: Future<Output = Result<Answer, Error>> + 'static,
+{
+    let shared = &asking.bucket.handle().shared;
     asking.sink.expect(asking.token, asking.deadline, false);
     let (ticket, bucket, deadline) = (call.ticket(), asking.bucket.clone(), asking.deadline);
     // If the thread accepts no more jobs, or ends before this one does, dropping `call` delivers the error.
@@ -35,7 +56,7 @@ where
             );
         });
     }));
-    Ok(ticket)
+    ticket
 }
 
 /// Closes the client. Operations that were accepted end by their own deadlines, so this ends, too.

@@ -14,10 +14,9 @@ use schema::{
 };
 use wire::DirectAnswer;
 
-use super::Shared;
+use super::{Contents, Shared};
 use crate::{
     engine::{Effect, Engine, link::LinkId},
-    submission::Submission,
     transport::Channel,
 };
 
@@ -32,12 +31,12 @@ pub(super) struct Dispatcher {
     /// When the I/O thread takes the sockets back, if a lease may have borrowed some.
     pub(super) leased_until: Option<Instant>,
     /// Kept for its capacity.
-    pub(super) deferred: Vec<Submission>,
+    pub(super) deferred: Contents,
 }
 
 impl Dispatcher {
     pub(super) fn new(engine: Engine) -> Self {
-        Self { engine, channels: BTreeMap::new(), layouts_seen: 0, leased_until: None, deferred: Vec::new() }
+        Self { engine, channels: BTreeMap::new(), layouts_seen: 0, leased_until: None, deferred: Contents::default() }
     }
 
     /// When the I/O thread has to make its next pass.

@@ -200,7 +200,8 @@ impl Shared {
         let mut deferred = std::mem::take(&mut dispatcher.deferred);
         self.queues[0].take_deferred(&mut deferred).then_some(())?;
         dispatcher.follow_layouts(self, now);
-        deferred.drain(..).for_each(|submission| dispatcher.submit(now, submission));
+        dispatcher.release_keys(now, &mut deferred.released);
+        deferred.submissions.drain(..).for_each(|submission| dispatcher.submit(now, submission));
         dispatcher.deferred = deferred;
         Some(dispatcher.dispatch(now))
     }

@@ -11,6 +11,7 @@ use std::{
     },
 };
 
+use dynamo::ident::StoreKey;
 use futures_util::task::AtomicWaker;
 
 use super::Driver;
@@ -51,6 +52,8 @@ pub(crate) struct Queue {
 pub(crate) struct Contents {
     pub(crate) submissions: Vec<Submission>,
     pub(crate) cancelled: Vec<u64>,
+    /// The keys that calls have stopped holding.
+    pub(crate) released: Vec<StoreKey>,
     pub(crate) jobs: Vec<Job>,
     closed: bool,
 }
@@ -58,14 +61,11 @@ pub(crate) struct Contents {
 impl Queue {
     /// Returns false if the queue is closed: then nothing will carry out the submission.
     pub(crate) fn push(&self, submission: Submission) -> bool {
-        if self.is_held() {
-            let mut own = self.lock();
-            if !own.closed && self.is_held() && self.is_held_by(this_thread()) {
-                own.submissions.push(submission);
-                return true;
-            }
-        }
-        self.add(|contents| contents.submissions.push(submission))
+        self.add_or_defer(|contents| contents.submissions.push(submission))
+    }
+
+    pub(crate) fn release_key(&self, key: StoreKey) {
+        self.add_or_defer(|contents| contents.released.push(key));
     }
 
     pub(crate) fn cancel(&self, sequence: u64) {
@@ -124,16 +124,18 @@ impl Queue {
         }
         mem::swap(&mut own.submissions, &mut contents.submissions);
         mem::swap(&mut own.cancelled, &mut contents.cancelled);
+        mem::swap(&mut own.released, &mut contents.released);
         mem::swap(&mut own.jobs, &mut contents.jobs);
         was_filled
     }
 
-    /// Swaps the submissions with the empty `submissions`. Returns false instead if the I/O thread was asked for.
-    pub(super) fn take_deferred(&self, submissions: &mut Vec<Submission>) -> bool {
+    /// Moves what was deferred into the empty `deferred`. Returns false instead if the I/O thread was asked for.
+    pub(super) fn take_deferred(&self, deferred: &mut Contents) -> bool {
         let mut own = self.lock();
         let is_undisturbed = self.looks_empty() && self.is_held();
         if is_undisturbed {
-            mem::swap(&mut own.submissions, submissions);
+            mem::swap(&mut own.submissions, &mut deferred.submissions);
+            mem::swap(&mut own.released, &mut deferred.released);
         }
         is_undisturbed
     }
@@ -179,6 +181,17 @@ impl Queue {
     pub(crate) fn is_empty(&self) -> bool {
         let own = self.lock();
         own.submissions.is_empty() && own.jobs.is_empty()
+    }
+
+    fn add_or_defer(&self, add: impl FnOnce(&mut Contents)) -> bool {
+        if self.is_held() {
+            let mut own = self.lock();
+            if !own.closed && self.is_held() && self.is_held_by(this_thread()) {
+                add(&mut own);
+                return true;
+            }
+        }
+        self.add(add)
     }
 
     fn add(&self, add: impl FnOnce(&mut Contents)) -> bool {

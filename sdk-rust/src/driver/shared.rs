@@ -6,7 +6,7 @@ use std::{
     collections::{BTreeMap, HashMap},
     hash::{BuildHasher, RandomState},
     sync::{
-        Arc, LazyLock, Mutex, OnceLock, PoisonError, RwLock,
+        Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError, RwLock,
         atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
@@ -36,6 +36,7 @@ use crate::{
     submission::Submission,
     trace::{Trace, Tracer, Work},
     transport::Caller,
+    unsent::UnsentBatches,
     update_queue::UpdateQueues,
 };
 
@@ -61,8 +62,8 @@ pub(crate) struct Shared {
     closed: AtomicBool,
     /// The longest value that every node accepts that the client has connected to.
     value_bytes_max: AtomicU32,
-    /// When the cluster last turned out to be too old to apply increments.
-    lacked_increments_at: Mutex<Option<Instant>>,
+    /// When the cluster last turned out to be too old to apply increments: without bounds, and with them.
+    lacked_increments_at: Mutex<[Option<Instant>; 2]>,
     layout: RwLock<Arc<Layout>>,
     /// Addresses at which nodes answered, where the layout has others.
     observed_addresses: Mutex<HashMap<NodeId, String>>,
@@ -74,6 +75,8 @@ pub(crate) struct Shared {
     pub(crate) replies: Budget,
     pub(crate) queues: Vec<Queue>,
     pub(crate) calls: OpenCalls,
+    pub(crate) unsent: UnsentBatches,
+    pub(super) guarded_tasks: AtomicUsize,
     pub(crate) subscribers: Subscribers,
     /// The queues of updates that wait for one another.
     pub(crate) update_queues: Arc<UpdateQueues>,
@@ -183,6 +186,8 @@ impl Shared {
             replies: Budget::new(REPLY_BYTES_MAX),
             queues: (0..threads).map(|_| Queue::default()).collect(),
             calls: OpenCalls::default(),
+            unsent: UnsentBatches::default(),
+            guarded_tasks: AtomicUsize::new(0),
             subscribers: Subscribers::default(),
             update_queues: Arc::default(),
             recent_reads: OnceLock::new(),
@@ -202,7 +207,9 @@ impl Shared {
         completer: Arc<dyn Completer>,
     ) -> Result<OpId, Error> {
         self.check(&operation)?;
-        if self.admitted.fetch_add(1, Ordering::Relaxed) >= self.config.waiting_max {
+        if self.admitted.fetch_add(1, Ordering::Relaxed)
+            >= self.config.waiting_max.saturating_add(self.unsent.forced.load(Ordering::Relaxed))
+        {
             self.release(1);
             return Err(self.overloaded());
         }
@@ -299,14 +306,21 @@ impl Shared {
         }
     }
 
-    /// The cluster is too old to apply increments.
-    pub(crate) fn saw_no_increments(&self) {
-        *self.lacked_increments_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    /// The cluster is too old to apply increments, or at least those with bounds.
+    pub(crate) fn saw_no_increments(&self, has_bounds: bool) {
+        self.lacked_increments_at()[usize::from(has_bounds)..].fill(Some(Instant::now()));
     }
 
-    pub(crate) fn may_have_increments(&self) -> bool {
-        let lacked_at = *self.lacked_increments_at.lock().unwrap_or_else(PoisonError::into_inner);
-        lacked_at.is_none_or(|at| at.elapsed() > UPGRADE_POLL)
+    pub(crate) fn may_have_increments(&self, has_bounds: bool) -> bool {
+        self.lacked_increments_at()[usize::from(has_bounds)].is_none_or(|at| at.elapsed() > UPGRADE_POLL)
+    }
+
+    pub(crate) fn has_lacked_increments(&self) -> bool {
+        self.lacked_increments_at().iter().any(Option::is_some)
+    }
+
+    fn lacked_increments_at(&self) -> MutexGuard<'_, [Option<Instant>; 2]> {
+        self.lacked_increments_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The newest layout that was published.

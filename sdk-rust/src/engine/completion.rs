@@ -13,6 +13,7 @@ use super::{
     backoff::RetryDecision,
     large::average_answer,
     link::{LinkId, average},
+    order::Place,
     paced::PACED_FOR,
     table::{Entry, OperationTicket, Stage},
     updates::Turn,
@@ -174,7 +175,7 @@ impl Engine {
             self.missed_deadline = Some(now);
         }
         // A rider's attempts are those of its carrier, which may go on without it.
-        let carrier = if let Turn::Rider { carrier } = own.turn { self.table.get(carrier) } else { None };
+        let carrier = if let Turn::Rider { carrier, .. } = own.turn { self.table.get(carrier) } else { None };
         let entry = carrier.unwrap_or(own);
         let sent_and_open = matches!(entry.stage, Stage::Sent { .. });
         let maybe_applied = entry.is_doubtful() || carrier.is_some_and(|carrier| now < carrier.submission.deadline);
@@ -206,6 +207,10 @@ impl Engine {
                     "no node could be reached (last tried: {last}{colon}{why}); nothing was sent"
                 ))
             }
+            None if matches!(entry.place, Place::Queued) => Error::timeout(
+                "the operation timed out while waiting for this client's earlier calls on the key; nothing was sent. \
+                 Make fewer concurrent calls on one key, or increase the timeout",
+            ),
             None if entry.sent == 0 => {
                 Error::timeout("the operation timed out before it could be sent; nothing was sent")
             }
@@ -242,7 +247,8 @@ impl Engine {
     }
 
     fn settle(&mut self, now: Instant, sent_at: Instant, ticket: OperationTicket, reply: Reply) {
-        let Some(entry) = self.table.get(ticket) else { return };
+        let Some(entry) = self.table.get(ticket).filter(|entry| ticket.attempt >= entry.first_attempt) else { return };
+        let is_pipelined = matches!(entry.place, Place::Pipelined(_));
         match reply.outcome {
             Outcome::Failed(failure) => {
                 if failure.code == ErrorCode::QuorumTimeout {
@@ -260,7 +266,7 @@ impl Engine {
                     self.seen_clocks.observe(&entry.submission.operation.address, &reply.outcome, &self.layout);
                 }
                 self.note_receipt(now, ticket, &reply.receipt);
-                self.complete(now, ticket, Ok(reply));
+                if is_pipelined { self.withhold(now, ticket, reply) } else { self.complete(now, ticket, Ok(reply)) }
             }
         }
     }
@@ -280,6 +286,9 @@ impl Engine {
         if let Some((trace, error)) = entry.submission.trace.as_ref().zip(result.as_ref().err()) {
             trace.failed(error);
         }
+        if let Err(error) = &result {
+            self.share_refusal(&entry, error);
+        }
         let (completer, token) = (entry.submission.completer, entry.submission.token);
         self.effects.push(Effect::Complete { completer, token, result });
     }
@@ -290,6 +299,7 @@ impl Engine {
         self.leave_link(ticket);
         let entry = self.table.remove(ticket)?;
         self.released += usize::from(!entry.is_carrier());
+        self.queues.leave(&entry, is_in_doubt);
         self.end_turn(&entry, is_in_doubt);
         if let Some(lane) = entry.lane {
             self.stamps.free_lane(&entry.submission.operation.address.store_key, lane);
@@ -301,7 +311,11 @@ impl Engine {
     }
 
     pub(super) fn start_waiting(&mut self, now: Instant) {
-        self.pass_turns(now);
+        // A canceled update that `pass_turns` removes may be the last one before other operations.
+        while self.queues.has_ready() || self.updates.has_free() {
+            self.advance_queues(now);
+            self.pass_turns(now);
+        }
         while self.in_flight < self.settings.in_flight_max {
             let Some(ticket) = self.backlog.pop_front() else { return };
             if self.table.get(ticket).is_some_and(|entry| entry.stage == Stage::Waiting) {

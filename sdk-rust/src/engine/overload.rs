@@ -62,7 +62,7 @@ impl Engine {
     /// Fails the operations at the front of a queue that have little time left, if a fresh one waits behind them.
     /// Otherwise each operation would be sent just before its deadline. A burst that meets its deadlines is left alone.
     pub(super) fn shed(&mut self, now: Instant) {
-        if self.missed_deadline.is_none_or(|at| now > at + self.attempt_timeout()) {
+        if !self.is_overloaded(now) {
             return;
         }
         if self.is_fresh(now, self.backlog.back()) {
@@ -85,8 +85,12 @@ impl Engine {
         }
     }
 
+    pub(super) fn is_overloaded(&self, now: Instant) -> bool {
+        self.missed_deadline.is_some_and(|at| now <= at + self.attempt_timeout())
+    }
+
     /// Whether an operation has a quarter of its time left, or enough for a whole attempt.
-    fn is_fresh(&self, now: Instant, ticket: Option<&OperationTicket>) -> bool {
+    pub(super) fn is_fresh(&self, now: Instant, ticket: Option<&OperationTicket>) -> bool {
         ticket.and_then(|ticket| self.table.get(*ticket)).is_some_and(|Entry { submission, .. }| {
             let quarter = submission.deadline.saturating_duration_since(submission.started) / 4;
             now + quarter.min(self.attempt_timeout()) < submission.deadline

@@ -39,7 +39,7 @@ pub(super) struct Lane {
     index: usize,
     /// The lowest stamp that the key is known to accept.
     least: u64,
-    stamped_at: Instant,
+    pub(super) stamped_at: Instant,
 }
 
 impl Stamps {

@@ -12,6 +12,7 @@ use schema::convert::NodeLimits;
 use super::{
     Effect, Engine,
     link::{Link, LinkId, LinkState},
+    order::Place,
     table::Stage,
 };
 use crate::{retry::AttemptError, routing::Health};
@@ -31,15 +32,20 @@ impl Engine {
             return;
         }
         self.next_event = None;
-        let excess = (self.in_flight + self.backlog.len()).saturating_sub(SWEPT_FREELY);
+        let excess = (self.in_flight + self.backlog.len() + self.queues.queued).saturating_sub(SWEPT_FREELY);
         self.sweep_after = now + Duration::from_millis((excess / SWEPT_PER_MS) as u64);
         self.sweep_links(now);
-        let due: Vec<_> = self
+        let mut due: Vec<_> = self
             .table
             .tickets()
             .filter(|(_, entry)| now >= entry.submission.deadline || now >= entry.due)
             .map(|(ticket, entry)| (ticket, entry.stage, now >= entry.submission.deadline, entry.prefer))
             .collect();
+        // The puts of a pipeline are retried in their order.
+        due.sort_by_key(|(ticket, ..)| match self.table.get(*ticket).map(|entry| &entry.place) {
+            Some(Place::Pipelined(index)) => *index,
+            _ => 0,
+        });
         for (ticket, stage, out_of_time, prefer) in due {
             // A link that went down in this loop has moved its operations already.
             if self.table.get(ticket).is_none_or(|entry| entry.stage != stage) {

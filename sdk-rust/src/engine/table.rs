@@ -13,11 +13,17 @@ use dynamo::{
 };
 
 use super::{
+    order::Place,
     stamps::{Lane, Stamps},
     updates::Turn,
 };
 use crate::{
-    Completer, engine::link::LinkId, random::Random, retry::AttemptError, routing::Kind, submission::Submission,
+    Completer,
+    engine::link::LinkId,
+    random::Random,
+    retry::AttemptError,
+    routing::Kind,
+    submission::{Order, Submission},
 };
 
 /// Identifies an operation and an attempt.
@@ -31,7 +37,7 @@ pub(crate) struct OperationTicket {
 /// The stage of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// Not started: `in_flight_max` others are in flight, or it is an update that waits for another or rides in one.
+    /// Not in flight: `in_flight_max` others are, or it waits for other operations on its key.
     Waiting,
     /// Waiting on a link for the next call.
     Gathered { link: LinkId },
@@ -84,6 +90,14 @@ pub(crate) struct Entry {
     /// Of a write in a strong bucket, from its first attempt on.
     pub(super) lane: Option<Lane>,
     pub(super) turn: Turn,
+    pub(super) order: Order,
+    pub(super) place: Place,
+    /// Replies to earlier attempts are ignored, because the put has been acknowledged since.
+    pub(super) first_attempt: u32,
+    /// Whether it was stored out of order, and is written again.
+    pub(super) is_rewritten: bool,
+    /// Whether gets depend on this pipelined put, which then continues even if it is canceled.
+    pub(super) answers_gets: bool,
     /// Of a write outside strong buckets: the source of its limits, those that were sent last, and the `attempt` that had them.
     pub(super) attempts: Attempts,
     pub(super) limits: Attempt,
@@ -108,6 +122,7 @@ impl Entry {
     pub(super) fn new(submission: Submission, kind: Kind) -> Self {
         Self {
             due: submission.deadline,
+            order: submission.completer.order(),
             submission,
             kind,
             stage: Stage::Waiting,
@@ -130,6 +145,10 @@ impl Entry {
             last_error: None,
             lane: None,
             turn: Turn::None,
+            place: Place::None,
+            first_attempt: 0,
+            is_rewritten: false,
+            answers_gets: false,
             attempts: Attempts::default(),
             limits: Attempt::default(),
             limited: 0,
@@ -149,6 +168,10 @@ impl Entry {
             }
             _ => self.maybe_applied |= self.kind == Kind::Write && error.may_have_applied(),
         }
+    }
+
+    pub(super) fn is_wanted(&self) -> bool {
+        self.answers_gets || self.submission.is_wanted()
     }
 
     pub(super) fn is_strong_write(&self, layout: &Layout) -> bool {
@@ -171,7 +194,9 @@ impl Entry {
 
     /// Whether it is a write that may have been stored.
     pub(super) fn is_doubtful(&self) -> bool {
-        self.maybe_applied || (self.kind == Kind::Write && matches!(self.stage, Stage::Sent { .. }))
+        self.maybe_applied
+            || self.is_rewritten
+            || (self.kind == Kind::Write && matches!(self.stage, Stage::Sent { .. }))
     }
 }
 

@@ -17,15 +17,19 @@ use proptest::prelude::*;
 use schema::convert::{NodeLimits, ReplyHeader, TraceContext};
 
 use super::{Effect, Engine, Settings, Submission, link::LinkId};
-use crate::{Completer, Error, random::Random, trace::Trace};
+use crate::{Completer, Error, random::Random, submission::Order, trace::Trace};
 
-/// Records every result by token.
+/// Records every result by token. The flag says whether operations keep their order.
 #[derive(Default)]
-struct Notes(Mutex<BTreeMap<u64, Vec<Result<Reply, Error>>>>);
+struct Notes(Mutex<BTreeMap<u64, Vec<Result<Reply, Error>>>>, bool);
 
 impl Completer for Notes {
     fn complete(&self, token: u64, result: Result<Reply, Error>) {
         self.0.lock().unwrap().entry(token).or_default().push(result);
+    }
+
+    fn order(&self) -> Order {
+        if self.1 { Order::Ordered } else { Order::Unordered }
     }
 }
 
@@ -204,6 +208,7 @@ impl Bench {
 
 mod attempts;
 mod locality;
+mod order;
 mod overload;
 mod paced;
 mod region;

@@ -3,6 +3,8 @@
 //! A key has one update in flight. Those that wait for it are then sent as one, which a *carrier* entry retries for its
 //! *riders*: each rider keeps its own deadline and can be cancelled, and all get the carrier's result. All updates share one
 //! lane, until an attempt ends with an unknown outcome.
+//!
+//! Ordered [`increments`] of strong keys are combined in the same way.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -14,17 +16,19 @@ use dynamo::{
     bug::{self, Bug},
     crdt::codec::append_changes,
     ident::{OpId, StoreKey},
-    operation::{Action, Operation, Reply},
+    operation::{Action, Increment, Operation, Reply},
 };
 
 use super::{
     Engine,
+    edits::Edits,
+    increments,
     table::{Entry, OperationTicket},
 };
 use crate::{
     Error,
     routing::Kind,
-    submission::{Nobody, Submission},
+    submission::{Nobody, Order, Submission},
 };
 
 /// Updates are combined up to this size: some thousand increments, and little beside the state that they are applied to.
@@ -58,7 +62,23 @@ pub(super) enum Turn {
     },
     Rider {
         carrier: OperationTicket,
+        /// For an increment: what the later riders add.
+        later: i64,
     },
+}
+
+/// What a carrier does for its riders.
+#[derive(Default)]
+struct Combined {
+    changes: Vec<u8>,
+    edits: Edits,
+    increment: Option<Increment>,
+}
+
+impl Updates {
+    pub(super) fn has_free(&self) -> bool {
+        !self.free.is_empty()
+    }
 }
 
 impl Entry {
@@ -71,14 +91,24 @@ impl Entry {
         }
     }
 
+    fn increment(&self) -> Option<Increment> {
+        if let Action::Increment { increment, .. } = self.submission.operation.action { Some(increment) } else { None }
+    }
+
     pub(super) fn is_carrier(&self) -> bool {
         matches!(self.turn, Turn::Carrier { .. })
     }
 }
 
 impl Engine {
-    /// Queues an update behind those of its key. Returns whether it can start instead.
-    pub(super) fn take_turn(&mut self, ticket: OperationTicket, key: StoreKey) -> bool {
+    /// Queues an update behind those of its key. Returns whether it can start instead, as other operations can.
+    pub(super) fn take_turn(&mut self, ticket: OperationTicket) -> bool {
+        let takes_turns = |entry: &&Entry| {
+            entry.submission.operation.action.is_update()
+                || entry.increment().is_some() && matches!(entry.order, Order::Ordered)
+        };
+        let Some(entry) = self.table.get(ticket).filter(takes_turns) else { return true };
+        let key = entry.submission.operation.address.store_key;
         if let Some(waiting) = self.updates.waiting.get_mut(&key) {
             waiting.push_back(ticket);
             return false;
@@ -90,18 +120,17 @@ impl Engine {
 
     /// An entry was removed. `is_in_doubt` if one of its attempts had an unknown outcome.
     pub(super) fn end_turn(&mut self, entry: &Entry, is_in_doubt: bool) {
-        let Operation { address, action: Action::Update { op_id, .. }, .. } = &entry.submission.operation else {
-            return;
-        };
+        let Operation { address, action, .. } = &entry.submission.operation;
         match entry.turn {
             Turn::None | Turn::Apart => {}
             Turn::Own | Turn::Carrier { .. } => {
-                if is_in_doubt && self.updates.lane == Some(op_id.client) && !bug::is_on(Bug::LaneContinuesAfterRetry) {
+                let lane = action.op_id().map(|op_id| op_id.client);
+                if is_in_doubt && self.updates.lane == lane && !bug::is_on(Bug::LaneContinuesAfterRetry) {
                     self.updates.lane = None;
                 }
                 self.updates.free.push(address.store_key);
             }
-            Turn::Rider { carrier } => {
+            Turn::Rider { carrier, .. } => {
                 if let Some(Entry { turn: Turn::Carrier { left, .. }, .. }) = self.table.get_mut(carrier) {
                     *left -= 1;
                     if *left == 0 {
@@ -114,10 +143,15 @@ impl Engine {
 
     /// Gives the riders of a carrier that has ended its result.
     pub(super) fn end_ride(&mut self, carrier: &Entry, riders: &[OperationTicket], result: &Result<Reply, Error>) {
-        let is_refused =
-            matches!(result, Err(error @ (Error::InvalidRequest(_) | Error::TooLarge(_))) if !error.maybe_applied());
-        if !is_refused {
-            return riders.iter().for_each(|rider| self.deliver(*rider, result.clone()));
+        let is_refusal =
+            |error: &Error| matches!(error, Error::InvalidRequest(_) | Error::TooLarge(_) | Error::Conflict(_));
+        if !result.as_ref().is_err_and(|error| is_refusal(error) && !error.maybe_applied()) {
+            for &rider in riders {
+                if let Some(&Entry { turn: Turn::Rider { later, .. }, .. }) = self.table.get(rider) {
+                    self.deliver(rider, result.clone().map(|reply| increments::reply_before(reply, later)));
+                }
+            }
+            return;
         }
         // One rider may be the reason, so each gets an attempt of its own.
         let waiting = self.updates.waiting.entry(carrier.submission.operation.address.store_key).or_default();
@@ -127,6 +161,19 @@ impl Engine {
                 waiting.push_front(ticket);
             }
         }
+    }
+
+    /// If its bounds have refused an increment, so they have the equal ones that were waiting behind it when it was sent.
+    pub(super) fn share_refusal(&mut self, refused: &Entry, error: &Error) {
+        let (Turn::Own, Some(lane), Error::Conflict(_), false) =
+            (&refused.turn, refused.lane, error, error.maybe_applied())
+        else {
+            return;
+        };
+        let is_equal = |it: &Entry| it.increment() == refused.increment() && it.submission.started <= lane.stamped_at;
+        let waiting = self.updates.waiting.get(&refused.submission.operation.address.store_key).into_iter().flatten();
+        let equal: Vec<_> = waiting.copied().take_while(|it| self.table.get(*it).is_none_or(is_equal)).collect();
+        equal.into_iter().for_each(|ticket| self.deliver(ticket, Err(error.clone())));
     }
 
     /// Moves the next update of each key that has none in flight to the backlog.
@@ -142,7 +189,7 @@ impl Engine {
 
     /// The first update that is still wanted, combined with as many of the following ones as possible.
     fn next_update(&mut self, now: Instant, waiting: &mut VecDeque<OperationTicket>) -> Option<OperationTicket> {
-        let (mut riders, mut changes) = (Vec::new(), Vec::new());
+        let (mut riders, mut combined) = (Vec::new(), Combined::default());
         while let Some(&ticket) = waiting.front() {
             let first = riders.first().and_then(|first| self.table.get(*first));
             match self.table.get(ticket) {
@@ -153,7 +200,7 @@ impl Engine {
                 }
                 // The next sweep fails it.
                 Some(entry) if now >= entry.submission.deadline => {}
-                Some(entry) if combine(first, entry, &mut changes) => riders.push(ticket),
+                Some(entry) if combined.add(first, entry, riders.len()) => riders.push(ticket),
                 Some(_) => break,
             }
             waiting.pop_front();
@@ -167,8 +214,10 @@ impl Engine {
             riders.iter().filter_map(|rider| self.table.get(*rider)).map(|rider| &rider.submission).collect();
         // The last one has seen the highest clock.
         let mut operation = submissions.last()?.operation.clone();
-        if let Action::Update { changes: combined, .. } = &mut operation.action {
-            *combined = changes.into();
+        match (&mut operation.action, combined.increment) {
+            (Action::Increment { increment, .. }, Some(sum)) => *increment = sum,
+            (Action::Update { changes, .. }, _) => *changes = combined.changes.into(),
+            _ => {}
         }
         let submission = Submission {
             operation,
@@ -177,12 +226,14 @@ impl Engine {
             deadline: submissions.iter().map(|rider| rider.deadline).max()?,
             trace: None,
             token: 0,
-            completer: Arc::new(Nobody),
+            completer: Arc::new(Nobody(Order::Unordered)),
         };
         let carrier = self.table.insert(Entry::new(submission, Kind::Write));
-        for &ticket in &riders {
+        let mut later = 0;
+        for &ticket in riders.iter().rev() {
             if let Some(rider) = self.table.get_mut(ticket) {
-                (rider.turn, rider.maybe_applied) = (Turn::Rider { carrier }, true);
+                (rider.turn, rider.maybe_applied) = (Turn::Rider { carrier, later }, true);
+                later = later.wrapping_add(rider.increment().map_or(0, |it| it.by));
             }
         }
         self.give_turn(carrier, Turn::Carrier { left: riders.len(), riders });
@@ -193,27 +244,44 @@ impl Engine {
     fn give_turn(&mut self, ticket: OperationTicket, turn: Turn) {
         let Some(entry) = self.table.get_mut(ticket) else { return };
         entry.turn = turn;
+        if entry.increment().is_some() {
+            return;
+        }
         self.updates.sequence += 1;
         let lane = *self.updates.lane.get_or_insert_with(|| self.random.next());
         entry.submission.operation.action.set_op_id(OpId { client: lane, sequence: self.updates.sequence });
     }
 }
 
-/// Adds an entry's changes to those that begin with the `first` entry's, if one update can stand for both.
-fn combine(first: Option<&Entry>, entry: &Entry, changes: &mut Vec<u8>) -> bool {
-    let value = entry.submission.operation.action.payload();
-    let Some(first) = first else {
-        changes.extend_from_slice(value);
-        return true;
-    };
-    let terms = |entry: &Entry| match (&entry.submission.operation, &entry.turn, &entry.submission.trace) {
-        (Operation { consistency, action: Action::Update { ttl_ms, .. }, .. }, Turn::None, None) => {
-            Some((*consistency, *ttl_ms))
+impl Combined {
+    /// Adds an entry to the `count` that begin with `first`, if one operation can stand for all.
+    fn add(&mut self, first: Option<&Entry>, entry: &Entry, count: usize) -> bool {
+        let value = entry.submission.operation.action.payload();
+        let has_same_effect = match (&entry.submission.operation.action, &entry.order) {
+            (Action::Update { changes, ttl_ms, .. }, Order::Ordered) => self.edits.add(changes, *ttl_ms > 0),
+            (_, _) => true,
+        };
+        let Some(first) = first else {
+            (self.changes, self.increment) = (value.to_vec(), entry.increment());
+            return true;
+        };
+        let terms = |entry: &Entry| match (&entry.submission.operation.action, &entry.turn, &entry.submission.trace) {
+            (Action::Update { ttl_ms, .. } | Action::Increment { ttl_ms, .. }, Turn::None, None) => {
+                Some((entry.submission.operation.consistency, *ttl_ms))
+            }
+            (_, _, _) => None,
+        };
+        if !has_same_effect || terms(first).is_none() || terms(first) != terms(entry) {
+            return false;
         }
-        (_, _, _) => None,
-    };
-    terms(first).is_some()
-        && terms(first) == terms(entry)
-        && changes.len() + value.len() <= COMBINED_BYTES_MAX
-        && append_changes(changes, value)
+        match (&mut self.increment, entry.increment()) {
+            (None, None) => {
+                self.changes.len() + value.len() <= COMBINED_BYTES_MAX && append_changes(&mut self.changes, value)
+            }
+            (Some(sum), Some(next)) if sum.bounds.is_none() || count < increments::BOUNDED_MAX => {
+                increments::combine(*sum, next).map(|both| *sum = both).is_some()
+            }
+            (_, _) => false,
+        }
+    }
 }

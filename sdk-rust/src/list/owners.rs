@@ -117,6 +117,7 @@ async fn round<'r>(
     }
     let (mut merged, need) = (merge.finish(), read.needed() as u8);
     let receipt = Receipt { answered, epoch: layout.epoch, need, replicas: layout.replicas, ..Receipt::default() };
+    merged.skipped.take_if(|_| !read.has_quorum());
     for item in &mut merged.items {
         // Without a quorum, gets also read the hints.
         item.result.take_if(|_| !read.has_quorum());
@@ -130,6 +131,9 @@ fn checked(query: &Query, mut list: OwnerList) -> Result<OwnerList, ScanPageErro
     if query.by_score && list.standing.is_none() && list.unreadable == 0 {
         let message = "rankings need nodes of release 0.3.0 or later; upgrade the cluster";
         return Err(Error::from_failure(Failure::new(ErrorCode::Unsupported, message)).into());
+    }
+    if query.by_score && query.reverse && !list.items.is_empty() && list.standing.is_some_and(|it| it.ahead == 0) {
+        return Err(Error::unsupported("`around` needs nodes of release 0.4.0 or later; upgrade the cluster").into());
     }
     for item in &mut list.items {
         item.result.take_if(|result| match &result.outcome {

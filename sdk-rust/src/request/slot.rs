@@ -7,10 +7,12 @@ use std::{
 
 use dynamo::operation::Reply;
 
-use crate::{Completer, Error};
+use crate::{Completer, Error, submission::Order};
 
-#[derive(Default)]
-pub(crate) struct Slot(Mutex<State>);
+pub(crate) struct Slot {
+    state: Mutex<State>,
+    order: Order,
+}
 
 #[derive(Default)]
 enum State {
@@ -23,6 +25,10 @@ enum State {
 }
 
 impl Slot {
+    pub(crate) fn new(order: Order) -> Self {
+        Self { state: Mutex::default(), order }
+    }
+
     /// The result, once it has arrived.
     pub(crate) fn poll(&self, context: &mut Context<'_>) -> Poll<Result<Reply, Error>> {
         let mut state = self.lock();
@@ -46,7 +52,7 @@ impl Slot {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -74,5 +80,9 @@ impl Completer for Slot {
 
     fn is_wanted(&self, _token: u64) -> bool {
         !matches!(*self.lock(), State::Left)
+    }
+
+    fn order(&self) -> Order {
+        self.order.clone()
     }
 }

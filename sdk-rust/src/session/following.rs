@@ -19,7 +19,13 @@ use super::{
     evidence::{Evidence, Holders},
     seen::{Answer, Asked, Reach, Seen, SeenKey, ShortId, Verdict},
 };
-use crate::{Completer, Error, outlet::Outlet, submission::for_application, trace::Trace};
+use crate::{
+    Completer, Error,
+    driver::KeyGuard,
+    outlet::Outlet,
+    submission::{Order, for_application},
+    trace::Trace,
+};
 
 /// An operation of a session that is under way.
 #[derive(Clone)]
@@ -35,6 +41,9 @@ struct Following {
     generation: Option<u64>,
     /// For a read of a majority or all: the key's entry when it was sent. Only of that can the answer prove a reap.
     before: Option<SeenKey>,
+    order: Order,
+    /// Keeps later writes from overtaking a read that has to be repeated.
+    _key: Option<Arc<KeyGuard>>,
 }
 
 #[derive(Clone, Copy)]
@@ -106,6 +115,9 @@ impl Session {
         };
         drop(seen);
         let reach = Reach::Local;
+        let is_ordered_read = matches!((what, completer.order()), (What::Read { .. }, Order::Ordered));
+        let guard = is_ordered_read.then(|| KeyGuard::new(&outlet.shared, address.store_key, false));
+        let order = guard.as_ref().map_or_else(|| completer.order(), KeyGuard::order);
         Following {
             session: self.clone(),
             outlet,
@@ -116,6 +128,8 @@ impl Session {
             reach,
             generation: None,
             before: None,
+            order,
+            _key: guard,
         }
         .submit(operation, token)
     }
@@ -202,7 +216,8 @@ impl Following {
             (Asked::Some | Asked::Majority, false) => Consistency::ATOMIC,
         };
         let (address, action) = (self.address.clone(), Action::Get { without_values });
-        let following = Self { what: What::Read { without_values, asked, is_behind }, reach, ..self.clone() };
+        let what = What::Read { without_values, asked, is_behind };
+        let following = Self { what, reach, order: Order::Unordered, ..self.clone() };
         following.submit(Operation { address, consistency, action }, token)
     }
 
@@ -258,6 +273,10 @@ impl Completer for Following {
 
     fn is_session(&self) -> bool {
         true
+    }
+
+    fn order(&self) -> Order {
+        self.order.clone()
     }
 }
 

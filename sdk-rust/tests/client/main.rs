@@ -8,6 +8,7 @@ mod endpoints;
 mod groups;
 mod lazy;
 mod operations;
+mod order;
 mod retries;
 mod ring;
 mod scans;

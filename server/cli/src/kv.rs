@@ -5,6 +5,7 @@ mod changes;
 mod collisions;
 mod dump;
 mod get;
+mod group_hints;
 mod groups;
 mod inspect;
 mod key;

@@ -1,7 +1,7 @@
 //! `/v1/batch`: many operations in one request, a JSON object on each line, and their results on as many lines in the same order. An error of
 //! one does not affect the others.
 
-use std::{mem, pin::pin, rc::Rc, sync::Arc, time::Instant};
+use std::{collections::HashMap, mem, pin::pin, rc::Rc, sync::Arc, time::Instant};
 
 use axum::{
     body::Body,
@@ -41,6 +41,9 @@ const BODY_BYTES: usize = 4 << 20;
 
 /// Most lines of a round: what admission control lets every connection have in flight.
 const ROUND_LINES_MAX: usize = 1_024;
+
+/// Most writes of one key in a round. They may take a flush each, and share a timeout.
+const KEY_WRITES_MAX: usize = 64;
 
 /// About the size of a result without its values.
 const RESULT_BYTES: usize = 512;
@@ -134,14 +137,19 @@ async fn execute_round<'a>(execution: &Execution<'_>, lines: &mut impl Iterator<
     // Siblings add up to more than the longest value.
     let get_bytes = gateway.memory.expected_read_bytes().unwrap_or(0).max(value_bytes_max);
     let gets_max = (gateway.memory.window_bytes() / get_bytes).max(1);
-    let mut round = Round::default();
+    let (mut round, mut writes, mut key_writes) = (Round::default(), HashMap::new(), 0);
     while round.errors.len() < ROUND_LINES_MAX
         && round.gets < gets_max
+        && key_writes < KEY_WRITES_MAX
         && let Some(line) = lines.next()
     {
         match parse(execution, line, value_bytes_max) {
             Ok(operation) => {
                 round.gets += usize::from(matches!(operation.action, Action::Get { .. }));
+                if operation.action.is_write() {
+                    key_writes =
+                        *writes.entry(operation.address.store_key).and_modify(|count| *count += 1).or_insert(1);
+                }
                 round.operations.push(operation);
                 round.errors.push(None);
             }

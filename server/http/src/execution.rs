@@ -1,7 +1,10 @@
 //! Executes reads and writes. They enter this node directly. A client takes over only where this node can't help (it is drained, overloaded
-//! or lacks a quorum) and nothing may have been applied, and for requests in a session, whose rules are the client's.
+//! or lacks a quorum) and nothing may have been applied, and for sessions and a batch's repeated keys, whose rules are the client's.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant, SystemTime},
+};
 
 use axum::http::HeaderMap;
 use bytes::Bytes;
@@ -12,12 +15,12 @@ use dynamo::{
         update::{Change, Update},
     },
     hlc,
-    ident::OpId,
+    ident::{OpId, StoreKey},
     operation::{Action, Address, Basis, Consistency, Operation, Outcome, Reply, TTL_IS_CLOCK_FROM},
     released,
     token::{ABSENT, is_sealed},
 };
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 
 use super::{parameters::Parameters, problem::Problem, router::Connection};
 use admin::client::{Bucket, Context, Edit, Error, HTTP_TIMEOUT, Kind, Lookup, Stored};
@@ -85,8 +88,38 @@ impl Execution<'_> {
         self.with_client(address, Role::Write, self.call().timeout, add).await
     }
 
-    /// Executes operations concurrently, and returns their results in the same order. They belong to no session.
+    /// Executes operations concurrently, but those on the same key in order, and returns their results in the same order.
+    /// They belong to no session.
     pub(super) async fn many(&self, operations: &[Operation]) -> Vec<Result<Executed, Problem>> {
+        let mut uses = HashMap::<StoreKey, (usize, bool)>::new();
+        for operation in operations {
+            let (count, is_written) = uses.entry(operation.address.store_key).or_default();
+            (*count, *is_written) = (*count + 1, *is_written || operation.action.is_write());
+        }
+        let needs_order = |operation: &Operation| matches!(uses[&operation.address.store_key], (2.., true));
+        if !operations.iter().any(needs_order) {
+            return self.unordered(operations).await;
+        }
+        let (ordered, others): (Vec<_>, Vec<_>) = operations.iter().cloned().partition(needs_order);
+        let (ordered, others) = join(self.ordered(&ordered), self.unordered(&others)).await;
+        let (mut ordered, mut others) = (ordered.into_iter(), others.into_iter());
+        operations.iter().filter_map(|it| if needs_order(it) { ordered.next() } else { others.next() }).collect()
+    }
+
+    /// The client keeps the order in which its requests are first polled, so nothing may be awaited before that.
+    async fn ordered(&self, operations: &[Operation]) -> Vec<Result<Executed, Problem>> {
+        let Connection { gateway, origin, caller, .. } = self.connection;
+        let session = gateway.session(origin, self.headers).await;
+        let execute = async |operation: &Operation| {
+            caller.check(self.token.as_bytes(), role_for(operation), operation.address.name().bucket)?;
+            let name = String::from_utf8_lossy(&operation.address.bucket);
+            let bucket = self.with_parameters(session.as_ref().map_err(Problem::clone)?.whole_bucket(&name));
+            Ok(send(&bucket.timeout(self.call().timeout), operation).await?)
+        };
+        join_all(operations.iter().map(execute)).await
+    }
+
+    async fn unordered(&self, operations: &[Operation]) -> Vec<Result<Executed, Problem>> {
         if operations.is_empty() {
             return Vec::new();
         }
@@ -141,7 +174,7 @@ impl Execution<'_> {
     }
 
     async fn through_client(&self, operation: &Operation, timeout: Duration) -> Result<Executed, Problem> {
-        let role = if matches!(operation.action, Action::Get { .. }) { Role::Read } else { Role::Write };
+        let role = role_for(operation);
         self.with_client(&operation.address, role, timeout, async |bucket| send(&bucket, operation).await).await
     }
 
@@ -157,12 +190,20 @@ impl Execution<'_> {
         // Checked here as well, where the audit log gets the caller's own address.
         caller.check(self.token.as_bytes(), role, address.name().bucket)?;
         let session = gateway.session(origin, self.headers).await?;
-        let Parameters { consistency, traceparent, user, .. } = self.parameters;
-        let bucket = session.whole_bucket(&name).consistency(*consistency);
-        let bucket = traceparent.iter().fold(bucket, |bucket, trace| bucket.traceparent(trace));
-        let bucket = user.iter().fold(bucket, |bucket, user| bucket.session(user));
+        let bucket = self.with_parameters(session.whole_bucket(&name)).unordered();
         Ok(work(bucket.timeout(timeout.saturating_sub(began.elapsed()))).await?)
     }
+
+    fn with_parameters(&self, bucket: Bucket) -> Bucket {
+        let Parameters { consistency, traceparent, user, .. } = self.parameters;
+        let bucket =
+            traceparent.iter().fold(bucket.consistency(*consistency), |bucket, trace| bucket.traceparent(trace));
+        user.iter().fold(bucket, |bucket, user| bucket.session(user))
+    }
+}
+
+fn role_for(operation: &Operation) -> Role {
+    if operation.action.is_write() { Role::Write } else { Role::Read }
 }
 
 /// A put that replaces what its context names: nothing if that is empty, and what the coordinator has if there is none.

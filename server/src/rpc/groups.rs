@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use dynamo::{
-    group::{Detail, Item, OwnerList, Query},
+    group::{Detail, Item, OwnerList, Query, skip::Skipped},
     hlc,
     ident::StoreKey,
-    layout::ConflictRule,
+    layout::{ConflictRule, View},
     operation::{ErrorCode, Failure},
     record,
     replica::ReplicaReply,
     tick::Tick,
+    version::Object,
 };
 use schema::convert::RequestHeader;
 use store::{GroupWalk, Ranked};
@@ -25,6 +26,9 @@ const VALUES_BYTES_MAX: usize = 256 << 10;
 /// The bytes of records that are read without a pause.
 const CHUNK_BYTES: usize = 1 << 20;
 
+/// The records that are skipped without a pause, unless they reach [`CHUNK_BYTES`] first.
+const CHUNK_RECORDS: usize = 256;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// How often a ranking polls for the end of a running commit. It would rather lag than wait for a stalled disk.
@@ -35,6 +39,7 @@ pub(super) async fn owner_list(driver: &Driver, header: &RequestHeader, query: &
     check_owner_of(driver, header.epoch, &any)?;
     let mut list = match query.by_score {
         true => by_score(driver, query, &any, deadline).await?,
+        false if query.skip > 0 && is_settled(driver, &any) => skip(driver, query, deadline).await?,
         false => by_key(driver, query, deadline).await?,
     };
     let (mut done, mut bytes) = (0, 0);
@@ -55,6 +60,58 @@ async fn by_key(driver: &Driver, query: &Query, deadline: Tick) -> Result<OwnerL
     }
     walk.unreadable.iter().for_each(|key| report_damage(driver, *key));
     Ok(walk.finish())
+}
+
+/// Counts the first items instead of listing them. It stops early rather than time out, and the owners then disagree.
+async fn skip(driver: &Driver, query: &Query, deadline: Tick) -> Result<OwnerList, Failure> {
+    let stop_at = driver.now().after(deadline.since(driver.now()) / 2);
+    let OwnerList { items, is_cut, mut unreadable, .. } =
+        by_key(driver, &Query { limit: query.skip, ..query.clone() }, deadline).await?;
+    let rule = driver.ring_snapshot().layout().bucket(&query.bucket).conflict_rule;
+    let (mut skipped, mut items) = (Skipped::default(), items.into_iter());
+    loop {
+        let (mut snapshot, now, mut bytes) = (driver.node.store.snapshot(), now(), 0);
+        for item in items.by_ref().take(CHUNK_RECORDS) {
+            let key = query.address_of(&item).store_key;
+            let record = match snapshot.record(key) {
+                ReplicaReply::Record(record) => record::decode(&key, &record).ok().map(|record| record.object),
+                ReplicaReply::Absent => Some(Object::new()),
+                ReplicaReply::Failed(failure) => return Err(failure),
+                _ => None,
+            };
+            if let Some(object) = record {
+                skipped.add(&item.sort_key, &object, rule, now);
+                bytes += object.value_bytes() as usize;
+            } else {
+                unreadable += 1;
+                report_damage(driver, key);
+            }
+            skipped.last = item.sort_key;
+            if bytes >= CHUNK_BYTES {
+                break;
+            }
+        }
+        drop(snapshot);
+        if items.len() == 0 || driver.now() >= stop_at {
+            break;
+        }
+        yield_now().await;
+    }
+    if items.len() == 0 && !is_cut {
+        skipped.last.clear();
+    }
+    Ok(OwnerList { skipped: Some(skipped), unreadable, ..OwnerList::default() })
+}
+
+/// Whether the group's partition is not moving. Otherwise agreement among its owners proves nothing.
+fn is_settled(driver: &Driver, any: &StoreKey) -> bool {
+    let ring = driver.ring_snapshot();
+    own_view(driver, any) == Some(ring.layout().settled_view(ring.layout().partition(&any.id())))
+}
+
+fn own_view(driver: &Driver, any: &StoreKey) -> Option<View> {
+    let bits = driver.ring_snapshot().layout().partition_bits;
+    driver.node.store.partition_status(bits, any.id().prefix(bits)).map(|status| status.view)
 }
 
 async fn by_score(driver: &Driver, query: &Query, any: &StoreKey, deadline: Tick) -> Result<OwnerList, Failure> {
@@ -93,9 +150,7 @@ fn describe(
     done: &mut usize,
     bytes: &mut usize,
 ) -> Result<bool, Failure> {
-    let bits = driver.ring_snapshot().layout().partition_bits;
-    let status = driver.node.store.partition_status(bits, query.any_address().store_key.id().prefix(bits));
-    let view = status.map(|status| status.view);
+    let view = own_view(driver, &query.any_address().store_key);
     let (mut snapshot, now, pause_at) = (driver.node.store.snapshot(), now(), *bytes + CHUNK_BYTES);
     while let Some(item) = list.items.get_mut(*done).filter(|_| *bytes < pause_at) {
         let address = query.address_of(item);

@@ -3,6 +3,7 @@
 
 pub(crate) mod completion;
 pub(crate) mod latency;
+mod pipelines;
 pub(crate) mod polling;
 pub(crate) mod queue;
 pub(crate) mod replies;

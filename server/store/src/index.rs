@@ -2,6 +2,7 @@
 //! (`docs/design/data-types.md`).
 
 pub(crate) mod entries;
+pub(crate) mod gaps;
 pub(crate) mod jobs;
 pub(crate) mod ranking;
 mod sorted;

@@ -146,3 +146,34 @@ fn the_rights_and_limits_of_a_bucket_apply_to_its_items() {
     let load = || run_as(user.text(), "kv load - --bucket slow --blind --wait-timeout 1ms", &items);
     wait_until("the rate is limited", || load().err.contains("bucket slow"));
 }
+
+#[test]
+fn scores_are_set_and_listed_around_a_member() {
+    let cluster = Cluster::start(1);
+    let (run, ask) = (|line: &str| cluster.run(&words(line)), |line: &str| cluster.ask(&words(line)));
+    for change in ["ann 9", "bob 8", "bob -3", "cy 5", "di 4 --ttl 1h", "old 7 --expires-at 2020-01-01T00:00:00Z"] {
+        run(&format!("kv ranking set game {change}")).expect(0);
+    }
+    let around = json!({"around": [["cy", 5], ["di", 4], ["bob", -3]], "first_rank": 2, "next": null});
+    assert_eq!(ask("kv ranking around game di 1"), around);
+    run("kv ranking around game old").expect(3);
+    let best = [5, 2, 6].map(|score| ask(&format!("kv ranking set-best records ann {score}"))["score"].clone());
+    assert_eq!(best, [5, 5, 6]);
+}
+
+#[test]
+fn scan_and_delete_point_to_groups_and_a_new_cluster_does_not_warn_of_old_clients() {
+    let cluster = Cluster::start(1);
+    let run = |line: &str| cluster.run(&words(line)).expect(0);
+    run("kv put 1 tea --bucket views --group ann");
+    // On a busy machine, the commands may not wait for a hint.
+    wait_until("scan has a hint", || run("kv scan --bucket views").err.contains("kv list --bucket views -- ann"));
+    wait_until("delete has a hint", || {
+        let deleted = run("kv delete ann --bucket views");
+        deleted.err.contains("kv group clear --bucket views -- ann") && deleted.text().is_empty()
+    });
+    assert!(run("kv list --bucket views -- ann").text().contains('1'));
+    assert_eq!(run("kv scan --bucket other").err, "");
+    let created = run("bucket create accounts --conflict-rule strong");
+    assert!(![created.text(), &created.err].concat().contains("42c0db0"));
+}

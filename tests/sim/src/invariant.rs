@@ -82,6 +82,8 @@ pub enum Invariant {
     I35,
     /// Emptying a bucket deletes every value that a quorum had acknowledged before.
     I36,
+    /// A get returns none of its client's later puts, and none that an earlier put of that client has replaced.
+    I37,
     /// The code under test never panics.
     Panic,
 }
@@ -125,6 +127,7 @@ impl Invariant {
             Self::I34 => "a consumer's mirror converges, without needless gaps",
             Self::I35 => "a session reads its own writes, and never goes back",
             Self::I36 => "emptying a bucket leaves no earlier value",
+            Self::I37 => "a client's calls on one key keep their order",
             Self::Panic => "the code under test never panics",
         }
     }

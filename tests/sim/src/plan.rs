@@ -131,6 +131,8 @@ pub struct Plan {
     pub custody: Custody,
     /// Whether an application uses a session, and scans and empties buckets or fails over between regions.
     pub has_application: bool,
+    /// Whether the first client also makes ordered calls without waiting for them.
+    pub has_pipelines: bool,
 }
 
 /// Client operations of one run: enough for dozens of overwrites of each key, few enough that a failing run can be read.
@@ -188,11 +190,12 @@ impl Plan {
         }
     }
 
-    /// Adds an application to a third of the seeds. Its reads repair keys, and could hide other faults.
+    /// Adds an application to half of the seeds. Its reads repair keys, and could hide other faults.
     #[must_use]
     pub fn with_application(self) -> Self {
         let is_possible = !self.is_strong && self.workload == Workload::Mixed;
-        Self { has_application: is_possible && self.seed.is_multiple_of(3), ..self }
+        let has_pipelines = is_possible && self.strong.old_clients == 0 && self.seed % 6 == 1;
+        Self { has_application: is_possible && self.seed.is_multiple_of(3), has_pipelines, ..self }
     }
 
     /// Whether operators or the autopilot may change the ring.
@@ -249,6 +252,7 @@ impl Plan {
             large_from: usize::MAX,
             custody: Custody::OFF,
             has_application: false,
+            has_pipelines: false,
         };
         plan.draw_reaping();
         if plan.faults.change_ring() {

@@ -51,6 +51,7 @@ mod node;
 mod numbers;
 mod operators;
 mod peers;
+mod pipelines;
 mod queue;
 mod reaping;
 pub mod regions;
@@ -203,6 +204,7 @@ impl World {
         }
         world.queue.push(1_000_000, Event::RequestAudit);
         world.start_application();
+        world.start_pipelines();
         world
     }
 

@@ -160,3 +160,18 @@ fn a_strip_keeps_the_version_and_spares_a_value_that_was_touched_or_replaced() {
         }
     });
 }
+
+#[test]
+fn a_put_that_inherits_an_expiry_keeps_a_touch_and_one_that_names_a_time_does_not() {
+    assert_noticed(Bug::UpdateUndoesTouch, || {
+        let [read, touched] = [100, 900].map(|ms| clock_of(WALL_MS + ms));
+        for (expires, expected) in [(crate::operation::inherited_expiry(read), touched), (read, read), (0, 0)] {
+            let mut value = Object::new();
+            run(&mut value, RULES, &[Change { expires: read, ..set(1, NOW, "old", Expected::Anything) }]);
+            let seen = Expected::Version(value.seen_value().context);
+            run(&mut value, RULES, &[Change { mutation: Mutation::Touch, ..add(2, NOW + 5, touched, false) }]);
+            assert_eq!(run(&mut value, RULES, &[Change { expires, ..set(1, NOW + 9, "new", seen) }]), [STORED]);
+            assert_eq!(value.versions[0].expires, expected);
+        }
+    });
+}

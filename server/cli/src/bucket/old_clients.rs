@@ -10,15 +10,14 @@ use crate::client::ClusterConnection;
 /// Most clients that are named.
 const NAMED_MAX: usize = 20;
 
-/// Warns if a bucket with these properties would be the first strong one, and names the connected clients that may be of that release.
-/// Only operators may list clients; others get the warning alone.
+/// Warns if a bucket with these properties would be the first strong one while clients that may be of that release are connected.
 pub(super) async fn warn(connection: &ClusterConnection, properties: &BucketProperties) {
     if properties.conflict_rule != ConflictRule::Strong || connection.layout().has_strong_bucket() {
         return;
     }
-    eprintln!("warning: {STRONG_BUCKET_WARNING}");
     let suspects = connected(connection).await;
     if !suspects.is_empty() {
+        eprintln!("warning: {STRONG_BUCKET_WARNING}");
         eprintln!(
             "warning: these connected clients may be running that release; upgrade them before they restart or the \
              ring changes:"

@@ -213,6 +213,10 @@ impl Scan {
             }
         }
         out.flush()?;
+        if printed == 0 && limit > 0 && bucket.is_some() && self.after.is_empty() && self.segment.is_none() {
+            super::group_hints::after_empty_scan(connection.scan(bucket, consistency).prefix(self.prefix.clone()))
+                .await;
+        }
         if let Some(last) = last.filter(|_| self.limit == Some(printed) && self.cluster.output == Output::Table) {
             eprintln!("quorate: there may be more keys; continue with --after {}", last.cursor());
         }

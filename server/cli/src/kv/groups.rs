@@ -1,6 +1,6 @@
-//! `quorate kv group` and `kv ranking`: calls on a whole group, and on a group of counters in the order of their totals.
+//! `quorate kv group` and `kv ranking`: calls on a whole group, and on its members in the order of their scores.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use admin::kv::{stored_as_json, top_as_json};
 use bytes::Bytes;
@@ -39,7 +39,7 @@ Example:
     Clear(Subject),
 }
 
-/// Change and read rankings: groups with one counter for each member.
+/// Change and read rankings: groups with one score for each member.
 #[derive(Debug, Subcommand)]
 pub enum Ranking {
     /// Add to the score of a member.
@@ -56,11 +56,14 @@ Examples:
         #[arg(value_name = "NUMBER", default_value_t = 1, allow_negative_numbers = true)]
         by: i64,
 
-        /// Time to live of the member, such as 10s, 12h or 7d. Default: the member keeps its expiry.
-        #[arg(long, value_name = "TIME", value_parser = arguments::ttl)]
-        ttl: Option<Duration>,
+        #[command(flatten)]
+        expiry: Expiry,
     },
-    /// Remove a member. Concurrent additions survive.
+    /// Set the score of a member. Of concurrent calls, the last one wins.
+    Set(NewScore),
+    /// Set the score of a member unless it has a higher one, and print its best score.
+    SetBest(NewScore),
+    /// Remove a member. Concurrent changes survive.
     Remove(Entry),
     /// Print the score of a member. Exits with 3 if there is no such member.
     Score(Entry),
@@ -78,6 +81,15 @@ Examples:
         /// Continue after the page that printed this token.
         #[arg(long, value_name = "TOKEN", default_value = "", allow_hyphen_values = true)]
         after: String,
+    },
+    /// Print a member and its neighbors, with their ranks. Exits with 3 if there is no such member.
+    Around {
+        #[command(flatten)]
+        entry: Entry,
+
+        /// How many members to print on each side, from 1 to 1000.
+        #[arg(value_name = "COUNT", default_value_t = 5)]
+        count: usize,
     },
     /// Print the number of members.
     Count(Subject),
@@ -112,6 +124,31 @@ pub struct Entry {
     member: String,
 }
 
+#[derive(Debug, Args)]
+pub struct NewScore {
+    #[command(flatten)]
+    entry: Entry,
+
+    /// The score, which may be negative.
+    #[arg(value_name = "SCORE", allow_negative_numbers = true)]
+    score: i64,
+
+    #[command(flatten)]
+    expiry: Expiry,
+}
+
+#[derive(Debug, Default, Args)]
+pub struct Expiry {
+    /// Time to live of the member, such as 10s, 12h or 7d. Default: none, but `add` keeps the member's expiry.
+    #[arg(long, value_name = "TIME", value_parser = arguments::ttl)]
+    ttl: Option<Duration>,
+
+    /// When the member expires: a time such as 2030-01-31T12:00:00Z, or seconds since 1970. Give all members the same
+    /// time, and the ranking expires as a whole.
+    #[arg(long, value_name = "TIME", value_parser = admin::format::parse_time, conflicts_with = "ttl")]
+    expires_at: Option<SystemTime>,
+}
+
 impl Group {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         match self {
@@ -127,10 +164,22 @@ impl Group {
 impl Ranking {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         match self {
-            Self::Add { entry: Entry { subject, member }, by, ttl } => {
-                subject.update("stored", |ranking| ttl.into_iter().fold(ranking.add(&member, by), Update::ttl))
+            Self::Add { entry: Entry { subject, member }, by, expiry } => {
+                subject.update("stored", &expiry, |ranking| ranking.add(&member, by))
             }
-            Self::Remove(Entry { subject, member }) => subject.update("deleted", |ranking| ranking.remove(&member)),
+            Self::Set(NewScore { entry: Entry { subject, member }, score, expiry }) => {
+                subject.update("stored", &expiry, |ranking| ranking.set(&member, score))
+            }
+            Self::SetBest(NewScore { entry: Entry { subject, member }, score, expiry }) => {
+                let best = client::with_connection(&subject.cluster, async |connection| {
+                    Ok(subject.ranking(connection, &expiry).set_best(&member, score).await?)
+                })?;
+                subject.print_member("score", &json!(best))
+            }
+            Self::Remove(Entry { subject, member }) => {
+                subject.update("deleted", &Expiry::default(), |ranking| ranking.remove(&member))
+            }
+            Self::Around { entry: Entry { subject, member }, count } => subject.show_around(&member, count),
             Self::Score(Entry { subject, member }) => {
                 let score = subject.with_ranking(async |ranking| ranking.score(&member).await)?;
                 subject.print_member("score", &json!(score))
@@ -147,9 +196,14 @@ impl Ranking {
 }
 
 impl Subject {
-    fn update(&self, did: &str, request: impl FnOnce(client::Ranking) -> Update) -> Result<Exit, CommandError> {
+    fn update(
+        &self,
+        did: &str,
+        expiry: &Expiry,
+        request: impl FnOnce(client::Ranking) -> Update,
+    ) -> Result<Exit, CommandError> {
         client::with_connection(&self.cluster, async |connection| {
-            let update = request(self.bucket(connection).ranking(self.name.clone()));
+            let update = request(self.ranking(connection, expiry));
             let written = update.n(self.replicas.consistency().n).await?;
             let receipt = connection.describe(&written.receipt);
             self.cluster.output.print(&stored_as_json(did, &written, &receipt), &format!("{did}: {receipt}"))
@@ -171,6 +225,26 @@ impl Subject {
             eprintln!("quorate: there may be more members; continue with --after {next}");
         }
         Ok(Exit::Done)
+    }
+
+    fn show_around(&self, member: &str, count: usize) -> Result<Exit, CommandError> {
+        let page = self.with_ranking(async |ranking| ranking.around(member, count).await)?;
+        let Some(first_rank) = page.first_rank else { return self.print_member("around", &Value::Null) };
+        if self.cluster.output == Output::Json {
+            output::print_json(&json!({"around": page.entries, "first_rank": first_rank, "next": page.next}))?;
+            return Ok(Exit::Done);
+        }
+        let mut rows = Rows::new(">RANK | MEMBER | >SCORE");
+        for (rank, (member, score)) in (first_rank..).zip(&page.entries) {
+            rows.push([rank.to_string(), cell(member.as_bytes()), score.to_string()]);
+        }
+        rows.print()?;
+        Ok(Exit::Done)
+    }
+
+    fn ranking(&self, connection: &ClusterConnection, expiry: &Expiry) -> client::Ranking {
+        let ranking = expiry.ttl.into_iter().fold(self.bucket(connection), Bucket::ttl).ranking(self.name.clone());
+        expiry.expires_at.into_iter().fold(ranking, client::Ranking::expires_at)
     }
 
     fn with_group<T>(&self, call: impl AsyncFnOnce(client::Group) -> Result<T, Error>) -> Result<T, CommandError> {

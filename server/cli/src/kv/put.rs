@@ -233,7 +233,16 @@ impl Delete {
         let address = self.key.address()?;
         let context = self.context.as_deref().map(parse_context).transpose()?;
         self.session.run(&self.cluster, async |connection| {
+            let group = super::group_hints::before_delete(connection, &address).await;
             let written = connection.delete(Key::from(&address), context, self.replicas.consistency()).await?;
+            match group {
+                Some((hint, true)) if self.cluster.output == Output::Table => {
+                    eprintln!("quorate: there is no such plain key, and {hint}");
+                    return Ok(Exit::Done);
+                }
+                Some((hint, _)) => eprintln!("quorate: {hint}"),
+                None => {}
+            }
             report(&self.key, connection, self.cluster.output, "deleted", &written)
         })
     }

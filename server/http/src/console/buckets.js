@@ -132,11 +132,7 @@ function propertyFields({ conflict_rule: rule, level, r, w }) {
     { hidden: true, disabled: true },
     note(
       'warning',
-      el(
-        'p',
-        {},
-        'A strong bucket always needs a majority of owners. Clients of the first release can’t connect to a cluster that has one.',
-      ),
+      el('p', {}, 'A strong bucket always needs a majority of owners.'),
       el(
         'label.check',
         {},

@@ -133,6 +133,12 @@ impl IndexWalk {
             if key < &low[..] || key >= &high[..] || selection.is_cut() && !is_tied {
                 return ControlFlow::Break(());
             }
+            if value.is_none()
+                && let Some(gap) = shard.indexes.gaps.around(key)
+            {
+                self.from = if is_forward { gap.end } else { gap.start };
+                return ControlFlow::Break(());
+            }
             match value.and_then(Entry::decode) {
                 None => self.deleted += 1,
                 Some(entry) if entry.is_expired(until) => {

@@ -15,7 +15,10 @@ use dynamo::{
     replica::{Adoption, Write, WriteOperation},
 };
 
-use super::completion::CompletionQueue;
+use super::{
+    completion::CompletionQueue,
+    pipelines::{Pipelines, pipeline_of},
+};
 use crate::error;
 
 /// Writes in the queue of one shard: at the 20,000 per second that a shard does when it commits to its tables directly
@@ -48,6 +51,10 @@ const REPLICATED_WRITES: usize = 512;
 /// The same in bytes.
 const REPLICATED_BYTES: usize = 1 << 20;
 
+/// A short batch is never split, so it takes further puts only up to the size that full pipelines of its keys have.
+const JOINED_WRITES_MAX: usize = 64 * SHORT_WRITES;
+const JOINED_BYTES_MAX: usize = SHORT_WRITES << 20;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Submission<O = WriteOperation> {
     /// The worker's name for the write; `None` if no worker waits for its result.
@@ -76,6 +83,9 @@ pub struct Rejected<O = WriteOperation> {
 pub(crate) trait Payload {
     /// The bytes of its data: what it takes in memory, and approximately what it writes.
     fn payload_bytes(&self) -> usize;
+
+    /// Writes of one worker with the same pipeline keep their order.
+    fn pipeline(&self) -> Option<u64>;
 }
 
 /// What an operation takes in addition: the operation itself, and a record's head around a value.
@@ -146,6 +156,7 @@ struct State<O> {
     /// Short batches, and what takes no time.
     short: VecDeque<Job<O>>,
     long: VecDeque<Batch<O>>,
+    pipelines: Pipelines,
     /// The turn of the latest long batch that was taken. It advances by bytes.
     virtual_time: u64,
     /// How many batches were submitted.
@@ -243,6 +254,33 @@ impl<O: Payload> Batch<O> {
 }
 
 impl<O: Payload> State<O> {
+    /// Moves the puts of a new batch that continue a pipeline into the batch where that is queued.
+    fn join_pipelines(&mut self, new: &mut Batch<O>) {
+        let short = self.short.iter().filter_map(|job| if let Job::Writes(batch) = job { Some(batch) } else { None });
+        self.pipelines.trim(short.chain(&self.long).map(|batch| batch.number));
+        let rest = Vec::with_capacity(new.submissions.len());
+        for submission in std::mem::replace(&mut new.submissions, rest) {
+            let number = submission.operation.pipeline().map(|it| self.pipelines.batch(it, new.number));
+            if let Some(number) = number.filter(|number| **number != new.number) {
+                let short = self.short.iter_mut().filter_map(|job| match job {
+                    Job::Writes(it) if it.submissions.len() < JOINED_WRITES_MAX && it.bytes < JOINED_BYTES_MAX => {
+                        Some(it)
+                    }
+                    _ => None,
+                });
+                let queued = short.chain(&mut self.long).find(|batch| batch.number == *number);
+                if let Some(queued) = queued.filter(|batch| Arc::ptr_eq(&batch.completions, &new.completions)) {
+                    let bytes = bytes_of(std::slice::from_ref(&submission));
+                    (queued.bytes, new.bytes) = (queued.bytes + bytes, new.bytes - bytes);
+                    queued.submissions.push(submission);
+                    continue;
+                }
+                *number = new.number;
+            }
+            new.submissions.push(submission);
+        }
+    }
+
     /// Adds the first writes of long batches to a group, as far as they fit. Returns whether there were any.
     fn take_long(&mut self, group: &mut Group<O>, limits: GroupLimits) -> bool {
         let before = group.batches.len();
@@ -291,6 +329,7 @@ impl<O> Default for Queue<O> {
         let state = State {
             short,
             long,
+            pipelines: Pipelines::default(),
             virtual_time: 0,
             submitted: 0,
             barriers: Vec::new(),
@@ -336,9 +375,14 @@ impl<O: Payload> Queue<O> {
         state.bytes += bytes;
         let now = Instant::now();
         state.submitted += 1;
-        let batch =
+        let mut batch =
             Batch { completions: Arc::clone(completions), submissions, bytes, number: state.submitted, flow, turn: 0 };
-        if in_flight.max(batch.submissions.len()) <= SHORT_WRITES {
+        let writes = batch.submissions.len();
+        state.join_pipelines(&mut batch);
+        if batch.submissions.is_empty() && writes > 0 {
+            return Ok(());
+        }
+        if in_flight.max(writes) <= SHORT_WRITES {
             state.is_alone = !completions.takes_minted();
             state.short_at = Some(now);
             if in_flight > 0 {
@@ -469,6 +513,10 @@ impl Payload for WriteOperation {
             Self::Mint { address, write, .. } => minted_bytes(address, write),
         }
     }
+
+    fn pipeline(&self) -> Option<u64> {
+        if let Self::Mint { address, write, .. } = self { pipeline_of(address, write) } else { None }
+    }
 }
 
 impl Payload for HintOperation {
@@ -478,6 +526,10 @@ impl Payload for HintOperation {
             Self::Mint { address, write, .. } => minted_bytes(address, write),
             Self::Drop { .. } => 0,
         }
+    }
+
+    fn pipeline(&self) -> Option<u64> {
+        if let Self::Mint { address, write, .. } = self { pipeline_of(address, write) } else { None }
     }
 }
 
@@ -503,6 +555,24 @@ mod tests {
         fn payload_bytes(&self) -> usize {
             *self
         }
+
+        fn pipeline(&self) -> Option<u64> {
+            PIPELINED.contains(self).then_some(1)
+        }
+    }
+
+    const PIPELINED: Range<usize> = 77_701..77_707;
+
+    #[test]
+    fn a_short_batch_overtakes_a_long_one_except_for_the_puts_that_continue_its_pipelines() {
+        let (queue, completions) = (Queue::default(), alone());
+        let middle = PIPELINED.start + 3;
+        submit(&queue, &completions, middle - 40..middle);
+        submit(&queue, &completions, middle..PIPELINED.end + 1);
+        let groups = iter::repeat_with(|| take(&queue, LIMITS)).take_while(|group| !group.is_empty());
+        let expected = iter::once(PIPELINED.end).chain(middle - 40..PIPELINED.end);
+        assert_eq!(groups.flatten().collect::<Vec<_>>(), expected.collect::<Vec<_>>());
+        assert_eq!(queue.waiting(), (0, 0));
     }
 
     /// Of a worker whose writes go to no other node.

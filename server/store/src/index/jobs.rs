@@ -10,7 +10,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::entries::{MARKER, Scope};
+use super::{
+    entries::{MARKER, Scope},
+    gaps::Gaps,
+};
 use crate::{
     lmdb::tables::Tables,
     wal::read_view::{ReadError, View},
@@ -28,6 +31,7 @@ pub(crate) struct Indexes {
     pub(crate) exists: AtomicBool,
     /// Deleted entries that lists have skipped because no checkpoint has removed them yet.
     pub(crate) skipped: AtomicU64,
+    pub(crate) gaps: Gaps,
     pub(crate) is_damaged: AtomicBool,
     /// How long the scrub may still run before it pauses.
     pub(crate) scrub_budget_us: AtomicU64,

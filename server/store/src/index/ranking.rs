@@ -1,4 +1,4 @@
-//! Rankings: the counters of a group, ordered by score in memory (`docs/design/data-types.md`). A shard's writer builds
+//! Rankings: the items of a group, ordered by score in memory (`docs/design/data-types.md`). A shard's writer builds
 //! one when it is first read, and updates it before it acknowledges a write. The least recently read ones are evicted.
 
 use std::{
@@ -11,7 +11,8 @@ use bytes::Bytes;
 use dynamo::{
     group::{
         Item, OwnerList, Query,
-        ranking::{Position, Standing, score_of},
+        ranking::{Position, Standing},
+        score::score_of,
     },
     hlc,
     ident::{GROUP_BITS, StoreKey, split_item},
@@ -71,7 +72,7 @@ struct Ranking {
     expiries: Sorted,
     /// The last expiry that was applied. What a record adds depends on this alone, so it can be taken out again.
     expired: Entry,
-    /// The number of items that are not counters.
+    /// The number of items that are not scores.
     others: usize,
     progress: Progress,
     /// The latest read, by both clocks.
@@ -267,16 +268,24 @@ impl Ranking {
             );
             return Err(Failure::with_message(ErrorCode::InvalidRequest, message));
         }
+        if query.reverse && !query.end.is_empty() {
+            let Position { order, member } = Position::decode(&query.end);
+            let end = (order, member.into());
+            return Ok(self.page(self.scores.iter_before(&end), query.limit, self.scores.position(&end) as u64));
+        }
         let Position { order, member } = Position::decode(&query.start);
         let start = (order, member.into());
         let own = record.and_then(|it| score_of(&it.object.siblings(ConflictRule::default(), self.read.1)).ok()?);
         let is_ahead_of_itself = own.is_some_and(|score| Position::new(score, member).order < order);
         let ahead = self.scores.position(&start).saturating_sub(is_ahead_of_itself.into()) as u64;
-        let mut entries = self.scores.iter_from(&start);
+        Ok(self.page(self.scores.iter_from(&start), query.limit, ahead))
+    }
+
+    fn page<'e>(&self, mut entries: impl Iterator<Item = &'e Entry>, limit: usize, ahead: u64) -> OwnerList {
         let item = |(order, member): &Entry| Item::new(Position { order: *order, member }.encode());
-        let items = entries.by_ref().take(query.limit).map(item).collect();
+        let items = entries.by_ref().take(limit).map(item).collect();
         let standing = Some(Standing { members: self.scores.len as u64, ahead });
-        Ok(OwnerList { items, is_cut: entries.next().is_some(), unreadable: 0, standing })
+        OwnerList { items, is_cut: entries.next().is_some(), standing, ..OwnerList::default() }
     }
 
     fn update(&mut self, RecordChange { key, before, after }: &RecordChange) {

@@ -62,6 +62,13 @@ impl Sorted {
         self.chunks[number..].iter().flatten().skip(at)
     }
 
+    /// The entries below this one, the highest first.
+    pub(super) fn iter_before(&self, entry: &Entry) -> impl Iterator<Item = &Entry> + use<'_> {
+        let (number, at) = self.find(entry);
+        let partial = self.chunks.get(number).map_or(&[][..], |chunk| &chunk[..at]);
+        self.chunks[..number].iter().flatten().chain(partial).rev()
+    }
+
     pub(super) fn bytes(&self) -> usize {
         (self.len + 2 * SPARE * self.chunks.len()) * size_of::<Entry>() + self.spilled_bytes
     }

@@ -282,3 +282,22 @@ fn a_list_follows_merges_and_changes_of_expiry() {
     node.now_ms += 1_000;
     assert!(node.check_list(&Query { reverse: true, ..page() }) <= PAGE_COST);
 }
+
+#[test]
+fn the_first_list_of_a_queue_is_cheap_and_finds_items_that_return_among_the_deleted_ones() {
+    let node = Fixture::new();
+    node.put((0..3_000).map(item), 0);
+    node.wait_for_cheap(&page());
+    // The first item to be deleted is in the tables, and the last one only in an overlay.
+    let node = node.reopen(usize::MAX);
+    node.put((3_000..3_500).map(item), 0);
+    for returning in [None, Some(1_700), Some(3), Some(3_496)] {
+        node.delete((3..3_497).map(item));
+        node.put(returning.map(item), 0);
+        let shard = node.store.shard(node.store.shard_of(&item(0).store_key));
+        wait_until("the gaps are found", || !shard.indexes.gaps.has_work());
+        for reverse in [false, true] {
+            assert!(node.check_list(&Query { reverse, ..page() }) <= PAGE_COST + 64, "{returning:?}");
+        }
+    }
+}

@@ -13,6 +13,7 @@ use crate::{
     bug::{self, Bug},
     index::{
         entries::{Marker, RecordChange, Scope, is_sound},
+        gaps::Gaps,
         jobs::Job,
     },
     lmdb::{schema::TREES, tables::Tables},
@@ -21,6 +22,9 @@ use crate::{
 
 /// How many markers a commit remembers.
 const REMEMBERED_MAX: usize = 16;
+
+/// The writer looks for a gap around one in this many deleted items.
+const GAP_SAMPLING: u8 = 8;
 
 pub(crate) fn update(shard: &Shard, edit: &mut Edit<'_, Tables>, changes: &[RecordChange]) -> Result<(), ReadError> {
     let (mut markers, exists) = (Vec::new(), shard.indexes.exists.load(Ordering::Relaxed));
@@ -35,7 +39,7 @@ pub(crate) fn update(shard: &Shard, edit: &mut Edit<'_, Tables>, changes: &[Reco
             let marker = marker(edit, &scope, &mut markers)?;
             if let Some(marker) = marker
                 && (marker.is_complete || !bug::is_on(Bug::MissBehindBuild))
-                && !update_entry(edit, &scope, marker, change)?
+                && !update_entry(edit, &shard.indexes.gaps, &scope, marker, change)?
             {
                 edit.delete(TREES, &scope.marker_key());
                 shard.report_damaged_index();
@@ -66,6 +70,7 @@ fn marker(
 /// Returns false if the entry or a neighbor is damaged. A change could hide that from the lists that it concerns.
 fn update_entry(
     edit: &mut Edit<'_, Tables>,
+    gaps: &Gaps,
     scope: &Scope,
     marker: Marker,
     RecordChange { key, before, after }: &RecordChange,
@@ -77,13 +82,22 @@ fn update_entry(
     if is_unchanged || after.is_none() && bug::is_on(Bug::DropKeepsEntries) {
         return Ok(true);
     }
+    let is_sampled = matches!(scope, Scope::Group(_)) && key.0[31].is_multiple_of(GAP_SAMPLING);
     let Some((key, value)) = after.or(before).and_then(|it| scope.entry(key, &it, marker)) else { return Ok(true) };
     if !edit.committed.walk_verified(TREES, &key, true, is_sound, |_, _| ControlFlow::Break(()))? {
         return Ok(false);
     }
     match value.filter(|_| after.is_some()) {
-        Some(value) => edit.put(TREES, &key, value),
-        None if edit.get(TREES, &key)?.is_some() => edit.delete(TREES, &key),
+        Some(value) => {
+            gaps.split(&key);
+            edit.put(TREES, &key, value);
+        }
+        None if edit.get(TREES, &key)?.is_some() => {
+            edit.delete(TREES, &key);
+            if is_sampled {
+                gaps.note_deleted(scope, key);
+            }
+        }
         None => {}
     }
     Ok(true)

@@ -30,11 +30,16 @@ impl Writer {
             has_ranked =
                 shard.rankings.step(shard.number, &shard.tables).map_err(|error| drop(self.outcome_of(aborted(error))));
         }
+        let (began, gaps, mut can_read) = (Instant::now(), &shard.indexes.gaps, true);
+        while can_read && gaps.has_work() && began.elapsed() < STEP_TIME {
+            // A list reports the damage if it meets it.
+            can_read = shard.tables.view().is_ok_and(|view| gaps.step(&view).is_ok());
+        }
         let has_indexed = shard.step_indexes(|changes| {
             let committed = changes.map_err(aborted).and_then(|changes| self.commit_entries(changes));
             committed.map_err(|aborted| drop(self.outcome_of(aborted))).is_ok()
         });
-        has_indexed || has_ranked == Ok(true)
+        has_indexed || has_ranked == Ok(true) || can_read && gaps.has_work()
     }
 
     /// An item can be in the indexes of its group and of its bucket.
@@ -52,6 +57,10 @@ impl Writer {
         if !self.shard.health.is_sound() || usage.pressure() != Pressure::Free && grows {
             return Err(AbortReason::Full);
         }
+        changes
+            .entries()
+            .filter(|(_, _, value)| value.is_some())
+            .for_each(|(_, key, _)| self.shard.indexes.gaps.split(key));
         let (writes, bytes) = (changes.len() as u64, changes.bytes() as u64);
         self.log.prepare(
             &mut self.space,

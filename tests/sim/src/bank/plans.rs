@@ -33,6 +33,10 @@ const USERS: &str = "the simulator has no user tables";
 /// Failpoints that break no invariant here, and why. The unit tests of the machine that makes the mistake notice them.
 const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::ExchangeOnlyPulls, COSTS),
+    (Bug::CatchUpReordersPuts, "the client writes the last put again, so only other readers can tell"),
+    (Bug::UpdateUndoesTouch, "simulated clients do not inherit expiries"),
+    (Bug::MemberTakesTwoPlaces, "simulated stores have no rankings"),
+    (Bug::SkipComparesCounts, "simulated clients do not trim groups"),
     (Bug::AcceptLossWithOwnerAway, "operators accept a loss when every node is back"),
     (Bug::RepairWithFirst, COSTS),
     (Bug::KeptCountsAlone, REMOVED_ON_THE_WAY),

@@ -59,6 +59,11 @@ impl Oracle {
         }
     }
 
+    /// Whether an accepted loss of data explains a stale read of a key.
+    pub fn excuses_loss(&mut self, key: KeyNumber) -> bool {
+        self.loss_exemption().excuses(!self.is_whole(key))
+    }
+
     /// Checks the result that a client has received for a plain key.
     pub fn succeeded(&mut self, operation: &Operation, began_us: u64, Reply { outcome, receipt, .. }: &Reply) {
         let (key, demand) = (self.number(&operation.address.store_key), self.demand(&operation.consistency));

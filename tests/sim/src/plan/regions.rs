@@ -195,6 +195,7 @@ impl Plan {
             partition_bits,
             clients: 0,
             has_application: false,
+            has_pipelines: false,
             faults,
             regions: Some(Regions { ring, ..regions.clone() }),
             ..self.clone()

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use dynamo::{
+    command::Command,
     ident::OpId,
     layout::{Layout, Level},
     operation::{Action, Basis, Consistency, Operation, Outcome, Reply},
@@ -156,10 +157,24 @@ impl World {
         is_forged: bool,
         timeout_ms: u64,
     ) -> u64 {
-        self.oracle.asked(&operation);
-        self.trace.line(self.now_us, || format!("c{client} asks to {}", outline(&operation)));
+        let (token, now) = (self.begin_operation(client, &operation, is_forged, timeout_ms), self.now());
+        self.clients[client].machine.submit(now, operation, now + Duration::from_millis(timeout_ms), token);
+        token
+    }
+
+    /// The same for an operation that keeps its order among those that are submitted in this way.
+    pub(super) fn submit_ordered(&mut self, client: usize, operation: Operation) -> Promise<Result<Reply, Error>> {
+        let (now, timeout_ms, result) = (self.now(), self.plan.timeout_ms, Promise::new());
+        let token = self.begin_operation(client, &operation, false, timeout_ms);
+        self.clients[client].machine.submit_ordered(now, operation, now + Duration::from_millis(timeout_ms), token);
+        self.clients[client].awaited.insert(token, result.clone());
+        result
+    }
+
+    fn begin_operation(&mut self, client: usize, operation: &Operation, is_forged: bool, timeout_ms: u64) -> u64 {
+        self.oracle.asked(operation);
+        self.trace.line(self.now_us, || format!("c{client} asks to {}", outline(operation)));
         let deadline_us = self.now_us + timeout_ms * 1_000;
-        let (now, deadline) = (self.now(), Duration::from_micros(deadline_us));
         let key = self.oracle.number(&operation.address.store_key);
         self.oracle.client_history(key).begin(&operation.action, self.now_us, client < self.plan.strong.old_clients);
         let began = match self.plan.is_strong {
@@ -174,7 +189,6 @@ impl World {
             token,
             Pending { operation: operation.clone(), began_us: self.now_us, deadline_us, is_forged, began },
         );
-        client.machine.submit(now, operation, deadline, token);
         token
     }
 
@@ -236,7 +250,7 @@ impl World {
             .filter(|_| is_other)
     }
 
-    fn put(&mut self, client: usize, basis: Basis) -> Action {
+    pub(super) fn put(&mut self, client: usize, basis: Basis) -> Action {
         let length = if self.random.chance(50) { self.random.between(60, 160) } else { self.random.between(8, 40) };
         let op_id = self.op_id(client);
         let mut value = format!("c{client}-{}", op_id.sequence).into_bytes();
@@ -338,6 +352,12 @@ impl World {
                 let budget_ms = budget.as_millis() as u64;
                 let updates = operations.iter().filter(|operation| operation.action.is_update());
                 updates.for_each(|update| self.oracle.sent(client, update));
+                // A put that is written again has an id that the engine has drawn.
+                let id = self.clients[client].id;
+                let is_new = |it: &&Command| {
+                    self.plan.has_pipelines && it.action.op_id().is_some_and(|op_id| op_id.client != id)
+                };
+                operations.iter().filter(is_new).for_each(|put| self.oracle.asked(put));
                 self.send(party, to, 0, Body::Call { call, operations, budget_ms });
             }
             MachineEffect::Complete { token, result } => self.complete(client, token, result),

@@ -8,7 +8,8 @@ use dynamo::{
     },
     group::{
         Query,
-        ranking::{Position, Standing, score_of},
+        ranking::{Position, Standing},
+        score::score_of,
     },
     ident::{GROUP_BITS, OpId, user_key},
     operation::{Address, ErrorCode, Failure},

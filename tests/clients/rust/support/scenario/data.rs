@@ -116,12 +116,21 @@ impl Scenario<'_> {
     }
 
     pub(super) async fn ranking(&self, step: &Value, client: &Client, bucket: &Bucket) -> Called {
-        self.check_call(step, &["key", "call", "member", "by", "limit", "after"])?;
+        self.check_call(step, &["key", "call", "member", "by", "score", "count", "expires_at_ms", "limit", "after"])?;
         let ranking = self.with_defaults(bucket, step)?.ranking(bytes(&step["key"])?);
+        let end = step["expires_at_ms"].as_u64().map(|ms| std::time::UNIX_EPOCH + std::time::Duration::from_millis(ms));
+        let ranking = end.into_iter().fold(ranking, quorate::Ranking::expires_at);
+        let number = |name: &str| step[name].as_i64().ok_or(format!("{name} is a number"));
         let member = step["member"].as_str().unwrap_or_default();
         let stored = |stored: Stored| results::stored(&stored, &client.ring());
         Ok(match step["call"].as_str().unwrap_or_default() {
             "add" => ranking.add(member, step["by"].as_i64().unwrap_or(1)).await.map(stored),
+            "set" => ranking.set(member, number("score")?).await.map(stored),
+            "set_best" => ranking.set_best(member, number("score")?).await.map(|best| value(json!(best))),
+            "around" => {
+                let page = ranking.around(member, number("count")? as usize).await;
+                page.map(|page| json!({ "is": "top", "entries": page.entries, "first_rank": page.first_rank }))
+            }
             "remove" => ranking.remove(member).await.map(stored),
             "score" => ranking.score(member).await.map(|score| value(json!(score))),
             "rank" => ranking.rank(member).await.map(|rank| value(json!(rank))),

@@ -1,0 +1,81 @@
+//! Keeps a client's puts of one key in order while they [catch up](super::catching_up). Their reads run concurrently and
+//! can end in any order, so a put whose read has ended waits here for the earlier ones.
+
+use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
+
+use super::stage::{PendingOperation, Stage};
+use crate::{
+    bug::{self, Bug},
+    ident::StoreKey,
+    operation::{Action, Basis},
+    replica::Write,
+};
+
+#[derive(Debug, Default)]
+pub(super) struct PutOrder {
+    /// The puts that are catching up, with their writes once they have.
+    puts: BTreeMap<Position, Option<Box<Write>>>,
+    /// The pipelines from which a put has left.
+    advanced: Vec<Pipeline>,
+}
+
+/// Puts at different levels are unrelated: one may fail where the other must succeed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Pipeline {
+    client: u64,
+    key: StoreKey,
+    level: Option<u8>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Position {
+    pipeline: Pipeline,
+    sequence: u64,
+    slot: usize,
+}
+
+impl Position {
+    /// `None` unless the operation is a put without a context that is catching up.
+    #[inline]
+    pub(super) fn of(PendingOperation { state, stage }: &PendingOperation) -> Option<Self> {
+        let operation = &state.operation;
+        let (Stage::CatchingUp(_), Action::Put { basis: Basis::Local, op_id, .. }) = (stage, &operation.action) else {
+            return None;
+        };
+        let level = operation.consistency.level.map(|level| level as u8);
+        let pipeline = Pipeline { client: op_id.client, key: operation.address.store_key, level };
+        let is_ordered = !op_id.is_none() && !bug::is_on(Bug::CatchUpReordersPuts);
+        is_ordered.then(|| Self { pipeline, sequence: op_id.sequence, slot: state.calls.slot() })
+    }
+}
+
+impl PutOrder {
+    /// A put begins to catch up, or has done so and is ready to `write`.
+    pub(super) fn insert(&mut self, position: Position, write: Option<Box<Write>>) {
+        self.advanced.extend(write.is_some().then_some(position.pipeline));
+        self.puts.insert(position, write);
+    }
+
+    /// A put ends or enters another stage.
+    #[inline]
+    pub(super) fn remove(&mut self, pending: &PendingOperation) {
+        if let Some(position) = Position::of(pending) {
+            self.puts.remove(&position);
+            self.advanced.push(position.pipeline);
+        }
+    }
+
+    /// The slot and the write of a put that has caught up, and has no other before it.
+    #[inline]
+    pub(super) fn next_write(&mut self) -> Option<(usize, Box<Write>)> {
+        while let Some(pipeline) = self.advanced.pop() {
+            if let Some((first, write)) = self.puts.range_mut(Position { pipeline, sequence: 0, slot: 0 }..).next()
+                && first.pipeline == pipeline
+                && let Some(write) = write.take()
+            {
+                return Some((first.slot, write));
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,41 @@
+//! Counts the first items of a range without transferring them. Owners whose checksums are equal have the same live
+//! versions of the same items, so a list would find exactly those.
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::{
+    bug::{self, Bug},
+    layout::ConflictRule,
+    version::Object,
+};
+
+/// The most items that one request skips. The owner reads each record, and must finish well within a timeout.
+pub const SKIP_MAX: usize = 10_000;
+
+/// The items that an owner has skipped.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Skipped {
+    pub count: u32,
+    pub checksum: u64,
+    /// The sort key after which the range continues; empty at its end.
+    pub last: Bytes,
+}
+
+impl Skipped {
+    /// Adds an item, unless a get of it would find nothing.
+    pub fn add(&mut self, sort_key: &[u8], object: &Object, rule: ConflictRule, now: u64) {
+        if object.siblings(rule, now).is_empty() {
+            return;
+        }
+        self.count += 1;
+        if bug::is_on(Bug::SkipComparesCounts) {
+            return;
+        }
+        self.checksum = xxh3_64_with_seed(sort_key, self.checksum);
+        for version in &object.versions {
+            let dot = [version.dot.actor.0, version.dot.seq].map(u64::to_le_bytes);
+            self.checksum = xxh3_64_with_seed(dot.as_flattened(), self.checksum);
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! A batch in flight, for Rust and for the bindings: it submits a window of its entries, refills that as they end, and
+//! delivers all results together.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, atomic::Ordering},
+    time::Instant,
+};
+
+use dynamo::{
+    ident::StoreKey,
+    operation::{Operation, Reply},
+};
+
+use crate::{
+    Completer, Error, deadline::Until, handle::Handle, submission::Order, trace::Trace, unsent::UnsentEntries,
+};
+
+/// The most entries in flight, apart from those that later calls wait for. More would only wait inside the client.
+const WINDOW: usize = 4096;
+
+/// More entries are submitted when only this many are in flight.
+const REFILL: usize = WINDOW / 2;
+
+/// One result for each entry, in their order.
+pub(crate) type Replies = Vec<Result<Reply, Error>>;
+
+pub(crate) trait Receiver: Send + Sync + 'static {
+    fn is_wanted(&self) -> bool;
+    /// Called at most once.
+    fn deliver(&self, replies: Replies);
+}
+
+/// What the entries of a batch have in common.
+pub(crate) struct Terms {
+    pub(crate) handle: Arc<Handle>,
+    pub(crate) until: Until,
+    pub(crate) trace: Option<Trace>,
+    pub(crate) order: Order,
+}
+
+pub(crate) struct RunningBatch<R> {
+    pub(crate) receiver: R,
+    terms: Terms,
+    /// Its place among the client's batches.
+    number: u64,
+    /// Locked until an entry is submitted, so that two threads can't reorder entries.
+    unsent: Mutex<Unsent>,
+    results: Mutex<Results>,
+    /// Each entry takes a reference as its completer.
+    this: Weak<Self>,
+}
+
+struct Unsent {
+    /// `None` once an entry is submitted.
+    operations: Vec<Option<Result<Operation, Error>>>,
+    next: usize,
+    /// The hashes of the keys and their positions, sorted. Built when another call first needs it.
+    index: Option<Vec<(u64, usize)>>,
+    /// How many were submitted for other calls.
+    forced: usize,
+    trace: Option<Trace>,
+}
+
+struct Results {
+    /// `None` once they are being delivered.
+    replies: Option<Vec<Option<Result<Reply, Error>>>>,
+    missing: usize,
+    in_flight: usize,
+}
+
+impl<R: Receiver> RunningBatch<R> {
+    /// An operation that is already an error keeps that as its result. [`RunningBatch::advance`] must follow.
+    pub(crate) fn new(mut terms: Terms, operations: Vec<Result<Operation, Error>>, receiver: R) -> Arc<Self> {
+        let (shared, count) = (Arc::clone(&terms.handle.shared), operations.len());
+        let (trace, number) = (shared.with_batch_part(terms.trace.take(), &operations), shared.next_id().sequence);
+        let unsent =
+            Unsent { operations: operations.into_iter().map(Some).collect(), next: 0, index: None, forced: 0, trace };
+        let results = Results { replies: Some((0..count).map(|_| None).collect()), missing: count, in_flight: 0 };
+        let (unsent, results) = (Mutex::new(unsent), Mutex::new(results));
+        let batch = Arc::new_cyclic(|this| Self { receiver, terms, number, unsent, results, this: Weak::clone(this) });
+        if count > WINDOW && matches!(batch.terms.order, Order::Ordered) {
+            shared.unsent.insert(number, Arc::<Self>::downgrade(&batch));
+        }
+        batch
+    }
+
+    /// Fills the window, or delivers the results if all entries have ended.
+    pub(crate) fn advance(&self) {
+        let deadline = self.terms.until.deadline();
+        loop {
+            let mut unsent = lock(&self.unsent);
+            let at = unsent.next;
+            if at == unsent.operations.len() || lock(&self.results).in_flight >= WINDOW {
+                break;
+            }
+            unsent.next += 1;
+            self.submit(&mut unsent, at, deadline);
+        }
+        self.finish();
+    }
+
+    /// Ends the batch at once. The entries in flight time out, in doubt if they are `writes`. Returns `None` if the
+    /// results are already being delivered.
+    pub(crate) fn give_up(&self, writes: bool) -> Option<Replies> {
+        let mut unsent = lock(&self.unsent);
+        let replies = lock(&self.results).replies.take()?;
+        let error = |unsent: Option<Result<Operation, Error>>| match unsent {
+            Some(operation) => operation.err().unwrap_or_else(never_sent),
+            None => Error::timeout("the call timed out before the response arrived").with_doubt(writes),
+        };
+        let entries = replies.into_iter().zip(&mut unsent.operations);
+        Some(entries.map(|(reply, unsent)| reply.unwrap_or_else(|| Err(error(unsent.take())))).collect())
+    }
+
+    fn submit(&self, unsent: &mut Unsent, at: usize, deadline: Instant) {
+        let Some((operation, this)) = unsent.operations[at].take().zip(self.this.upgrade()) else { return };
+        lock(&self.results).in_flight += 1;
+        let submitted = operation.and_then(|operation| {
+            if Instant::now() >= deadline {
+                return Err(never_sent());
+            }
+            let (handle, until) = (&self.terms.handle, (deadline, unsent.trace.clone()));
+            handle.submit_as(handle.shared.config.level, self.number, operation, until, at as u64, this)
+        });
+        if let Err(error) = submitted {
+            self.complete(at as u64, Err(error));
+        }
+    }
+
+    /// Two threads may find that the last entry has ended. The second finds no results.
+    fn finish(&self) {
+        let mut results = lock(&self.results);
+        let is_complete = results.missing == 0;
+        let Some(replies) = results.replies.take_if(|_| is_complete) else { return };
+        drop(results);
+        lock(&self.unsent).trace = None;
+        self.receiver.deliver(replies.into_iter().flatten().collect());
+    }
+}
+
+impl<R: Receiver> UnsentEntries for RunningBatch<R> {
+    fn submit_key(&self, key: &StoreKey) {
+        let mut unsent = lock(&self.unsent);
+        let index = unsent.index.take().unwrap_or_else(|| unsent.sorted_keys());
+        let (hash, deadline) = (key.seed(), self.terms.until.deadline());
+        let first = index.partition_point(|entry| *entry < (hash, unsent.next));
+        for (_, at) in index[first..].iter().take_while(|(other, _)| *other == hash) {
+            // An earlier call has submitted all of them.
+            if unsent.operations[*at].is_none() {
+                break;
+            }
+            unsent.forced += 1;
+            self.terms.handle.shared.unsent.forced.fetch_add(1, Ordering::Relaxed);
+            self.submit(&mut unsent, *at, deadline);
+        }
+        unsent.index = Some(index);
+        drop(unsent);
+        self.finish();
+    }
+}
+
+impl<R: Receiver> Completer for RunningBatch<R> {
+    fn complete(&self, token: u64, result: Result<Reply, Error>) {
+        let mut results = lock(&self.results);
+        if let Some(replies) = &mut results.replies {
+            replies[token as usize] = Some(result);
+        }
+        results.missing -= 1;
+        results.in_flight -= 1;
+    }
+
+    fn flush(&self) {
+        let Results { missing, in_flight, .. } = *lock(&self.results);
+        if missing == 0 || missing > in_flight && in_flight <= REFILL && self.receiver.is_wanted() {
+            self.advance();
+        }
+    }
+
+    fn is_wanted(&self, _token: u64) -> bool {
+        self.receiver.is_wanted()
+    }
+
+    fn order(&self) -> Order {
+        self.terms.order.clone()
+    }
+}
+
+impl<R> Drop for RunningBatch<R> {
+    fn drop(&mut self) {
+        let batches = &self.terms.handle.shared.unsent;
+        batches.remove(self.number);
+        batches.forced.fetch_sub(lock(&self.unsent).forced, Ordering::Relaxed);
+    }
+}
+
+impl Unsent {
+    fn sorted_keys(&self) -> Vec<(u64, usize)> {
+        let entry = |at: usize| Some((self.operations[at].as_ref()?.as_ref().ok()?.address.store_key.seed(), at));
+        let mut keys: Vec<_> = (self.next..self.operations.len()).filter_map(entry).collect();
+        keys.sort_unstable();
+        keys
+    }
+}
+
+fn never_sent() -> Error {
+    Error::timeout("the call timed out before the operation could be sent; nothing was sent")
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,40 @@
+//! Tells users of `kv scan` and `kv delete` that their data is in groups, which those commands do not cover. A hint is
+//! optional, so a lookup that fails or takes long only leaves it out.
+
+use std::time::Duration;
+
+use dynamo::operation::{Address, Consistency};
+use futures_util::StreamExt;
+use tokio::time::timeout;
+
+use crate::{
+    client::ClusterConnection,
+    encoding::{cell, in_shell},
+};
+
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// For a scan that found nothing. `again` is the same scan.
+pub(super) async fn after_empty_scan(again: admin::client::Scan) {
+    if let Ok(Some(Ok(item))) = timeout(LOOKUP_TIMEOUT, again.with_groups().limit(1).next()).await
+        && let Some(group) = item.name().group
+    {
+        let (bucket, group) = (item.name().bucket, in_shell(&cell(group)));
+        eprintln!(
+            "quorate: no plain keys were found, but the bucket has items in groups. List a group with `quorate kv list \
+             --bucket {bucket} -- {group}`, or all of them with `quorate kv dump --bucket {bucket}`"
+        );
+    }
+}
+
+/// For a key that is about to be deleted: the hint if a group has its name, and whether the plain key is absent.
+pub(super) async fn before_delete(connection: &ClusterConnection, address: &Address) -> Option<(String, bool)> {
+    let (bucket, key) = (address.name().bucket, (!address.is_item()).then(|| address.key.clone())?);
+    let list = connection.list(bucket, key.clone(), Consistency::default()).limit(1).timeout(LOOKUP_TIMEOUT);
+    list.await.ok()?.items.first()?;
+    let name = in_shell(&cell(&key));
+    let hint = format!(
+        "the group {name} keeps its items; to remove them, run `quorate kv group clear --bucket {bucket} -- {name}`"
+    );
+    Some((hint, matches!(connection.whole_bucket(bucket).exists(key).timeout(LOOKUP_TIMEOUT).await, Ok(false))))
+}
