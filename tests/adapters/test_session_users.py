@@ -3,10 +3,13 @@
 import asyncio
 import contextvars
 import json
+import pickle
 from itertools import count, permutations
+from types import SimpleNamespace
 
 import pytest
 from cluster import Cluster
+from flask_session.base import ServerSideSession
 
 import quorate.cachelib
 import quorate.starlette
@@ -22,14 +25,39 @@ def bucket(request):
         yield f"quorate://{cluster.endpoints}/sessions?timeout=30s", request.param
 
 
-def flask(bucket, loaded, saves, **options):
+class Cleared(dict):
+    """The fields that a request sets after `session.clear()`."""
+
+
+def edit(loaded, fields):
+    """Returns what Flask-Session saves after a view has changed the session to `fields`."""
+    session = ServerSideSession(loaded)
+    for name in loaded.keys() - fields.keys() - {"_permanent"}:
+        del session[name]
+    if isinstance(fields, Cleared):
+        session.clear()
+    session.update(fields)
+    return dict(session)
+
+
+def flask(bucket, loaded, saves, serializer=None, **options):
     """Requests load one session and then save in turn, or delete it for `None`. Returns what the next request sees."""
     cache, key = quorate.cachelib.SessionCache(bucket[0], conflict_rule=bucket[1], **options), next(IDS)
+    cache.serializer = serializer or cache.serializer
     cache.set(key, loaded)
-    cache.get(key)
+    loaded = cache.get(key)
     for fields in saves:
-        contextvars.copy_context().run(cache.set, key, fields, 600 if fields else -1)
-    return cache.get(key)
+        contextvars.copy_context().run(cache.set, key, edit(loaded, fields or {}), 600 if fields else -1)
+    return {name: value for name, value in (cache.get(key) or {}).items() if name != "_permanent"} or None
+
+
+def permanent_flask(bucket, loaded, saves, **options):
+    return flask(bucket, loaded | {"_permanent": True}, saves, **options)
+
+
+def json_flask(bucket, loaded, saves, **options):
+    serializer = SimpleNamespace(dumps=lambda value: json.dumps(value).encode(), loads=json.loads)
+    return flask(bucket, loaded, saves, serializer, **options)
 
 
 def starlette(bucket, loaded, saves, **options):
@@ -47,12 +75,12 @@ def starlette(bucket, loaded, saves, **options):
     return {name: value for name, value in asyncio.run(run()).items() if name not in METADATA} or None
 
 
-races = pytest.mark.parametrize("race", [flask, starlette])
+races = pytest.mark.parametrize("race", [flask, permanent_flask, json_flask, starlette])
 
 
 @races
 def test_a_change_of_user_wins_over_a_request_of_the_previous_one(bucket, race):
-    names = ("user", "_user_id", "userId", "username", "uid", "account_id", "email")
+    names = ("user", "_user_id", "userId", "username", "uid", "email")
     for ann, after in [
         *(({name: "ann", "csrf": 1}, {name: "bob", "csrf": 1}) for name in names),
         ({"user": "ann", "csrf": 1}, {"csrf": 1}),
@@ -60,19 +88,73 @@ def test_a_change_of_user_wins_over_a_request_of_the_previous_one(bucket, race):
         ({"user": "ann"}, None),
         ({"email": "ann", "auth": True, "tenant": 1}, {"email": "bob", "auth": True, "tenant": 1}),
         ({"user": "ann"}, {"admin_id": "bob"}),
-        ({"auth": {"id": 1}, "csrf": 1}, {"auth": {"id": 2}, "csrf": 1}),
-        ({"pilot": "ann", "csrf": 1}, {"pilot": "bob"}),
-        ({"_permanent": True, "pilot": "ann", "active": True}, {"_permanent": True, "pilot": "bob", "active": True}),
+        ({"auth": {"id": 1}, "csrf": 1}, Cleared(auth={"id": 2}, csrf=1)),
+        ({"account_id": 1, "csrf": 1}, Cleared(account_id=2, csrf=1)),
+        ({"employee": "ann", "tenant": "x"}, Cleared(employee="bob", tenant="x")),
+        ({"pending_2fa": "ann"}, Cleared(user="bob")),
+        ({"access_token": "ann"}, Cleared(access_token="bob")),
+        ({"u": "ann"}, Cleared(u="bob")),
     ]:
         for saves in permutations([ann | PASSED, after]):
             assert race(bucket, ann, saves) == after, saves
 
 
 @races
-def test_the_previous_user_removes_nothing_from_the_next(bucket, race):
-    bob = {"user": "bob", "needs_second_factor": True}
-    for saves in permutations([{"user": "ann"}, bob]):
-        assert race(bucket, bob | {"user": "ann"}, saves) == bob
+def test_the_next_user_is_never_logged_in_without_a_field_that_the_previous_one_removed(bucket, race):
+    for name in ("user", "employee"):
+        bob = Cleared({name: "bob", "needs_second_factor": True, "csrf": 1})
+        for saves in permutations([{name: "ann", "csrf": 1}, bob]):
+            result = race(bucket, bob | {name: "ann"}, saves)
+            assert result == bob or (race in (json_flask, starlette) and result.get(name) != "bob")
+
+
+@races
+def test_a_logout_stays_in_effect(bucket, race):
+    for name, rest, change in [
+        ("logged_in", {"visits": 1}, {"visits": 2}),
+        ("logged_in", {"page": "a"}, {"page": "b"}),
+        ("logged_in", {"username": "ann"}, {"username": "anne"}),
+        ("user_id", {"last_viewed_user": 5}, {"last_viewed_user": 6}),
+        ("user_id", {"username": "ann"}, {"username": "anne"}),
+    ]:
+        loaded = rest | {name: True}
+        for logout in (rest, rest | {name: None}, rest | {name: False}):
+            for saves in permutations([logout, loaded | change]):
+                assert not (race(bucket, loaded, saves) or {}).get(name), saves
+
+
+@races
+def test_sessions_without_an_identity_field_merge(bucket, race):
+    for loaded, one, other in [
+        ({"cart": {"a": 1}}, {"cart": {"a": 2}}, {"csrf_token": "x"}),
+        ({"visits": 1}, {"visits": 2, "cart": [1]}, {"visits": 2, "lang": "en"}),
+        ({"visits": 1}, {"logged_in": True}, {"visits": 2}),
+        ({"access_token": "old", "cart": [1]}, {"access_token": "new"}, {"cart": [1, 2]}),
+    ]:
+        for saves in permutations([loaded | one, loaded | other]):
+            assert race(bucket, loaded, saves) == loaded | one | other, saves
+
+
+@pytest.mark.parametrize("race", [flask, permanent_flask])
+def test_flask_tells_a_clear_from_an_edit_with_the_same_result(bucket, race):
+    for loaded, changed in [({"badge": 1}, {"badge": 2}), ({"theme": "light"}, {"theme": "dark"})]:
+        for save, expected in [(changed, changed | PASSED), (Cleared(changed), changed)]:
+            for saves in permutations([loaded | PASSED, save]):
+                assert race(bucket, loaded, saves) == expected, saves
+
+
+def test_a_clear_outlasts_later_saves_and_earlier_releases_share_the_session(bucket):
+    cache, slow = quorate.cachelib.SessionCache(bucket[0], conflict_rule=bucket[1]), contextvars.Context()
+    cache.set("mixed", {"badge": 1})
+    stale = slow.run(cache.get, "mixed")
+    cache.set("mixed", edit(cache.get("mixed"), Cleared(badge=2)))
+    cache.set("mixed", cache.get("mixed") | {"cart": 1})
+    assert not slow.run(cache.set, "mixed", stale | PASSED)
+    loaded = cache.get("mixed")
+    with quorate.connect(bucket[0]) as db:
+        db.put("mixed", b"!" + pickle.dumps(pickle.loads(db.get_value("mixed")[1:]) | {"old": 1}))
+    assert cache.set("mixed", loaded | {"new": 1})
+    assert cache.get("mixed") == {"_permanent": False, "badge": 2, "cart": 1, "old": 1, "new": 1}
 
 
 @races

@@ -112,6 +112,18 @@ def test_django_sessions_miss(bucket):
             assert engine(session.session_key)["user"] == "ann"
 
 
+class WrappedStore(quorate.starlette.SessionStore):
+    async def read(self, session_id, lifetime):
+        return await super().read(session_id, lifetime)
+
+
+def test_a_wrapped_starlette_store_keeps_unknown_formats_and_asks_for_the_serializer(endpoints, caplog):
+    store = WrappedStore(f"quorate://{endpoints}?timeout=30s")
+    asyncio.run(store.write("id", b"encrypted", 600, 600))
+    assert [asyncio.run(store.read("id", 600)) for _ in range(2)] == [b"encrypted"] * 2
+    assert caplog.text.count("serializer=") == 1
+
+
 def unpickle(data):
     return pickle.loads(data) if data else {}
 
@@ -119,8 +131,12 @@ def unpickle(data):
 @pytest.mark.parametrize(
     "serializer", [JsonSerializer(), SimpleNamespace(serialize=pickle.dumps, deserialize=unpickle)]
 )
-def test_starlette_sessions_miss_with_any_serializer(bucket, serializer):
-    store = quorate.starlette.SessionStore(bucket.url, conflict_rule=bucket.rule)
+@pytest.mark.parametrize("is_wrapped", [False, True])
+def test_starlette_sessions_miss_with_any_serializer(bucket, serializer, is_wrapped):
+    if is_wrapped:
+        store = WrappedStore(bucket.url, conflict_rule=bucket.rule, serializer=serializer)
+    else:
+        store = quorate.starlette.SessionStore(bucket.url, conflict_rule=bucket.rule)
 
     async def load(session_id):
         handler = SessionHandler(HTTPConnection({"type": "http"}), session_id, store, serializer, 600)

@@ -1,84 +1,110 @@
-"""Merges the concurrent changes to a web session, unless they belong to different users.
-
-Frameworks tell a store neither who is logged in nor that a session was cleared, so both are inferred from the fields.
-Nothing is added to the stored session, which earlier releases must still be able to read and write.
-"""
+"""Merges the concurrent changes to a web session, unless they belong to different users."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Any, cast
 
 from quorate._adapter import Fields
 
-_IDENTITY_NAMES = (
-    re.compile(
-        r"(.*user|(current|auth|loggedin)?(account|admin|customer|member))(id|uuid|pk|name|info)?"
-        r"|auth|identity|principal|login|loggedinas|sub|uid"
-    ),
-    re.compile(r"id|(user)?email"),
-    re.compile(r"name|profile|(access|auth|id)token"),
-)
-"""The usual names of identity fields, without case and separators. Only the first pattern with a match counts."""
-
-_FRAMEWORK_FIELDS = {"_flashes", "__metadata__"}
+_USUAL_NAMES = ("_user_id", "user_id", "userId", "userid", "uid", "sub", "user", "username", "email")
+"""The first of these in a session is its identity field, unless the application names its own."""
 
 
 class SessionMerger:
-    """`identity_fields` are the fields that say who is logged in. `None` selects them by their names."""
+    """`identity_fields` are the fields that say who is logged in. `None` selects the usual names."""
 
     def __init__(self, identity_fields: Iterable[str] | None, serialize: Callable[[Any], object]) -> None:
         names = [identity_fields] if isinstance(identity_fields, str) else identity_fields
         self._names = None if names is None else frozenset(names)
         self._serialize = serialize
 
-    def merge(self, loaded: Fields, own: Fields, stored: list[Fields]) -> tuple[Fields, bool]:
-        """Returns the session to store, and whether it includes `own`. `stored` has the oldest version first."""
+    def merge(self, loaded: Fields, own: Fields, stored: list[Fields], *, sees_clears: bool) -> tuple[Fields, bool]:
+        """Returns the session to store, and whether it includes `own`. `stored` has the oldest version first.
+
+        `sees_clears` means that the caller has checked that none of the versions follows a `session.clear()`.
+        """
         if len(stored) > 1 and self.identity(loaded) and loaded in stored:
             # An older sibling with another user is not a login: it has already lost to the version that was loaded.
             at = stored.index(loaded)
-            stored = [it for it in stored[:at] if not self._logs_in(loaded, it)] + stored[at:]
-        versions = self._survivors(loaded, [*stored, own])
-        return self._merge_fields(loaded, versions), versions[-1] is own
+            stored = [it for it in stored[:at] if self._has_user_of(it, loaded)] + stored[at:]
+        versions = [*stored, own]
+        is_blind = not sees_clears and self._names is None and not self.identity(loaded)
+        if suspects := [it for it in versions if is_blind and self._may_be_login(loaded, it, versions)]:
+            survivors = ([it for it in versions if self.identity(it)] or suspects)[-1:]
+        else:
+            survivors = self._of_one_user(loaded, versions)
+        merged = self._merge_fields(loaded, survivors)
+        if len(survivors) < len(versions):
+            if suspects or not self._has_user_of(merged, loaded):
+                # A new user may neither keep a removed `logged_in` nor lose a removed `needs_second_factor`, so the
+                # login gives way. Lists are exempt, because showing flash messages removes one.
+                kept = {name for name in self._unchanged(loaded, merged) if not isinstance(loaded[name], list)}
+                survivors = [it for it in versions if kept & _revoked(loaded, it)][-1:] or survivors
+            merged = self._keep_logouts(loaded, self._merge_fields(loaded, survivors), versions)
+        return merged, survivors[-1] is own
 
     def identity(self, fields: Fields) -> Fields:
         """Returns the identity fields, of which an anonymous session has none."""
         if self._names is None:
-            return _usual_identity(fields)
-        return {name: fields[name] for name in self._names if fields.get(name) is not None}
+            return {name: self._user(fields[name]) for name in _present(fields, _USUAL_NAMES)[:1]}
+        return {name: fields[name] for name in _present(fields, self._names)}
 
-    def _survivors(self, loaded: Fields, versions: list[Fields]) -> list[Fields]:
-        """Selects the versions that may be merged."""
-        if self._names is None and not any(map(self.identity, [loaded, *versions])):
-            return [it for it in versions if self._looks_cleared(loaded, it)][-1:] or versions
-        if self.identity(loaded) and (ends := [it for it in versions if not self._has_user_of(loaded, it)]):
-            # An earlier logout stays in effect, provided that the merge leaves no user to inherit its fields.
-            merged = self._merge_fields(loaded, ends)
-            has_login = any(self._logs_in(loaded, it) for it in [*ends[:-1], merged])
-            return ends[-1:] if has_login or self._has_user_of(loaded, merged) else ends
-        if self.identity(loaded):
-            # Requests of the same user may each add an identity field, as long as they agree.
-            merged = self._merge_fields(loaded, versions)
-            return [it for it in versions if self._has_user_of(it, merged)]
-        last = next((it for it in reversed(versions) if self._logs_in(loaded, it)), loaded)
+    def _user(self, value: object) -> object:
+        """By default, the record of a user can change without becoming another user's."""
+        return value if self._names is not None else _record_id(value) or value
+
+    def _of_one_user(self, loaded: Fields, versions: list[Fields]) -> list[Fields]:
+        """Selects the versions that may be merged, by their identity fields."""
+        if ends := [it for it in versions if not self._has_user_of(loaded, it)]:
+            # A logout is merged with a later save, provided that this leaves no user to inherit its fields.
+            has_user = any(map(self.identity, [*ends[:-1], self._merge_fields(loaded, ends)]))
+            return ends[-1:] if has_user else ends
+        last = next((it for it in reversed(versions) if not self._has_user_of(it, loaded)), loaded)
         return [it for it in versions if self._has_user_of(it, last)]
 
-    def _logs_in(self, loaded: Fields, version: Fields) -> bool:
-        return not self._has_user_of(version, loaded)
-
     def _has_user_of(self, one: Fields, other: Fields) -> bool:
-        theirs = self.identity(other)
-        return all(self._equal(value, theirs.get(name)) for name, value in self.identity(one).items())
+        return all(self.equal(value, self._user(other.get(name))) for name, value in self.identity(one).items())
 
-    def _looks_cleared(self, loaded: Fields, version: Fields) -> bool:
-        """Without a known identity field, whether every field that could be one has changed."""
-        names = [name for name in loaded.keys() - _FRAMEWORK_FIELDS if not isinstance(loaded[name], bool | list | None)]
-        return bool(names) and not any(self._equal(loaded[name], version.get(name)) for name in names)
+    def _may_be_login(self, loaded: Fields, version: Fields, versions: list[Fields]) -> bool:
+        """Whether a version swaps one field for another, or replaces a value that could name a user."""
+        removed = loaded.keys() - version.keys()
+        if version.keys() - loaded.keys() and not all(isinstance(loaded[name], list) for name in removed):
+            return True
+        others_add = any(it.keys() - loaded.keys() - version.keys() for it in versions)
+        for name, value in version.items():
+            # Tokens are also replaced without a login.
+            if str(name).lower().endswith("token") and not (others_add and name in loaded):
+                continue
+            rivals = [_possible_user(name, it.get(name)) for it in ([loaded] if loaded.get(name) else versions)]
+            if (user := _possible_user(name, value)) and any(it and not self.equal(it, user) for it in rivals):
+                return True
+        return False
 
-    def _equal(self, one: object, other: object) -> bool:
+    def _keep_logouts(self, loaded: Fields, merged: Fields, versions: list[Fields]) -> Fields:
+        """Even a discarded version takes away the fields, and the user, that the survivors have left unchanged."""
+        result, unchanged = dict(merged), self._unchanged(loaded, merged)
+        for version in versions:
+            for name in unchanged & _revoked(loaded, version) & result.keys():
+                if name in version:
+                    result[name] = version[name]
+                else:
+                    del result[name]
+        if self._has_user_of(loaded, result) and not all(self._has_user_of(loaded, it) for it in versions):
+            for name in self.identity(loaded):
+                del result[name]
+        return result
+
+    def _unchanged(self, loaded: Fields, version: Fields) -> set[str]:
+        return {name for name in loaded.keys() & version.keys() if self.equal(loaded[name], version[name])}
+
+    def equal(self, one: object, other: object) -> bool:
         # Equal values can have different pickles, and copies of an object can be unequal.
-        return self._serialize(one) == self._serialize(other) or (one == other) is True
+        with suppress(ValueError):  # NumPy's arrays raise it when their containers are compared.
+            if (one == other) is True:
+                return True
+        return self._serialize(one) == self._serialize(other)
 
     def _merge_fields(self, loaded: Fields, versions: list[Fields]) -> Fields:
         """The last change of each field wins, but a removal always does: it may be a logout."""
@@ -91,18 +117,20 @@ class SessionMerger:
         return {name: value for name, value in merged.items() if name not in removed}
 
 
-def _usual_identity(fields: Fields) -> Fields:
-    candidates = [name for name, value in fields.items() if not isinstance(value, bool | None)]
-    plain = {name: re.sub(r"[\W_]", "", str(name).lower()) for name in candidates}
-    for pattern in _IDENTITY_NAMES:
-        if names := [name for name in plain if pattern.fullmatch(plain[name])]:
-            return {name: _identifying_part(fields[name]) for name in names}
-    return {}
+def _present(fields: Fields, names: Iterable[str]) -> list[str]:
+    return [name for name in names if fields.get(name) is not None and fields[name] is not False]
 
 
-def _identifying_part(value: object) -> object:
-    """The record of a user can change without becoming another user's."""
-    if not isinstance(value, dict):
-        return value
-    record = cast("Fields", value)
-    return (record.get("id"), _usual_identity(record) or record)
+def _revoked(loaded: Fields, version: Fields) -> set[str]:
+    """The fields that a version has removed, or set to `None` or `False`."""
+    return (loaded.keys() - version.keys()) | (set(_present(loaded, loaded)) - set(_present(version, loaded)))
+
+
+def _record_id(value: object) -> object:
+    record = cast("Fields", value) if isinstance(value, dict) else {}
+    return next((record[name] for name in _present(record, ("id", *_USUAL_NAMES))), None)
+
+
+def _possible_user(name: object, value: object) -> object:
+    is_id = name == "id" or str(name).endswith(("_id", "Id"))
+    return value if is_id or isinstance(value, str) else _record_id(value)

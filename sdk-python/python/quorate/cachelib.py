@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import inspect
 import pickle
+import re
+import time
 from collections.abc import Iterable
 from contextvars import ContextVar
 from datetime import timedelta
 from itertools import islice
-from typing import Any
+from typing import Any, NamedTuple, cast
 
 from cachelib import BaseCache
 from cachelib.serializers import BaseSerializer
@@ -39,7 +41,19 @@ _Timeout = int | timedelta | None
 _DELETE_BATCH = 1000
 """How many keys `clear` holds in memory: one page of a scan."""
 
-_loaded: ContextVar[tuple[SessionCache, str, bytes] | None] = ContextVar("quorate.cachelib.loaded", default=None)
+_GENERATION = re.compile(rb"\.generation=(\d+)\Z")
+"""Follows a session's pickle, where `pickle.loads` and thus earlier releases ignore it. Each `clear()` raises it."""
+
+
+class _Loaded(NamedTuple):
+    cache: SessionCache
+    key: str
+    data: bytes
+    names: list[str]
+    """The very objects that `get` returned as the session's keys."""
+
+
+_loaded: ContextVar[_Loaded | None] = ContextVar("quorate.cachelib.loaded", default=None)
 """The session that the current request has loaded. Flask-Session does not tell `set` what has changed."""
 
 
@@ -147,7 +161,11 @@ class Cache(BaseCache):
 
     def _parse(self, data: bytes) -> Any:
         # The default serializer would log every failure, and return what looks like a stored `None`.
-        return decode(data, pickle.loads if type(self.serializer) is BaseSerializer else self.serializer.loads)
+        return decode(data, pickle.loads if self._pickles else self.serializer.loads)
+
+    @property
+    def _pickles(self) -> bool:
+        return type(self.serializer) is BaseSerializer
 
 
 class SessionCache(Cache):
@@ -155,7 +173,7 @@ class SessionCache(Cache):
 
     After `delete`, it refuses to `set` the key for a day. Flask-Session saves a session at the end of every request,
     which in an ordinary cache undoes a concurrent logout. For the same reason, a `set` after a `get` writes only the
-    fields that have changed, and none if another request has meanwhile changed the session's user.
+    fields that have changed, and none if another request has meanwhile cleared the session or changed its user.
 
     `identity_fields` names the fields that say who is logged in. The default recognizes names such as `user_id`.
     """
@@ -177,16 +195,18 @@ class SessionCache(Cache):
     def get(self, key: str) -> Any:
         found = self._storage.get(self._key(key))
         value = self._decode(found)
-        _loaded.set(None if found is None or value is None else (self, key, found.value))
+        _loaded.set(None if found is None or value is None else _Loaded(self, key, found.value, list(value)))
         return value
 
     def set(self, key: str, value: Any, timeout: _Timeout = None) -> bool:
         if is_over(ttl := self._ttl(timeout)):
             self.delete(key)
             return True
-        bucket, data, loaded = self._storage.bucket, self._encode(value), None
+        bucket, data, loaded, is_cleared = self._storage.bucket, self._encode(value), None, False
         if (last := _loaded.get()) and last[:2] == (self, key):
-            loaded = last[2]
+            loaded = last.data
+            # A mere copy with new keys must not undo a logout.
+            is_cleared = _is_cleared(last.names, value) and not self._merger.equal(self._fields(loaded), value)
             _loaded.set(None)
         # Where a cut-off region has changed the session, a new version of the old data would compete with the change.
         may_touch = self._storage.rule != "strong" and loaded and self._fields(loaded) == value
@@ -197,8 +217,12 @@ class SessionCache(Cache):
 
         def merge(stored: list[bytes]) -> bytes:
             nonlocal is_saved
-            merged, is_saved = self._merge(loaded, data, stored)
-            return merged
+            merged, is_saved = self._merge(loaded, data, stored, is_cleared)
+            if not (self._pickles and isinstance(value, dict)):
+                return merged
+            generation = max([1, *map(_generation, stored)])
+            # A count would repeat: in a cut-off region, and after an earlier release has saved the session.
+            return merged + b"generation=%d" % (max(generation + 1, time.time_ns()) if is_cleared else generation)
 
         try:
             bucket.update(self._key(key), merge, ttl=ttl)
@@ -212,7 +236,7 @@ class SessionCache(Cache):
         self._storage.set(self._key(key), LOGGED_OUT, ttl)
         return found is not None and found.value != LOGGED_OUT
 
-    def _merge(self, loaded: bytes | None, data: bytes, stored: list[bytes]) -> tuple[bytes, bool]:
+    def _merge(self, loaded: bytes | None, data: bytes, stored: list[bytes], is_cleared: bool) -> tuple[bytes, bool]:
         if stored in ([], [loaded]):
             return data, True
         before, own = self._fields(loaded) or {}, self._fields(data) or {}
@@ -221,10 +245,14 @@ class SessionCache(Cache):
             if before.keys() - {"_permanent"} != {"_flashes"} or own.keys() <= before.keys():
                 raise LoggedOut
             before.pop("_permanent", None)
-        if not (before and own):
+        if is_cleared or not (loaded and before and own):
             return data, True
-        versions = [fields for fields in map(self._fields, stored) if fields is not None]
-        merged, is_saved = self._merger.merge(before, own, versions)
+        newest = max(reversed(stored), key=_generation)
+        if _generation(newest) > max(_generation(loaded), 1):
+            return _GENERATION.sub(b".", newest), False
+        current = [it for it in stored if _generation(it) in (0, _generation(newest))]
+        versions = [fields for fields in map(self._fields, current) if fields is not None]
+        merged, is_saved = self._merger.merge(before, own, versions, sees_clears=self._pickles)
         return self._encode(merged), is_saved
 
     def _fields(self, data: bytes | None) -> Fields | None:
@@ -241,6 +269,23 @@ class SessionCache(Cache):
 
     def delete_many(self, *keys: str) -> list[Any]:
         return BaseCache.delete_many(self, *keys)
+
+
+def _generation(data: bytes) -> int:
+    """1 for a session that was never cleared, and 0 if an earlier release or another serializer has written it."""
+    return int(match[1]) if (match := _GENERATION.search(data)) else 0
+
+
+def _is_cleared(loaded: list[str], session: object) -> bool:
+    """Whether Flask-Session's `clear` has run, which removes every key and then sets `_permanent`.
+
+    A dict keeps its key objects when it is copied or assigned to, so a different object means that a key was removed.
+    """
+    objects = {name: name for name in cast("Fields", session)} if isinstance(session, dict) else {}
+    # Python shares the objects of small integers and single characters, so those prove nothing.
+    witnesses = [name for name in loaded if type(name) is str and len(name) > 1]
+    kept = [name for name in witnesses if objects.get(name) is name]
+    return "_permanent" in objects and ("_permanent" not in kept if "_permanent" in loaded else not kept)
 
 
 def _flask_caching_prefix() -> str:

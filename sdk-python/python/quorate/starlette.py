@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import inspect
 import json
+import logging
 from collections.abc import Iterable
 from contextvars import ContextVar
 from datetime import timedelta
+from types import FrameType
 from typing import cast
 
 import starsessions
@@ -51,6 +53,9 @@ class SessionStore(starsessions.SessionStore):
 
     Concurrent changes are merged unless the session's user has changed. `identity_fields` names the fields that say who
     is logged in. The default recognizes names such as `user_id`.
+
+    A value that `serializer` cannot decode is a miss. The default is the middleware's serializer, which the store can
+    find only if nothing wraps or overrides `read`.
     """
 
     def __init__(
@@ -61,6 +66,7 @@ class SessionStore(starsessions.SessionStore):
         idle_ttl: float | timedelta = timedelta(days=30),
         conflict_rule: SessionRule = "strong",
         identity_fields: Iterable[str] | None = None,
+        serializer: starsessions.Serializer | None = None,
     ) -> None:
         check_session_rule(conflict_rule)
         self._rule: SessionRule = conflict_rule
@@ -72,17 +78,18 @@ class SessionStore(starsessions.SessionStore):
         self._exists = False
         self._decoder = Decoder(self._name)
         self._merger = SessionMerger(identity_fields, json.dumps)
+        self._serializer, self._has_warned = serializer, False
 
     async def read(self, session_id: str, lifetime: int) -> bytes:
-        # starsessions does not tell the store its serializer, so only the caller's frame has it. A caller that wraps
-        # this store may transform the data, so frames further up do not count.
-        caller = getattr(inspect.currentframe(), "f_back", None)
-        handler = caller and caller.f_globals.get("__name__") == "starsessions.session" and caller.f_locals.get("self")
-        serializer = getattr(handler, "serializer", None)
+        serializer = self._serializer or _serializer_of_caller(inspect.currentframe())
         found = await (await self._bucket()).get(_key(session_id))
         data = b"" if found is None else found.value
         if data and serializer and self._decoder(data, lambda it: _check_session(serializer.deserialize(it))) is MISS:
             data = b""
+        if data and not (serializer or self._has_warned or _fields(data)):
+            self._has_warned = True
+            message = "cannot check the sessions in the bucket %s; pass serializer= to make undecodable ones misses"
+            logging.getLogger("quorate.cache").warning(message, self._name)
         _loaded.set((session_id, data))
         return data
 
@@ -124,6 +131,14 @@ class SessionStore(starsessions.SessionStore):
         return self._db.bucket(self._name, level=level_for(self._rule), resolver=latest)
 
 
+def _serializer_of_caller(frame: FrameType | None) -> starsessions.Serializer | None:
+    """starsessions does not pass on its serializer. A wrapper may transform the data, so only a direct call counts."""
+    caller = frame.f_back if frame else None
+    if caller is None or caller.f_globals.get("__name__") != "starsessions.session":
+        return None
+    return getattr(caller.f_locals.get("self"), "serializer", None)
+
+
 def _check_session(value: object) -> None:
     metadata = session_fields(session_fields(value).get(_METADATA, {}))
     if not all(isinstance(metadata.get(name, 0), int | float) for name in ("created", "lifetime")):
@@ -135,7 +150,7 @@ def _merge(merger: SessionMerger, loaded: bytes | None, data: bytes, stored: lis
         raise LoggedOut
     if stored in ([], [loaded]) or not ((before := _fields(loaded)) and (own := _fields(data))):
         return data
-    merged, _ = merger.merge(before, own, [it for it in map(_fields, stored) if it])
+    merged, _ = merger.merge(before, own, [it for it in map(_fields, stored) if it], sees_clears=False)
     return json.dumps(merged).encode()
 
 
