@@ -35,8 +35,8 @@ export interface FeedOtherEvent<T> extends BaseFeedEvent<T> {
   readonly value: null;
 }
 
-/** The properties of every {@link FeedEvent}. */
-export class BaseFeedEvent<T> {
+/** The properties of every event of a change feed. */
+export class BaseFeedEvent<T = Buffer> {
   /**
    * - `put`: the key has the value in `found`.
    * - `delete`: the key was deleted or has expired.

@@ -38,7 +38,10 @@ async def follow(bucket: quorate.AsyncBucket) -> None:
 NODE_NARROWING = """
 import type { FeedEvent, Found } from 'quorate';
 
+interface Stamped extends FeedEvent { at?: Date }
+
 for await (const event of db.changes()) {
+  event satisfies Stamped;
   event satisfies FeedEvent;
   if (event.kind === 'put') [event.found, event.value] satisfies [Found, Buffer];
   else [event.found, event.value] satisfies [null, null];
