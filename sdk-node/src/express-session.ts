@@ -14,6 +14,7 @@
 import { Store } from 'express-session';
 import type { SessionData } from 'express-session';
 
+import { CallOrder } from './call-order.js';
 import { Client } from './client.js';
 import { bucketInUrl, isObject, Namespace, lazyBucket, Validator } from './namespace.js';
 import { milliseconds, wrongType } from './options.js';
@@ -52,6 +53,7 @@ interface Origin {
  */
 export class SessionStore extends Store {
   readonly #keys: Namespace;
+  readonly #order = new CallOrder();
   readonly #defaultTtlMs: number;
   /** express-session calls `set` for new and for loaded sessions alike. Only those missing here may create a key. */
   readonly #origins = new WeakMap<object, Origin>();
@@ -78,7 +80,7 @@ export class SessionStore extends Store {
 
   override get(id: string, callback: Callback<SessionData | null>): void {
     this.#run(callback, async () => {
-      const stored = await this.#keys.getWithExpiry(id);
+      const stored = await this.#order.run(id, 'get', () => this.#keys.getWithExpiry(id));
       if (stored === undefined) {
         return null;
       }
@@ -96,9 +98,9 @@ export class SessionStore extends Store {
       const [value, ttlMs] = [JSON.stringify(session), this.#ttlMs(session)];
       const isStored = this.#origins.get(session)?.id === id;
       if (isStored && ttlMs > 0) {
-        await this.#keys.replace(id, () => value, ttlMs);
+        await this.#order.run(id, 'exclusive', () => this.#keys.replace(id, () => value, ttlMs));
       } else {
-        await this.#keys.put({ key: id, value, ttlMs });
+        await this.#order.run(id, ttlMs > 0 ? 'put' : 'exclusive', () => this.#keys.put({ key: id, value, ttlMs }));
       }
       // A request may save its new session early, and again when it ends. Plain data has no ID, and may be reused.
       if (isStored || 'id' in session) {
@@ -112,18 +114,19 @@ export class SessionStore extends Store {
     this.#run(callback, async () => {
       const [origin, ttlMs] = [this.#origins.get(session), this.#ttlMs(session)];
       if (ttlMs <= 0) {
-        await this.#keys.delete(id);
+        await this.#order.run(id, 'exclusive', () => this.#keys.delete(id));
       } else if (origin?.id === id && Math.abs(origin.maxAge - maxAgeOf(session)) <= MAX_AGE_DRIFT_MS) {
-        await this.#keys.touch(id, ttlMs);
+        await this.#order.run(id, 'touch', () => this.#keys.touch(id, ttlMs));
       } else {
         // The cookie's lifetime may have changed. Later requests need the new one, and a touch cannot shorten a TTL.
-        await this.#keys.replace(id, (json) => JSON.stringify({ ...JSON.parse(json), cookie: session.cookie }), ttlMs);
+        const change = (json: string): string => JSON.stringify({ ...JSON.parse(json), cookie: session.cookie });
+        await this.#order.run(id, 'exclusive', () => this.#keys.replace(id, change, ttlMs));
       }
     });
   }
 
   override destroy(id: string, callback?: Callback<void>): void {
-    this.#run(callback, () => this.#keys.delete(id));
+    this.#run(callback, () => this.#order.run(id, 'exclusive', () => this.#keys.delete(id)));
   }
 
   /** Returns all sessions by ID. Like `length` and `clear`, it scans the cluster. */

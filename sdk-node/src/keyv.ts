@@ -12,9 +12,10 @@
 import { EventEmitter } from 'node:events';
 
 import type { Bucket } from './bucket.js';
+import { type CallKind, CallOrder, type Gate, inBatches, type Turn } from './call-order.js';
 import { Client } from './client.js';
 import { QuorateError } from './errors.js';
-import { bucketInUrl, inBatches, isObject, Namespace, lazyBucket, Validator } from './namespace.js';
+import { bucketInUrl, isObject, Namespace, lazyBucket, Validator } from './namespace.js';
 import { wrongType } from './options.js';
 
 /** A full cache skips every write, which must not flood the log. */
@@ -49,13 +50,14 @@ export interface KeyvQuorateEntry {
  * Keyv sets the adapter's namespace, so each `Keyv` needs its own adapter. Adapters can share a client.
  */
 export class KeyvQuorate extends EventEmitter {
-  /** Keyv 5 offers `iterator` only for a fixed list of dialects, so this names one of them. */
-  readonly opts = { dialect: 'etcd', url: '' };
+  /** Keyv 5 offers `iterator` only for a fixed list of dialects, which it looks for in either property. */
+  readonly opts = { dialect: 'etcd', url: 'etcd' };
   namespace: string | undefined = undefined;
   readonly #ownClient: Client | undefined;
   readonly #bucket: () => Promise<Bucket>;
   readonly #validator: Validator;
   readonly #strictWrites: boolean;
+  readonly #order = new CallOrder();
   #nextWarningMs = 0;
   #servesKeyv5 = false;
 
@@ -73,10 +75,16 @@ export class KeyvQuorate extends EventEmitter {
     this.#validator = new Validator(name, (text) => !options.requireJson || isObject(JSON.parse(text)));
     this.#strictWrites = options.strictWrites ?? false;
     // Keyv tells an adapter neither its version nor its options, but only Keyv 5 reads the dialect.
-    this.opts = new Proxy(this.opts, {
-      get: (opts, property) => {
-        this.#servesKeyv5 ||= property === 'dialect';
-        return Reflect.get(opts, property);
+    // It is not enumerable, so that logging or copying the adapter does not count as a read.
+    let { dialect } = this.opts;
+    Object.defineProperty(this.opts, 'dialect', {
+      enumerable: false,
+      get: () => {
+        this.#servesKeyv5 = true;
+        return dialect;
+      },
+      set: (value: string) => {
+        dialect = value;
       },
     });
   }
@@ -85,7 +93,7 @@ export class KeyvQuorate extends EventEmitter {
 
   async get(key: string): Promise<string | undefined> {
     try {
-      return await this.#keys.get(key);
+      return await this.#get(key);
     } catch (error) {
       // Keyv 5 turns a failed `get` into a miss without reporting it, but forwards its adapter's events.
       if (this.listenerCount('error') > 0) {
@@ -96,15 +104,15 @@ export class KeyvQuorate extends EventEmitter {
   }
 
   async getMany(keys: string[]): Promise<Array<string | undefined>> {
-    return inBatches(keys, (key) => this.#keys.get(key));
+    return inBatches(keys, (key, gate) => this.#get(key, gate));
   }
 
   async has(key: string): Promise<boolean> {
-    return this.#keys.has(key);
+    return (await this.#get(key)) !== undefined;
   }
 
   async hasMany(keys: string[]): Promise<boolean[]> {
-    return inBatches(keys, (key) => this.has(key));
+    return inBatches(keys, async (key, gate) => (await this.#get(key, gate)) !== undefined);
   }
 
   /** If the entry does not fit, deletes the old one and returns `false`. With `throwOnErrors`, Keyv 5 then throws. */
@@ -120,19 +128,19 @@ export class KeyvQuorate extends EventEmitter {
   /** Stores the entries, not atomically. If a key is repeated, its last entry wins. */
   async setMany(entries: KeyvQuorateEntry[]): Promise<boolean[]> {
     const latest = new Map(entries.map((entry) => [entry.key, entry]));
-    const refusals = await inBatches([...latest.values()], (entry) => this.#store(entry));
+    const refusals = await inBatches([...latest.values()], (entry, gate) => this.#store(entry, gate));
     const stored = new Set([...latest.keys()].filter((_, index) => refusals[index] === undefined));
     return entries.map(({ key }) => stored.has(key));
   }
 
   /** Returns whether the key had a value. */
   async delete(key: string): Promise<boolean> {
-    return this.#keys.deleteIfPresent(key);
+    return this.#delete(key);
   }
 
   /** Returns whether every key had a value. */
   async deleteMany(keys: string[]): Promise<boolean> {
-    return (await inBatches([...new Set(keys)], (key) => this.delete(key))).every(Boolean);
+    return (await inBatches([...new Set(keys)], (key, gate) => this.#delete(key, gate))).every(Boolean);
   }
 
   /** Deletes the keys of this namespace. Like `iterator`, it scans the cluster. */
@@ -150,12 +158,25 @@ export class KeyvQuorate extends EventEmitter {
     await this.#ownClient?.close();
   }
 
+  #get(key: string, gate?: Gate): Promise<string | undefined> {
+    return this.#inOrder(key, 'get', gate, (keys) => keys.get(key));
+  }
+
+  #delete(key: string, gate?: Gate): Promise<boolean> {
+    return this.#inOrder(key, 'exclusive', gate, (keys) => keys.deleteIfPresent(key));
+  }
+
   /** Returns the reason if the write was skipped. */
-  async #store({ key, value, ttl }: KeyvQuorateEntry): Promise<QuorateError | undefined> {
-    try {
-      await this.#keys.put({ key, value, ttlMs: ttl === 0 || ttl === Infinity ? undefined : ttl });
-      return undefined;
-    } catch (error) {
+  #store({ key, value, ttl }: KeyvQuorateEntry, gate?: Gate): Promise<QuorateError | undefined> {
+    const ttlMs = ttl === 0 || ttl === Infinity ? undefined : ttl;
+    // A later put would overtake one that waits at a gate or turns into a delete.
+    const kind = gate !== undefined || (ttlMs !== undefined && ttlMs <= 0) ? 'exclusive' : 'put';
+    return this.#inOrder(key, kind, gate, async (keys, turn) => {
+      const failure = await turn.failureOf(keys.put({ key, value, ttlMs }));
+      if (failure === undefined) {
+        return undefined;
+      }
+      const { error, isReplaced } = failure;
       if (
         this.#strictWrites ||
         !(error instanceof QuorateError && ['storage_full', 'too_large'].includes(error.code))
@@ -166,9 +187,19 @@ export class KeyvQuorate extends EventEmitter {
         this.#nextWarningMs = performance.now() + WARNING_INTERVAL_MS;
         process.emitWarning(`the cache skipped a write: ${error.message}`, 'QuorateWarning');
       }
-      await this.delete(key);
+      if (!isReplaced) {
+        await keys.deleteIfPresent(key);
+      }
       return error;
-    }
+    });
+  }
+
+  #inOrder<T>(key: string, kind: CallKind, gate: Gate, call: (keys: Namespace, turn: Turn) => Promise<T>): Promise<T> {
+    const keys = this.#keys;
+    return this.#order.run(`${this.namespace ?? ''}\0${key}`, kind, async (turn) => {
+      await gate;
+      return call(keys, turn);
+    });
   }
 
   get #keys(): Namespace {

@@ -3,6 +3,7 @@
 import { createHash } from 'node:crypto';
 
 import type { Bucket } from './bucket.js';
+import { BATCH_KEYS } from './call-order.js';
 import type { Client } from './client.js';
 import * as codecs from './codecs.js';
 import { ConflictError, QuorateError } from './errors.js';
@@ -15,9 +16,6 @@ const KEY_BYTES_MAX = 1024;
 
 /** A longer namespace is replaced by its hash, to leave room for the keys. */
 const NAMESPACE_LENGTH_MAX = 256;
-
-/** Keys per batch, so that a long list stays far below the client's limit on queued operations. */
-const BATCH_KEYS = 500;
 
 /** How long a delete marker outlasts its value, which a cut-off region may renew. Few sessions live longer. */
 const MARKER_MS = 31 * 24 * 60 * 60 * 1000;
@@ -121,10 +119,6 @@ export class Namespace {
     const found = await bucket.get(stored);
     const entry = found && this.#decode(stored, found.value);
     return entry ? { value: entry[1], expiresAt: found.expiresAt } : undefined;
-  }
-
-  async has(key: string): Promise<boolean> {
-    return (await this.get(key)) !== undefined;
   }
 
   async put({ key, value, ttlMs }: Entry): Promise<void> {
@@ -272,15 +266,6 @@ export class Namespace {
     const end = text.indexOf('\n');
     return [JSON.parse(text.slice(0, end)), text.slice(end + 1)];
   }
-}
-
-/** Maps the items concurrently, a batch at a time. The client combines concurrent calls into few requests. */
-export async function inBatches<T, R>(items: readonly T[], call: (item: T) => Promise<R>): Promise<R[]> {
-  const results: R[] = [];
-  for (let at = 0; at < items.length; at += BATCH_KEYS) {
-    results.push(...(await Promise.all(items.slice(at, at + BATCH_KEYS).map(call))));
-  }
-  return results;
 }
 
 /** Of concurrent values, a delete marker or else the last one. */

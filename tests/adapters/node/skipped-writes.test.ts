@@ -35,3 +35,9 @@ it('fails and keeps the old entry with strictWrites', async () => {
   await expect(store.setMany(ENTRIES)).rejects.toThrow(TooLargeError);
   expect(await store.get('key-0')).toBe('old');
 });
+
+it('returns false under Keyv 6 after the adapter was logged or copied', async () => {
+  const store = new KeyvQuorate(client);
+  JSON.stringify([store, { ...store.opts }]);
+  expect(await new Keyv6(store).set('key', HUGE)).toBe(false);
+});

@@ -3,6 +3,7 @@
 import { promisify } from 'node:util';
 import middleware, { type SessionData } from 'express-session';
 import Keyv from 'keyv';
+import Keyv6 from 'keyv6';
 import { Client } from 'quorate';
 import { SessionStore } from 'quorate/express-session';
 import { KeyvQuorate } from 'quorate/keyv';
@@ -54,4 +55,15 @@ describe.each(['strong', 'siblings'] as const)('in a %s bucket', (conflictRule) 
       expect(await promisify(store.get).call(store, 'id')).toEqual(session);
     });
   });
+});
+
+it('Keyv reads a format that is JSON only for some values', async () => {
+  const compression = {
+    compress: async (text: string) => (text.length < 50 ? text : btoa(text)),
+    decompress: async (text: string) => (text.startsWith('{') ? text : atob(text)),
+  };
+  const [writer, reader] = [0, 1].map(() => new Keyv6(new KeyvQuorate(client), { compression, namespace: 'formats' }));
+  await writer.set('long', 'x'.repeat(50));
+  await reader.set('short', 'x');
+  expect(await reader.get('long')).toBe('x'.repeat(50));
 });
