@@ -45,7 +45,7 @@ import type {
   WriteOptions,
 } from './options.js';
 import { openPages } from './change-stream.js';
-import { BaseFeedEvent, Feed, type FeedEvent, type FeedOptions } from './feed.js';
+import { FeedEvent, Feed, type AnyFeedEvent, type FeedOptions } from './feed.js';
 import { readPage, withCursor } from './page.js';
 import type { Page, ScannedValue, ScanPosition } from './page.js';
 import { Ranking } from './ranking.js';
@@ -462,7 +462,7 @@ export class Bucket<T = Buffer> extends Keyspace<T> {
     const { since = '', existing = true, segment, timeoutMs, signal } = options ?? {};
     const settings = settingsOf(this.defaults, { timeoutMs });
     this.bridge.request.begin(Opcode.Feed, settings, [textOf('since', since), existing, segmentOf(segment)]);
-    const pages = openPages(this.bridge, this.format, signal, (item) => new BaseFeedEvent(item) as FeedEvent<T>);
+    const pages = openPages(this.bridge, this.format, signal, (item) => new FeedEvent(item) as AnyFeedEvent<T>);
     return new Feed(pages, since);
   }
 

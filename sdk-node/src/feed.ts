@@ -19,24 +19,24 @@ export interface FeedOptions {
 }
 
 /** An event of a change feed. Checking its `kind` narrows `found` and `value`. */
-export type FeedEvent<T = Buffer> = FeedPutEvent<T> | FeedOtherEvent<T>;
+export type AnyFeedEvent<T = Buffer> = FeedPutEvent<T> | FeedOtherEvent<T>;
 
 /** A feed event that has a value. */
-export interface FeedPutEvent<T> extends BaseFeedEvent<T> {
+export interface FeedPutEvent<T> extends FeedEvent<T> {
   readonly kind: 'put';
   readonly found: Found<T>;
   readonly value: T;
 }
 
 /** A feed event that has no value. */
-export interface FeedOtherEvent<T> extends BaseFeedEvent<T> {
+export interface FeedOtherEvent<T> extends FeedEvent<T> {
   readonly kind: 'delete' | 'reset' | 'synced' | 'caught_up';
   readonly found: null;
   readonly value: null;
 }
 
 /** The properties of every event of a change feed. */
-export class BaseFeedEvent<T = Buffer> {
+export class FeedEvent<T = Buffer> {
   /**
    * - `put`: the key has the value in `found`.
    * - `delete`: the key was deleted or has expired.
@@ -77,4 +77,4 @@ export class BaseFeedEvent<T = Buffer> {
  * The events of a key never go back, but they can repeat, and can skip intermediate values. Save `token` after handling
  * an event. It stays valid for the bucket's retention time, through crashes and ring changes.
  */
-export class Feed<T = Buffer> extends ChangeStream<FeedEvent<T>> {}
+export class Feed<T = Buffer> extends ChangeStream<AnyFeedEvent<T>> {}

@@ -24,8 +24,7 @@ export { Counter, ReplicatedMap, ReplicatedSet } from './data-types.js';
 export type { MapChanges, ViewOptions } from './data-types.js';
 export * from './errors.js';
 export { Feed } from './feed.js';
-// Programs extend `FeedEvent`, so that name cannot be the union.
-export type { BaseFeedEvent as FeedEvent, FeedEvent as AnyFeedEvent, FeedOptions, FeedOtherEvent, FeedPutEvent } from './feed.js';
+export type { AnyFeedEvent, FeedEvent, FeedOptions, FeedOtherEvent, FeedPutEvent } from './feed.js';
 export { Absent, Found, Sibling, Stored } from './found.js';
 export type { Receipt, Scanned } from './found.js';
 export type { Json, JsonOptions } from './json.js';

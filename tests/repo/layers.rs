@@ -185,14 +185,14 @@ const STORE_RANKS: &[(&str, u8)] = &[
 const STORE_MODULES: &[(&str, &str)] = &[
     ("disk", "filesystem directory_lock ballast health"),
     ("format", "partitioning compressed block key sorted_entries changeset changeset_codec"),
-    ("group_commit", "latency polling completion queue replies"),
+    ("group_commit", "latency polling completion pipelines queue replies"),
     (
         "lmdb",
         "schema stamps lock_file compression_state file_state mapping traits page header cursor pages audit carving \
          dictionaries packing compression packing_writer guard space tables raw",
     ),
     ("wal", "record_cache overlay shared_tables read_view edit read_ahead abort_reason commit_log compaction"),
-    ("index", "entries jobs sorted ranking"),
+    ("index", "entries gaps jobs sorted ranking"),
     ("merkle", "forest change_log listing recount recovery"),
     (
         "shard",

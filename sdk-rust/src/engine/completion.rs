@@ -178,7 +178,12 @@ impl Engine {
         let carrier = if let Turn::Rider { carrier, .. } = own.turn { self.table.get(carrier) } else { None };
         let entry = carrier.unwrap_or(own);
         let sent_and_open = matches!(entry.stage, Stage::Sent { .. });
-        let maybe_applied = entry.is_doubtful() || carrier.is_some_and(|carrier| now < carrier.submission.deadline);
+        // Released programs expect every write to a hung node to time out in doubt. So a write that has spent its time
+        // behind another call's attempt reports that attempt, as a rider does.
+        let was_held_up = out_of_time && own.has_queued && entry.sent == 0 && entry.last_error.is_none();
+        let shares_attempt = was_held_up && own.submission.operation.action.is_write();
+        let maybe_applied =
+            shares_attempt || entry.is_doubtful() || carrier.is_some_and(|carrier| now < carrier.submission.deadline);
         let name = |link: &LinkId| self.links[link.0].name.clone();
         let (node, asked) = (entry.last.as_ref().map(name), entry.asked.iter().map(name).collect());
         let elapsed = now.saturating_duration_since(own.submission.started);
@@ -207,9 +212,9 @@ impl Engine {
                     "no node could be reached (last tried: {last}{colon}{why}); nothing was sent"
                 ))
             }
-            None if matches!(entry.place, Place::Queued) => Error::timeout(
-                "the operation timed out while waiting for this client's earlier calls on the key; nothing was sent. \
-                 Make fewer concurrent calls on one key, or increase the timeout",
+            None if was_held_up => Error::timeout(
+                "the operation timed out while waiting for this client's earlier calls on the key; make fewer \
+                 concurrent calls on one key, or increase the timeout",
             ),
             None if entry.sent == 0 => {
                 Error::timeout("the operation timed out before it could be sent; nothing was sent")
@@ -222,8 +227,8 @@ impl Engine {
             _ => Error::timeout("every attempt timed out"),
         };
         let error = if entry.submission.operation.address.is_item() { error.for_group() } else { error };
-        let error =
-            error.with_story(maybe_applied, node, entry.sent.saturating_sub(entry.hedges), elapsed).with_asked(asked);
+        let attempts = entry.sent.saturating_sub(entry.hedges).max(shares_attempt.into());
+        let error = error.with_story(maybe_applied, node, attempts, elapsed).with_asked(asked);
         self.complete(now, ticket, Err(error));
     }
 

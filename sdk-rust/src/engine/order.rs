@@ -81,7 +81,7 @@ impl Engine {
             (entry.place, queue.class) = (Place::Running, class);
             queue.running += 1;
         } else {
-            entry.place = Place::Queued;
+            (entry.place, entry.has_queued) = (Place::Queued, true);
             queue.waiting.push_back(ticket);
             self.queues.queued += 1;
         }

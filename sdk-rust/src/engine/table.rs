@@ -92,6 +92,8 @@ pub(crate) struct Entry {
     pub(super) turn: Turn,
     pub(super) order: Order,
     pub(super) place: Place,
+    /// Whether it has had to wait for other operations on its key.
+    pub(super) has_queued: bool,
     /// Replies to earlier attempts are ignored, because the put has been acknowledged since.
     pub(super) first_attempt: u32,
     /// Whether it was stored out of order, and is written again.
@@ -146,6 +148,7 @@ impl Entry {
             lane: None,
             turn: Turn::None,
             place: Place::None,
+            has_queued: false,
             first_attempt: 0,
             is_rewritten: false,
             answers_gets: false,

@@ -21,4 +21,5 @@ def test_a_batch_with_repeated_keys_matches_a_sequential_model():
         response = ask(cluster.nodes[0], "POST", "/v1/batch?level=quorum&timeout=60s", body)
     results = [json.loads(line) for line in response.body.splitlines()]
     assert [result for result in results if "error" in result] == []
-    assert [[sibling["value"] for sibling in result.get("siblings", [])] for result in results] == expected
+    found = [result["siblings"] if result.get("found") else [] for result in results]
+    assert [[sibling["value"] for sibling in siblings] for siblings in found] == expected

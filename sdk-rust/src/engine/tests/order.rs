@@ -143,7 +143,7 @@ fn a_put_without_a_response_delays_only_its_own_key_until_its_deadline() {
     bench.engine.cancel(bench.now, &mut [3]);
     bench.pass(110);
     let [first, second] = [1, 2].map(|token| bench.notes.only(token).unwrap_err());
-    assert!(first.maybe_applied() && !second.maybe_applied() && second.message().contains("earlier calls"));
+    assert!(first.maybe_applied() && second.maybe_applied() && second.message().contains("earlier calls"));
     let sent = bench.sent.iter().flat_map(|(_, operations)| operations);
     assert_eq!(sent.map(|it| it.action.op_id().unwrap().sequence).collect::<Vec<_>>(), [1, 5, 4]);
 }

@@ -34,6 +34,7 @@ const USERS: &str = "the simulator has no user tables";
 const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::ExchangeOnlyPulls, COSTS),
     (Bug::CatchUpReordersPuts, "the client writes the last put again, so only other readers can tell"),
+    (Bug::PipelineNotVerified, "a current coordinator reorders the puts of one call only if it refuses some of them"),
     (Bug::UpdateUndoesTouch, "simulated clients do not inherit expiries"),
     (Bug::MemberTakesTwoPlaces, "simulated stores have no rankings"),
     (Bug::SkipComparesCounts, "simulated clients do not trim groups"),
@@ -257,6 +258,7 @@ pub(super) fn elsewhere_command(bug: Bug) -> &'static str {
         Bug::HandoverKeepsWriter | Bug::HintedSiblingNotLogged | Bug::RebuildKeepsActor | Bug::RebuildKeepsWriter => {
             "cargo test -p quorate-dynamo --features bug-bank --test failpoints"
         }
+        Bug::PipelineNotVerified => "cargo test -p quorate --lib",
         _ => "cargo test -p quorate-dynamo --lib",
     }
 }

@@ -24,7 +24,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             (plan.faults, plan.limits.memory, plan.levels.available) = (Faults::NONE, Memory::DEFAULT, 2_000);
             plan.faults.set(Fault::Isolate, 3_000);
         }
-        Bug::CallsOvertake | Bug::PipelineNotVerified => (plan.has_pipelines, plan.strong.old_clients) = (true, 0),
+        Bug::CallsOvertake => (plan.has_pipelines, plan.strong.old_clients) = (true, 0),
         Bug::RetrySetsNoFence | Bug::RetryNotPinned => {}
         // Attempts time out, but stay within their limits.
         Bug::EarlierAttemptAcknowledged => {
