@@ -42,6 +42,9 @@ const SMALL: Scope = Scope::Bucket(Bytes::from_static(b"small"));
 /// A page of ten also reads the entry that proves it cut.
 const PAGE_COST: usize = 11;
 
+/// If the last few deleted entries miss a checkpoint, lists skip up to this many without asking for another.
+const LEFT_BEHIND: usize = 16;
+
 /// A store with one shard, and its clock.
 struct Fixture {
     store: Store,
@@ -167,7 +170,12 @@ impl Fixture {
 
     #[track_caller]
     fn wait_for_cheap(&self, query: &Query) {
-        wait_until("a page is cheap", || self.check_list(query) <= PAGE_COST);
+        self.wait_for_cost(query, PAGE_COST);
+    }
+
+    #[track_caller]
+    fn wait_for_cost(&self, query: &Query, cost: usize) {
+        wait_until("a page is cheap", || self.check_list(query) <= cost);
         self.settle();
     }
 
@@ -231,10 +239,10 @@ fn a_page_is_cheap_behind_deleted_and_expired_items_and_survives_a_clock_that_go
         node.wait_for_cheap(&query);
         assert!(node.check_list(&Query { start: name(3_000), end: name(3_005), ..query.clone() }) <= PAGE_COST);
         node.delete((0..2_500).map(nth));
-        node.wait_for_cheap(&query);
+        node.wait_for_cost(&query, PAGE_COST + LEFT_BEHIND);
         node.put((2_500..5_000).map(nth), 1_000);
         node.now_ms += 10_000;
-        node.wait_for_cheap(&query);
+        node.wait_for_cost(&query, PAGE_COST + LEFT_BEHIND);
         node = node.reopen(usize::MAX);
         assert!(node.check_list(&query) <= PAGE_COST);
         assert_eq!(node.entries(&group().prefix()).len(), 1_000);
