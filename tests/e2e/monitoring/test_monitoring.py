@@ -38,6 +38,8 @@ NODES = ("n1", "n2", "n3", "n4")
 
 # More than anything here takes on a busy machine.
 WAIT_SECONDS = 120
+# Testing the alert rules takes many CPU seconds, on cores that other jobs share.
+RUN_SECONDS = 400
 
 # Panels that are empty in a healthy cluster.
 NEED_A_CAUSE = {
@@ -74,7 +76,7 @@ def program(name: str, package: str = "prometheus") -> str:
 
 def run(*command: str, **environment: str) -> subprocess.CompletedProcess[str]:
     environment = os.environ | environment
-    return subprocess.run(command, check=False, env=environment, capture_output=True, text=True, timeout=WAIT_SECONDS)
+    return subprocess.run(command, check=False, env=environment, capture_output=True, text=True, timeout=RUN_SECONDS)
 
 
 def quorate(*arguments: str, **environment: str) -> str:
