@@ -3,6 +3,7 @@
 
 use std::{
     borrow::Cow,
+    cell::Cell,
     ops::{Bound, ControlFlow, Deref},
     sync::{Arc, atomic::Ordering},
 };
@@ -177,10 +178,15 @@ impl<'t, T: Journalled> View<'t, T> {
         is_sound: impl Fn(&[u8], &[u8]) -> bool,
         mut visit: impl FnMut(&[u8], Option<&[u8]>) -> ControlFlow<()>,
     ) -> Result<bool, ReadError> {
+        let has_met_damage = Cell::new(false);
         let verify = |cursor: &Option<Cursor<'_>>| -> Result<bool, PageError> {
             let Some(cursor) = cursor else { return Ok(true) };
             let key = cursor.key()?.unwrap_or_default();
-            Ok(is_sound(key, &cursor.value()?) || self.layers.get(table, key).is_some())
+            if is_sound(key, &cursor.value()?) {
+                return Ok(true);
+            }
+            has_met_damage.set(true);
+            Ok(self.layers.get(table, key).is_some())
         };
         let beyond = |key: &[u8], bound: Bound<()>| match is_forward {
             true => self.layers.next(table, bound.map(|()| key)),
@@ -196,6 +202,12 @@ impl<'t, T: Journalled> View<'t, T> {
                 (Some((own, value)), _) => {
                     changed = beyond(&own, Bound::Excluded(()));
                     (visit(&own, value.as_deref()), key == Some(&own[..]))
+                }
+                // The change that replaces this damaged entry was committed after the walk looked for changes.
+                (None, Some(cursor))
+                    if has_met_damage.get() && !is_sound(key.unwrap_or_default(), &cursor.value()?) =>
+                {
+                    return Ok(false);
                 }
                 (None, Some(cursor)) => (visit(key.unwrap_or_default(), Some(&cursor.value()?)), true),
                 (None, None) => break,

@@ -1,14 +1,14 @@
 //! Damage that leaves the keys in order. The checks of pages find any other.
 
-use std::time::Duration;
+use std::{ops::ControlFlow, sync::atomic::Ordering, time::Duration};
 
 use bytes::Bytes;
 use dynamo::{group::Query, ident::StoreKey, replica::WriteOperation};
 
 use super::{Fixture, SMALL, group, item, keys, name, page, wait_until};
 use crate::{
-    index::{jobs::Job, ranking::Ranked},
-    lmdb::schema::RECORDS,
+    index::{entries::is_sound, jobs::Job, ranking::Ranked},
+    lmdb::schema::{RECORDS, TREES},
     tests::{BITS, replace_stored, view},
 };
 
@@ -75,6 +75,23 @@ fn a_damaged_entry_hides_nothing_and_is_rebuilt() {
         assert!(node.check_scan("small", (0, 0)) > 0);
         wait_until("the index is back", || node.check_scan("small", (0, 0)) == 0);
     }
+}
+
+#[test]
+fn a_walk_does_not_visit_a_damaged_entry_that_is_removed_meanwhile() {
+    let (node, prefix) = (Fixture::indexed(), group().prefix());
+    node.harm(&prefix, 150, FLIP_KEY);
+    let shard = node.store.shard(0);
+    let (view, mut is_first) = (shard.tables.view().unwrap(), true);
+    let walked = view.walk_verified(TREES, &prefix, true, is_sound, |key, value| {
+        if std::mem::take(&mut is_first) {
+            shard.report_damaged_index();
+            wait_until("the index is removed", || !shard.indexes.is_damaged.load(Ordering::Relaxed) && node.is_idle());
+        }
+        assert!(value.is_none_or(|value| is_sound(key, value)));
+        ControlFlow::Continue(())
+    });
+    walked.unwrap();
 }
 
 #[test]
