@@ -1,6 +1,6 @@
 """Real nodes for tests in Python: processes of the `quorate` binary on loopback ports, which end with the test.
 
-It needs only the standard library, not the Python SDK. Nodes can be killed and restarted; tests that pause or partition
+It needs only the standard library, not the Python SDK. Nodes can be killed, frozen and restarted; tests that partition
 them use `quorate.testing`.
 """
 
@@ -8,18 +8,20 @@ from __future__ import annotations
 
 import fcntl
 import json
+import mmap
 import os
 import random
 import re
 import shutil
+import signal
 import socket
 import ssl
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from itertools import cycle
 from pathlib import Path
 from typing import Self
@@ -46,19 +48,6 @@ SETTINGS: Mapping[str, object] = {
 
 # Release 42c0db0 refuses these keys.
 LATER_KEYS = ("any_filesystem", "busy_poll", "http.listen")
-
-SKEWED_CLOCK = """
-#define _GNU_SOURCE
-#include <dlfcn.h>
-#include <time.h>
-int clock_gettime(clockid_t clock, struct timespec *time) {
-  static int (*real)(clockid_t, struct timespec *);
-  if (!real) real = dlsym(RTLD_NEXT, "clock_gettime");
-  int result = real(clock, time);
-  if (clock == CLOCK_REALTIME) time->tv_sec += SECONDS;
-  return result;
-}
-"""
 
 _reservations: list[ExitStack] = []
 
@@ -127,9 +116,9 @@ class Cluster:
         node.start(*options)
         return node
 
-    def certify(self, node: Node) -> None:
-        """Gives a node a certificate from the CA in `folder`."""
-        self._certs("create-node", node.name, node.address.partition(":")[0])
+    def certify(self, node: Node, *options: str, **variables: str) -> None:
+        """Gives a node a certificate from the CA in `folder`. The options and variables are for the command."""
+        self._certs("create-node", node.name, node.address.partition(":")[0], *options, **variables)
         node.settings["tls"] = {"ca": "ca.crt", "certificate": f"{node.name}.crt", "key": f"{node.name}.key"}
 
     def replace_disk(self, node: Node) -> None:
@@ -138,8 +127,9 @@ class Cluster:
         shutil.rmtree(node.data)
         node.settings["join.through"] = [other.address for other in self.nodes if other.is_running()]
 
-    def _certs(self, *arguments: str) -> None:
-        subprocess.run([binary(), "certs", *arguments, "--dir", self.folder], check=True, stdout=subprocess.DEVNULL)
+    def _certs(self, *arguments: str, **variables: str) -> None:
+        command = [binary(), "certs", *arguments, "--dir", str(self.folder)]
+        subprocess.run(command, env=os.environ | variables, check=True, stdout=subprocess.DEVNULL)
 
     def _close(self) -> None:
         for node in self.nodes:
@@ -161,6 +151,8 @@ class Node:
         self.configuration = folder / f"{name}.toml"
         own = {"name": name, "data": str(self.data), "listen": self.address, "http.listen": self.http_address}
         self.settings = {**SETTINGS, **own}
+        # If set, the node uses these clocks from its next start.
+        self.clock: FakeClock | None = None
         self._log_start = 0
         self.process: subprocess.Popen[bytes] | None = None
         self._log = folder / f"{name}.log"
@@ -175,6 +167,8 @@ class Node:
         self.kill()
         # A node would take these variables as settings.
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("QUORATE_")}
+        if self.clock:
+            variables["LD_PRELOAD"] = f"{self.clock.library} {variables.get('LD_PRELOAD', '')}"
         known = {key: value for key, value in self.settings.items() if not self._is_first() or key not in LATER_KEYS}
         self.configuration.write_text("".join(f"{key} = {_toml(value)}\n" for key, value in known.items()))
         command = [self.program or binary(), "serve", "--config", self.configuration, "--until-stdin-closes", *options]
@@ -215,6 +209,12 @@ class Node:
         with self.network(), opener.open(self.url + path, timeout=WAIT_SECONDS) as response:
             return str(response.read().decode())
 
+    def metric(self, name: str, token: str | None = None) -> float:
+        """The sum of `quorate_NAME` over all labels."""
+        values = re.findall(rf"^quorate_{name}(?:\{{.*\}})? (\S+)", self.fetch("/metrics", token), re.MULTILINE)
+        assert values, f"{self.name} has no metric {name}"
+        return sum(map(float, values))
+
     def _wait_for(self, path: str, problem: str, is_expected: Callable[[str], bool], token: str | None = None) -> None:
         deadline = time.monotonic() + WAIT_SECONDS
         while True:
@@ -254,6 +254,28 @@ class Node:
         assert self.process.returncode == 0, self.log()
         self.process = None
 
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        """Stops all threads of the node until the end of a `with` block. Its clocks keep running."""
+        assert self.process, f"{self.name} does not run"
+        self.process.send_signal(signal.SIGSTOP)
+        try:
+            _, status = os.waitpid(self.process.pid, os.WUNTRACED)
+            assert os.WIFSTOPPED(status), f"{self.name} ended:\n{self.log()}"
+            yield
+        finally:
+            if self.process:
+                self.process.send_signal(signal.SIGCONT)
+
+    @contextmanager
+    def suspended(self) -> Iterator[None]:
+        """Freezes the node and all its clocks, like a paused virtual machine."""
+        assert self.clock, f"{self.name} uses the real clocks"
+        with self.frozen():
+            began = time.monotonic()
+            yield
+            self.clock.lose(time.monotonic() - began)
+
     def is_running(self) -> bool:
         return self.process is not None and self.process.poll() is None
 
@@ -266,6 +288,35 @@ class Node:
 
     def _is_first(self) -> bool:
         return self.program is not None and self.program.parent.name == "42c0db0"
+
+
+class FakeClock:
+    """The clocks of the processes that preload `library`. Changes apply at once, and outlast restarts. Needs Linux."""
+
+    REALTIME, MONOTONIC = range(2)
+
+    def __init__(self, folder: Path) -> None:
+        with tempfile.NamedTemporaryFile(prefix="clock-", dir=folder, delete=False) as file:
+            file.truncate(16)
+            self._offsets_ns = memoryview(mmap.mmap(file.fileno(), 0)).cast("q")
+        self.library = f"{file.name}.so"
+        source = ROOT / "tests/support/fake_clock.c"
+        command = ["cc", "-shared", "-fPIC", f'-DOFFSETS="{file.name}"', "-o", self.library, str(source), "-ldl"]
+        subprocess.run(command, check=True)
+
+    @property
+    def offset(self) -> float:
+        """How many seconds the system clock is ahead. Setting it steps that clock, but not the monotonic ones."""
+        return self._offsets_ns[self.REALTIME] / 1e9
+
+    @offset.setter
+    def offset(self, seconds: float) -> None:
+        self._offsets_ns[self.REALTIME] = round(seconds * 1e9)
+
+    def lose(self, seconds: float) -> None:
+        """Sets all clocks back. The process must have been frozen for at least this long."""
+        for clock in (self.REALTIME, self.MONOTONIC):
+            self._offsets_ns[clock] -= round(seconds * 1e9)
 
 
 def binary() -> str:
@@ -306,10 +357,9 @@ def _claim(name: str, held: ExitStack) -> None:
 
 def skewed_clock(folder: Path, seconds: int) -> str:
     """Compiles a library for LD_PRELOAD that shifts the wall clock, and returns its path."""
-    library = str(folder / f"clock{seconds}.so")
-    command = ["cc", "-shared", "-fPIC", f"-DSECONDS={seconds}", "-o", library, "-xc", "-", "-ldl"]
-    subprocess.run(command, input=SKEWED_CLOCK, text=True, check=True)
-    return library
+    clock = FakeClock(folder)
+    clock.offset = seconds
+    return clock.library
 
 
 def slow_disk(folder: Path, flush_ms: int = 400) -> str:
