@@ -95,6 +95,8 @@ struct HelloReply @0xc70d8fb16e3a9254 {
   versions @14 :Common.NodeVersions;
   regions @15 :Regions;
   # Only for peers and other regions.
+  systemMs @16 :UInt64;
+  # As in PingReply.
 }
 
 interface Regions @0xd3a85f1c7b92e064 {
@@ -122,4 +124,9 @@ struct Limits @0xb19c60d7f2e8a453 {
 }
 
 struct PingRequest @0x95e3b0f8c7d6a124 { padding @0 :Data; }
-struct PingReply @0xfcd28ae6901b7f53 { header @0 :Common.ReplyHeader; }
+struct PingReply @0xfcd28ae6901b7f53 {
+  header @0 :Common.ReplyHeader;
+  systemMs @1 :UInt64;
+  # The node's uncorrected system clock in milliseconds since 1970. It is 0 up to release 0.3.0, which does not correct
+  # `header.wallMs` either.
+}

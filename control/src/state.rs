@@ -119,7 +119,12 @@ impl State {
 /// The synchronous half of a host. It is separate because a node needs it before it has workers or connections.
 pub trait ClusterState: TableStore + Sized {
     fn id(&self) -> NodeId;
+    /// Cluster time.
     fn wall_ms(&self) -> u64;
+    /// The uncorrected clock, which `status` compares.
+    fn system_ms(&self) -> u64 {
+        self.wall_ms()
+    }
     fn state(&self) -> &State;
     fn members(&self) -> Arc<Members>;
     fn region_role(&self) -> RegionRole;

@@ -148,7 +148,7 @@ pub(crate) async fn collect_reports_from(
             let limit = if departures.of(member.id).is_some() { DEPARTED_TIMEOUT } else { ANSWER_TIMEOUT };
             let answer = host.timeout(limit, host.stage(member, &bytes, &departures_bytes));
             async move {
-                let asked_at = (host.wall_ms(), host.uptime());
+                let asked_at = (host.system_ms(), host.uptime());
                 let answer = answer.await;
                 (member, answer, asked_at.0, host.elapsed(asked_at.1))
             }

@@ -585,6 +585,14 @@ bugs! {
     MemberTakesTwoPlaces,
     /// Owners that have skipped equally many items are taken to have the same ones.
     SkipComparesCounts,
+    /// A put-if-absent ignores a live value that has a TTL, so a lock gets a second holder.
+    PutIfAbsentIgnoresTtl,
+    /// A merge keeps the expiry from before an `expire`.
+    MergeUndoesExpire,
+    /// A node keeps time by its system clock, however far that is from those of its peers.
+    OwnClockTrusted,
+    /// After a start or a jump of a clock, a node coordinates before peers have confirmed its time.
+    ServesBeforeClockSamples,
 }
 
 /// Whether this failpoint is switched on.

@@ -20,6 +20,7 @@ pub mod acceptor;
 pub mod access;
 pub mod autopilot;
 pub mod bug;
+pub mod cluster_time;
 pub mod command;
 pub mod coordinator;
 pub mod crdt;

@@ -69,8 +69,9 @@ impl Drop for TellWhenPanicking {
 
 /// Starts the repair tasks on this thread. They never end; work that is cancelled is found again after a restart.
 pub fn start(node: Arc<NodeParts>) -> (tokio::task::JoinSet<()>, FindConnection) {
-    let driver = Driver::new(node);
     let mut tasks = tokio::task::JoinSet::new();
+    tasks.spawn_local(Arc::clone(&node.membership).sample_clocks());
+    let driver = Driver::new(node);
     tasks.spawn_local(Rc::clone(&driver).complete_writes());
     tasks.spawn_local(Rc::clone(&driver).listen());
     tasks.spawn_local(Rc::clone(&driver).reconnect_to_alive_peers());

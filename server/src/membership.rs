@@ -5,6 +5,7 @@ mod acceptor;
 mod alive_peers;
 mod apply_layouts;
 pub mod catch_up;
+pub mod cluster_clock;
 pub mod cluster_state;
 mod deltas;
 mod encoded_layouts;
@@ -74,6 +75,7 @@ pub struct Membership {
     /// Addresses at which peers were found.
     pub peer_addresses: PeerAddresses,
     pub secrets: Secrets,
+    pub clock: cluster_clock::ClusterClock,
     /// Peers to which the maintenance thread connects at once.
     pub(crate) alive_peers: AlivePeers,
     /// Layouts that this node lacks and fetches.
@@ -112,6 +114,7 @@ impl Membership {
             positions_at_start: store.positions(),
             record_bytes_max: AtomicUsize::new(record_bytes_max(&config, &known)),
             epoch: AtomicU64::new(known.ring.epoch()),
+            clock: cluster_clock::ClusterClock::new(Arc::clone(&store), &known),
             ring_snapshot: watch::Sender::new(Arc::new(known)),
             deciding: Mutex::new(()),
             known_peers,

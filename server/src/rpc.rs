@@ -33,6 +33,13 @@ impl<'d> Arrival<'d> {
         Self { driver, at: Instant::now() }
     }
 
+    /// For a request that reads the wall clock: also waits until the time is settled.
+    async fn settled(driver: &'d Rc<Driver>) -> Self {
+        let arrival = Self::now(driver);
+        driver.node.membership.clock.settled().await;
+        arrival
+    }
+
     pub fn reply_header(&self, admission: &AdmissionLimit) -> ReplyHeader {
         let known = self.driver.ring_snapshot();
         ReplyHeader {

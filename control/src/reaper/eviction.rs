@@ -125,7 +125,7 @@ impl Evictor {
         self.stalled_since = self.stalled_since.or(Some(began)).filter(|_| is_stalled);
         let can_reap = can_audit && self.stalled_since.is_none_or(|since| began < since + AUDIT_WAIT);
         let is_hopeless = sample.is_full_of_tombstones(cache.bytes, cache.bytes_max);
-        let victims = sample.victims(cache.bytes, cache.bytes_max, can_reap);
+        let victims = sample.victims(cache.bytes, cache.bytes_max, can_reap, host.wall_ms());
         let has_evicted = evict_all(host, &cache.name, victims, &views).await;
         let is_stuck = !can_reap && (is_hopeless || !has_evicted);
         host.reaping().progress().cache(&cache.name).is_exhausted = is_full || is_stuck;
@@ -217,7 +217,7 @@ async fn evict_batch(host: &impl Host, name: &str, entries: Vec<&Entry>, is_gone
             Outcome::Found { .. } | Outcome::NotFound { .. } | Outcome::Stored { .. } | Outcome::Failed(_) => continue,
         };
         // A tombstone below the entry's clock would let a value win that has lost to the entry.
-        let seen_clock = if is_lww { entry.clock } else { 0 };
+        let seen_clock = if is_lww && !entry.is_misdated(wall_ms) { entry.clock } else { 0 };
         if hlc::next(wall_ms, [seen_clock]) <= seen_clock {
             continue;
         }

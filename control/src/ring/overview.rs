@@ -52,6 +52,6 @@ fn summarize(host: &impl Host, survey: &MemberReports, absent: Vec<Vec<NodeId>>)
         epoch: layout.epoch,
         nodes: nodes.collect(),
         coverage: absent.into_iter().map(covered).collect(),
-        wall_ms: host.wall_ms(),
+        wall_ms: host.system_ms(),
     }
 }

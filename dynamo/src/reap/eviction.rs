@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::filter::STRIP_BYTES_MIN;
 use crate::{
     bug::{self, Bug},
+    hlc,
     ident::StoreKey,
     operation::{Address, Sibling},
     record::{self, Record},
@@ -31,6 +32,9 @@ const OVERSHOOT_BYTES_MIN: u64 = 4 << 20;
 /// A sample ends at either bound. Reading it takes some milliseconds, for which writes may wait.
 const SAMPLE_ENTRIES_MAX: usize = 4_096;
 const SAMPLE_BYTES_MAX: u64 = 64 << 20;
+
+/// With correct clocks, only a retry is dated in the future, and by at most about half of this.
+const MISDATED_MS: u64 = 120_000;
 
 #[derive(Debug, Default)]
 pub struct Sample {
@@ -99,11 +103,11 @@ impl Sample {
 
     /// The entries that must go, in order, if the whole bucket takes `bytes`. Unless it `can_reap`, deleting a short
     /// value frees nothing.
-    pub fn victims(mut self, bytes: u64, bytes_max: u64, can_reap: bool) -> Vec<Entry> {
+    pub fn victims(mut self, bytes: u64, bytes_max: u64, can_reap: bool, wall_ms: u64) -> Vec<Entry> {
         let quota = share(self.bytes(), bytes_max, bytes.max(1));
         let room = share(quota, TARGET_PERCENT, 100).saturating_sub(self.tombstone_bytes);
         let kept = if can_reap { room.max(share(quota, KEPT_PERCENT, 100)) } else { room };
-        self.entries.sort_unstable_by_key(|entry| (entry.expires, entry.clock));
+        self.entries.sort_unstable_by_key(|entry| (!entry.is_misdated(wall_ms), entry.expires, entry.clock));
         self.entries.retain(|entry| {
             let goes = self.entry_bytes > kept && (can_reap || entry.value_bytes >= STRIP_BYTES_MIN);
             self.entry_bytes -= if goes { entry.bytes } else { 0 };
@@ -118,6 +122,11 @@ impl Sample {
 }
 
 impl Entry {
+    /// Whether a wrong clock has dated it in the future. It is evicted first, or it would outlast all new entries.
+    pub fn is_misdated(&self, wall_ms: u64) -> bool {
+        hlc::wall_ms_of(self.clock) > wall_ms.saturating_add(MISDATED_MS)
+    }
+
     /// Whether a read has found nothing that was written or touched after this entry was sampled.
     pub fn covers(&self, found: &[Sibling]) -> bool {
         found.iter().all(|sibling| sibling.clock <= self.clock && end_of_life(sibling.expires) <= self.expires)

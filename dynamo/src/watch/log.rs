@@ -424,6 +424,12 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
         self.last
     }
 
+    /// Replaces the time that was given to [`Self::new`], which a node must do before it has compared its clock.
+    pub fn correct_start(&mut self, assumed_ms: u64, actual_ms: u64) {
+        let evictions = self.buckets.values_mut().map(|bucket| &mut bucket.evicted).chain([&mut self.forgotten]);
+        evictions.filter(|it| it.since_ms == assumed_ms).for_each(|it| it.since_ms = actual_ms);
+    }
+
     /// Whether a write belongs in the log. An announced one does at any age, however long its import has taken.
     pub fn accepts(&self, write: &LoggedWrite, now_ms: u64) -> bool {
         write.is_news(now_ms) || self.announcements.contains(write)

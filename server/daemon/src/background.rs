@@ -34,7 +34,11 @@ pub(crate) async fn maintain(node: &Arc<NodeParts>, parts: Arc<maintenance::Node
 }
 
 pub(crate) async fn reap(node: &Arc<NodeParts>) {
-    while_serving(node, reaper::run(&NodeHost::new(node))).await;
+    let work = async {
+        node.membership.clock.settled().await;
+        reaper::run(&NodeHost::new(node)).await
+    };
+    while_serving(node, work).await;
 }
 
 /// `work` ends only if one of its tasks has panicked.

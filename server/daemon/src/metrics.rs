@@ -156,6 +156,11 @@ fn about_node(node: &NodeParts, known: &RingSnapshot, store: &StoreStatus) -> Ve
             values: Values::Gauge(vec![(build, 1.0)]),
         },
         Metric::gauge("quorate_uptime_seconds", "Time since this node started", node.clock.uptime().as_secs_f64()),
+        Metric::gauge(
+            "quorate_clock_offset_seconds",
+            "How far this node's system clock is ahead of the median of the nodes' clocks",
+            node.membership.clock.offset_ms() as f64 / 1e3,
+        ),
         Metric::gauge("quorate_memory_bytes", "Resident memory of this process", status::resident_bytes() as f64),
         Metric::gauges(
             "quorate_node_state",

@@ -235,6 +235,7 @@ impl Membership {
         let record_bytes_max = record_bytes_max(&self.config, &known);
         self.record_bytes_max.store(record_bytes_max, std::sync::atomic::Ordering::Relaxed);
         self.epoch.store(known.ring.epoch(), std::sync::atomic::Ordering::Release);
+        self.clock.follow(&known);
         self.ring_snapshot.send_replace(Arc::new(known));
     }
 

@@ -29,7 +29,7 @@ use schema::convert::{SETTINGS_BYTES_MAX, StageReply};
 use store::{OpenError, Store};
 
 use super::Membership;
-use crate::process::clock::wall_ms;
+use crate::process::clock::{system_ms, wall_ms};
 
 pub(crate) fn load(store: &Store, me: NodeId, ring: &Ring) -> Result<State, OpenError> {
     let staged = load_table(store).map_err(|error| staging_failure("this node", &error));
@@ -70,6 +70,10 @@ impl ClusterState for Membership {
         wall_ms()
     }
 
+    fn system_ms(&self) -> u64 {
+        system_ms()
+    }
+
     fn state(&self) -> &State {
         &self.state
     }
@@ -105,7 +109,7 @@ impl ClusterState for Membership {
             records: store.records(),
             bytes: self.store.record_bytes(),
             departures,
-            wall_ms: wall_ms(),
+            wall_ms: system_ms(),
             used_bytes: disk.used_bytes,
             capacity_bytes: disk.capacity_bytes,
         }

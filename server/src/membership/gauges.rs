@@ -89,12 +89,11 @@ impl PeerGauge {
         self.called.notified().await;
     }
 
-    /// Gossip reports the node as down: the worker pings it, or reopens its idle connection.
+    /// Has the worker ping the node, or reopen its idle connection.
     pub(crate) fn request_ping(&self) {
         self.doubted.notify_one();
     }
 
-    /// Waits until gossip reports the node as down.
     pub(crate) async fn wait_for_ping_request(&self) {
         self.doubted.notified().await;
     }

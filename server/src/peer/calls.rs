@@ -174,6 +174,7 @@ fn header(driver: &impl LinkOwner, deadline: Tick, hops: u8, span: Option<&Trace
 fn note_header(driver: &Rc<impl LinkOwner>, of: &RingSnapshot, node: NodeIndex, header: &ReplyHeader) {
     driver.note_reported_epoch(header.epoch, of.layout().member(node).map(|member| member.id));
     driver.note_disk_wait(node, header.disk_ms);
+    driver.connector().membership.clock.compare(header.wall_ms);
     driver.connector().membership.regions.note_term(node, header.region_term);
 }
 

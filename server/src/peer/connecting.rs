@@ -22,6 +22,7 @@ use schema::{
     convert::{HelloReply, HelloRequest, PeerIntroduction, ReplyHeader, Role},
     node_capnp::{PROTOCOL_VERSION, node, regions},
 };
+use store::wall_clock;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use wire::{ConnectionHandle, Limits};
 
@@ -140,6 +141,10 @@ pub(crate) async fn keep_connected(driver: Rc<impl LinkOwner>, to: NodeIndex) {
                     driver.connector().lifecycle.stop_as_rejected(failure);
                 }
                 let (reason, why) = error.explain();
+                // After a timeout, the peer may only be slow.
+                if let Some(id) = id.filter(|_| reason == DisconnectReason::Refused) {
+                    driver.connector().membership.clock.note_unreachable(id);
+                }
                 // Logged once for each reason, not for each attempt.
                 if logged.as_ref() != Some(&why) {
                     // A node that has left or was replaced is switched off as a rule.
@@ -239,7 +244,7 @@ async fn open_at(
     let mut request = client.hello_request();
     introduction(connector, role, &member.name).encode(request.get().init_request());
     let lost = |error: capnp::Error| ConnectError::Refused(error.to_string());
-    let sent = Instant::now();
+    let (sent, sent_tick) = (Instant::now(), wall_clock::tick());
     let response = request.send().promise.await.map_err(lost)?;
     let round_trip = sent.elapsed();
     let reply = response.get().and_then(|response| response.get_reply()).map_err(lost)?;
@@ -255,6 +260,7 @@ async fn open_at(
             },
         )));
     }
+    membership.clock.sample(member.id, sent_tick, reply.get_system_ms(), hello.header.wall_ms);
     let supported = hello.versions.map_or(ClusterVersion::USERS, |versions| versions.supported);
     membership.check_supported(member.id, &member.name, supported).map_err(ConnectError::PeerRejected)?;
     if hello.header.epoch > known.ring.epoch() {
@@ -394,7 +400,7 @@ async fn watch(
 /// Pings the peer, and returns whether anything arrived from it. If nothing does within the timeout, the breaker opens; the first message
 /// closes it again.
 async fn ping(driver: &Rc<impl LinkOwner>, to: NodeIndex, connection: &PeerConnection) -> bool {
-    let (began, began_tick) = (Instant::now(), driver.now());
+    let (began, began_tick, sent) = (Instant::now(), driver.now(), wall_clock::tick());
     let ping_timeout = driver.links(|links| links.ping_timeout(to));
     let mut answer = pin!(connection.node.ping_request().send().promise);
     let mut answered = answer_within(ping_timeout, answer.as_mut()).await;
@@ -412,7 +418,11 @@ async fn ping(driver: &Rc<impl LinkOwner>, to: NodeIndex, connection: &PeerConne
             driver.change_peer(to, |now, links| links.ponged(now, to, began.elapsed()));
             if let Ok(reply) = pong.get().and_then(|pong| pong.get_reply()) {
                 let from = driver.ring_snapshot().layout().member(to).map(|member| member.id);
-                driver.note_reported_epoch(ReplyHeader::decode(reply.get_header()).epoch, from);
+                let header = ReplyHeader::decode(reply.get_header());
+                driver.note_reported_epoch(header.epoch, from);
+                if let Some(from) = from {
+                    driver.connector().membership.clock.sample(from, sent, reply.get_system_ms(), header.wall_ms);
+                }
             }
             true
         }

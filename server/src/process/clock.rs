@@ -1,9 +1,10 @@
-//! The clocks of a node: its own, by which the protocol's timers run, and the wall clock, which nodes compare. Beside them stands the random
-//! number that keeps nodes from acting in the same instant.
+//! The clocks of a node: a monotonic one for timers, and the wall clock, which keeps cluster time. Also the jitter that keeps nodes from
+//! acting in the same instant.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use dynamo::tick::Tick;
+pub use store::wall_clock::{system_ms, wall_ms};
 
 /// The node's monotonic clock. A tick is a millisecond, counted from the start of the node.
 #[derive(Clone, Copy, Debug)]
@@ -32,12 +33,6 @@ impl Clock {
     pub(crate) fn instant_of(self, tick: Tick) -> Instant {
         self.started + Duration::from_millis(tick.0)
     }
-}
-
-/// The wall clock in milliseconds since 1970.
-pub fn wall_ms() -> u64 {
-    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// A random number, so that many nodes do not connect in the same instant.

@@ -281,7 +281,7 @@ impl kv::Server for Kv {
     }
 
     async fn scan(self: Rc<Self>, params: kv::ScanParams, mut wire: kv::ScanResults) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.intake.driver);
+        let arrival = Arrival::settled(&self.intake.driver).await;
         let request = params.get()?.get_request()?;
         let (header, scan) = (RequestHeader::decode(request.get_header()), decode_scan(request));
         let page =
@@ -293,7 +293,7 @@ impl kv::Server for Kv {
     }
 
     async fn list(self: Rc<Self>, params: kv::ListParams, mut wire: kv::ListResults) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.intake.driver);
+        let arrival = Arrival::settled(&self.intake.driver).await;
         let request = params.get()?.get_request()?;
         let (header, query) = (RequestHeader::decode(request.get_header()), decode_list_query(request));
         drop(params);
@@ -309,7 +309,7 @@ impl kv::Server for Kv {
     }
 
     async fn changes(self: Rc<Self>, params: kv::ChangesParams, mut wire: kv::ChangesResults) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.intake.driver);
+        let arrival = Arrival::settled(&self.intake.driver).await;
         let request = params.get()?.get_request()?;
         let (header, asked) = (RequestHeader::decode(request.get_header()), ChangesRequest::decode(request));
         drop(params);
@@ -331,7 +331,7 @@ impl kv::Server for Kv {
     }
 
     async fn feed(self: Rc<Self>, params: kv::FeedParams, mut wire: kv::FeedResults) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.intake.driver);
+        let arrival = Arrival::settled(&self.intake.driver).await;
         let request = params.get()?.get_request()?;
         let (header, asked) = (RequestHeader::decode(request.get_header()), decode_feed_request(request));
         drop(params);

@@ -243,7 +243,7 @@ fn left_behind() -> Failure {
 
 impl peer::Server for Peer {
     async fn execute(self: Rc<Self>, params: peer::ExecuteParams, mut wire: peer::ExecuteResults) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
+        let arrival = Arrival::settled(&self.driver).await;
         let request = params.get()?.get_request()?;
         let span = self.span(request);
         let since = span.as_ref().map(|_| SystemTime::now());

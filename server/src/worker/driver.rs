@@ -6,6 +6,7 @@
 //! borrow of the state is held across an await.
 
 mod caches;
+mod clocks;
 mod counting;
 mod disks;
 mod draining;
@@ -321,11 +322,15 @@ impl Driver {
             background: None,
             reserved: Vec::new(),
         };
-        if let Some(replies) = self.answer_locally(&operations, terms, &mut client) {
+        let knows_time = self.knows_time(&operations, terms.deadline.since(self.node.clock.tick_of(began)));
+        if knows_time && let Some(replies) = self.answer_locally(&operations, terms, &mut client) {
             return Results::Now(replies);
         }
         let call = self.state.borrow_mut().clients.begin(operations.len(), client);
-        self.start_in_parts(call, operations, terms);
+        match knows_time {
+            true => self.start_in_parts(call, operations, terms),
+            false => self.start_when_settled(call, operations, terms),
+        }
         self.state.borrow_mut().clients.results(call)
     }
 

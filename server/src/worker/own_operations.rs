@@ -52,6 +52,7 @@ impl OwnOperations {
     /// Returns each operation with its outcome, in order. For `is_awaited`, see [`Self::attempt`].
     pub async fn execute_each(&self, operations: Vec<Operation>, is_awaited: bool) -> Vec<(Operation, Outcome)> {
         let (began, node) = (Instant::now(), &self.0.driver.node);
+        node.membership.clock.settled().await;
         let (layout, now) = (node.membership.layout(), hlc::clock_of(wall_ms()));
         let track = |(position, operation): (u64, Operation)| {
             let is_strong = str::from_utf8(&operation.address.bucket).is_ok_and(|name| layout.is_strong(name));

@@ -14,7 +14,6 @@ use std::{
     collections::BTreeMap,
     ops::ControlFlow,
     sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, atomic::AtomicBool},
-    time::UNIX_EPOCH,
 };
 
 use dynamo::{
@@ -34,6 +33,7 @@ use crate::{
         tables::Tables,
     },
     wal::read_view::{ReadError, View},
+    wall_clock::wall_ms,
 };
 
 const STAMP_PREFIX: &str = "feed/";
@@ -323,10 +323,6 @@ impl<'b> Block<'b> {
 /// The run of a process in one log. It differs among logs, so that none accepts a position of another.
 pub(crate) fn run_of(name: &[u8], run: u64) -> u64 {
     xxh3_64_with_seed(name, run)
-}
-
-pub(crate) fn wall_ms() -> u64 {
-    UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)
 }
 
 fn stamp_name(name: &[u8]) -> String {

@@ -51,6 +51,7 @@ mod recent_writes;
 mod scrub;
 mod shard;
 mod wal;
+pub mod wall_clock;
 
 pub use api::{
     compactor::{CompactionScope, CompactionStatus, Compactor},

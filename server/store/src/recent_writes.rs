@@ -7,7 +7,7 @@ use std::{
     fs, io,
     path::Path,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
-    time::{SystemTime, UNIX_EPOCH},
+    time::Instant,
 };
 
 use dynamo::{
@@ -23,7 +23,7 @@ use dynamo::{
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::{disk::filesystem, error::OpenError};
+use crate::{disk::filesystem, error::OpenError, wall_clock::wall_ms};
 
 /// The saved log, in the store's folder: the encoded log, then its checksum.
 const FILE: &str = "recent-writes";
@@ -40,6 +40,8 @@ pub struct RecentWrites {
     bytes_max: usize,
     log: Mutex<WriteLog<RecentWrite>>,
     newest: watch::Sender<u64>,
+    /// When the log began, and what the system clock showed then.
+    unconfirmed_start: Mutex<Option<(Instant, u64)>>,
 }
 
 impl RecentWrite {
@@ -66,8 +68,21 @@ impl RecentWrites {
     /// An empty log with a size limit. `id` tells it from those of other starts; `is_first` if the store is new.
     pub(crate) fn new(id: u64, bytes_max: u64, is_first: bool) -> Self {
         let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
-        let log = WriteLog::new(id, bytes_max, is_first, now_ms());
-        Self { bytes_max, log: Mutex::new(log), newest: watch::Sender::new(0) }
+        let now_ms = wall_ms();
+        Self {
+            bytes_max,
+            log: Mutex::new(WriteLog::new(id, bytes_max, is_first, now_ms)),
+            newest: watch::Sender::new(0),
+            unconfirmed_start: Mutex::new(Some((Instant::now(), now_ms))),
+        }
+    }
+
+    /// Dates the start of the log again, once peers have confirmed or corrected the time.
+    pub fn correct_start(&self) {
+        let start = self.unconfirmed_start.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some((started, assumed_ms)) = start {
+            self.lock().correct_start(assumed_ms, wall_ms().saturating_sub(started.elapsed().as_millis() as u64));
+        }
     }
 
     /// Continues the log that was saved in `folder`, if the shards are still at these positions: a release that does
@@ -145,7 +160,7 @@ impl RecentWrites {
         if written.is_empty() {
             return;
         }
-        let (now_ms, mut log) = (now_ms(), self.lock());
+        let (now_ms, mut log) = (wall_ms(), self.lock());
         let before = log.last();
         for write in written {
             if log.accepts(&write, now_ms) {
@@ -162,14 +177,14 @@ impl RecentWrites {
     /// See [`WriteLog::announce`]. It wakes no reader: after a gap, a watch reads all logs again anyway.
     pub fn announce(&self, store_key: StoreKey, dot: Dot) {
         if self.is_on() {
-            self.lock().announce(store_key, dot, now_ms());
+            self.lock().announce(store_key, dot, wall_ms());
         }
     }
 
     /// See [`WriteLog::witness`].
     pub(crate) fn witness(&self, store_key: StoreKey, record: &[u8], id: WriteId) {
         if self.is_on() {
-            self.lock().witness(store_key, record, id, now_ms());
+            self.lock().witness(store_key, record, id, wall_ms());
         }
     }
 
@@ -188,10 +203,6 @@ impl RecentWrites {
 fn checksum(content: &[u8], positions: impl Iterator<Item = u64>) -> [u8; 8] {
     let seed = positions.fold(FORMAT, |seed, position| xxh3_64_with_seed(&position.to_le_bytes(), seed));
     xxh3_64_with_seed(content, seed).to_le_bytes()
-}
-
-fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
 #[cfg(test)]

@@ -40,8 +40,18 @@ fn the_entries_nearest_to_expiry_are_evicted_in_proportion_to_the_excess() {
     assert_eq!([89, 90].map(|bytes| needs_eviction(bytes, 100)), [false, true]);
     for (bytes, expected) in [(70, &[][..]), (95, &[3, 1]), (400, &[3, 1, 7, 2, 9, 4, 6, 8])] {
         let records = (0..).zip([0, 2, 4, 1, 6, 9, 7, 3, 8, 5]).map(|(number, expires)| expiring(number, expires));
-        let victims = sample_of(records).0.victims(bytes << 40, 101 << 40, true);
+        let victims = sample_of(records).0.victims(bytes << 40, 101 << 40, true, u64::MAX);
         assert!(victims.iter().map(|it| it.address.store_key).eq(expected.iter().copied().map(key)), "{victims:?}");
+    }
+}
+
+#[test]
+fn an_entry_dated_far_in_the_future_is_evicted_first() {
+    for (ahead_ms, first) in [(120_000, 1), (120_001, 0)] {
+        let mut misdated = object(&expiring(0, 9));
+        misdated.versions[0].clock = crate::hlc::clock_of(NOW_MS + ahead_ms);
+        let (sample, bytes) = sample_of([encode(&misdated), expiring(1, 5)]);
+        assert_eq!(sample.victims(bytes, bytes, true, NOW_MS)[0].address.store_key, key(first));
     }
 }
 
@@ -57,14 +67,14 @@ fn tombstones_displace_all_entries_only_if_no_audit_can_remove_them() {
         let tombstones = (2..50).map(|number| tombstone(number, 1));
         let (sample, bytes) = sample_of([encode(&short), expiring(1, 0)].into_iter().chain(tombstones));
         assert!(sample.needs_audit());
-        assert!(sample.victims(bytes, bytes, can_reap).iter().map(|it| it.address.store_key).eq(expected));
+        assert!(sample.victims(bytes, bytes, can_reap, u64::MAX).iter().map(|it| it.address.store_key).eq(expected));
     }
 }
 
 #[test]
 fn an_entry_that_was_replaced_or_touched_since_the_sample_is_spared() {
     assert_noticed(Bug::EvictReplacedEntry, || {
-        let entry = sample_of([expiring(0, 5)]).0.victims(9, 1, true).remove(0);
+        let entry = sample_of([expiring(0, 5)]).0.victims(9, 1, true, u64::MAX).remove(0);
         let found = |expires_ms| object(&expiring(0, expires_ms)).siblings(ConflictRule::Siblings, 0);
         let mut replaced = found(5);
         replaced[0].clock += 1;

@@ -1,11 +1,7 @@
-//! Nodes whose clocks are wrong. A wrong clock loses no data, but its node hides values with a time to live too early
-//! or too late.
-//!
-//! Such nodes are reported, not corrected: otherwise, whether a value has expired would depend on the message that a
-//! node received last. Nor do they refuse to coordinate writes with a time to live: a node would have to do that
-//! whenever it can't compare its clock with those of others.
+//! Finds the nodes whose system clocks are wrong. Such a node keeps time by its peers' clocks if it has at least two
+//! ([`dynamo::cluster_time`]), but a second wrong clock may outvote the right ones.
 
-use std::fmt;
+use std::{cmp::Reverse, fmt};
 
 use dynamo::{hlc::AHEAD_MS_MAX, layout::Layout};
 
@@ -18,19 +14,19 @@ pub struct ClockOffset {
     pub ahead_ms: i64,
 }
 
-/// The nodes whose clocks differ from what most clocks show, that of this machine among them. `here_ms` is the time of
-/// this machine when the overview arrived.
+/// The nodes whose clocks differ from what most clocks show. `here_ms` is the time of this machine
+/// when the overview arrived.
 pub(super) fn deviations(layout: &Layout, overview: &ClusterOverview, here_ms: u64) -> Vec<ClockOffset> {
     let mine = i64::try_from(i128::from(here_ms) - i128::from(overview.wall_ms)).unwrap_or(i64::MAX);
     let answered = overview.nodes.iter().filter(|node| node.answered);
     let answered: Vec<_> =
         answered.map(|node| (node.id, node.clock_ahead_ms, i64::from(node.clock_uncertainty_ms))).collect();
-    // The clock of this machine comes first: if only two clocks differ, the operator's counts.
-    let readings: Vec<i64> = [mine].into_iter().chain(answered.iter().map(|(_, ahead_ms, _)| *ahead_ms)).collect();
+    let readings: Vec<i64> = answered.iter().map(|(_, ahead_ms, _)| *ahead_ms).collect();
     let is_near = |one: i64, other: i64| one.abs_diff(other) <= 2 * AHEAD_MS_MAX;
     let supporters = |reading: &i64| readings.iter().filter(|other| is_near(*reading, **other)).count();
-    let most = readings.iter().map(supporters).max().unwrap_or_default();
-    let usual = readings.iter().copied().find(|reading| supporters(reading) == most).unwrap_or_default();
+    // This machine only breaks ties, because it may be the wrong node itself. A single node is compared with it.
+    let usual = readings.iter().copied().max_by_key(|it| (supporters(it), Reverse(it.abs_diff(mine))));
+    let usual = usual.filter(|usual| supporters(usual) > 1).unwrap_or(mine);
     let is_off = |(_, ahead_ms, blur_ms): &&(_, i64, i64)| {
         ahead_ms.abs_diff(usual) > AHEAD_MS_MAX.saturating_add(blur_ms.unsigned_abs()).saturating_add(AHEAD_MS_MAX)
     };
@@ -42,14 +38,12 @@ pub(super) fn deviations(layout: &Layout, overview: &ClusterOverview, here_ms: u
 
 impl fmt::Display for ClockOffset {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (way, effect) = match self.ahead_ms > 0 {
-            true => ("ahead of", "expires values with a TTL too early"),
-            false => ("behind", "expires values with a TTL too late, and gives those that it writes too short a TTL"),
-        };
+        let way = if self.ahead_ms > 0 { "ahead of" } else { "behind" };
         let off = format::duration(self.ahead_ms.unsigned_abs().div_ceil(1_000));
         write!(
             formatter,
-            "{}: its clock is {off} {way} the other nodes, so it {effect}. Synchronize it with NTP",
+            "{}: its clock is {off} {way} the other nodes. Synchronize it with NTP: TTLs and locks need a majority \
+             of correct clocks",
             self.name
         )
     }
@@ -87,6 +81,8 @@ mod tests {
         assert_eq!(off([0, 3_600_000, 5], 10_000_000), [("n1".to_owned(), 3_600_000)]);
         // The clock of the node that was asked is wrong itself.
         assert_eq!(off([0, -3_600_000, -3_600_000], 6_400_000), [("n0".to_owned(), 3_600_000)]);
+        // So is that of the operator, who is logged in there.
+        assert_eq!(off([0, -3_600_000, -3_600_000], 10_000_000), [("n0".to_owned(), 3_600_000)]);
         assert_eq!(off([0, 0, -60_000], 10_000_000), [("n2".to_owned(), -60_000)]);
     }
 }

@@ -47,6 +47,7 @@ impl Node {
             }
         };
         let has_data = founding.is_none();
+        store::wall_clock::set_trusted(false);
         let store = Store::open(&StoreConfig {
             directory: config.data.clone(),
             cluster: cluster_id(&config.cluster.name),

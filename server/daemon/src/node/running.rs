@@ -155,6 +155,7 @@ impl RunningNode {
         check_address_free(config.listen).map_err(ServeError::Listen)?;
         let node = Node::open(config, stop)?;
         let parts = Arc::clone(&node.workers);
+        parts.membership.clock.start(&parts.membership.ring_snapshot());
         let mut address = parts.config.listen;
         let mut workers = Vec::new();
         for number in 0..parts.counters.len() {

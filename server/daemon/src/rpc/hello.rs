@@ -27,6 +27,7 @@ use server::{
         founding::{is_of_name, peer_proof},
     },
     peer::LinkOwner,
+    process::clock::system_ms,
     rpc::{Arrival, kv, peer, rules},
     worker::{AdmissionLimit, ConnectionQuota, Driver, Intake, NodeParts},
 };
@@ -291,6 +292,8 @@ impl node::Server for HelloService {
         if request.as_ref().is_ok_and(|request| request.role == Role::Client) {
             // Founders that start together need only a moment. Half a timeout leaves the client time to hear the refusal.
             node.access.wait_while_pending(Duration::from_millis((node.config.deadlines.default_ms / 2).into())).await;
+            // The client derives the limits of its writes from the time in the reply.
+            node.membership.clock.settled().await;
         }
         let _turn = self.turn.lock().await;
         let mut admitted = request.and_then(|request| {
@@ -314,6 +317,7 @@ impl node::Server for HelloService {
         match admitted {
             Ok((protocol, caller, client)) => {
                 introduction(node, header, protocol).encode(reply.reborrow());
+                reply.set_system_ms(system_ms());
                 self.admit(caller, client, reply);
             }
             Err(failure) => {
@@ -340,7 +344,9 @@ impl node::Server for HelloService {
                 self.check_latest(peer);
             }
         }
-        arrival.reply_header(&self.driver.node.client_limit).encode(wire.get().init_reply().init_header());
+        let mut reply = wire.get().init_reply();
+        reply.set_system_ms(system_ms());
+        arrival.reply_header(&self.driver.node.client_limit).encode(reply.init_header());
         Ok(())
     }
 }

@@ -10,9 +10,10 @@ use dynamo::feed::log::{ALL_BUCKETS, Bounds, Position};
 use super::writer::Writer;
 use crate::{
     bug::{self, Bug},
-    feed::{Head, LogEdit, run_of, wall_ms},
+    feed::{Head, LogEdit, run_of},
     lmdb::space::{DELETES_AT_ONCE, SpaceNeeded},
     wal::{abort_reason::AbortReason, read_view::ReadError},
+    wall_clock,
 };
 
 /// The share of a shard's capacity that its logs may take together.
@@ -94,7 +95,8 @@ impl Writer {
     }
 
     fn plan_trim(&self, mut spare_bytes: u64, changes_max: usize) -> Result<LogEdit, ReadError> {
-        let (view, heads, now_ms) = (self.shard.tables.view()?, self.shard.feed_logs.heads(), wall_ms());
+        let (view, heads) = (self.shard.tables.view()?, self.shard.feed_logs.heads());
+        let now_ms = wall_clock::trusted_ms().unwrap_or(0);
         // Each log gets an equal share of what the smaller ones leave, so a busy bucket can't displace a quiet one.
         let mut by_size: Vec<_> = heads.iter().collect();
         by_size.sort_by_key(|(_, head)| head.bytes);

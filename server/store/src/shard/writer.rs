@@ -347,7 +347,8 @@ fn is_admitted(pressure: Pressure, operation: &WriteOperation) -> bool {
             record::decode(store_key, record).is_ok_and(|Record { object, .. }| {
                 object.live().all(|version| {
                     version.dot != object.ballot().dot()
-                        && (pressure == Pressure::Soft || version.is_expired(hlc::clock_of(crate::feed::wall_ms())))
+                        && (pressure == Pressure::Soft
+                            || version.is_expired(hlc::clock_of(crate::wall_clock::wall_ms())))
                 })
             })
         }

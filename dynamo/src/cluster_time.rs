@@ -1,0 +1,268 @@
+//! Cluster time: the median of a node's system clock and those of its peers, so that one wrong clock decides no expiry
+//! (`docs/design/clocks.md`). This is no replacement for NTP: a system clock near the median is used as it is.
+//!
+//! A clock is represented by its *origin*, the time that it implies for tick 0. Samples are thus carried forward by the
+//! monotonic clock, and a step of the system clock does not move them. Peers report their system clocks, never corrected
+//! times: those would feed back, and the cluster would ignore NTP forever.
+//!
+//! Three cases remain exposed: a ring of one or two nodes, a node that has not reached two peers since it started, and a
+//! resumed virtual machine, whose monotonic clock has stopped too, until it notices.
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    vec::Vec,
+};
+use core::{cmp::Reverse, mem};
+
+use crate::{
+    bug::{self, Bug},
+    command::Command,
+    hlc,
+    ident::NodeId,
+    tick::Tick,
+};
+
+/// Clocks agree if they differ by at most this much.
+pub const TOLERANCE_MS: u64 = hlc::AHEAD_MS_MAX;
+
+/// The longest that operations wait for samples. A slower round trip gives no sample.
+pub const WAIT_MS: u64 = 2_000;
+
+/// A node asks for a sample after this long without one, which bounds how long a resumed machine stays unaware.
+pub const SAMPLE_INTERVAL_MS: u64 = 1_000;
+
+/// The median is taken over the latest samples of this many peers. Older ones may have drifted.
+pub const VOTERS_MAX: usize = 6;
+
+/// A time in a message is suspicious if it is this far ahead. Two healthy nodes can differ by half as much.
+const SUSPICIOUS_MS: u64 = 4 * TOLERANCE_MS;
+
+/// Both clocks of a node at one instant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Reading {
+    pub tick: Tick,
+    /// Milliseconds since 1970.
+    pub system_ms: u64,
+}
+
+/// Converts readings to cluster time. Threads can copy it, and so tell the time without a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TimeBase {
+    /// The origin of the median.
+    pub origin: i64,
+    /// The system clock is used while it is this close to the median.
+    pub tolerance_ms: u64,
+}
+
+#[derive(Clone, Debug)]
+pub struct ClusterTime {
+    base: TimeBase,
+    system_origin: i64,
+    peers: BTreeSet<NodeId>,
+    /// A sample outlasts its connection, so a partition does not expose the node to its own clock.
+    samples: BTreeMap<NodeId, Sample>,
+    unreachable: BTreeSet<NodeId>,
+    /// Since when the time awaits confirmation. Earlier samples may be from before the monotonic clock stopped.
+    doubted_since: Option<Tick>,
+    waits_until: Tick,
+    needs_samples: bool,
+    next_sample: Tick,
+    next_suspicion: Tick,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    origin: i64,
+    sent: Tick,
+}
+
+impl Reading {
+    /// The origin of the system clock.
+    pub fn origin(self) -> i64 {
+        i64::try_from(self.system_ms).unwrap_or(i64::MAX).saturating_sub_unsigned(self.tick.0)
+    }
+
+    /// Whether the system clock has jumped since it had that origin.
+    pub fn has_jumped(self, origin: i64) -> bool {
+        !agree(self.origin(), origin)
+    }
+}
+
+impl TimeBase {
+    /// Always uses the system clock.
+    pub const SYSTEM: Self = Self { origin: 0, tolerance_ms: u64::MAX };
+
+    /// Cluster time in milliseconds since 1970.
+    pub fn wall_ms(self, now: Reading) -> u64 {
+        if self.corrects(now.origin()) { now.tick.0.saturating_add_signed(self.origin) } else { now.system_ms }
+    }
+
+    fn corrects(self, system_origin: i64) -> bool {
+        system_origin.abs_diff(self.origin) > self.tolerance_ms && !bug::is_on(Bug::OwnClockTrusted)
+    }
+}
+
+impl ClusterTime {
+    /// The time of a node that starts. `peers` are the other members of its ring.
+    pub fn new(now: Reading, peers: impl IntoIterator<Item = NodeId>) -> Self {
+        Self {
+            base: TimeBase { origin: now.origin(), ..TimeBase::SYSTEM },
+            system_origin: now.origin(),
+            peers: peers.into_iter().collect(),
+            samples: BTreeMap::new(),
+            unreachable: BTreeSet::new(),
+            doubted_since: Some(now.tick),
+            waits_until: now.tick.after(WAIT_MS),
+            // The handshakes bring them.
+            needs_samples: false,
+            next_sample: now.tick.after(SAMPLE_INTERVAL_MS),
+            next_suspicion: now.tick,
+        }
+    }
+
+    pub fn base(&self) -> TimeBase {
+        self.base
+    }
+
+    /// Whether the median has replaced the system clock.
+    pub fn is_corrected(&self) -> bool {
+        self.base.corrects(self.system_origin)
+    }
+
+    /// How far the system clock is ahead of the median or, if only one peer's clock is known, of that.
+    pub fn offset_ms(&self) -> i64 {
+        let only = self.samples.values().next().filter(|_| self.samples.len() == 1);
+        self.system_origin.saturating_sub(only.map_or(self.base.origin, |sample| sample.origin))
+    }
+
+    /// Whether peers have confirmed the time since it was last in doubt, or are too few to do so.
+    pub fn is_confirmed(&self) -> bool {
+        self.doubted_since.is_none() || !self.can_be_outvoted()
+    }
+
+    /// If operations must wait for samples: until when at most. Call [`Self::observe`] first.
+    pub fn waits_until(&self, now: Tick) -> Option<Tick> {
+        let is_isolated = self.unreachable.len() == self.peers.len();
+        let waits = !self.is_confirmed() && now < self.waits_until && !is_isolated;
+        (waits && !bug::is_on(Bug::ServesBeforeClockSamples)).then_some(self.waits_until)
+    }
+
+    /// How many peers the driver should ping now. It asks after each input, and at [`Self::next_sample`].
+    pub fn take_pings(&mut self, now: Tick) -> usize {
+        let pings = if mem::take(&mut self.needs_samples) { VOTERS_MAX } else { usize::from(now >= self.next_sample) };
+        if pings > 0 {
+            self.next_sample = now.after(SAMPLE_INTERVAL_MS);
+        }
+        if self.can_be_outvoted() { pings } else { 0 }
+    }
+
+    pub fn next_sample(&self) -> Tick {
+        self.next_sample
+    }
+
+    /// Follows a change of the ring.
+    pub fn set_peers(&mut self, peers: impl IntoIterator<Item = NodeId>) {
+        self.peers = peers.into_iter().collect();
+        self.samples.retain(|peer, _| self.peers.contains(peer));
+        self.unreachable.retain(|peer| self.peers.contains(peer));
+        self.take_median();
+    }
+
+    /// Notices a jump of the system clock. Only peers can tell a wrong step from the end of a suspension.
+    pub fn observe(&mut self, now: Reading) {
+        if now.has_jumped(mem::replace(&mut self.system_origin, now.origin())) {
+            self.doubted_since = None;
+            self.doubt(now.tick, now.tick);
+            self.take_median();
+        }
+    }
+
+    /// A peer has reported its system clock, in reply to a handshake or ping that was sent at `sent`.
+    pub fn sample(&mut self, now: Reading, peer: NodeId, sent: Tick, peer_ms: u64) {
+        self.observe(now);
+        let is_outdated = self.samples.get(&peer).is_some_and(|known| known.sent > sent);
+        if !self.peers.contains(&peer) || now.tick.since(sent) > WAIT_MS || is_outdated {
+            return;
+        }
+        self.unreachable.remove(&peer);
+        self.next_sample = now.tick.after(SAMPLE_INTERVAL_MS);
+        // The peer read its clock at some point of the round trip. Assuming the one that fits best keeps a delay from
+        // passing for an offset.
+        let origin_at = |tick| Reading { tick, system_ms: peer_ms }.origin();
+        let origin = self.base.origin.min(origin_at(sent)).max(origin_at(now.tick));
+        let previous = self.samples.insert(peer, Sample { origin, sent });
+        let confirms = agree(origin, self.base.origin);
+        if !confirms && previous.is_none_or(|previous| !agree(origin, previous.origin)) {
+            self.doubt(sent, now.tick);
+        }
+        if let Some(since) = self.doubted_since.filter(|since| sent >= *since) {
+            if confirms {
+                self.doubted_since = None;
+            } else if self.samples.values().filter(|sample| sample.sent >= since).count() >= 2 {
+                self.samples.retain(|_, sample| sample.sent >= since);
+                self.doubted_since = None;
+            }
+        }
+        self.take_median();
+    }
+
+    /// A peer can't be reached, or runs a release that reports no time. Nothing waits if that holds for all.
+    pub fn note_unreachable(&mut self, peer: NodeId) {
+        self.unreachable.extend(self.peers.get(&peer));
+    }
+
+    /// A message has a time that [`is_suspicious`]. It never moves the time, and costs at most one round trip a second.
+    pub fn suspect(&mut self, now: Tick) {
+        if self.doubted_since.is_none() && now >= self.next_suspicion {
+            self.next_suspicion = now.after(SAMPLE_INTERVAL_MS);
+            self.doubt(now, now);
+        }
+    }
+
+    fn doubt(&mut self, since: Tick, now: Tick) {
+        if self.doubted_since.is_none() || now >= self.waits_until {
+            self.waits_until = now.after(WAIT_MS);
+        }
+        self.doubted_since.get_or_insert(since);
+        self.needs_samples = true;
+    }
+
+    fn can_be_outvoted(&self) -> bool {
+        self.peers.len() >= 2
+    }
+
+    fn take_median(&mut self) {
+        if !self.can_be_outvoted() || self.samples.is_empty() {
+            self.base = TimeBase { origin: self.system_origin, ..TimeBase::SYSTEM };
+            return;
+        }
+        let mut samples: Vec<&Sample> = self.samples.values().collect();
+        samples.sort_by_key(|sample| Reverse(sample.sent));
+        let mut origins: Vec<i64> = samples.iter().take(VOTERS_MAX).map(|sample| sample.origin).collect();
+        origins.push(self.system_origin);
+        origins.sort_unstable();
+        // The current time breaks ties. So of two clocks, neither moves it alone.
+        let origin = self.base.origin.clamp(origins[(origins.len() - 1) / 2], origins[origins.len() / 2]);
+        self.base = TimeBase { origin, tolerance_ms: self.base.tolerance_ms.min(TOLERANCE_MS) };
+        // Hysteresis: a clock at the edge of the tolerance would make the time jump back and forth.
+        self.base.tolerance_ms = if self.is_corrected() { TOLERANCE_MS / 2 } else { TOLERANCE_MS };
+    }
+}
+
+/// Whether another party's time suggests that this machine was paused along with its clocks.
+pub fn is_suspicious(their_ms: u64, wall_ms: u64) -> bool {
+    their_ms > wall_ms.saturating_add(SUSPICIOUS_MS)
+}
+
+/// Roughly when a client sent a write that may take `budget_ms`, by its estimate of cluster time; 0 if unknown.
+pub fn sent_ms(command: &Command, budget_ms: u64) -> u64 {
+    let stamp = command.action.op_id().filter(|op_id| op_id.is_stamped()).map(|op_id| op_id.sequence);
+    hlc::wall_ms_of(stamp.unwrap_or(command.attempt.limit)).saturating_sub(budget_ms)
+}
+
+fn agree(one: i64, other: i64) -> bool {
+    one.abs_diff(other) <= TOLERANCE_MS
+}
+
+#[cfg(test)]
+mod tests;

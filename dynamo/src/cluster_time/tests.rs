@@ -1,0 +1,169 @@
+use super::{ClusterTime, Reading, VOTERS_MAX, WAIT_MS};
+use crate::{
+    bug::{Bug, assert_noticed},
+    ident::NodeId,
+    tick::Tick,
+};
+
+const HOUR: i64 = 3_600_000;
+
+/// A node whose peers are numbered from 1. Errors are in milliseconds, relative to the true time.
+struct Node {
+    time: ClusterTime,
+    now: Reading,
+    true_ms: u64,
+}
+
+impl Node {
+    fn start(peers: u128, error: i64) -> Self {
+        let true_ms = 1_800_000_000_000_u64;
+        let now = Reading { tick: Tick(0), system_ms: true_ms.saturating_add_signed(error) };
+        Self { time: ClusterTime::new(now, (1..=peers).map(NodeId)), now, true_ms }
+    }
+
+    fn healthy(peers: u128) -> Self {
+        let mut node = Self::start(peers, 0);
+        (1..=peers).for_each(|peer| node.ping(peer, 0));
+        node.pass(100);
+        node
+    }
+
+    fn pass(&mut self, ms: u64) {
+        self.now = Reading { tick: self.now.tick.after(ms), system_ms: self.now.system_ms + ms };
+        self.true_ms += ms;
+    }
+
+    fn set_clock(&mut self, error: i64) {
+        self.pass(1);
+        self.now.system_ms = self.true_ms.saturating_add_signed(error);
+    }
+
+    fn ping(&mut self, peer: u128, error: i64) {
+        self.pass(1);
+        self.time.sample(self.now, NodeId(peer), self.now.tick, self.true_ms.saturating_add_signed(error));
+    }
+
+    /// The error of the time that an operation gets; `None` if it must wait.
+    fn error(&mut self) -> Option<i64> {
+        self.time.observe(self.now);
+        let error = self.time.base().wall_ms(self.now) as i64 - self.true_ms as i64;
+        self.time.waits_until(self.now.tick).is_none().then_some(error)
+    }
+}
+
+#[test]
+fn a_node_that_starts_with_a_wrong_clock_waits_for_two_peers() {
+    for bug in [Bug::OwnClockTrusted, Bug::ServesBeforeClockSamples] {
+        assert_noticed(bug, || {
+            for error in [HOUR, -HOUR, 501, -1_800_000_000_000] {
+                let mut node = Node::start(2, error);
+                node.ping(1, 0);
+                assert_eq!(node.error(), None);
+                node.ping(2, 0);
+                assert_eq!((node.error(), node.time.offset_ms()), (Some(0), error));
+            }
+        });
+    }
+}
+
+#[test]
+fn no_order_of_steps_and_pings_lets_one_wrong_clock_decide() {
+    for (peers, wrong) in [(2, 0), (2, 1), (3, 0), (3, 1)] {
+        for schedule in 0..6_u32.pow(6) {
+            let (mut node, mut error) = (Node::start(peers, 0), 0);
+            for event in (0..6).map(|place| schedule / 6_u32.pow(place) % 6) {
+                match u128::from(event) {
+                    peer @ 1..=3 => node.ping(peer, if peer == wrong { error } else { 0 }),
+                    0 => error = 0,
+                    4 => error = HOUR,
+                    _ => error = -HOUR,
+                }
+                node.set_clock(if wrong == 0 { error } else { 0 });
+                assert_eq!(node.error().unwrap_or(0), 0, "{peers} peers, clock {wrong}, schedule {schedule}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_step_during_a_partition_changes_nothing() {
+    let mut node = Node::healthy(2);
+    node.set_clock(HOUR);
+    assert_eq!(node.time.base().wall_ms(node.now), node.true_ms, "even before it is noticed");
+    assert_eq!(node.error(), None);
+    node.pass(WAIT_MS);
+    assert_eq!(node.error(), Some(0));
+}
+
+#[test]
+fn a_resumed_machine_discards_its_samples() {
+    for is_clock_set in [false, true] {
+        let mut node = Node::healthy(9);
+        node.true_ms += HOUR as u64;
+        node.set_clock(if is_clock_set { 0 } else { -HOUR });
+        node.ping(4, 0);
+        assert_eq!((node.error(), node.time.take_pings(node.now.tick)), (None, VOTERS_MAX));
+        node.ping(7, 0);
+        assert_eq!(node.error(), Some(0));
+    }
+}
+
+#[test]
+fn the_time_follows_when_most_clocks_step() {
+    let mut node = Node::healthy(2);
+    node.set_clock(HOUR);
+    node.ping(1, HOUR);
+    node.ping(2, HOUR);
+    assert_eq!((node.error(), node.time.is_corrected()), (Some(HOUR), false));
+}
+
+#[test]
+fn small_rings_and_isolated_nodes_use_the_system_clock() {
+    assert_eq!(Node::start(0, HOUR).error(), Some(HOUR));
+    let mut pair = Node::healthy(1);
+    pair.set_clock(HOUR);
+    assert_eq!((pair.error(), pair.time.offset_ms()), (Some(HOUR), HOUR));
+
+    let mut node = Node::start(2, HOUR);
+    node.time.note_unreachable(NodeId(1));
+    assert_eq!(node.error(), None);
+    node.time.note_unreachable(NodeId(2));
+    assert_eq!(node.error(), Some(HOUR));
+    node.pass(60_000);
+    node.ping(1, 0);
+    assert_eq!(node.error(), None, "the second peer may be about to start");
+    node.pass(WAIT_MS);
+    node.ping(1, 0);
+    assert_eq!(node.error(), Some(HOUR), "it waits only once");
+}
+
+#[test]
+fn a_delay_does_not_pass_for_an_offset() {
+    for delay in [1_900, WAIT_MS + 1] {
+        let mut node = Node::healthy(2);
+        let (sent, read_ms) = (node.now.tick, node.true_ms);
+        node.pass(delay);
+        (1..=2).for_each(|peer| node.time.sample(node.now, NodeId(peer), sent, read_ms));
+        assert_eq!((node.error(), node.time.offset_ms()), (Some(0), 0));
+    }
+}
+
+#[test]
+fn a_clock_at_the_edge_of_the_tolerance_does_not_flap() {
+    let mut node = Node::healthy(2);
+    for (error, used) in [(500, 500), (501, 0), (499, 0), (250, 250), (499, 499)] {
+        node.set_clock(error);
+        node.ping(1, 0);
+        assert_eq!(node.error(), Some(used));
+    }
+}
+
+#[test]
+fn a_suspicion_costs_one_round_trip_a_second() {
+    let mut node = Node::healthy(2);
+    node.time.suspect(node.now.tick);
+    assert_eq!(node.error(), None);
+    node.ping(2, 0);
+    node.time.suspect(node.now.tick);
+    assert_eq!(node.error(), Some(0));
+}

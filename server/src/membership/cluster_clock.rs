@@ -1,0 +1,174 @@
+//! Drives [`dynamo::cluster_time`]: collects samples from all threads, sets the process's wall clock, and holds requests
+//! back while the time is in doubt.
+
+use std::{
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicI64, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use dynamo::{
+    cluster_time::{ClusterTime, Reading, is_suspicious},
+    ident::NodeId,
+    tick::Tick,
+};
+use store::{Store, wall_clock};
+use tokio::{sync::Notify, time::timeout};
+
+use super::{Membership, PeerHealth, RingSnapshot};
+
+/// An origin that no clock has, so that every request takes the slow path.
+const WAITING: i64 = i64::MIN;
+
+pub struct ClusterClock {
+    time: Mutex<ClusterTime>,
+    store: Arc<Store>,
+    /// The system clock's last origin, or [`WAITING`]. With it, requests notice a jump without taking the lock.
+    system_origin: AtomicI64,
+    wait_ended: Notify,
+    wait_began: Notify,
+}
+
+impl ClusterClock {
+    pub(super) fn new(store: Arc<Store>, known: &RingSnapshot) -> Self {
+        Self {
+            time: Mutex::new(ClusterTime::new(read_together(), peers(known))),
+            store,
+            system_origin: AtomicI64::new(WAITING),
+            wait_ended: Notify::new(),
+            wait_began: Notify::new(),
+        }
+    }
+
+    /// Starts the first wait anew, when the node is about to connect to its peers. Opening the store may have used it up.
+    pub fn start(&self, known: &RingSnapshot) {
+        self.update(|time, now| {
+            if !time.is_confirmed() {
+                *time = ClusterTime::new(now, peers(known));
+            }
+        });
+    }
+
+    /// See [`ClusterTime::offset_ms`].
+    pub fn offset_ms(&self) -> i64 {
+        self.update(|time, _| time.offset_ms())
+    }
+
+    /// Waits while peers are being asked for the time, which is rare and takes at most two seconds.
+    pub async fn settled(&self) {
+        while self.wait().is_some() {
+            let ended = self.wait_ended.notified();
+            let Some(wait) = self.wait() else { return };
+            let _ = timeout(wait, ended).await;
+        }
+    }
+
+    pub(crate) fn is_settled(&self) -> bool {
+        self.wait().is_none()
+    }
+
+    /// Compares a time in a message with this node's.
+    pub(crate) fn compare(&self, their_ms: u64) {
+        if their_ms > 0 && is_suspicious(their_ms, wall_clock::wall_ms()) {
+            self.update(|time, now| time.suspect(now.tick));
+        }
+    }
+
+    /// Takes the clocks in a peer's reply. Release 0.3.0 reports only `wall_ms`, which it does not correct, and earlier
+    /// ones report neither.
+    pub(crate) fn sample(&self, peer: NodeId, sent: Tick, system_ms: u64, wall_ms: u64) {
+        match [system_ms, wall_ms].into_iter().find(|ms| *ms > 0) {
+            Some(peer_ms) => self.update(|time, now| time.sample(now, peer, sent, peer_ms)),
+            None => self.note_unreachable(peer),
+        }
+    }
+
+    pub(crate) fn note_unreachable(&self, peer: NodeId) {
+        self.update(|time, _| time.note_unreachable(peer));
+    }
+
+    pub(super) fn follow(&self, known: &RingSnapshot) {
+        self.update(|time, _| time.set_peers(peers(known)));
+    }
+
+    /// How much longer requests must wait at most.
+    fn wait(&self) -> Option<Duration> {
+        if !wall_clock::read().has_jumped(self.system_origin.load(SeqCst)) {
+            return None;
+        }
+        self.update(|time, now| Some(Duration::from_millis(time.waits_until(now.tick)?.since(now.tick))))
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut ClusterTime, Reading) -> T) -> T {
+        let (mut time, now) = (self.lock(), read_together());
+        let was_corrected = time.is_corrected();
+        time.observe(now);
+        let result = change(&mut time, now);
+
+        wall_clock::set_base(time.base());
+        if time.is_confirmed() {
+            wall_clock::set_trusted(true);
+            self.store.recent_writes().correct_start();
+        }
+        let waits = time.waits_until(now.tick).is_some();
+        let has_waited = self.system_origin.swap(if waits { WAITING } else { now.origin() }, SeqCst) == WAITING;
+        match (has_waited, waits) {
+            (false, true) => self.wait_began.notify_one(),
+            (true, false) => self.wait_ended.notify_waiters(),
+            (false, false) | (true, true) => {}
+        }
+        match (was_corrected, time.is_corrected()) {
+            (false, true) => tracing::warn!(
+                offset_seconds = time.offset_ms() as f64 / 1e3,
+                "the system clock differs from those of the other nodes, so their median is used. Synchronize it with NTP"
+            ),
+            (true, false) => tracing::info!("the system clock agrees with those of the other nodes again"),
+            (false, false) | (true, true) => {}
+        }
+        result
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ClusterTime> {
+        self.time.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Membership {
+    /// Has the workers ping peers whenever samples are due. Runs forever.
+    pub(crate) async fn sample_clocks(self: Arc<Self>) {
+        for turn in 0_usize.. {
+            let (pings, pause_ms) =
+                self.clock.update(|time, now| (time.take_pings(now.tick), time.next_sample().since(now.tick)));
+            if pings > 0 {
+                ping(&self.ring_snapshot(), pings, turn);
+            }
+            let _ = timeout(Duration::from_millis(pause_ms), self.clock.wait_began.notified()).await;
+        }
+    }
+}
+
+/// Pings peers in rotation. Partners come first, because their connections are open.
+fn ping(known: &RingSnapshot, count: usize, turn: usize) {
+    let responsive = |index| known.gauges(index).find(|gauge| gauge.health().is_reached());
+    let mut gauges: Vec<_> = known.others().filter_map(|(index, _)| Some((index, responsive(index)?))).collect();
+    let first = turn.checked_rem(gauges.len()).unwrap_or(0);
+    gauges.rotate_left(first);
+    gauges.sort_by_key(|(index, gauge)| (gauge.health() != PeerHealth::Up, !known.is_partner(*index)));
+    gauges.iter().take(count).for_each(|(_, gauge)| gauge.request_ping());
+}
+
+fn peers(known: &RingSnapshot) -> impl Iterator<Item = NodeId> {
+    known.others().map(|(_, member)| member.id)
+}
+
+/// Reads both clocks without a pause in between, which would look like a jump.
+fn read_together() -> Reading {
+    loop {
+        let (before, reading) = (wall_clock::tick(), wall_clock::read());
+        if reading.tick.since(before) <= 1 {
+            return reading;
+        }
+    }
+}
