@@ -163,6 +163,23 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuorateNodeDrained", instance="n2"}', value: 1 }
 
+  # n3 is within the tolerance, and n4 is corrected in time.
+  - name: clocks that stay ahead or behind
+    interval: 1m
+    input_series:
+      - { series: 'quorate_clock_offset_seconds{job="quorate", instance="n1"}', values: '0.6x10' }
+      - { series: 'quorate_clock_offset_seconds{job="quorate", instance="n2"}', values: '-3600x10' }
+      - { series: 'quorate_clock_offset_seconds{job="quorate", instance="n3"}', values: '0.4x10' }
+      - { series: 'quorate_clock_offset_seconds{job="quorate", instance="n4"}', values: '60x4 0x5' }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="QuorateClockOffset", instance="n1"}', value: 1 }
+          - { labels: '{alertname="QuorateClockOffset", instance="n2"}', value: 1 }
+
   # Client errors do not count, and neither does an error rate below 1%.
   - name: failing operations
     interval: 1m

@@ -140,6 +140,18 @@ groups:
           description: The node was drained but not restarted. It is not accepting client requests.
           action: Restart the node, or put it back in service with `quorate node drain NAME --undo`.
 
+      - alert: QuorateClockOffset
+        expr: abs(quorate_clock_offset_seconds) > 0.5
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }}: the system clock is off by {{ $value | humanizeDuration }}"
+          description: >-
+            In a ring of three or more, the node uses the median of the nodes' clocks instead. In a smaller ring, or
+            with a second wrong clock, values and locks can expire at the wrong time.
+          action: Synchronize the clock with NTP. `quorate status` names the nodes that are over a second off.
+
       # Aggregated, so that neither a restart nor a change of state resets the 24 hours.
       - alert: QuorateUpgradeUnfinished
         expr: max by (job) (quorate_upgrade_state{state!="complete"}) == 1

@@ -60,6 +60,7 @@ WITHOUT_A_CAUSE = {
     "QuorateRegionUnreachable": "it needs regions; tests/e2e/regions checks its metric",
     "QuorateRegionLagging": "it needs regions; tests/e2e/regions checks its metric",
     "QuorateRegionSyncOld": "it needs regions; tests/e2e/regions checks its metric",
+    "QuorateClockOffset": "it needs a wrong clock; tests/e2e/faults/test_clocks.py checks its metric",
     "QuoratePanics": "it needs a bug, and none is known",
 }
 
