@@ -1,4 +1,4 @@
-"""Python and Node applications under a paced random load, and the history of their calls on this process's clock."""
+"""Python, Node and HTTP applications under a paced random load, and the history of their calls on one clock."""
 
 import json
 import os
@@ -9,14 +9,26 @@ import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import asdict
 from itertools import count
 from pathlib import Path
 
-from checker import COLLECTIONS, COUNTERS, LAST_WRITER_WINS, REGISTERS, SEQUENCES, SESSION_TTL_SECONDS, STRONG, Call
+from checker import (
+    COLLECTIONS,
+    COUNTERS,
+    HTTP_TIMEOUT_SECONDS,
+    LAST_WRITER_WINS,
+    LOCK_TTL_SECONDS,
+    REGISTERS,
+    SEQUENCES,
+    SESSION_TTL_SECONDS,
+    STRONG,
+    TOLERANCE_SECONDS,
+    Call,
+)
 from cluster import ROOT, WAIT_SECONDS, Node, binary
 from region_clusters import Region, wait_for
 
@@ -25,6 +37,7 @@ SCALE = float(os.environ.get("QUORATE_PROOF", "0.1"))
 KINDS = REGISTERS + COLLECTIONS + COUNTERS + SEQUENCES
 # Release 0.2.0 has no rankings.
 OLD_KINDS = tuple(kind for kind in KINDS if kind != "ranking")
+HTTP_KINDS = (*REGISTERS, "set", "map", "counter", "ticket")
 # Timeouts for loads in which no call may fail, even on a busy machine.
 PATIENT = "timeout=60s&attempt_timeout=10s&connect_timeout=30s"
 
@@ -36,17 +49,22 @@ _ids = count(1)
 
 
 class Application:
-    """A client process in a region. `release` is a folder of `tests/compat/build-releases`."""
+    """A client process in a region. `release` is a folder of `tests/compat/build-releases`.
+
+    The language `http` needs a region with a `proxy`.
+    """
 
     def __init__(
         self, region: Region, language: str, query: str = PATIENT, release: Path | None = None, token: str = ""
     ) -> None:
-        self.region, self.name = region.name, f"{region.name} {language}"
+        self.region, self.language, self.name = region.name, language, f"{region.name} {language}"
         variables = os.environ | region.environment(query) | ({"QUORATE_TOKEN": token} if token else {})
         package = os.environ.get("QUORATE_NODE_PACKAGE", ROOT / "sdk-node")
         if release:
             variables["PYTHONPATH"], package = str(release / "python"), release / "node"
         command = {"python": [sys.executable, HERE / "client.py"], "node": ["node", HERE / "client.mjs", package]}
+        if language == "http":
+            command["http"] = [sys.executable, HERE / "http_client.py", region.proxy.address]
         with region.network():
             self.process = subprocess.Popen(
                 command[language], env=variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE
@@ -66,7 +84,7 @@ class Application:
         value = number if op in ("put", "update", "add") else None
         request = {"id": number, "kind": kind, "key": key, "op": op, "level": level, "value": str(value)}
         request["text"] = f"{value} " + "compressible text " * (200 if kind == "cache" else 20)
-        request["ttl"] = SESSION_TTL_SECONDS if kind == "session" else None
+        request["ttl"] = {"session": SESSION_TTL_SECONDS, "lock": LOCK_TTL_SECONDS}.get(kind)
         future = self._pending[number] = Future()
         call = Call(kind, key, op, value, self.region, level, time.monotonic(), is_final=is_final, client=self.name)
         # A request is shorter than PIPE_BUF, so those of different threads do not interleave.
@@ -74,6 +92,9 @@ class Application:
         reply = future.result(WAIT_SECONDS)
         call.ended, call.found = time.monotonic(), tuple(sorted(map(int, reply.get("found", ()))))
         call.standings = tuple(reply.get("standings", ()))
+        call.held = tuple(reply.get("held", ()))
+        if self.language == "http":
+            call.deadline = call.ended + HTTP_TIMEOUT_SECONDS
         if "error" in reply:
             call.error, call.outcome = reply["error"], "doubt" if reply["doubt"] else "failed"
         return call
@@ -107,20 +128,27 @@ def repeating(steps: Sequence[Callable[[], object]], seconds: float) -> Iterator
         list(results)
 
 
+def stepping(history: list[Call], scripts: Iterable[Iterator[Call]]) -> AbstractContextManager[None]:
+    """Makes the next call of each script at every tick."""
+    return repeating([lambda each=each: history.append(next(each)) for each in scripts], TICK_SECONDS)
+
+
 @contextmanager
-def load(history: list[Call], regions: Sequence[Region], kinds: Sequence[str], **options) -> Iterator[list]:
+def load(
+    history: list[Call],
+    regions: Sequence[Region],
+    kinds: Sequence[str],
+    languages: Sequence[str] = ("python", "node"),
+    **options,
+) -> Iterator[list]:
     """Runs an application in each language and region, and yields them once each has made calls."""
     with ExitStack() as stack:
-        languages = ("python", "node")
         running = [stack.enter_context(Application(at, each, **options)) for at in regions for each in languages]
         start, names = len(history), [region.name for region in regions]
         steps = [lambda each=each: history.extend(_burst(each, kinds, names)) for each in running]
         stack.enter_context(repeating(steps * WORKERS, TICK_SECONDS))
-        retiring = [_retire(each) for each in running]
-        stack.enter_context(
-            repeating([lambda each=each: history.append(next(each)) for each in retiring], TICK_SECONDS)
-        )
-        wait_for(lambda: len({call.client for call in history[start:]}) == len(running))
+        stack.enter_context(stepping(history, map(_retire, running)))
+        wait_for(lambda: {call.client for call in history[start:]} >= {each.name for each in running})
         yield running
 
 
@@ -158,6 +186,23 @@ def _retire(application: Application) -> Iterator[Call]:
         yield application.call(*random.choice(keys), "get")
         if len(keys) > COLD_KEYS:
             yield application.call(*keys[-1 - COLD_KEYS], "delete")
+
+
+def lease(application: Application) -> Iterator[Call]:
+    """Competes for locks that are nearly always held, so that every fault finds holders."""
+    while True:
+        yield application.call("lock", f"lease/{random.randrange(COLD_KEYS)}", "lease")
+
+
+def outwait(application: Application) -> Iterator[Call]:
+    """Overwrites each failed HTTP put once, just after its deadline, so that no later write can hide a late arrival."""
+    while True:
+        kind, key = random.choice(["plain", "lww", "strong"]), f"late/{next(_ids)}"
+        while not (call := application.call(kind, key, "put")).error:
+            yield call
+        yield call
+        time.sleep(max(0, call.deadline + TOLERANCE_SECONDS - time.monotonic()))
+        yield application.call(kind, key, "put")
 
 
 def create_buckets(region: Region) -> None:

@@ -20,8 +20,10 @@ LAST_WRITER_WINS = ("lww", "cache")
 STRONG = ("strong", *SEQUENCES)
 
 SESSION_TTL_SECONDS = 15
-# How far a node's clock may be off, in either direction.
-SKEW_SECONDS = 4
+LOCK_TTL_SECONDS = 10
+# How early or late a value, a lock or a deadline may expire, however wrong one node's clock is.
+TOLERANCE_SECONDS = 2
+HTTP_TIMEOUT_SECONDS = 2
 # How long after its failure a write in doubt may still replace others. Its value may appear at any time.
 DOUBT_SECONDS = 45
 
@@ -31,6 +33,7 @@ class Call:
     kind: str
     key: str
     # `put` and `delete` have no context. `update` and `take` replace or remove what they read; `add` replaces nothing.
+    # `add` also takes and releases a lock. `lease` takes one if it is free, and lets it expire.
     op: str
     value: int | None = None
     region: str = "eu"
@@ -43,6 +46,10 @@ class Call:
     found: tuple[int, ...] = ()
     # What `rank` read, in three requests: all members with their scores from `top`, the key's rank, and the count.
     standings: tuple = ()
+    # The first and the last time at which `add` saw that it held its lock.
+    held: tuple[float, ...] = ()
+    # The latest deadline that a proxy can have given the call.
+    deadline: float = inf
     # A read after all writes have stopped and replicated.
     is_final: bool = False
     client: str = ""
@@ -51,13 +58,17 @@ class Call:
 
 def check(history: Iterable[Call]) -> list[str]:
     """Returns the violations, each beginning with the name of its rule."""
-    keys, ranks = defaultdict(list), []
+    keys, locks, ranks = defaultdict(list), defaultdict(list), []
     for call in history:
+        if call.kind == "lock":
+            locks[call.key].append(call)
         if call.op == "rank":
             ranks += [call] if call.outcome == "ok" else []
         elif call.outcome == "ok" or (call.outcome == "doubt" and call.op != "get"):
             keys[call.kind, call.key].append(call)
     violations = list(_check_standings(ranks, {key: keys[kind, key] for kind, key in keys if kind == "ranking"}))
+    for calls in locks.values():
+        violations += [*_check_exclusion(calls), *_check_refusals(calls)]
     for (kind, _), calls in keys.items():
         writes, views = [call for call in calls if call.op != "get"], defaultdict(list)
         for read in (call for call in calls if call.op == "get"):
@@ -116,7 +127,7 @@ def _check_read(read: Call, possible: set[Call], required: set[Call], by_value: 
     ttl = SESSION_TTL_SECONDS if read.kind == "session" else inf
 
     def may_be_absent(write: Call) -> bool:
-        return write.value is None or read.kind == "cache" or read.ended > write.began + ttl - 2 * SKEW_SECONDS
+        return write.value is None or read.kind == "cache" or read.ended > write.began + ttl - TOLERANCE_SECONDS
 
     for value in read.found:
         write = by_value.get(value)
@@ -124,7 +135,7 @@ def _check_read(read: Call, possible: set[Call], required: set[Call], by_value: 
             yield f"invented: {value} in {read}"
         elif write.outcome == "ok" and write not in possible:
             yield f"returned: {write} in {read}"
-        elif read.began > _applied_by(write) + ttl + 2 * SKEW_SECONDS:
+        elif read.began > _applied_by(write) + ttl + TOLERANCE_SECONDS:
             yield f"unexpired: {write} in {read}"
     has_siblings = read.kind not in LAST_WRITER_WINS + STRONG
     shows_absence = (has_siblings or not read.found) and any(map(may_be_absent, possible))
@@ -141,15 +152,20 @@ def _applied_by(write: Call) -> float:
     return write.ended + (DOUBT_SECONDS if write.outcome == "doubt" else 0)
 
 
+def _ordered_by(write: Call) -> float:
+    """The write can't replace those that begin after this time."""
+    return min(_applied_by(write), write.deadline + TOLERANCE_SECONDS)
+
+
 def _may_replace(write: Call, other: Call) -> bool:
     if write.op in ("update", "take") and write.outcome == "ok":
         return other.value in write.found
-    return write.op != "add" and _applied_by(write) >= other.began
+    return write.op != "add" and _ordered_by(write) >= other.began
 
 
 def _overwrites(write: Call, other: Call) -> bool:
     quorums_overlap = write.kind in STRONG or (write.region == other.region and other.level != "available")
-    return write.op != "add" and _applied_by(other) < write.began and (quorums_overlap or other.value in write.found)
+    return write.op != "add" and _ordered_by(other) < write.began and (quorums_overlap or other.value in write.found)
 
 
 def _check_totals(writes: list[Call], visible: set[Call], reads: list[Call]) -> Iterator[str]:
@@ -177,6 +193,29 @@ def _check_standings(reads: list[Call], members: dict[str, list[Call]]) -> Itera
         (top, rank, count), known = read.standings, {member for member in added if added[member] < read.ended}
         if top != by_score(dict(top)) or dict(top).keys() - known or max(rank or 0, count) > len(known):
             yield f"misranked: {read}"
+
+
+def _check_exclusion(calls: list[Call]) -> Iterator[str]:
+    """No two calls hold a lock at once, including those that then fail to release it."""
+    holds = [(*call.held, call) for call in calls if call.held]
+    leases = (call for call in calls if call.op == "lease" and call.outcome == "ok")
+    holds += [(call.ended, call.began + LOCK_TTL_SECONDS - TOLERANCE_SECONDS, call) for call in leases]
+    holder, held_until = None, -inf
+    for start, end, call in sorted(holds, key=lambda hold: hold[0]):
+        if start < min(end, held_until):
+            yield f"shared: {call} while {holder}"
+        if end > held_until:
+            holder, held_until = call, end
+
+
+def _check_refusals(calls: list[Call]) -> Iterator[str]:
+    """A lease is refused only while another call may hold the lock."""
+    holders = [call for call in calls if call.outcome != "failed" or call.held]
+    for call in calls:
+        if call.op == "lease" and call.outcome == "failed" and call.error.startswith("conflict"):
+            since = call.began - LOCK_TTL_SECONDS - TOLERANCE_SECONDS
+            if not any(other.began < call.ended and _applied_by(other) > since for other in holders):
+                yield f"unexpired: {call} with no holder"
 
 
 def _check_sequence(calls: list[Call]) -> Iterator[str]:

@@ -1,6 +1,7 @@
 // The same as client.py, with the Node package in a given folder: `client.mjs FOLDER [ATTEMPTS]`.
 import { createRequire } from 'node:module';
 import { createInterface } from 'node:readline';
+import { setTimeout as sleep } from 'node:timers/promises';
 
 const [folder, attempts] = process.argv.slice(2);
 const { Client, Context, Found, QuorateError, Stored } = createRequire(import.meta.url)(folder);
@@ -14,9 +15,7 @@ async function execute(bucket, { kind, key, op, value, text, ttl }) {
     if (op === 'get') return [(await bucket.ranking('scores').score(key)) ?? 0];
     await bucket.ranking('scores').add(key, 1);
   } else if (kind === 'lock') {
-    const lock = await bucket.lock(key, { ttlMs: 10_000, waitMs: 30_000 });
-    await lock.release();
-    return [lock.token];
+    return [(await bucket.lock(key, expiry)).token];
   } else if (op === 'add') {
     if (kind === 'ticket') return [await bucket.increment(key, 1)];
     await (kind === 'set' ? bucket.set(key).add([value]) : bucket[kind](key).put(value, text));
@@ -41,6 +40,22 @@ async function execute(bucket, { kind, key, op, value, text, ttl }) {
     return (found.values ?? []).map((each) => `${each}`.split(' ')[0]);
   }
   return [];
+}
+
+async function hold(bucket, { key, ttl }) {
+  const now = () => Number(process.hrtime.bigint()) / 1e9;
+  const lock = await bucket.lock(key, { ttlMs: ttl * 1000, waitMs: 30_000 });
+  const start = now();
+  await sleep(20);
+  const end = now();
+  const held = lock.isHeld ? [start, end] : [];
+  const outcome = await lock.release().then(() => ({ found: [`${lock.token}`] }), failure);
+  return { held, ...outcome };
+}
+
+function failure(error) {
+  const code = error instanceof QuorateError ? error.code : 'exception';
+  return { error: `${code}: ${error.message}`, doubt: error.maybeApplied ?? true };
 }
 
 async function invoke(db, method, args, options) {
@@ -68,6 +83,7 @@ function describe(result) {
 async function answer(db, request) {
   if (request.call) return { result: await invoke(db, ...request.call) };
   const bucket = db.bucket(request.kind, { level: request.level });
+  if (request.kind === 'lock' && request.op === 'add') return hold(bucket, request);
   if (request.op !== 'rank') return { found: (await execute(bucket, request)).map(String) };
   const ranking = bucket.ranking('scores');
   return { standings: [await ranking.top(1000), await ranking.rank(request.key), await ranking.count()] };
@@ -77,9 +93,6 @@ const db = await Client.fromEnv(attempts ? { attempts: Number(attempts) } : unde
 for await (const line of createInterface({ input: process.stdin })) {
   const request = JSON.parse(line);
   const reply = (fields) => console.log(JSON.stringify({ id: request.id, ...fields }));
-  answer(db, request).then(reply, (error) => {
-    const code = error instanceof QuorateError ? error.code : 'exception';
-    reply({ error: `${code}: ${error.message}`, doubt: error.maybeApplied ?? true });
-  });
+  answer(db, request).catch(failure).then(reply);
 }
 await db.close();

@@ -9,6 +9,7 @@ import inspect
 import json
 import os
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
@@ -31,9 +32,8 @@ def execute(bucket, kind, key, op, value, text, ttl):
             return [bucket.ranking("scores").score(key) or 0]
         case "ticket", "add":
             return [bucket.increment(key)]
-        case "lock", "add":
-            with bucket.lock(key, ttl=10, wait=30) as lock:
-                return [lock.token]
+        case "lock", "lease":
+            return [bucket.lock(key, ttl=ttl).token]
         case "set", "add":
             bucket.set(key).add(value)
         case "map" | "group", "add":
@@ -62,6 +62,17 @@ def execute(bucket, kind, key, op, value, text, ttl):
                 bucket.put(key, text, context=found.context, ttl=ttl)
             return map(number, found.values if found else ())
     return []
+
+
+def hold(bucket, request, reply):
+    """Holds a lock briefly. The reply says when, even if the release fails."""
+    with bucket.lock(request["key"], ttl=request["ttl"], wait=30) as lock:
+        start = time.monotonic()
+        time.sleep(0.02)
+        end = time.monotonic()
+        if lock.is_held:
+            reply["held"] = start, end
+    reply["found"] = [lock.token]
 
 
 def invoke(db, method, arguments, options):
@@ -113,6 +124,8 @@ def answer(db, request):
         if request["op"] == "rank":
             ranking = bucket.ranking("scores")
             reply["standings"] = list(ranking.top(1000)), ranking.rank(request["key"]), ranking.count()
+        elif (request["kind"], request["op"]) == ("lock", "add"):
+            hold(bucket, request, reply)
         else:
             reply["found"] = list(map(int, execute(bucket, **request)))
 

@@ -5,7 +5,10 @@ from checker import Call, check
 
 DOUBT, FAILED, US, FINAL = {"outcome": "doubt"}, {"outcome": "failed"}, {"region": "us"}, {"is_final": True}
 PUT_1, PUT_2, ADD_1, ADD_2 = ("put", 1, {}), ("put", 2, {}), ("add", 1, {}), ("add", 2, {})
-GET = ("get", None, {})
+GET, LATER_GET = ("get", None, {}), ("get", None, {"began": 8, "ended": 9})
+# The second put begins after the deadline of the first.
+OUTWAITED = [("put", 1, DOUBT | {"deadline": 2}), ("put", 2, {"began": 5, "ended": 6})]
+REFUSED = FAILED | {"error": "conflict: the lock is already held"}
 
 
 @pytest.mark.parametrize(
@@ -26,6 +29,11 @@ GET = ("get", None, {})
         ("lost", "plain", [PUT_1, ("update", 2, US), GET], [1, 2], [2]),
         ("invented", "plain", [("put", 1, DOUBT), ("put", 2, FAILED), GET], [1], [2]),
         ("unexpired", "session", [PUT_1, ("get", None, {"began": 30, "ended": 31})], [], [1]),
+        ("unexpired", "session", [PUT_1, ("get", None, {"began": 17.6, "ended": 18})], [], [1]),
+        ("stale", "session", [PUT_1, ("get", None, {"began": 12, "ended": 12.9})], [1], []),
+        ("stale", "strong", [*OUTWAITED, LATER_GET], [2], [1]),
+        ("stale", "lww", [*OUTWAITED, LATER_GET], [2], [1]),
+        ("stale", "plain", [*OUTWAITED, LATER_GET], [1, 2], [1]),
         ("siblings", "lww", [PUT_1, ("put", 2, US), GET], [2], [1, 2]),
         ("miscounted", "counter", [ADD_1, ("add", 2, DOUBT), ("add", 3, FAILED), GET], [2], [3]),
         ("miscounted", "ranking", [ADD_1, ("add", 2, US), GET], [1], [0]),
@@ -62,4 +70,34 @@ def test_a_doctored_history_breaks_its_rule(rule, kind, steps, correct, doctored
 def test_only_ranks_and_counts_may_lag(rules, top, rank, count):
     read = Call("ranking", "a", "rank", began=1, ended=2, standings=(list(map(list, top.items())), rank, count))
     history = [*(Call("ranking", member, "add") for member in "abb"), read]
+    assert [violation.partition(":")[0] for violation in check(history)] == rules
+
+
+def hold(start, end, **fields):
+    return Call("lock", "key", "add", began=0, ended=end, held=(start, end), found=(start,), **fields)
+
+
+def lease(began, seconds=0.5, **fields):
+    return Call("lock", "key", "lease", began=began, ended=began + seconds, found=(began,), **fields)
+
+
+@pytest.mark.parametrize(
+    ("rules", "history"),
+    [
+        ([], [hold(1, 2), hold(3, 4)]),
+        (["shared"], [hold(1, 3), hold(2, 4)]),
+        (["shared"] * 2, [hold(1, 6), hold(2, 3), hold(4, 5)]),
+        (["shared"], [hold(1, 3, **REFUSED), hold(2, 4)]),
+        (["shared"], [lease(0), hold(2, 3)]),
+        (["shared"], [lease(0), lease(7, **US)]),
+        ([], [lease(0), lease(8)]),
+        ([], [lease(0, **DOUBT), lease(1)]),
+        # The first reply arrives after its lease has expired.
+        ([], [lease(0, 13), lease(11)]),
+        ([], [lease(0), lease(12, **REFUSED)]),
+        ([], [lease(0, **DOUBT), lease(13, **REFUSED)]),
+        (["unexpired"], [lease(0), lease(12, **REFUSED), lease(13, **REFUSED), lease(20)]),
+    ],
+)
+def test_a_lock_has_one_holder_and_expires(rules, history):
     assert [violation.partition(":")[0] for violation in check(history)] == rules

@@ -1,7 +1,7 @@
 """All features at once: two regions upgrade from 0.2.0, serve through faults, and are restored from their last backup.
 
 The faults last for QUORATE_SOAK_SECONDS, and until each kind has occurred. Every node, and each region's clients, have
-a network namespace of their own, so this needs root.
+a network namespace of their own, so this needs root. HTTP clients go through HAProxy.
 """
 
 import json
@@ -16,28 +16,33 @@ from collections import Counter, defaultdict
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from http.client import HTTPException
-from itertools import pairwise
+from itertools import cycle, pairwise
 from pathlib import Path
 from statistics import median
 
 import pytest
 from applications import (
+    HTTP_KINDS,
     KINDS,
     OLD_KINDS,
     SCALE,
     Application,
     create_buckets,
     errors,
+    lease,
     load,
     old_release,
+    outwait,
     recording,
     repeating,
+    stepping,
     upgrade,
     wait_for_handoff,
 )
-from checker import SESSION_TTL_SECONDS, SKEW_SECONDS, by_score, check
-from cluster import Cluster, binary, skewed_clock
+from checker import SESSION_TTL_SECONDS, TOLERANCE_SECONDS, by_score, check
+from cluster import Cluster, FakeClock, binary, skewed_clock
 from distant_sites import BridgedSites, SiteNode
+from haproxy import HAProxy
 from region_clusters import Region, Regions, wait_for, wait_for_replication
 
 pytestmark = pytest.mark.long
@@ -51,14 +56,37 @@ PATIENCE_SECONDS = 60
 NODES = {"eu": ["eu1", "eu2", "eu3", "eu4"], "us": ["us1", "us2", "us3"]}
 # Small buffers fill early, so that later growth is a leak.
 SETTINGS = {"workers": 2, "shards": 2, "cache_bytes": 2 << 20, "watch_bytes": 1 << 20}
-FAULTS = ("skew", "kill", "freeze", "cut off node", "cut off node with clients", "cut off region", "replace")
+CLOCK_FAULTS = ("step clock", "restart with wrong clock")
+FAULTS = (*CLOCK_FAULTS, "kill", "freeze", "cut off node", "cut off node with clients", "cut off region", "replace")
+YEAR = 365 * 86_400
+OFFSETS = (60, -60, 3_600, -3_600, YEAR, -YEAR)
 # The errors that faults explain.
-EXPECTED = ("timeout", "quorum_timeout", "unavailable", "connection", "connection_lost", "overloaded")
+EXPECTED = (
+    "timeout",
+    "quorum_timeout",
+    "unavailable",
+    "connection",
+    "connection_lost",
+    "overloaded",
+    "request_timeout",
+)
 # From the second to the last quarter of a run, a resource may grow by this factor, plus an allocation step.
 GROWTH_MAX, STEPS = 1.15, {"memory": 4 << 20, "descriptors": 8, "disk": 2 << 20}
 # These are only printed, to explain any growth.
 GAUGES = ("store_records", "store_used_bytes", "feed_log_bytes", "hint_bytes", "cache_bytes", "ranking_bytes")
 GAUGES += ("region_queue_bytes", "reap_audit_age_seconds")
+
+
+class Proxy(HAProxy):
+    """The manual's configuration, adjusted for the checker and for a busy machine."""
+
+    def __init__(self, servers, ca):
+        super().__init__(servers, ca=ca)
+        # A repeated write would be a new write, of which the history knows nothing.
+        self._configuration += "    http-request disable-l7-retry unless METH_GET\n"
+        # Fewer TLS handshakes. Slower health checks also let more writes reach a stalled node.
+        self._configuration += "    http-reuse always\n"
+        self._configuration = re.sub(r"inter \S+", "inter 3s", self._configuration)
 
 
 class SecureRegion(Region):
@@ -70,13 +98,47 @@ class SecureRegion(Region):
         shutil.copytree(certs, cluster.folder, dirs_exist_ok=True)
         members = [{"name": node.name, "address": node.address} for node in cluster.nodes]
         for node in cluster.nodes:
-            cluster.certify(node)
+            cluster.certify(node, "--valid=4y", **backdating(cluster.folder))
+            node.clock = FakeClock(cluster.folder)
             node.settings |= SETTINGS | {"cluster.members": members}
         super().__init__(name, world.enter_context(cluster), world)
         self.credentials["tls_ca"] = str(certs / "ca.crt")
+        with self.network():
+            self.proxy = world.enter_context(Proxy([node.http_address for node in self.nodes], certs / "ca.crt"))
 
     def network(self):
         return self.sites.inside(self.name)
+
+
+class WrongClock:
+    """Makes one node's clock wrong at a time. It stays wrong through other faults, until another takes its turn."""
+
+    def __init__(self):
+        self.region = self.node = None
+        self.offsets = {fault: cycle(random.sample(OFFSETS, len(OFFSETS))) for fault in CLOCK_FAULTS}
+
+    def inject(self, fault, region):
+        # The last node is never restarted, which would hide its leaks.
+        node = random.choice(region.nodes if fault == "step clock" else region.nodes[:-1])
+        if self.node not in (None, node):
+            self.correct()
+        self.region, self.node, offset = region, node, next(self.offsets[fault])
+        announce(fault, node, offset)
+        if fault == "step clock":
+            node.clock.offset = offset
+        else:
+            node.kill()
+            node.clock.offset = offset
+            node.start()
+            node.wait()
+
+    def correct(self):
+        announce("correct clock", self.node, 0)
+        self.node.clock.offset = 0
+        # Until its peers have sampled it again, they would see two wrong clocks.
+        for node in self.region.nodes:
+            node.wait_for_peers(len(self.region.nodes) - 1, self.region.credentials["token"])
+        time.sleep(5)
 
 
 class Mirror:
@@ -115,7 +177,9 @@ class Mirror:
 
 def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_restore(tmp_path):
     release, certs, location = old_release(), tmp_path / "certs", tmp_path / "backups"
-    subprocess.run([binary(), "certs", "create-ca", "--dir", certs], check=True, capture_output=True)
+    subprocess.run(
+        [binary(), "certs", "create-ca", "--dir", certs], env=backdating(tmp_path), check=True, capture_output=True
+    )
     with Regions() as world:
         world.sites = world.enter_context(BridgedSites([*NODES, *NODES["eu"], *NODES["us"]]))
         eu, us = regions = [SecureRegion(name, world, certs, release / "quorate") for name in NODES]
@@ -136,17 +200,17 @@ def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_rest
         mirrors, samples, start = [Mirror(region) for region in regions], defaultdict(list), len(history)
         with backing_up(eu, location):
             with (
-                load(history, regions, KINDS, query="timeout=4s", token=token) as applications,
+                load(history, regions, KINDS, query="timeout=4s", token=token) as native,
+                load(history, regions, HTTP_KINDS, ["http"], token=token) as proxied,
+                stepping(history, [*map(lease, native), *map(outwait, proxied * 2)]),
                 repeating([mirror.catch_up for mirror in mirrors], 2),
-                repeating([lambda: sample(samples, regions, applications)], 5),
+                repeating([lambda: sample(samples, regions, native)], 5),
                 repeating([lambda each=each: sample_gauges(samples, each) for each in regions], 5),
             ):
-                deadline = time.monotonic() + SECONDS
-                while time.monotonic() < deadline:
-                    for fault in random.sample(FAULTS, len(FAULTS)):
-                        inject(fault, random.choice(regions))
+                inject_faults(regions)
             succeeded = {(call.client, call.kind) for call in history[start:] if not call.error}
-            assert len(succeeded) == len(applications) * len(KINDS)
+            assert len(succeeded) == len(native) * len(KINDS) + len(proxied) * len(HTTP_KINDS)
+            assert {call.client for call in history[start:] if call.held} == {each.name for each in native}
             assert {call.client.split()[1] for call in history if call.standings} == {"python", "node"}
             # Each of the three restored nodes holds more than one of these four, and would evict.
             eu.run("bucket set cache --max-bytes 64MiB")
@@ -178,6 +242,11 @@ def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_rest
         assert not leaks or not IS_FULL
 
 
+def backdating(folder):
+    """The environment in which to create certificates, so that a node whose clock is a year behind accepts them."""
+    return {"LD_PRELOAD": skewed_clock(folder, -2 * YEAR)}
+
+
 def link(eu, us):
     """Configures the regions as far as 0.2.0 allows. Returns the applications' token."""
     wait_for(lambda: all(region.metric("cluster_version") == 3 * len(region.nodes) for region in (eu, us)))
@@ -194,24 +263,31 @@ def link(eu, us):
     return token
 
 
+def inject_faults(regions):
+    deadline, wrong_clock = time.monotonic() + SECONDS, WrongClock()
+    while time.monotonic() < deadline:
+        for fault in random.sample(FAULTS, len(FAULTS)):
+            if fault in CLOCK_FAULTS:
+                wrong_clock.inject(fault, random.choice(regions))
+            else:
+                inject(fault, random.choice(regions))
+            time.sleep(random.uniform(1, 12))
+
+
 def inject(fault, region):
-    """Causes a fault and ends it. A skewed clock stays until its node restarts, and so overlaps other faults."""
+    """Causes a fault and ends it."""
     # The last node is never restarted, which would hide its leaks.
-    node = random.choice(region.nodes[:-1] if fault in ("skew", "kill", "replace") else region.nodes)
+    node = random.choice(region.nodes[:-1] if fault in ("kill", "replace") else region.nodes)
     seconds = random.choice([1, 3, 8, 30 if IS_FULL else 12])
     if fault == "replace":
         # Two replaced nodes may have the only copies of a write, so they block reaping until an operator steps in.
         # A completed audit shows that the previous one has been locked out.
         audits = region.metric("reap_audits_total")
         wait_for(lambda: time.sleep(1) or region.metric("reap_audits_total") > audits)
-    print(f"{time.strftime('%X')} ({time.monotonic():.1f}): {fault}, {node.name}, {seconds} s", flush=True)
-    assert node.is_running(), node.log()
-    if fault == "skew":
-        node.start(LD_PRELOAD=skewed_clock(region.cluster.folder, random.choice([-SKEW_SECONDS, SKEW_SECONDS])))
-    elif fault == "freeze":
-        node.process.send_signal(signal.SIGSTOP)
-        time.sleep(seconds)
-        node.process.send_signal(signal.SIGCONT)
+    announce(fault, node, seconds)
+    if fault == "freeze":
+        with node.frozen():
+            time.sleep(seconds)
     elif fault in ("kill", "replace"):
         node.kill()
         time.sleep(seconds)
@@ -224,11 +300,15 @@ def inject(fault, region):
         time.sleep(seconds)
         region.sites.heal()
     node.wait()
-    time.sleep(random.uniform(1, 12))
+
+
+def announce(fault, node, seconds):
+    print(f"{time.strftime('%X')} ({time.monotonic():.1f}): {fault}, {node.name}, {seconds} s", flush=True)
+    assert node.is_running(), node.log()
 
 
 def is_expected(call):
-    """Besides, a holder can fail to release its lock, and tombstones can fill a cache while a node is away."""
+    """Besides, a lock can be held or lost, and tombstones can fill a cache while a node is away."""
     code = call.error.partition(":")[0]
     return code in EXPECTED or (call.kind, code) in (("lock", "conflict"), ("cache", "storage_full"))
 
@@ -272,13 +352,16 @@ def backups(region, location):
 
 def converge(eu, us, history):
     """Waits until sessions have expired and the regions agree, and adds their final reads to the history."""
-    time.sleep(SESSION_TTL_SECONDS + 2 * SKEW_SECONDS)
+    time.sleep(SESSION_TTL_SECONDS + TOLERANCE_SECONDS)
     wait_for_handoff(eu)
     wait_for_handoff(us)
     wait_for_replication(eu)
     with Application(eu, "python") as first, Application(us, "node") as second:
         final = first.read_back(history)
         history += final + second.read_back(history)
+        # By now, every lock has expired.
+        locks = {call.key for call in history if call.kind == "lock"}
+        history += [first.call("lock", key, "add", is_final=True) for key in locks]
     return final
 
 
@@ -312,6 +395,9 @@ def assert_doctoring_is_detected(history):
         calls = [call for call in history if call.kind == kind and not call.is_final]
         first = {call.key: call.found for call in reversed(calls) if call.found}
         assert check(replace(call, found=first[call.key]) if call.found else call for call in calls), kind
+    leases = [call for call in history if call.op == "lease"]
+    granted = check(replace(call, outcome="ok") for call in leases)
+    assert any(violation.startswith("shared") for violation in granted)
 
 
 def sample(samples, regions, applications):
