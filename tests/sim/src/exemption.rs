@@ -90,7 +90,8 @@ exemptions! {
         reason: "The one owner that stored it may be unreachable while the key expires on the others.",
         manual: "A touch that failed with `maybe_applied` can take effect after reads have found the key expired.";
     FastClock: Inherent,
-        reason: "Expiry needs a clock. With regions the oracle is coarse: it allows for the fastest clock of the run.",
+        reason: "Expiry needs most clocks to be right. For strong keys, mirrors and regions, the oracle allows for the \
+            largest error of the run. The faults of a single clock never count toward that.",
         manual: "A node whose clock is ahead treats values as expired early.";
     StaleCopyStripped: Choice,
         reason: "Stripping frees space without a quorum. The majority's later expiry wins every merge.",
@@ -106,6 +107,10 @@ exemptions! {
     StackedChanges: Choice,
         reason: "Every active configuration adds a quorum to each request, so their number is bounded.",
         manual: "Overlapping changes to a dead node's partitions can leave force-removal as the only possible change.";
+    ReapingBlocked: Choice,
+        reason: "A grace timer would let deletes return. The run skips its last audits if a member is down or has hints \
+            that it cannot deliver.",
+        manual: "While reaping is blocked, tombstones accumulate";
     LostRegion: Inherent,
         reason: "A write that does not wait for other regions exists only in its own for a while.",
         manual: "Losing a region loses the writes that it had not sent yet.";
@@ -126,6 +131,9 @@ exemptions! {
         reason: "Nodes would have to log durably, including old repairs, and a watch would have to read every changed \
             key atomically, as the feed does.",
         manual: "A watch can miss a write that no majority acknowledged, or deliver one that is lost later.";
+    WatchSilentExpiry: Choice,
+        reason: "Nothing is written when a value expires, so it stays the key's last event after it is stripped or reaped.",
+        manual: "Expiry produces no event.";
     WatchOverwrittenImport: Choice,
         reason: "Regions exchange records, not logs.",
         manual: "A write from another region produces no event if it is overwritten on the way.";
