@@ -112,7 +112,7 @@ pub fn undelete(step: Undelete, clock: u64) -> Bytes {
 }
 
 /// The arguments of [`undelete`].
-pub(crate) fn undelete_of(token: &[u8]) -> Option<(Undelete, u64)> {
+pub fn undelete_of(token: &[u8]) -> Option<(Undelete, u64)> {
     let (step, clock) = token.strip_prefix(&UNDELETE)?.split_first()?;
     let step = [Undelete::Only, Undelete::Earlier, Undelete::Last, Undelete::Current]
         .into_iter()

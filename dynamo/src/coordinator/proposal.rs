@@ -210,6 +210,9 @@ impl Round {
         match expected {
             Expected::Anything => true,
             _ if bug::is_on(Bug::RegisterIgnoresContext) => true,
+            Expected::NoValue(_) if bug::is_on(Bug::PutIfAbsentIgnoresTtl) => {
+                self.live().is_none_or(|version| version.expires != 0)
+            }
             Expected::NoValue(_) => self.live().is_none(),
             Expected::Version(context) => *context == self.value.seen_value().context,
         }

@@ -58,6 +58,7 @@ impl Object {
                 Ordering::Equal => {
                     joined.extend(ours.next().zip(theirs.next()).map(|(our, their)| {
                         match self.revision(our.dot).cmp(&other.revision(our.dot)) {
+                            Ordering::Less if bug::is_on(Bug::MergeUndoesExpire) => our,
                             Ordering::Less => their.clone(),
                             Ordering::Equal => same_dot(our, their),
                             Ordering::Greater => our,

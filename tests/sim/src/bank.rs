@@ -21,6 +21,8 @@ pub fn one(_name: &str, _seed: u64, _options: &Options) -> Option<Run> {
 #[cfg(feature = "bugs")]
 mod autopilot;
 #[cfg(feature = "bugs")]
+mod clocks;
+#[cfg(feature = "bugs")]
 mod extended;
 #[cfg(feature = "bugs")]
 mod feeds;

@@ -21,7 +21,8 @@ use crate::{
 const SEEDS_PER_BRANCH: u64 = 100;
 
 /// Branches that few of thousands of runs take; some of them have tests of their own.
-const RARE_BRANCHES: [&str; 15] = [
+const RARE_BRANCHES: [&str; 16] = [
+    "clock_windows",
     "collapsed_states",
     "retired_unaware",
     "views_skipped",
@@ -59,8 +60,16 @@ const RING_BRANCHES: [&str; 15] = [
 ];
 
 /// Branches that need an extended run.
-const EXTENDED_BRANCHES: [&str; 7] =
-    ["updates", "updates_combined", "updates_repeated", "updates_forgotten", "touched", "pages", "pages_empty"];
+const EXTENDED_BRANCHES: [&str; 8] = [
+    "updates",
+    "updates_combined",
+    "updates_repeated",
+    "updates_forgotten",
+    "touched",
+    "revised",
+    "pages",
+    "pages_empty",
+];
 
 /// Branches that need keys outside strong buckets, and those that strong keys alone rarely take.
 const PLAIN_BRANCHES: &str = "siblings bound_reads deleted expired twins recognised late_attempts pin_overflows \

@@ -210,6 +210,12 @@ sometimes! {
     updates_by_fallback,
     /// Touches that found a value.
     touched,
+    /// Calls of `expire` that changed the TTL of a plain value.
+    revised,
+    /// Requests that a node served by the median instead of its own clock.
+    clock_corrected,
+    /// Requests that were kept from a node in one of the documented windows of a wrong clock.
+    clock_windows,
     /// Pages of groups that were listed.
     pages,
     /// Of those, the empty ones that were not the last.

@@ -38,7 +38,7 @@ pub enum Invariant {
     I14,
     /// A counter, set or map holds exactly the updates that no removal has seen, each once, and stays small.
     I15,
-    /// An acknowledged touch holds, and no touch revives a value.
+    /// An acknowledged touch or `expire` holds, and no touch revives a value.
     I16,
     /// A listing has every acknowledged item of its range, in order, and nothing else.
     I17,
@@ -84,6 +84,8 @@ pub enum Invariant {
     I36,
     /// A get returns none of its client's later puts, and none that an earlier put of that client has replaced.
     I37,
+    /// With one wrong clock in a ring of three or more, every node serves by the true time, within the tolerance.
+    I38,
     /// The code under test never panics.
     Panic,
 }
@@ -106,7 +108,7 @@ impl Invariant {
             Self::I13 => "a strong bucket has one value and one order of changes",
             Self::I14 => "a watch delivers every acknowledged write in order, or reports a gap",
             Self::I15 => "a counter, set or map holds each update once, unless it was removed",
-            Self::I16 => "an acknowledged touch holds, and no touch revives a value",
+            Self::I16 => "an acknowledged touch or expire holds, and no touch revives a value",
             Self::I17 => "a listing has the acknowledged items of its range, in order, and nothing else",
             Self::I18 => "the autopilot proposes only justified and safe changes",
             Self::I19 => "the autopilot eventually serves every permitted request",
@@ -128,6 +130,7 @@ impl Invariant {
             Self::I35 => "a session reads its own writes, and never goes back",
             Self::I36 => "emptying a bucket leaves no earlier value",
             Self::I37 => "a client's calls on one key keep their order",
+            Self::I38 => "one wrong clock does not change any node's time",
             Self::Panic => "the code under test never panics",
         }
     }

@@ -31,7 +31,7 @@ pub struct Options {
     pub is_ring: bool,
     /// Whether all keys are in a strong bucket.
     pub is_strong: bool,
-    /// Whether clients also use counters, sets, maps, touches and groups.
+    /// Whether clients also use counters, sets, maps, touches, expire and groups.
     pub is_extended: bool,
     /// Whether the autopilot changes the ring; implies `is_ring`.
     pub has_autopilot: bool,
@@ -59,7 +59,7 @@ quorate-sim                    2,000 seeds and a table of their figures
   --output text|json
   --ring                       nodes join, leave and are replaced, N and Q change, two administrators at once
   --strong                     all keys are in a strong bucket; also with --ring
-  --extended                   also counters, sets, maps, touches and groups; also with --ring and --strong
+  --extended                   also counters, sets, maps, touches, expire and groups; also with --ring and --strong
   --autopilot                  the autopilot changes the ring, in some seeds beside operators; implies --ring
   --regions                    two to four regions, which are added, removed, promoted and lost
   --nodes N                    a single ring that starts with 3 to 120 nodes
@@ -150,12 +150,17 @@ quorate-sim                    2,000 seeds and a table of their figures
     }
 
     pub fn plan(&self, seed: u64) -> Plan {
+        self.limited(self.recorded_plan(seed).with_expires().with_lww_regions().with_cluster_time())
+    }
+
+    /// The plan for the seeds that regression tests record. Adding to it would change their runs.
+    pub fn recorded_plan(&self, seed: u64) -> Plan {
         let plan = self.plan_of_mode(seed).with_application();
         let plan = match self.nodes {
             Some(nodes) if !self.has_regions => plan.with_founders(nodes),
             _ => plan.with_low_thresholds(),
         };
-        self.limited(if seed.is_multiple_of(2) { plan.with_feed() } else { plan })
+        if seed.is_multiple_of(2) { plan.with_feed() } else { plan }
     }
 
     fn plan_of_mode(&self, seed: u64) -> Plan {

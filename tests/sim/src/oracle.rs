@@ -29,11 +29,12 @@ use crate::{
 use expiries::Expiries;
 use history::History;
 use losses::Losses;
-use numbers::Numbers;
 use reaping::Witnesses;
 use registers::Registers;
+use revisions::Revision;
 use rings::Ownership;
 use states::States;
+use strong::StrongHistory;
 use updates::Calls;
 
 pub mod autopilot;
@@ -42,20 +43,22 @@ mod expiries;
 pub mod history;
 mod judging;
 mod losses;
-pub mod numbers;
 mod reaping;
 mod records;
 pub mod regions;
 pub mod registers;
+mod revisions;
 mod rings;
 pub mod sessions;
 mod states;
+pub mod strong;
 mod updates;
 mod writes;
 
 pub use dots::Dots;
 pub use judging::Request;
 pub use losses::majority;
+pub use revisions::is_expire;
 pub use rings::{Configuration, Demand, Kind};
 pub use updates::Minter;
 pub use writes::ClientResult;
@@ -77,6 +80,8 @@ pub enum Entitled {
     Context(Bytes),
     /// It is an update: the versions that its coordinator has or has read, except expired ones that it keeps.
     State,
+    /// It is an `expire` of this write's value, and replaces nothing.
+    Revision(OpNumber),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -169,9 +174,12 @@ struct KeyTruth {
     was_bereft: bool,
     /// A fault has destroyed one of its copies.
     has_lost_copy: bool,
+    /// An operator has given up a corrupt copy.
+    is_loss_accepted: bool,
     writes: Vec<OpNumber>,
     history: History,
     expiries: Expiries,
+    revisions: Vec<Revision>,
     /// If it is a counter, set or map.
     states: Option<States>,
 }
@@ -195,7 +203,7 @@ pub struct Oracle {
     /// If all keys are in a strong bucket: what was seen of them. Then there are no siblings to judge.
     registers: Option<Registers>,
     /// The same by key, if they hold numbers.
-    numbers: Vec<Numbers>,
+    strong: Vec<StrongHistory>,
     violation: Option<Violation>,
     /// In a region, this oracle judges only layouts and rows, and [`regions`] judges the records.
     pub is_region: bool,
@@ -232,9 +240,11 @@ impl Oracle {
             abandoned: Dots::default(),
             was_bereft: false,
             has_lost_copy: false,
+            is_loss_accepted: false,
             writes: Vec::new(),
             history: History::new(plan, rule == ConflictRule::LastWriterWins),
             expiries: Expiries::default(),
+            revisions: Vec::new(),
             states: None,
         };
         Self {
@@ -251,7 +261,7 @@ impl Oracle {
             calls: Calls::default(),
             losses: Losses::default(),
             witnesses: Witnesses::default(),
-            numbers: (0..count).map(|_| Numbers::default()).collect(),
+            strong: (0..count).map(|_| StrongHistory::default()).collect(),
             registers: is_strong.then_some(Registers::new(count)),
             violation: None,
             is_region: false,
@@ -264,8 +274,8 @@ impl Oracle {
         &mut self.keys[key].history
     }
 
-    pub fn numbers(&mut self, key: KeyNumber) -> &mut Numbers {
-        &mut self.numbers[key]
+    pub fn strong(&mut self, key: KeyNumber) -> &mut StrongHistory {
+        &mut self.strong[key]
     }
 
     /// What was seen of the keys of a strong bucket.
@@ -326,6 +336,7 @@ impl Oracle {
             Entitled::Found => "found",
             Entitled::Context(_) => "context",
             Entitled::State => "state",
+            Entitled::Revision(put) => return format!("write {op} (expire) of {}", self.text(*put)),
         };
         format!("write {op} ({what}, {entitled}) of key {}", self.ops[op].key)
     }

@@ -11,6 +11,7 @@ use dynamo::{
 use crate::random::Random;
 
 mod autopilot;
+mod clocks;
 mod extended;
 mod faults;
 mod feeds;
@@ -106,6 +107,10 @@ pub struct Plan {
     pub timeout_ms: u64,
     /// How many of a thousand puts have a time to live.
     pub expiring: u32,
+    /// How many of a thousand operations on plain values call `expire`, in an extended run.
+    pub expires: u32,
+    /// Whether nodes correct their clocks. Otherwise each is on its own, as in a ring of two or in release 0.3.0.
+    pub has_cluster_time: bool,
     pub workload: Workload,
     pub mix: Mix,
     pub levels: Levels,
@@ -231,6 +236,8 @@ impl Plan {
             think_ms: random.between(150, 900),
             timeout_ms: random.between(400, 3_000),
             expiring: if random.chance(400) { 200 } else { 0 },
+            expires: 0,
+            has_cluster_time: false,
             workload: Workload::Mixed,
             mix: Mix::draw(&mut random),
             levels: Levels::draw(&mut random),

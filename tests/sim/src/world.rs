@@ -30,6 +30,7 @@ mod application;
 mod autopilot;
 mod background;
 mod clients;
+mod clocks;
 #[path = "../../../dynamo/tests/support/disk.rs"]
 pub mod disk;
 mod ending;
@@ -137,6 +138,8 @@ pub struct World {
     begun: u32,
     /// The earliest time for the next [`Fault::Outage`].
     next_outage_us: u64,
+    /// The largest error of a clock so far that the oracles allow for.
+    excused_error_ms: u64,
     /// Whether faults still happen.
     is_stormy: bool,
 }
@@ -181,6 +184,7 @@ impl World {
             instant: 0,
             begun: 0,
             next_outage_us: 0,
+            excused_error_ms: 0,
             is_stormy: true,
             plan,
         };
@@ -190,6 +194,9 @@ impl World {
         world.set_reap_after(world.plan.reaping.after_ms.filter(|_| world.plan.reaps()));
         (0..world.plan.nodes).for_each(|node| world.edit_settings(node, |it| world.plan.custody.found(it)));
         world.start_autopilot();
+        if let Some(node) = world.plan.faulty_clock().filter(|_| world.plan.faults.rate(Fault::WrongClock) > 0) {
+            world.step_clock(node);
+        }
         (0..world.plan.nodes).for_each(|node| world.start(node));
         for client in 0..world.plan.clients {
             let at_us = world.random.below(if world.plan.workload == Workload::Hot {
@@ -270,6 +277,9 @@ impl World {
             Event::CommitHints { node, incarnation } if self.is_process(node, incarnation) => self.commit_hints(node),
             Event::Report { node, incarnation } if self.is_process(node, incarnation) => self.report(node),
             Event::Heartbeat { node, incarnation } if self.is_process(node, incarnation) => self.heartbeat(node),
+            Event::ClockTimer { node, incarnation } if self.is_process(node, incarnation) => {
+                self.clock_timer(node, incarnation)
+            }
             Event::Scrub { node, incarnation } if self.is_process(node, incarnation) => self.scrub(node),
             Event::Overdue { node, incarnation, call } if self.is_process(node, incarnation) => {
                 self.overdue(node, call);

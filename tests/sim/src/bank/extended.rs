@@ -1,7 +1,7 @@
 //! Staged plans for the failpoints of counters, sets, maps, touches and groups. Each has only the operations and the faults
 //! that its mistake needs.
 
-use dynamo::{bug::Bug, crdt::update::Bounds};
+use dynamo::{bug::Bug, crdt::retention::Bounds};
 
 use crate::plan::{Extended, Fault, Faults, Levels, Limits, Mix, Plan, Reaping};
 
@@ -83,6 +83,10 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             extended.typed_keys = 6;
             plan.reaping = Reaping { after_ms: Some(500), nearly_full: Some(0), ..Reaping::OFF };
             &[(Fault::Isolate, 1_500), (Fault::Cut, 500), (Fault::Loss, 100)]
+        }
+        Bug::MergeUndoesExpire => {
+            (extended.typed, plan.expires, plan.mix.put, plan.levels) = (0, 200, 2, ONE);
+            &[(Fault::Crash, 2_000)]
         }
         Bug::TouchHidesDoubt => {
             (extended.typed, extended.touches, plan.expiring) = (0, 400, 1_000);

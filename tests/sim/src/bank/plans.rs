@@ -3,7 +3,7 @@
 
 use dynamo::bug::Bug;
 
-use super::{autopilot, extended, feeds, reaping, regions, retries};
+use super::{autopilot, clocks, extended, feeds, reaping, regions, retries};
 use crate::{
     invariant::Invariant,
     plan::{Fault, Faults, Levels, Limits, Plan, Reaping},
@@ -202,9 +202,19 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Plan {
 }
 
 fn staged(bug: Bug, seed: u64) -> Option<Plan> {
-    [reaping::plan, extended::plan, autopilot::plan, regions::plan, retries::plan, feeds::plan, lagging, competing]
-        .into_iter()
-        .find_map(|plan| plan(bug, seed))
+    [
+        reaping::plan,
+        extended::plan,
+        autopilot::plan,
+        regions::plan,
+        retries::plan,
+        feeds::plan,
+        clocks::plan,
+        lagging,
+        competing,
+    ]
+    .into_iter()
+    .find_map(|plan| plan(bug, seed))
 }
 
 /// Plans in which writes stay on a single owner for seconds.

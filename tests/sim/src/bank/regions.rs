@@ -65,6 +65,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         value_bytes: 64,
         script: None,
         has_group: false,
+        is_lww: false,
     };
     stage(&mut plan, &mut regions);
     Some(Plan { regions: Some(regions), ..plan })

@@ -217,6 +217,10 @@ const SEEDS: &[(Bug, u64)] = &[
     (Bug::FormerCustodianIgnored, 2),
     (Bug::DropoutCountsAsPresent, 4),
     (Bug::OutsiderKeepsHint, 21),
+    (Bug::PutIfAbsentIgnoresTtl, 0),
+    (Bug::MergeUndoesExpire, 0),
+    (Bug::OwnClockTrusted, 0),
+    (Bug::ServesBeforeClockSamples, 0),
 ];
 
 /// The seed that detected a failpoint last.

@@ -12,7 +12,7 @@ use dynamo::{
     version::{Dot, EXPIRES_EMPTIED, Version},
 };
 
-use super::{ClientResult, Demand, Entitled, KeyNumber, Oracle, Request, states::History};
+use super::{ClientResult, Demand, Dots, Entitled, KeyNumber, KeyTruth, Oracle, Request, states::History};
 use crate::{exemption::Exemption, invariant::Invariant};
 
 /// The earliest and the latest expiry that a version may have in a reply; [`u64::MAX`] for never.
@@ -86,17 +86,14 @@ impl Expiries {
 }
 
 impl Oracle {
-    /// A request has arrived at a node. `is_clock_steady` unless the node's clock may jump.
-    pub fn arrived(&mut self, request: &Request, is_clock_steady: bool) {
+    /// A request has arrived at a node whose time may jump by so much.
+    pub fn arrived(&mut self, request: &Request, jump_ms: u64) {
         let Some(until) = request.touches_until() else { return };
         let key = self.number(&request.operation.address.store_key);
         // A round of a strong bucket decides several requests by the clock of one, which may have arrived before a jump.
         // Otherwise that clock differs from this one by rounding.
-        let now_ms = match (self.registers.is_some(), is_clock_steady) {
-            (false, _) => request.wall_ms,
-            (true, true) => request.wall_ms - 1,
-            (true, false) => 0,
-        };
+        let now_ms =
+            if self.registers.is_some() { (request.wall_ms - 1).saturating_sub(jump_ms) } else { request.wall_ms };
         let Action::Touch { op_id, .. } = request.operation.action else { return };
         self.keys[key].expiries.touches.push((hlc::clock_of(now_ms), until, op_id));
         if self.kind(key).is_some() && !self.by_op_id.contains_key(&op_id) {
@@ -109,8 +106,11 @@ impl Oracle {
         let Action::Touch { op_id, .. } = &operation.action else { return };
         self.told(op_id, result);
         let key = self.number(&operation.address.store_key);
-        let Expiries { touches, seen, .. } = &mut self.keys[key].expiries;
-        let is_only_cause = |expires: &u64| touches.iter().all(|(_, until, by)| until != expires || by == op_id);
+        let KeyTruth { expiries: Expiries { touches, seen, .. }, revisions, .. } = &mut self.keys[key];
+        let is_only_cause = |expires: &u64| {
+            revisions.iter().all(|revision| revision.expires != *expires)
+                && touches.iter().all(|(_, until, by)| until != expires || by == op_id)
+        };
         let has_effect = result != ClientResult::Stored && seen.values().any(|all| all[1..].iter().any(is_only_cause));
         touches.retain(|(_, _, by)| by != op_id || result != ClientResult::Denied);
         if has_effect && !Exemption::TouchInDoubt.excuses(result == ClientResult::Unclear) {
@@ -136,16 +136,37 @@ impl Oracle {
     }
 
     pub(super) fn check_expiry(&mut self, key: KeyNumber, version: &Version) {
-        if !self.keys[key].expiries.observe(version.dot, version.clock, version.expires) {
+        let truth = &mut self.keys[key];
+        let put = truth.numbers.get(&version.dot).map(|number| truth.minted[*number].op);
+        // A twin takes over the expiry of the revised version, which a touch may have extended.
+        let is_touched = truth.expiries.touches.iter().any(|(_, until, _)| *until == version.expires);
+        let may_inherit = is_touched && put.is_some_and(|put| self.ops[put].dots.iter().nth(1).is_some());
+        let mut revisions = truth.revisions.iter().filter(|revision| Some(revision.put) == put);
+        if !truth.expiries.observe(version.dot, version.clock, version.expires)
+            && !revisions.any(|revision| revision.expires == version.expires || may_inherit)
+        {
             self.broken(Invariant::I16, || {
                 format!("no touch of a live value gave {version:?} of key {key} its expiry")
             });
         }
     }
 
-    /// The expiries that the version with this dot may have for a read that began then.
-    pub(super) fn lifetime(&self, key: KeyNumber, number: usize, demand: &Demand, began_us: u64) -> Lifetime {
+    /// The expiries that the version with this dot may have for a read that began then and knows these dots.
+    pub(super) fn lifetime(
+        &self,
+        key: KeyNumber,
+        number: usize,
+        known: &Dots,
+        demand: &Demand,
+        began_us: u64,
+    ) -> Lifetime {
         let (truth, minting) = (&self.keys[key], &self.keys[key].minted[number]);
+        if let Some(life) = self.revised_lifetime(key, number, known) {
+            // An `expire` overrides the touches that it has missed, and later ones extend it.
+            let seen = truth.expiries.seen.get(&(minting.dot, minting.clock)).into_iter().flatten().copied();
+            let touched = seen.filter(|expires| truth.expiries.touches.iter().any(|(_, until, _)| until == expires));
+            return Lifetime { high: touched.fold(life.high, u64::max), ..life };
+        }
         let mut life = Lifetime::exactly(minting.expires);
         if !truth.expiries.touches.is_empty() {
             let seen = truth.expiries.seen.get(&(minting.dot, minting.clock)).into_iter().flatten();
@@ -188,6 +209,10 @@ impl Oracle {
                 None if truth.minted.iter().filter(|minting| minting.clock == sibling.clock).count() > 1 => None,
                 None => shown.map(|(_, life)| life.low).min(),
             };
+            let expires = Lifetime::exactly(sibling.expires).high;
+            if truth.states.is_none() && lives.iter().all(|(_, life)| life.high < expires) {
+                self.broken(Invariant::I16, || format!("a value of key {key} expires at {expires}, after {lives:?}"));
+            }
             self.check_shown_expiry(key, sibling, least.max(until));
         }
         self.judge_touched_content(key, request, lives);

@@ -14,6 +14,7 @@ use dynamo::{
     version::{Object, SPENT_MAX, SPENT_RECENT_MS, Version, put::DuplicateCheck},
 };
 
+use super::is_expire;
 use crate::{
     exemption::Exemption,
     invariant::Invariant,
@@ -60,7 +61,8 @@ struct Write {
     value: Option<Bytes>,
     replaces: Replaces,
     began_us: u64,
-    ttl_ms: u64,
+    /// The earliest expiry that it or an `expire` has asked for.
+    expires_us: Option<u64>,
     /// Its client sends no limits.
     is_released: bool,
     /// Whether every attempt that a replica served before the acknowledgment was pinned.
@@ -86,6 +88,8 @@ pub struct History {
     is_lww: bool,
     is_sequential: bool,
     pub(super) has_wrong_clocks: bool,
+    /// Clocks do not order events that are closer than this.
+    clock_step_us: u64,
     writes: Vec<Write>,
     by_op_id: HashMap<OpId, usize>,
     by_value: HashMap<Bytes, usize>,
@@ -112,6 +116,7 @@ impl History {
             spent_max: plan.limits.memory.spent_max,
             is_sequential,
             has_wrong_clocks: plan.has_wrong_clocks(),
+            clock_step_us: CLOCK_STEP_US + 1_000 * plan.clock_tolerance_ms(),
             ..Self::default()
         }
     }
@@ -126,6 +131,12 @@ impl History {
             | Action::Update { .. }
             | Action::Touch { .. } => return,
         };
+        let expires_us = (ttl_ms > 0).then_some(began_us + 1_000 * ttl_ms);
+        if is_expire(action) {
+            let put = &mut self.writes[self.by_value[action.payload()]];
+            put.expires_us = put.expires_us.into_iter().chain(expires_us).min();
+            return;
+        }
         if let Some(&known) = self.by_op_id.get(op_id) {
             self.writes[known].is_repeated = true;
             return;
@@ -148,7 +159,7 @@ impl History {
             value,
             replaces,
             began_us,
-            ttl_ms,
+            expires_us,
             is_released,
             is_repeated,
             acknowledged,
@@ -260,11 +271,11 @@ impl History {
     /// or a value that has expired. Writes that are missing themselves explain nothing, so two cannot cancel each other.
     fn check_missing(&self, read: &Call, shown: &BTreeSet<usize>) -> Verdict {
         let is_invisible = |write: &Write| {
-            write.value.is_none()
-                || write.ttl_ms > 0 && write.began_us + 1_000 * write.ttl_ms <= read.ended_us + CLOCK_STEP_US
+            write.value.is_none() || write.expires_us.is_some_and(|at_us| at_us <= read.ended_us + self.clock_step_us)
         };
         // The oracle of dots checks expiry against the exact clocks.
-        let may_be_invisible = |write: &Write| is_invisible(write) || write.ttl_ms > 0 && self.has_wrong_clocks;
+        let may_be_invisible =
+            |write: &Write| is_invisible(write) || write.expires_us.is_some() && self.has_wrong_clocks;
         let has_winner = self.is_lww && !shown.is_empty();
         let (survivors, missing): (Vec<usize>, Vec<usize>) = (0..self.writes.len())
             .rev()
@@ -293,7 +304,7 @@ impl History {
     /// The last moment at which a value can have been written that an attempt of this write has replaced or hidden.
     fn reach_us(&self, write: &Write) -> u64 {
         match &write.replaces {
-            _ if self.is_lww => write.last_minted_us + CLOCK_STEP_US,
+            _ if self.is_lww => write.last_minted_us + self.clock_step_us,
             Replaces::Everything => write.last_minted_us,
             Replaces::Nothing => 0,
             Replaces::Observed(observation) => observation.call.ended_us.min(write.last_minted_us),
@@ -328,7 +339,7 @@ impl History {
             exemption => exemption,
         };
         let wins_by_clock = |by: &&Write| {
-            let is_close = by.acknowledged.is_some_and(|call| call.ended_us + CLOCK_STEP_US >= lost.began_us);
+            let is_close = by.acknowledged.is_some_and(|call| call.ended_us + self.clock_step_us >= lost.began_us);
             (self.has_wrong_clocks || is_close) && (matches!(lost.replaces, Replaces::Nothing) || !lost.has_read(by))
         };
         let late = suspects.iter().filter(|by| self.reach_us(by) >= lost.began_us).find_map(excuse);

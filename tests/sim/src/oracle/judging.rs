@@ -12,7 +12,7 @@ use dynamo::{
 };
 
 use super::{
-    Acknowledgement, Dots, Entitled, KeyNumber, KeyTruth, OpNumber, Oracle,
+    Acknowledgement, Dots, Entitled, KeyNumber, KeyTruth, Minting, OpNumber, Oracle,
     expiries::Lifetime,
     history::Call,
     records::Expected,
@@ -49,7 +49,9 @@ impl Oracle {
                 let Some(&op) = action.op_id().and_then(|op_id| self.by_op_id.get(&op_id)) else { return };
                 self.judge_acknowledgement(node, op, request, receipt, answered);
                 let context = context.as_ref().filter(|it| token::is_sealed(it));
-                if let Some(context) = context.filter(|_| self.ops[op].entitled != Entitled::State) {
+                if let Some(context) =
+                    context.filter(|_| !matches!(self.ops[op].entitled, Entitled::State | Entitled::Revision(_)))
+                {
                     self.judge_own_context(key, op, context);
                 }
             }
@@ -235,7 +237,7 @@ impl Oracle {
         let expected = self.expected(key, &known);
         let standing = expected.must.iter().chain(expected.may.iter()).chain(expected.reaped.iter());
         let life_of = |number: usize| {
-            let life = self.lifetime(key, number, &demand, request.arrived_us);
+            let life = self.lifetime(key, number, &known, &demand, request.arrived_us);
             let may_be_gone = !expected.must.contains(number) || self.may_be_stripped(key, number, life.low);
             (number, if may_be_gone { Lifetime { low: 0, ..life } } else { life })
         };
@@ -311,7 +313,7 @@ impl Oracle {
         let truth = &self.keys[key];
         let now = hlc::clock_of(request.wall_ms);
         let value_of = |number: usize| self.ops[truth.minted[number].op].value.as_ref();
-        let life = |number: usize| self.lifetime(key, number, demand, request.arrived_us);
+        let life = |number: usize| self.lifetime(key, number, known, demand, request.arrived_us);
         let is_expired = |number: usize| life(number).high <= now;
         // Duplicate versions of one operation are shown as one, and each has its own expiry: once one has expired, the
         // result depends on their order.
@@ -381,7 +383,12 @@ impl Oracle {
         let (truth, quorum) = (&self.keys[key], self.demand(&Consistency::ATOMIC));
         let is_safe = |dots: &Dots| {
             let heirs = self.with_replacing_twins(key, dots);
-            let mut ending = truth.minted.iter().enumerate().filter(|(_, one)| one.value.is_none() || one.expires != 0);
+            let is_revised = |one: &Minting| truth.revisions.iter().any(|it| it.put == one.op);
+            let mut ending = truth
+                .minted
+                .iter()
+                .enumerate()
+                .filter(|(_, one)| one.value.is_none() || one.expires != 0 || is_revised(one));
             ending.all(|(number, minting)| match truth.rule {
                 ConflictRule::LastWriterWins => dots.iter().all(|dot| truth.minted[dot].removes.contains(number)),
                 ConflictRule::Siblings | ConflictRule::Strong => {

@@ -128,6 +128,14 @@ impl Oracle {
         !self.losses.nodes.is_empty()
     }
 
+    /// Whether operators have given up data of this key: most owners of a configuration, or the last copy of a write.
+    pub fn has_given_up(&self, key: KeyNumber) -> bool {
+        let (truth, lost) = (&self.keys[key], self.losses.all());
+        let is_bereft = truth.ownership.between((0, u64::MAX)).iter().any(|one| one.is_bereft(&lost));
+        Exemption::LastCopyCorrupt.excuses(truth.is_loss_accepted)
+            || Exemption::ForcedRemoval.excuses(is_bereft || !self.is_whole(key))
+    }
+
     /// Why a write is forsaken or abandoned. A run with both causes counts all under the first.
     pub(super) fn loss_exemption(&self) -> Exemption {
         if self.has_losses() { Exemption::ForcedRemoval } else { Exemption::LastCopyCorrupt }
@@ -199,6 +207,7 @@ impl Oracle {
     pub fn accept_loss(&mut self, key: KeyNumber, hinted: &[Dots], is_there: impl Fn(usize) -> bool) {
         let lost = self.losses.all();
         let truth = &mut self.keys[key];
+        truth.is_loss_accepted = true;
         for op in &truth.writes {
             let dots = &self.ops[*op].dots;
             let has_copy = |node: &usize| truth.held[*node].meets(dots) || hinted[*node].meets(dots);

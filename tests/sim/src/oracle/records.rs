@@ -78,6 +78,7 @@ impl Oracle {
         gone.subtract(&truth.buried);
         let mut must = known.clone();
         must.subtract(&gone);
+        must.subtract(&truth.revisions.iter().map(|revision| revision.number).collect());
         let reaped: Dots = must.iter().filter(|number| truth.forgotten.contains(*number)).collect();
         must.subtract(&reaped);
         let mut may = Dots::default();

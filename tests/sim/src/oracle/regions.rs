@@ -18,14 +18,14 @@ use dynamo::{
 use super::{
     KeyNumber,
     history::History,
-    numbers::{Numbers, parse},
     sessions::Facts,
+    strong::{Response, StrongHistory, parse},
 };
 use crate::{
     exemption::Exemption,
     figures::Sometimes,
     invariant::{Invariant, Violation},
-    plan::{KeyKind, RINGS_MAX, Regions},
+    plan::{KeyKind, Plan, RINGS_MAX, Regions},
     world::WALL_MS,
 };
 
@@ -45,6 +45,9 @@ pub struct RegionOracle {
     primary_lost_us: u64,
     /// The furthest that any clock has been ahead.
     skew_ms: u64,
+    /// See [`Plan::clock_tolerance_ms`].
+    tolerance_ms: u64,
+    is_lww: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -68,7 +71,7 @@ struct KeyHistory {
     /// Of a counter or set, by bit.
     updates: Vec<UpdateStatus>,
     /// Of a strong key.
-    numbers: Numbers,
+    strong: StrongHistory,
 }
 
 #[derive(Debug)]
@@ -107,16 +110,17 @@ pub fn ring_of(region: &Region) -> usize {
 }
 
 impl RegionOracle {
-    pub fn new(regions: &Regions, keys: usize) -> Self {
+    pub fn new(regions: &Regions, plan: &Plan) -> Self {
         let history = |key| {
-            let (minted, writes, touches, updates, numbers) = Default::default();
+            let (minted, writes, touches, updates, strong) = Default::default();
             let (address, kind) = (regions.address(key), regions.kind(key));
-            KeyHistory { address, kind, calls: History::default(), minted, writes, touches, updates, numbers }
+            KeyHistory { address, kind, calls: History::default(), minted, writes, touches, updates, strong }
         };
         let mut rings = vec![RingHistory::default(); regions.rings.len()];
         (rings[0].added_us, rings[0].opened_version) = (Some(0), Some(1));
         let skew_ms = regions.rings.iter().map(|ring| ring.skew_ms).max().unwrap_or(0);
-        Self { rings, keys: (0..keys).map(history).collect(), skew_ms, ..Self::default() }
+        let (tolerance_ms, is_lww) = (plan.clock_tolerance_ms(), regions.is_lww);
+        Self { rings, keys: (0..plan.keys).map(history).collect(), skew_ms, tolerance_ms, is_lww, ..Self::default() }
     }
 
     pub fn broken(&mut self, invariant: Invariant, what: String) {
@@ -194,7 +198,7 @@ impl RegionOracle {
         if ring == self.primary() {
             Exemption::LostPrimary.fire();
             self.primary_lost_us = self.now_us;
-            self.keys.iter_mut().for_each(|key| key.numbers.forget_results());
+            self.keys.iter_mut().for_each(|key| key.strong.forget_results());
         }
     }
 
@@ -263,10 +267,35 @@ impl RegionOracle {
         };
         let is_shown = |Minted { version, is_replaced, .. }: &Minted| {
             let is_returned = version.content.bytes().is_none_or(|value| siblings.iter().any(|it| it.value == value));
-            is_returned || *is_replaced || self.may_have_expired(version)
+            is_returned || *is_replaced || self.has_lost(key, version, siblings) || self.may_have_expired(version)
         };
         if let Some((op_id, write)) = self.keys[key].missing(is_owed, is_shown) {
             self.broken(Invariant::I7, format!("a read in r{ring} misses {op_id:?} of key {key}: {write:?}"));
+        }
+        if self.is_lww && siblings.len() > 1 {
+            self.broken(Invariant::I4, format!("a read in r{ring} shows siblings of the `lww` key {key}"));
+        }
+    }
+
+    /// Whether a read of an `lww` key shows a later write, or nothing because a later one is a delete or has expired.
+    fn has_lost(&self, key: KeyNumber, version: &Version, shown: &[Sibling]) -> bool {
+        let mut later = self.keys[key].minted.iter().map(|it| &it.version).filter(|it| outranks(it, version));
+        self.is_lww
+            && later.any(|winner| match shown.first() {
+                Some(sibling) => winner.content.bytes() == Some(&sibling.value),
+                None => winner.content.bytes().is_none() || self.may_have_expired(winner),
+            })
+    }
+
+    /// An audit has released a record's pins, or dropped the values that its winner hides.
+    pub fn collapsed(&mut self, key: KeyNumber, before: &Bytes, after: &Bytes) {
+        let Some((before, after)) = self.keys[key].plain(before).zip(self.keys[key].plain(after)) else { return };
+        for dropped in before.versions.iter().filter(|it| after.versions.iter().all(|kept| kept.dot != it.dot)) {
+            if !(self.is_lww && after.versions.iter().any(|winner| outranks(winner, dropped))) {
+                self.broken(Invariant::I1, format!("an audit drops {dropped:?} of key {key}, which nothing hides"));
+            }
+            self.keys[key].calls.reaped();
+            self.keys[key].minted.iter_mut().for_each(|it| it.is_replaced |= it.version.dot == dropped.dot);
         }
     }
 
@@ -362,35 +391,33 @@ impl RegionOracle {
     }
 
     fn may_have_expired(&self, version: &Version) -> bool {
-        version.is_expired(hlc::clock_of(WALL_MS + self.now_us / 1_000 + 1))
+        version.is_expired(hlc::clock_of(WALL_MS + self.now_us / 1_000 + self.tolerance_ms + 1))
             || Exemption::FastClock.excuses(version.is_expired(self.latest_clock(self.now_us)))
     }
 
     fn latest_clock(&self, at_us: u64) -> u64 {
-        hlc::clock_of(WALL_MS + at_us / 1_000 + self.skew_ms + 1)
+        hlc::clock_of(WALL_MS + at_us / 1_000 + self.skew_ms + self.tolerance_ms + 1)
     }
 
     pub fn client_history(&mut self, key: KeyNumber) -> &mut History {
         &mut self.keys[key].calls
     }
 
-    pub fn numbers(&mut self, key: KeyNumber) -> &mut Numbers {
-        &mut self.keys[key].numbers
+    pub fn strong(&mut self, key: KeyNumber) -> &mut StrongHistory {
+        &mut self.keys[key].strong
     }
 
     pub fn strong_ended(&mut self, key: KeyNumber, (call, began_us): (usize, u64), outcome: &Outcome) {
-        let (number, clock) = match outcome {
-            Outcome::Failed(failure) if !failure.maybe_applied => return self.numbers(key).deny(call),
+        let response = match outcome {
+            Outcome::Failed(failure) if !failure.maybe_applied => return self.strong(key).deny(call),
             Outcome::Failed(_) => return,
             _ if Exemption::LostPrimary.excuses(began_us <= self.primary_lost_us) => return,
-            Outcome::Found { siblings, .. } => (parse(&siblings[0].value), siblings[0].clock),
-            Outcome::NotFound { .. } => (None, 0),
-            Outcome::Stored { clock, .. } => (None, *clock),
+            Outcome::Found { siblings, .. } => Response::found(&siblings[0]),
+            Outcome::NotFound { .. } => Response::default(),
+            Outcome::Stored { clock, .. } => Response::stored(*clock),
         };
         self.seen.region_strong_after_handover += u64::from(self.primary() != 0);
-        if let Err(what) = self.numbers(key).succeed(call, number, clock) {
-            self.broken(Invariant::I13, format!("key {key}: {what}"));
-        }
+        self.keys[key].strong.succeed(call, response, self.now_us);
     }
 
     /// The bit of a new update, if one is left.
@@ -451,6 +478,10 @@ impl RegionOracle {
             self.broken(Invariant::I15, what);
         }
     }
+}
+
+fn outranks(one: &Version, other: &Version) -> bool {
+    (one.clock, one.dot) > (other.clock, other.dot)
 }
 
 impl KeyHistory {

@@ -13,7 +13,7 @@ use dynamo::{
     version::{Object, put::ReadContext as TokenContent},
 };
 
-use super::{Demand, Dots, Entitled, KeyNumber, Minter, Minting, OpNumber, Oracle, WriteStatus, Written};
+use super::{Demand, Dots, Entitled, KeyNumber, Minter, Minting, OpNumber, Oracle, WriteStatus, Written, is_expire};
 use crate::{exemption::Exemption, invariant::Invariant};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +37,10 @@ impl Oracle {
         if let Some(&op) = self.by_op_id.get(op_id) {
             let status = &mut self.ops[op].status;
             *status = if *status == WriteStatus::Denied { WriteStatus::Open } else { *status };
+            return;
+        }
+        if is_expire(&operation.action) {
+            self.add_write(*op_id, operation, None, Entitled::Revision(self.by_value[operation.action.payload()]));
             return;
         }
         let value = if let Action::Put { value, .. } = &operation.action { Some(value.clone()) } else { None };
@@ -150,6 +154,8 @@ impl Oracle {
                 return self.broken(Invariant::I15, || format!("an update of key {key} has made no state"));
             };
             (value, expires, kept) = (version.content.bytes().cloned(), version.expires, left);
+        } else if let Entitled::Revision(put) = self.ops[op].entitled {
+            self.revised(key, put, write, &known);
         } else if self.is_needless_twin(key, op, write, &known) {
             let text = self.text(op);
             self.broken(Invariant::I4, || format!("{text} was minted again, although it stands where its retry came"));
@@ -350,7 +356,7 @@ impl Oracle {
                 }
                 before.clone()
             }
-            Entitled::Nothing => Dots::default(),
+            Entitled::Nothing | Entitled::Revision(_) => Dots::default(),
             Entitled::Context(token) => match self.keys[key].tokens.get(&token) {
                 Some(known) => (**known).clone(),
                 None => {

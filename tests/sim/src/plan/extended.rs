@@ -1,12 +1,13 @@
 //! What only extended runs draw: counters, sets and maps, touches, and groups. The numbers are from a stream of their own, so
 //! other runs do not depend on them.
 
-use dynamo::crdt::update::Bounds;
+use dynamo::crdt::retention::Bounds;
 
 use super::{Fault, Plan};
 use crate::random::Random;
 
 const STREAM: u64 = 0xe87e;
+const EXPIRE_STREAM: u64 = 0xe87f;
 
 /// Fewer than in other runs, because every update rewrites a whole state.
 const OPERATIONS: u32 = 300;
@@ -33,14 +34,26 @@ pub struct Extended {
 }
 
 impl Plan {
+    /// Adds calls of `expire` to half of the extended plans.
+    #[must_use]
+    pub fn with_expires(self) -> Self {
+        let expires = *Random::new(self.seed ^ EXPIRE_STREAM).pick(&[0, 0, 100, 400]);
+        Self { expires: self.extended.map_or(0, |_| expires), ..self }
+    }
+
     /// This plan with all other kinds of operations. A strong bucket gains only touches.
     #[must_use]
     pub fn extend(mut self) -> Self {
         let random = &mut Random::new(self.seed ^ STREAM);
         let mut bound = |usual| if random.chance(250) { random.between(1, 4) as usize } else { usual };
-        let Bounds { marks, retries, notes, duplicates } = Bounds::DEFAULT;
-        let bounds =
-            Bounds { marks: bound(marks), retries: bound(retries), notes: bound(notes), duplicates: bound(duplicates) };
+        let usual = Bounds::DEFAULT;
+        let [marks, retries, notes, duplicates] =
+            [usual.marks, usual.retries, usual.notes, usual.duplicates].map(&mut bound);
+        // Runs last only seconds, so most get a window that ends within them.
+        let window_ms = [0, 100, 1_000, usual.window_ms][self.seed as usize % 4];
+        let attempts_max = if retries < usual.retries { 4 * retries } else { usual.attempts_max };
+        let settled_notes = notes.min(marks).min(usual.settled_notes);
+        let bounds = Bounds { window_ms, marks, settled_notes, notes, attempts_max, retries, duplicates, ..usual };
         let mut extended = Extended {
             typed_keys: random.between(1, 3) as usize,
             items: *random.pick(&[0, 8, 20]),

@@ -115,10 +115,14 @@ pub enum Fault {
     Absence,
     /// An operator changes `ring.fallbacks`.
     SetFallbacks,
+    /// One node's system clock steps by up to a year, while it runs or before it starts. It is always the same node.
+    WrongClock,
+    /// That node's virtual machine is suspended along with its clocks, and resumed.
+    Suspend,
 }
 
 impl Fault {
-    pub const ALL: [Self; 58] = [
+    pub const ALL: [Self; 60] = [
         Self::Crash,
         Self::Pause,
         Self::Cut,
@@ -177,6 +181,8 @@ impl Fault {
         Self::Outage,
         Self::Absence,
         Self::SetFallbacks,
+        Self::WrongClock,
+        Self::Suspend,
     ];
 
     /// The faults of runs with several regions.
@@ -269,7 +275,7 @@ impl Fault {
             Self::Crash | Self::Pause | Self::Outage => (1_500, 12_000),
             Self::Cut | Self::OneWayCut => (700, 6_000),
             Self::Isolate => (2_000, 15_000),
-            Self::Absence | Self::SetFallbacks => (8_000, 25_000),
+            Self::Absence | Self::SetFallbacks | Self::Suspend => (8_000, 25_000),
             Self::Clog => (1_000, 8_000),
             Self::Loss | Self::Duplicate | Self::Reorder | Self::Stall | Self::Delay => (2, 60),
             Self::Damage => (1, 15),
@@ -277,7 +283,7 @@ impl Fault {
             Self::DiskFull | Self::SlowDisk => (2_000, 12_000),
             Self::BitRot | Self::Forget => (2_000, 15_000),
             Self::Wipe | Self::Restore => (10_000, 60_000),
-            Self::ClockJump => (2_000, 15_000),
+            Self::ClockJump | Self::WrongClock => (2_000, 15_000),
             Self::ClockDrift => (1, 100),
             Self::Join | Self::Leave | Self::Replace | Self::Abort => (4_000, 30_000),
             Self::Reweight | Self::DoubleCommit => (6_000, 40_000),
@@ -311,7 +317,7 @@ impl Faults {
         let is_drawn_elsewhere = |fault: &Fault| {
             matches!(fault, Fault::ForceRemove | Fault::Stall | Fault::Delay)
                 || matches!(fault, Fault::FreezeInWrite | Fault::CrashAfterMint | Fault::Outage)
-                || matches!(fault, Fault::Absence | Fault::SetFallbacks)
+                || matches!(fault, Fault::Absence | Fault::SetFallbacks | Fault::WrongClock | Fault::Suspend)
                 || Fault::AUTOPILOT.contains(fault)
                 || Fault::REGIONS.contains(fault)
         };

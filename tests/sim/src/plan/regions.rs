@@ -11,6 +11,7 @@ const STREAM: u64 = 0x4e61;
 /// Keeps the rest of a plan independent of [`Fault::Rejoin`].
 const REJOIN_STREAM: u64 = 0x4e62;
 const FEATURES_STREAM: u64 = 0x4e63;
+const LWW_STREAM: u64 = 0x4e64;
 
 /// Most rings of a run.
 pub const RINGS_MAX: usize = 4;
@@ -35,6 +36,8 @@ pub struct Regions {
     pub kinds: &'static [KeyKind],
     /// Whether plain keys are the items of [`Regions::GROUP`].
     pub has_group: bool,
+    /// Whether plain keys are in an `lww` bucket.
+    pub is_lww: bool,
     /// Out of a thousand operations.
     pub each_quorum: u32,
     pub touches: u32,
@@ -91,8 +94,16 @@ impl Regions {
         self.kinds[key % self.kinds.len()]
     }
 
+    pub fn plain_bucket(&self) -> &'static str {
+        if self.is_lww { "lww" } else { "default" }
+    }
+
     pub fn address(&self, key: usize) -> Address {
-        let bucket = if self.kind(key) == KeyKind::Strong { "strong" } else { "default" };
+        let bucket = match self.kind(key) {
+            KeyKind::Plain => self.plain_bucket(),
+            KeyKind::Strong => "strong",
+            KeyKind::Counter | KeyKind::Set | KeyKind::Map => "default",
+        };
         let is_item = self.has_group && self.kind(key) == KeyKind::Plain;
         Address::named(bucket, is_item.then_some(Self::GROUP.as_bytes()), format!("key {key}").into())
     }
@@ -128,6 +139,7 @@ impl Regions {
             value_bytes: 64,
             script: None,
             has_group: false,
+            is_lww: false,
         }
     }
 }
@@ -172,6 +184,18 @@ impl Plan {
         if random.chance(200) {
             self = self.with_autopilot();
             self.faults.set(Fault::Wipe, 0);
+        }
+        self
+    }
+
+    /// Moves the plain keys to an `lww` bucket in a share of the plans with regions.
+    #[must_use]
+    pub fn with_lww_regions(mut self) -> Self {
+        if let Some(regions) = self.regions.as_mut().filter(|_| Random::new(self.seed ^ LWW_STREAM).chance(300)) {
+            regions.is_lww = true;
+            if self.reaping.caches.contains(&"default") {
+                self.reaping.caches = &["lww", "strong"];
+            }
         }
         self
     }

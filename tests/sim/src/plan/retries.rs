@@ -95,10 +95,4 @@ impl Plan {
             ..self
         }
     }
-
-    pub fn has_wrong_clocks(&self) -> bool {
-        self.faults.on().any(|fault| matches!(fault, Fault::ClockJump | Fault::ClockDrift))
-            || self.reaping.wrong_clock.is_some()
-            || self.regions.iter().flat_map(|regions| &regions.rings).any(|ring| ring.skew_ms > 0)
-    }
 }

@@ -9,7 +9,7 @@ const STREAM: u64 = 0x57a3;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Strong {
-    /// Whether keys hold numbers that clients put, increment and delete ([`crate::oracle::numbers`]). Otherwise clients replace
+    /// Whether keys hold numbers that clients put, increment and delete ([`crate::oracle::strong`]). Otherwise clients replace
     /// what they have read ([`crate::oracle::registers`]).
     pub has_numbers: bool,
     /// Lanes that a register remembers. With few, it forgets all the time.

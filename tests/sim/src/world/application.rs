@@ -195,7 +195,8 @@ impl Application {
         let (me, node, result) = (self.world().plan.nodes, number(to), Promise::new());
         let (awaited, timeout) = (result.clone(), Duration::from_millis(self.world().plan.limits.call_timeout_ms));
         let request = Handler::message(false, move |world, _| {
-            let reply = if world.nodes[node].process.is_some() { serve(world, node) } else { Err(unanswered()) };
+            let is_serving = world.nodes[node].process.is_some() && world.knows_time(node);
+            let reply = if is_serving { serve(world, node) } else { Err(unanswered()) };
             if reply.as_ref().is_err_and(|failure| failure.code == ErrorCode::StaleView) {
                 world.serve_client_layout(node, me);
             }

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     invariant::Invariant,
-    oracle::ClientResult,
+    oracle::{ClientResult, is_expire},
     plan::{Plan, Workload},
     random::Random,
 };
@@ -55,6 +55,8 @@ pub(super) struct Client {
     pub(super) contexts: Vec<Vec<Bytes>>,
     /// By key of a strong bucket: the last number that it saw, with its context.
     pub(super) numbers: BTreeMap<usize, (i64, Bytes)>,
+    /// By plain key: the last value that it read or wrote, with its clock.
+    pub(super) values: BTreeMap<usize, (Bytes, u64)>,
     armed_us: Option<u64>,
     /// A failed write that may be retried unchanged.
     pub(super) again: Option<Operation>,
@@ -101,6 +103,7 @@ impl Client {
             pending: BTreeMap::new(),
             contexts: vec![Vec::new(); plan.keys],
             numbers: BTreeMap::new(),
+            values: BTreeMap::new(),
             armed_us: None,
             again: None,
             last: None,
@@ -374,7 +377,9 @@ impl World {
         let (now, id) = (self.now(), identity(node));
         self.trace.line(self.now_us, || format!("c{client} dialled n{node}"));
         if is_up && self.network.is_whole(self.plan.nodes + client, node) {
-            self.clients[client].machine.connected(now, id, &NODE_LIMITS, self.nodes[node].wall_ms(self.now_us));
+            // A real handshake would wait until the node knows the time.
+            let wall_ms = if self.knows_time(node) { self.reported_ms(node) } else { 0 };
+            self.clients[client].machine.connected(now, id, &NODE_LIMITS, wall_ms);
         } else {
             self.clients[client].machine.unreachable(now, id);
         }
@@ -461,7 +466,9 @@ impl World {
                     self.oracle.broken(Invariant::I6, || format!("c{client}'s context of another key was accepted"));
                 }
                 let client = &mut self.clients[client];
+                client.values.extend(extended::value_of(&operation.action, &reply.outcome).map(|value| (key, value)));
                 match &reply.outcome {
+                    _ if is_expire(&operation.action) => {}
                     Outcome::Stored { context: Some(context), .. } if !dynamo::token::is_sealed(context) => {}
                     Outcome::Found { context, .. }
                     | Outcome::NotFound { context }

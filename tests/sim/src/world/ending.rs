@@ -50,6 +50,7 @@ impl Simulation {
         while self.has_operators() && self.violation().is_none() {
             self.step();
         }
+        self.judge_strong_keys();
         self.finish_autopilot();
         if self.plan.changes_ring() && !self.wait_until_stable() {
             return;
@@ -67,8 +68,8 @@ impl Simulation {
         if self.plan.is_strong {
             // These reads may write: a value that was copied has to be accepted first.
             (0..self.plan.keys).for_each(|key| self.read_everywhere(key));
-            let numbers = (0..self.plan.keys).try_for_each(|key| self.oracle.numbers(key).judge_end());
-            if let Err(what) = self.oracle.registers().judge_end().and(numbers) {
+            self.judge_strong_keys();
+            if let Err(what) = self.oracle.registers().judge_end() {
                 self.oracle.broken(Invariant::I13, || what);
             }
             // An owner that these writes did not reach is synced later.
@@ -91,6 +92,20 @@ impl Simulation {
         self.run_for(WATCH_MS);
         if self.repairs() != repairs {
             self.oracle.broken(Invariant::I9, || "something was repaired although all owners are equal".to_owned());
+        }
+    }
+
+    /// Late messages and interrupted ring changes can unsettle a cluster that had converged.
+    pub(super) fn converge_again(&mut self) {
+        let until_us = self.now_us + LEVEL_MS * 1_000;
+        while !(self.has_converged() && self.is_level() || self.has_lost_majority()) && self.violation().is_none() {
+            if self.now_us > until_us {
+                return self.oracle.broken(Invariant::I9, || "the cluster does not converge again".to_owned());
+            }
+            if self.plan.changes_ring() {
+                self.wait_until_stable();
+            }
+            self.run_for(1_000);
         }
     }
 
@@ -220,12 +235,15 @@ impl World {
         })
     }
 
-    /// Whether most acceptors are running.
-    pub(super) fn can_be_changed(&mut self) -> bool {
+    pub(super) fn has_lost_acceptors(&self) -> bool {
         let newest = self.newest();
         let acceptors = newest.electors.iter().filter_map(|acceptor| newest.member(*acceptor));
-        let destroyed = acceptors.filter(|member| self.nodes[number(member.id)].is_out).count();
-        if !Exemption::LostMajority.excuses(2 * destroyed >= newest.electors.len()) {
+        2 * acceptors.filter(|member| self.nodes[number(member.id)].is_out).count() >= newest.electors.len()
+    }
+
+    /// Whether most acceptors are running.
+    pub(super) fn can_be_changed(&mut self) -> bool {
+        if !Exemption::LostMajority.excuses(self.has_lost_acceptors()) {
             return true;
         }
         self.figures.sometimes.unchangeable += 1;
@@ -294,7 +312,7 @@ impl World {
             let healed = &mut self.nodes[node];
             healed.is_full = false;
             healed.slow_ms = 0;
-            healed.wall_offset_ms = 0;
+            (healed.wall_offset_ms, healed.clock_error_ms) = (0, 0);
             if healed.process.as_ref().is_some_and(|process| process.has_failed) {
                 self.stop(node);
             }

@@ -17,7 +17,10 @@ use dynamo::{
 use super::{BUCKET_LWW, World, executor::Promise, regions::Notice};
 use crate::{
     invariant::Invariant,
-    oracle::{ClientResult, KeyNumber, numbers::Intent},
+    oracle::{
+        ClientResult, KeyNumber,
+        strong::{Intent, Response},
+    },
 };
 
 /// What the evictor of one process has last seen of each key.
@@ -74,7 +77,7 @@ impl World {
                 self.judge_eviction(node, key, basis, *seen_clock);
                 self.oracle.asked(&operation);
                 self.oracle.client_history(key).begin(&operation.action, self.now_us, false);
-                call = self.plan.is_strong.then(|| self.oracle.numbers(key).begin(Intent::Delete));
+                call = self.plan.is_strong.then(|| self.oracle.strong(key).begin(Intent::Delete, self.now_us));
             }
             self.notify(node, Notice::Evicting(key, operation.action.clone(), outcome.clone()));
         }
@@ -121,11 +124,9 @@ impl World {
             _ => ClientResult::Stored,
         };
         match (call, &reply.outcome) {
-            (Some(call), _) if result == ClientResult::Denied => self.oracle.numbers(key).deny(call),
+            (Some(call), _) if result == ClientResult::Denied => self.oracle.strong(key).deny(call),
             (Some(call), Outcome::Stored { clock, .. }) => {
-                if let Err(what) = self.oracle.numbers(key).succeed(call, None, *clock) {
-                    self.oracle.broken(Invariant::I13, || format!("key {key}: {what}"));
-                }
+                self.oracle.strong(key).succeed(call, Response::stored(*clock), self.now_us);
             }
             _ if result == ClientResult::Stored && !self.plan.is_strong && !self.is_region() => {
                 self.oracle.confirmed(&operation.action, 0, false);

@@ -1,4 +1,4 @@
-//! The operations of extended runs: updates and reads of counters, sets and maps, and touches.
+//! The operations of extended runs: updates and reads of counters, sets and maps, touches, and `expire`.
 
 use bytes::Bytes;
 use dynamo::{
@@ -7,11 +7,13 @@ use dynamo::{
         update::{Change, Update},
     },
     ident::OpId,
-    operation::{Action, Basis, Consistency, Operation},
+    layout::Level,
+    operation::{Action, Basis, Consistency, Operation, Outcome},
+    token::{self, Undelete},
 };
 
 use super::World;
-use crate::{plan::Extended, trace::Short};
+use crate::{oracle::is_expire, plan::Extended, trace::Short};
 
 /// Members of a set, and fields of a map: few, so that changes of one meet.
 const MEMBERS: u64 = 6;
@@ -47,10 +49,29 @@ impl World {
             }
             _ if self.plan.is_strong => return (self.draw_number(client), false),
             Some(kind) => (self.draw_typed(client, (key, kind), extended), false),
+            None if self.plan.expires > 0 && self.random.chance(self.plan.expires) => {
+                (self.draw_expire(client, key), false)
+            }
             None => self.draw_action(client, key),
         };
-        let consistency = if self.plan.is_strong { Consistency::default() } else { self.draw_consistency() };
+        let consistency = if self.plan.is_strong {
+            Consistency::default()
+        } else if is_expire(&action) {
+            Consistency { level: Some(Level::Quorum), ..Consistency::default() }
+        } else {
+            self.draw_consistency()
+        };
         (Operation { address: self.oracle.address(key).clone(), consistency, action }, is_forged)
+    }
+
+    /// The write with which `expire` sets or shortens a TTL, or else the read before it.
+    fn draw_expire(&mut self, client: usize, key: usize) -> Action {
+        let Some((value, clock)) = self.clients[client].values.remove(&key) else {
+            return Action::Get { without_values: false };
+        };
+        let basis = Basis::Context(token::undelete(Undelete::Current, clock));
+        let ttl_ms = self.random.between(1, TTL_MS_MAX / 4);
+        Action::Put { value, hash: None, basis, op_id: self.op_id(client), seen_clock: 0, ttl_ms }
     }
 
     fn draw_typed(&mut self, client: usize, (key, kind): (usize, Kind), extended: &Extended) -> Action {
@@ -87,6 +108,17 @@ impl World {
     }
 }
 
+/// The value that a call has read or written, with its clock.
+pub(super) fn value_of(action: &Action, outcome: &Outcome) -> Option<(Bytes, u64)> {
+    match (action, outcome) {
+        (Action::Get { without_values: false }, Outcome::Found { siblings, .. }) => {
+            siblings.first().map(|sibling| (sibling.value.clone(), sibling.clock))
+        }
+        (Action::Put { value, .. }, Outcome::Stored { clock, .. }) => Some((value.clone(), *clock)),
+        _ => None,
+    }
+}
+
 /// The one change of an application's update.
 pub(super) fn change_of(action: &Action) -> Option<Change> {
     let Action::Update { changes, .. } = action else { return None };
@@ -102,6 +134,7 @@ pub(super) fn outline(action: &Action) -> String {
     };
     match action {
         Action::Get { .. } => "get".to_owned(),
+        Action::Put { value, ttl_ms, .. } if is_expire(action) => format!("expire {} in {ttl_ms} ms", Short(value)),
         Action::Put { value, basis, .. } => format!("put {}{}", Short(value), on(basis)),
         Action::PutIfAbsent { value, .. } => format!("put {} if absent", Short(value)),
         Action::Delete { basis, .. } => format!("delete{}", on(basis)),

@@ -41,7 +41,8 @@ impl World {
             return;
         }
         self.schedule_strike(fault);
-        let node = self.random.index(self.plan.nodes);
+        let faulty_clock = self.plan.faulty_clock().filter(|_| matches!(fault, Fault::WrongClock | Fault::Suspend));
+        let node = faulty_clock.unwrap_or_else(|| self.random.index(self.plan.nodes));
         if self.nodes[node].is_away() && !fault.is_ring() && !Fault::AUTOPILOT.contains(&fault) {
             return;
         }
@@ -61,6 +62,8 @@ impl World {
             Fault::Wipe => self.wipe(node),
             Fault::Restore => self.restore(node),
             Fault::ClockJump => self.jump_clock(node),
+            Fault::WrongClock => self.step_clock(node),
+            Fault::Suspend => self.suspend(node),
             _ if Fault::AUTOPILOT.contains(&fault) => self.strike_autopilot(fault),
             _ => fault.is_ring() && self.administrate(fault),
         };

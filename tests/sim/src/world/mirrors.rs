@@ -15,23 +15,29 @@ use crate::{exemption::Exemption, invariant::Invariant, oracle::KeyNumber};
 pub(super) const EARLY: u64 = EXPIRES_EMPTIED + 1;
 
 impl World {
-    /// Whether the owners of every key agree. Late messages can part them again for a moment.
-    pub(super) fn are_keys_level(&self) -> bool {
-        (0..self.plan.keys).all(|key| self.is_key_level(key))
+    /// Whether the ring is stable and the owners of every key agree.
+    pub(super) fn has_converged(&self) -> bool {
+        (!self.plan.changes_ring() || self.is_stable()) && (0..self.plan.keys).all(|key| self.is_key_level(key))
     }
 
-    /// Whether the cluster has converged. Otherwise it needs an operator, and consumers may wait for that too.
+    /// A ring that has lost a majority needs an operator, and consumers may wait for that too.
     pub(super) fn can_judge_mirrors(&self) -> bool {
+        self.has_converged() && self.has_majorities() || !Exemption::LostMajority.excuses(self.has_lost_majority())
+    }
+
+    pub(super) fn has_lost_majority(&self) -> bool {
+        !self.has_majorities() || self.plan.changes_ring() && self.has_lost_acceptors()
+    }
+
+    /// Whether most owners of every partition are left.
+    fn has_majorities(&self) -> bool {
         let layout = self.newest();
         let is_left = |node: &usize| !self.nodes[*node].is_out && !self.oracle.is_force_removed(*node);
         let has_majority = |partition| {
             let owners = layout.owners(partition).filter_map(|owner| Some(number(layout.member(owner)?.id)));
             2 * owners.clone().filter(is_left).count() > owners.count()
         };
-        let has_converged = (!self.plan.changes_ring() || self.is_stable())
-            && (0..layout.partitions()).all(has_majority)
-            && self.are_keys_level();
-        !Exemption::LostMajority.excuses(!has_converged)
+        (0..layout.partitions()).all(has_majority)
     }
 
     /// Requires that a mirror `shows` what a read of the key returns. Expiry alone produces no event, so any time that
@@ -46,9 +52,13 @@ impl World {
         let object = self.owners_left(key).first().and_then(|owner| self.object_at(*owner, key)).unwrap_or_default();
         // The primary region serves the reads of strong keys, by its own clocks.
         let primary_ms = if self.rule_of(key) == ConflictRule::Strong { self.feeds.primary_fastest_ms } else { 0 };
-        let reached = EARLY..=hlc::clock_of(self.watches.fastest_ms.max(primary_ms) + 1_000);
-        let expiries = object.versions.iter().map(|version| version.expires).filter(|clock| reached.contains(clock));
-        let is_equal = expiries.chain([EARLY]).any(|now| shows(&object.siblings(self.rule_of(key), now)));
+        let is_equal_by = |wall_ms: u64| {
+            let reached = EARLY..=hlc::clock_of(wall_ms + 1_000);
+            let expiries = object.versions.iter().map(|version| version.expires).filter(|it| reached.contains(it));
+            expiries.chain([EARLY]).any(|now| shows(&object.siblings(self.rule_of(key), now)))
+        };
+        let is_equal = is_equal_by(self.true_ms())
+            || Exemption::FastClock.excuses(is_equal_by(self.watches.fastest_ms.max(primary_ms)));
         if !is_equal && !is_excused(self, &object) {
             let stored: Vec<_> = object.versions.iter().map(|it| (it.clock, it.content.len(), it.expires)).collect();
             let what = format!("{consumer} is wrong about key {key}, whose clocks, sizes and expiries are {stored:?}");
@@ -65,12 +75,6 @@ impl World {
 
     pub(super) fn rule_of(&self, key: KeyNumber) -> ConflictRule {
         self.newest().bucket(&String::from_utf8_lossy(&self.oracle.address(key).bucket)).conflict_rule
-    }
-
-    /// Whether operators have given up data, so that acknowledged writes may be gone.
-    pub(super) fn has_lost_data(&self) -> bool {
-        Exemption::ForcedRemoval.excuses(self.oracle.has_losses())
-            || Exemption::LastCopyCorrupt.excuses(self.figures.sometimes.losses_accepted > 0)
     }
 
     /// The leaving members of a node's layout that will not run again.

@@ -124,6 +124,7 @@ impl World {
             epoch: self.nodes[from].ring.epoch(),
             region_term: self.role(from).term,
             custody_clock: sender.control.custody.get().1,
+            wall_ms: self.nodes[from].wall_ms(self.now_us),
             receiver: process(to).map_or(0, |receiver| receiver.incarnation),
         })
     }
@@ -200,7 +201,8 @@ impl World {
         usual + extra + clogged_until.saturating_sub(self.now_us)
     }
 
-    pub(super) fn arrive(&mut self, mut message: Message) {
+    pub(super) fn arrive(&mut self, message: Message) {
+        let Some(mut message) = self.pass_or_hold(message) else { return };
         if self.must_wait(&message) {
             return;
         }

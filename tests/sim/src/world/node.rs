@@ -12,7 +12,7 @@ use dynamo::{
     acceptor::Acceptor,
     bug::{self, Bug},
     coordinator::{Coordinator, CoordinatorConfig, Effect, ForwardFailed, Input, PeerCallResult, RequestId},
-    crdt::update::Bounds,
+    crdt::retention::Bounds,
     hint::{HintBounds, HintKey, HintOperation, HintTable},
     ident::StoreKey,
     layout::{Layout, View},
@@ -25,8 +25,9 @@ use dynamo::{
 };
 
 use super::{
-    WALL_MS, World,
+    World,
     background::is_read,
+    clocks::ClusterClock,
     disk::Disk,
     evicting::Evictions,
     hint_store::HintStore,
@@ -60,6 +61,8 @@ pub(super) struct Node {
     /// The speed of its clocks, in millionths of the true speed.
     pub(super) rate: u64,
     pub(super) wall_offset_ms: i64,
+    /// A further offset, if it is the [`Plan::faulty_clock`].
+    pub(super) clock_error_ms: i64,
     pub(super) is_full: bool,
     pub(super) slow_ms: u64,
     /// Its directory was emptied or rolled back: its peers reject it, so it stays away for ever.
@@ -85,6 +88,8 @@ pub(super) struct Node {
 pub(super) struct Process {
     pub(super) incarnation: u64,
     pub(super) coordinator: Coordinator,
+    /// `None` without [`Plan::has_cluster_time`].
+    pub(super) clock: Option<ClusterClock>,
     pub(super) replica: Replica,
     pub(super) queue: VecDeque<(Origin, WriteOperation)>,
     pub(super) writes_submitted: u64,
@@ -148,6 +153,7 @@ impl Node {
             absent_us: 0..0,
             rate: 1_000_000 - drift + random.between(0, 2 * drift),
             wall_offset_ms: plan.reaping.wrong_clock.filter(|(node, _)| *node == at).map_or(0, |(_, ms)| ms),
+            clock_error_ms: 0,
             is_full: false,
             slow_ms: 0,
             is_out: false,
@@ -169,10 +175,6 @@ impl Node {
 
     pub(super) fn uptime(&self, now_us: u64) -> Duration {
         Duration::from_micros(now_us * self.rate / 1_000_000)
-    }
-
-    pub(super) fn wall_ms(&self, now_us: u64) -> u64 {
-        (WALL_MS + self.tick(now_us).0).saturating_add_signed(self.wall_offset_ms)
     }
 
     /// Whether it is not available, now or ever.
@@ -232,6 +234,7 @@ impl World {
         self.nodes[node].process = Some(Process {
             incarnation: self.incarnations,
             coordinator: Coordinator::new(config),
+            clock: None,
             replica,
             queue: VecDeque::new(),
             writes_submitted: 0,
@@ -262,6 +265,7 @@ impl World {
             is_follow_due: false,
         });
         let incarnation = self.incarnations;
+        self.start_clock(node);
         self.apply_role(node);
         self.notify(node, Notice::Started);
         self.start_control(node);

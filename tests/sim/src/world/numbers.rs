@@ -1,4 +1,4 @@
-//! Clients of strong keys that hold numbers: they put, increment, delete and take locks ([`crate::oracle::numbers`]).
+//! Clients of strong keys that hold numbers: they put, increment, delete and take locks ([`crate::oracle::strong`]).
 
 use dynamo::operation::{Action, Basis, Consistency, Increment, Operation, Outcome, Reply, Waiter};
 use quorate::Error;
@@ -6,7 +6,7 @@ use quorate::Error;
 use super::World;
 use crate::{
     invariant::Invariant,
-    oracle::numbers::{EPOCH, Intent, encode, parse},
+    oracle::strong::{EPOCH, Intent, Response, encode, parse},
 };
 
 impl World {
@@ -22,7 +22,7 @@ impl World {
             seen_clock: 0,
             ttl_ms,
         };
-        let start = self.oracle.numbers(key).next_epoch() * EPOCH;
+        let start = self.oracle.strong(key).next_epoch() * EPOCH;
         let if_absent = |waiter| {
             let value = encode(start, ttl_ms);
             Action::PutIfAbsent { value, hash: None, waiter, op_id, seen_clock: 0, ttl_ms }
@@ -48,7 +48,10 @@ impl World {
                 let increment = Increment { by: 1, bounds, ..Increment::default() };
                 Action::Increment { increment, op_id, seen_clock: 0, ttl_ms }
             }
-            (28..70, Some((number, context))) => put(number + 1, Basis::Context(context), 0),
+            (28..70, Some((number, context))) => {
+                // In a strong bucket, `expire` is such a put with a TTL.
+                put(number + 1, Basis::Context(context), if self.plan.expires > 0 { ttl_ms } else { 0 })
+            }
             _ => Action::Get { without_values: false },
         };
         Operation { address: self.oracle.address(key).clone(), consistency: Consistency::default(), action }
@@ -57,17 +60,29 @@ impl World {
     /// Tells the oracle of an operation; returns the number of its call.
     pub(super) fn begin_number(&mut self, key: usize, action: &Action) -> usize {
         let intent = match action {
-            Action::Get { .. } | Action::Touch { .. } => Intent::Read,
+            Action::Get { .. } => Intent::Read,
+            Action::Touch { .. } => Intent::Touch,
             Action::Delete { .. } => Intent::Delete,
-            Action::Increment { .. } => Intent::Increment(None),
+            Action::Increment { ttl_ms, .. } => Intent::Increment { ttl_ms: *ttl_ms },
             Action::Update { .. } => unreachable!("strong buckets have no data types"),
-            Action::Put { value, basis: Basis::Context(_), .. } => Intent::Increment(parse(value)),
+            Action::Put { value, basis: Basis::Context(_), ttl_ms, .. } => {
+                Intent::Swap { sum: parse(value).unwrap_or(0), ttl_ms: *ttl_ms }
+            }
             Action::Put { value, ttl_ms, .. } | Action::PutIfAbsent { value, ttl_ms, .. } => {
                 let epoch = parse(value).unwrap_or(0) / EPOCH;
-                Intent::Put { epoch, if_absent: action.is_conditional(), expires: *ttl_ms > 0 }
+                Intent::Put { epoch, if_absent: action.is_conditional(), ttl_ms: *ttl_ms }
             }
         };
-        self.oracle.numbers(key).begin(intent)
+        self.oracle.strong(key).begin(intent, self.now_us)
+    }
+
+    pub(super) fn judge_strong_keys(&mut self) {
+        let error = self.clock_error();
+        for key in 0..self.plan.keys {
+            if let Err(what) = self.oracle.strong(key).judge(error) {
+                self.oracle.broken(Invariant::I13, || format!("key {key}: {what}"));
+            }
+        }
     }
 
     pub(super) fn judge_number(
@@ -78,26 +93,19 @@ impl World {
         result: &Result<Reply, Error>,
     ) {
         let key = self.oracle.number(&operation.address.store_key);
-        let written = parse(operation.action.payload());
-        let (number, clock, context) = match result.as_ref().map(|reply| &reply.outcome) {
-            // A touch returns no value, so its version must have been seen before.
-            Ok(Outcome::Found { siblings, .. }) if matches!(operation.action, Action::Touch { .. }) => {
-                let Some(number) = self.oracle.numbers(key).at_clock(siblings[0].clock) else { return };
-                (Some(number), siblings[0].clock, None)
-            }
-            Ok(Outcome::Found { siblings, context }) => (parse(&siblings[0].value), siblings[0].clock, Some(context)),
-            Ok(Outcome::NotFound { context }) => (None, 0, Some(context)),
-            Ok(Outcome::Stored { context, clock, .. }) => (written, *clock, context.as_ref()),
-            Err(error) if !error.maybe_applied() => return self.oracle.numbers(key).deny(call),
+        let is_touch = matches!(operation.action, Action::Touch { .. });
+        let (response, context) = match result.as_ref().map(|reply| &reply.outcome) {
+            Ok(Outcome::Found { siblings, context }) => (Response::found(&siblings[0]), (!is_touch).then_some(context)),
+            Ok(Outcome::NotFound { context }) => (Response::default(), Some(context)),
+            Ok(Outcome::Stored { context, clock, .. }) => (Response::stored(*clock), context.as_ref()),
+            Err(error) if !error.maybe_applied() => return self.oracle.strong(key).deny(call),
             Ok(Outcome::Failed(_)) | Err(_) => return,
         };
+        let number = self.oracle.strong(key).succeed(call, response, self.now_us);
         if let Action::Increment { increment: Increment { bounds: Some((low, high)), .. }, .. } = operation.action
             && number.is_some_and(|sum| sum < low || sum > high)
         {
             self.oracle.broken(Invariant::I13, || format!("key {key}: the sum {number:?} is not in {low}..={high}"));
-        }
-        if let Err(what) = self.oracle.numbers(key).succeed(call, number, clock) {
-            self.oracle.broken(Invariant::I13, || format!("key {key}: {what}"));
         }
         if let Some(context) = context.filter(|context| !context.is_empty()) {
             self.clients[client].numbers.insert(key, (number.unwrap_or(0), context.clone()));

@@ -222,6 +222,7 @@ impl World {
         if is_back {
             process.peers[peer] = Peer::default();
             self.trace.line(self.now_us, || format!("n{node} reaches n{peer} again"));
+            self.ping(node, peer);
             return self.peer_state(node, peer, true);
         }
         let at_us = self.now_us + self.random.between(400_000, 800_000);

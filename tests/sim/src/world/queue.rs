@@ -48,6 +48,8 @@ pub(super) enum Event {
     Scrub { node: usize, incarnation: u64 },
     /// A node's coordinator checks whether it has stalled or fallen behind.
     Heartbeat { node: usize, incarnation: u64 },
+    /// A node samples a clock if that is due, and ends a wait for samples.
+    ClockTimer { node: usize, incarnation: u64 },
     /// A call to a peer has timed out.
     Overdue { node: usize, incarnation: u64, call: Caller },
     /// A node checks whether a peer that counts as away can be reached.
@@ -107,6 +109,8 @@ pub(super) struct Connection {
     pub(super) region_term: u64,
     /// When the number of fallbacks last changed, as far as the sender knows.
     pub(super) custody_clock: u64,
+    /// The sender's time.
+    pub(super) wall_ms: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -231,6 +235,7 @@ impl Event {
             Self::Report { node, .. } => (33, *node as u64),
             Self::Scrub { node, .. } => (34, *node as u64),
             Self::Heartbeat { node, .. } => (61, *node as u64),
+            Self::ClockTimer { node, .. } => (62, *node as u64),
             Self::Overdue { node, .. } => (26, *node as u64),
             Self::Gossip { node, .. } => (39, *node as u64),
             Self::WantLayout { node, epoch, .. } => (41, epoch << 8 | *node as u64),
@@ -259,6 +264,7 @@ impl Event {
             | Self::Report { node, .. }
             | Self::Scrub { node, .. }
             | Self::Heartbeat { node, .. }
+            | Self::ClockTimer { node, .. }
             | Self::Overdue { node, .. }
             | Self::Probe { node, .. }
             | Self::Timer { node, .. }

@@ -25,7 +25,7 @@ use super::{
     regions::Notice,
     ring::{identity, number},
 };
-use crate::{invariant::Invariant, oracle::KeyNumber, plan::Fault};
+use crate::{exemption::Exemption, invariant::Invariant, oracle::KeyNumber, plan::Fault};
 
 /// How long the last audits of a run may take.
 const LAST_AUDITS_MS: u64 = 60_000;
@@ -215,6 +215,7 @@ impl World {
     /// A node's wall time, for a decision about expiry.
     pub(super) fn read_clock(&mut self, node: usize) -> u64 {
         let wall_ms = self.nodes[node].wall_ms(self.now_us);
+        self.note_clock_error(node);
         let departures = self.control(node).departures();
         let is_alone = reap::participants(self.nodes[node].ring.newest(), &departures).nth(1).is_none();
         self.oracle.clocks(self.nodes.iter().map(|node| node.wall_ms(self.now_us)), is_alone.then_some(wall_ms));
@@ -266,9 +267,10 @@ impl World {
         let fence = objects.map(|object| object.fence()).max().unwrap_or(0);
         let due_ms = hlc::wall_ms_of(fence.saturating_sub(reap::FENCE_AHEAD_MAX)) + 1;
         for node in 0..self.plan.nodes {
-            let behind_ms = due_ms.saturating_sub(self.nodes[node].wall_ms(self.now_us));
+            let behind_ms = due_ms.saturating_sub(self.nodes[node].system_ms(self.now_us));
             if behind_ms > 0 {
                 self.nodes[node].wall_offset_ms += behind_ms as i64;
+                self.reset_time(node);
                 self.notify(node, Notice::ClockJumped(self.nodes[node].wall_offset_ms));
             }
         }
@@ -319,12 +321,21 @@ impl Simulation {
         if self.nodes.iter().any(|node| sealed_epoch(&node.tables.settings()) >= self.newest().epoch) {
             self.run_for(ABANDONED_SEAL_MS);
         }
-        let is_ready = |node: usize| self.nodes[node].process.is_some() && self.nodes[node].hint_store.hints.is_empty();
-        let members = self.audited();
-        if !self.plan.reaps() || !members.iter().copied().all(is_ready) || !self.is_stable() || !self.is_level() {
+        if !self.plan.reaps() {
             return;
         }
-        let Some(leader) = members.first().and_then(|member| self.leader_at(*member)) else { return };
+        self.converge_again();
+        let is_ready = |node: usize| self.nodes[node].process.is_some() && self.nodes[node].hint_store.hints.is_empty();
+        let members = self.audited();
+        if self.violation().is_some()
+            || Exemption::ReapingBlocked.excuses(!members.iter().copied().all(is_ready))
+            || Exemption::LostMajority.excuses(self.has_lost_majority() && !(self.is_stable() && self.is_level()))
+        {
+            return;
+        }
+        let Some(leader) = members.first().and_then(|member| self.leader_at(*member)) else {
+            return Exemption::LostMajority.fire();
+        };
         if !self.repeat_lock_outs(leader) {
             self.wait_until_stable();
             return self.reap_at_last();
@@ -350,7 +361,9 @@ impl Simulation {
                 busy_us = if self.is_reaping() { self.now_us } else { busy_us };
             }
             let mut due = keys.iter().filter(|key| is_due(self, **key));
-            let Some(key) = due.next().filter(|_| !self.has_lost_owners()) else { return };
+            let Some(key) = due.next().filter(|_| !Exemption::ReapingBlocked.excuses(self.has_lost_owners())) else {
+                return;
+            };
             if left == 0 || !(self.plan.is_strong || self.running(leader).audits.has_listed_live) {
                 return self.oracle.broken(Invariant::I9, || format!("the last audits have left the dead key {key}"));
             }

@@ -76,6 +76,7 @@ pub fn run(plan: &Plan, regions: &Regions, is_shown: bool) -> Run {
         let mut world = Simulation::new(plan.of_ring(regions, ring), is_shown);
         world.trace.set_prefix(format!("r{ring} "));
         world.nodes.iter_mut().for_each(|node| node.wall_offset_ms = regions.rings[ring].skew_ms as i64);
+        (0..world.plan.nodes).for_each(|node| world.reset_time(node));
         RefCell::new(world)
     };
     let globe = Rc::new(Globe {
@@ -85,7 +86,7 @@ pub fn run(plan: &Plan, regions: &Regions, is_shown: bool) -> Run {
         executor: Executor::default(),
         replicators: RefCell::default(),
         links: RefCell::default(),
-        oracle: RefCell::new(RegionOracle::new(regions, plan.keys)),
+        oracle: RefCell::new(RegionOracle::new(regions, plan)),
         random: RefCell::new(Random::new(plan.seed ^ 0x610b)),
         trace: RefCell::new(Trace::new(is_shown)),
         figures: RefCell::default(),
@@ -182,6 +183,7 @@ impl Globe {
                 self.spawn(async move |globe| globe.judge_eviction(ring, key, action, outcome).await);
             }
             Notice::Minted(key, record) => self.oracle().minted(key, &record),
+            Notice::Collapsed { key, before, after } => self.oracle().collapsed(key, &before, &after),
             Notice::Removed { key, before, after } => {
                 self.oracle().removed(ring, key, &before, after.as_ref());
                 let is_counted = after.is_none() && self.has_absent_member();

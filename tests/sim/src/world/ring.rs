@@ -70,6 +70,7 @@ impl World {
         self.figures.sometimes.layouts_learned += 1;
         self.nodes[node].ring = Arc::new(ring);
         self.control(node).adopt(&self.nodes[node].ring, self.plan.large_from);
+        self.follow_ring_with_clock(node);
         self.follow(node);
     }
 

@@ -2,6 +2,7 @@
 //! before it is sent.
 
 use dynamo::{
+    cluster_time,
     command::Command,
     coordinator::{CallId, Input, RequestId},
     layout::NodeIndex,
@@ -11,11 +12,12 @@ use dynamo::{
 
 use super::{
     World,
+    clocks::HeldRequest,
     executor::Promise,
     extended,
     queue::{Body, Party},
 };
-use crate::{invariant::Invariant, oracle::Request, plan::Fault, trace::Short};
+use crate::{invariant::Invariant, oracle::Request, trace::Short};
 
 /// A request at its coordinator.
 #[derive(Clone, Debug)]
@@ -71,8 +73,19 @@ impl World {
     }
 
     pub(super) fn request(&mut self, node: usize, asker: Asker, operation: Command, hops: u8, budget_ms: u64) {
+        let deadline = self.nodes[node].tick(self.now_us).after(budget_ms.max(1));
+        self.compare_time(node, cluster_time::sent_ms(&operation, budget_ms));
+        if !self.knows_time(node) {
+            self.hold_request(node, HeldRequest { asker, operation, hops, deadline });
+        } else if self.nodes[node].process.is_some() {
+            self.coordinate(node, asker, operation, hops, deadline);
+        }
+    }
+
+    pub(super) fn coordinate(&mut self, node: usize, asker: Asker, operation: Command, hops: u8, deadline: Tick) {
+        self.judge_time(node);
         let (tick, wall_ms) = (self.nodes[node].tick(self.now_us), self.nodes[node].wall_ms(self.now_us));
-        let deadline = tick.after(budget_ms.max(1));
+        let jump_ms = self.clock_jump_ms();
         let resumed = self.nodes[node].tick(self.nodes[node].resumed_us);
         let Some(process) = self.nodes[node].process.as_mut() else { return };
         process.coordinator.note_short_stall(resumed);
@@ -80,7 +93,7 @@ impl World {
         let request = RequestId(process.next_request);
         process.next_request += 1;
         let judged = Request { operation: operation.operation.clone(), arrived_us: self.now_us, wall_ms };
-        self.oracle.arrived(&judged, self.plan.faults.rate(Fault::ClockJump) == 0);
+        self.oracle.arrived(&judged, jump_ms);
         let pending = Pending { asker, request: judged, deadline, has_witness: operation.attempt.witness.is_some() };
         process.requests.insert(request, pending);
         self.tell_disks(node);
@@ -131,7 +144,6 @@ impl World {
         let tick = self.nodes[node].tick(self.now_us);
         let resumed_tick = self.nodes[node].tick(self.nodes[node].resumed_us);
         let Some(process) = self.nodes[node].process.as_mut() else { return };
-        let incarnation = process.incarnation;
         let Some(mut pending) = process.requests.remove(&request) else {
             return self.oracle.broken(Invariant::I12, || format!("n{node} replies twice to {request:?}"));
         };
@@ -163,12 +175,15 @@ impl World {
             self.part(key, reply.receipt.epoch);
         }
         self.trace.line(self.now_us, || format!("n{node} replies {}", outline(&pending.request.operation, &reply)));
-        match pending.asker {
+        self.deliver(node, pending.asker, reply);
+    }
+
+    pub(super) fn deliver(&mut self, node: usize, asker: Asker, reply: Reply) {
+        match asker {
             Asker::Task(promise) => promise.set(reply),
             Asker::Client { batch, index } => self.fill(node, batch, index, reply),
             Asker::Forwarder { node: to, incarnation: asked_by, call } => {
                 let body = Body::Forwarded { call, result: Box::new(Ok(reply)) };
-                let _ = incarnation;
                 self.send(node, to, asked_by, body);
             }
         }
@@ -183,7 +198,7 @@ impl World {
             return;
         }
         let Some(Batch { client, call, replies, .. }) = process.batches.remove(&batch) else { return };
-        let (epoch, wall_ms) = (self.nodes[node].ring.epoch(), self.nodes[node].wall_ms(self.now_us));
+        let (epoch, wall_ms) = (self.nodes[node].ring.epoch(), self.reported_ms(node));
         self.send(
             node,
             client,

@@ -24,11 +24,15 @@ impl Simulation {
         if self.violation().is_none() {
             self.converge();
         }
+        self.converge_again();
         if self.violation().is_none() {
             self.judge_watches();
         }
         if self.violation().is_none() {
             self.reap_at_last();
+        }
+        if !self.has_converged() {
+            self.converge_again();
         }
         while self.violation().is_none() && !self.judge_feeds() {
             self.run_for(200);

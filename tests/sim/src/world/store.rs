@@ -280,8 +280,9 @@ impl World {
                 self.oracle.broken(Invariant::I10, || format!("n{node} overwrites its corrupt record of key {key}"));
             }
             (WriteOperation::Mint { .. }, _, Some(record)) => self.notify(node, Notice::Minted(key, record)),
-            // It has only released pins.
-            (WriteOperation::Reap { .. }, _, Some(_)) => {}
+            (WriteOperation::Reap { .. }, Some(before), Some(after)) => {
+                self.notify(node, Notice::Collapsed { key, before, after });
+            }
             (WriteOperation::Reap { .. } | WriteOperation::Strip { .. }, Some(before), after) => {
                 let verb = if after.is_some() { "strips" } else { "reaps" };
                 self.trace.line(self.now_us, || format!("n{node} {verb} key {key}"));

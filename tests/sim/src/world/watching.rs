@@ -311,9 +311,12 @@ impl World {
         {
             let (version, dot) = ((store_key, imported.clock), imported.dot);
             let has_replaced = |it: &Object| it.context.covers(dot) && it.versions.iter().all(|one| one.dot != dot);
-            if self.watches.local.contains(&dot)
-                || Exemption::WatchOverwrittenImport.excuses(stored.iter().any(has_replaced))
-            {
+            if self.watches.local.contains(&dot) {
+                // It has returned from another region, so only its acknowledgment here makes watches owe it.
+                Exemption::WatchMinorityWrite.excuses(!self.watches.acknowledged.contains_key(&version));
+                continue;
+            }
+            if Exemption::WatchOverwrittenImport.excuses(stored.iter().any(has_replaced)) {
                 continue;
             }
             let mut later = self.watches.acknowledged.range((store_key, imported.clock + 1)..=(store_key, u64::MAX));
@@ -334,7 +337,7 @@ impl World {
         if self.now_us >= self.watches.due_us {
             self.watches.due_us = self.now_us + STEP_US;
             self.watches.fastest_ms =
-                self.nodes.iter().map(|it| it.wall_ms(self.now_us)).fold(self.watches.fastest_ms, u64::max);
+                (0..self.plan.nodes).map(|node| self.excused_time_ms(node)).fold(self.watches.fastest_ms, u64::max);
             self.step_watchers_at(self.now_us, self.is_stormy);
         }
     }
@@ -388,7 +391,10 @@ impl World {
                 continue;
             }
             // A slow reply: the nodes are not read at one instant.
-            if self.nodes[node].paused_until_us > now_us || self.watches.random.chance(200) {
+            if self.nodes[node].paused_until_us > now_us
+                || !self.watches.is_ending && !self.knows_time(node)
+                || self.watches.random.chance(200)
+            {
                 continue;
             }
             let (request, log) = (watcher.merger.ask(id), &self.watches.logs[&node]);

@@ -1,5 +1,6 @@
 //! The simulator as tests: seeds, scripted maintenance, and its store against the real one.
 
+mod clocks;
 mod exemptions;
 mod lock_out;
 mod maintenance;

@@ -93,7 +93,8 @@ fn no_seed_with_all_kinds_of_operations_breaks_an_invariant() {
         let broken: Vec<String> = campaign.failures.iter().map(|(seed, run)| report::run(*seed, run)).collect();
         assert!(broken.is_empty(), "with --extended, strong={is_strong}, ring={is_ring}:\n{}", broken.join("\n"));
         let seen = campaign.sometimes();
-        let has_met_all = is_strong || seen.updates_combined > 0 && seen.updates_repeated > 0 && seen.pages > 0;
+        let has_met_all =
+            is_strong || ![seen.updates_combined, seen.updates_repeated, seen.pages, seen.revised].contains(&0);
         assert!(seen.touched > 0 && has_met_all, "{seen:?}");
     }
 }
@@ -486,7 +487,7 @@ fn a_new_watch_does_not_end_on_the_late_copy_of_an_older_sibling() {
 
 #[test]
 fn a_delayed_removal_revives_nothing_from_a_rejected_directory() {
-    let run = sound(Options { is_extended: true, ..options() }.plan(18_050_188));
+    let run = sound(Options { is_extended: true, ..options() }.recorded_plan(18_050_188));
     assert!(run.figures.struck.contains_key(&Fault::Restore));
 }
 
@@ -512,157 +513,157 @@ fn a_partition_may_pass_through_several_views_in_one_transaction() {
 
 #[test]
 fn a_feed_delivers_an_expiry_that_is_reaped_during_the_last_check() {
-    sound(Options { has_regions: true, ..options() }.plan(18_000_214));
+    sound(Options { has_regions: true, ..options() }.recorded_plan(18_000_214));
 }
 
 #[test]
 fn a_watch_ends_on_neither_a_late_vote_in_a_secondary_nor_a_read_that_missed_a_slow_clocks_write() {
-    sound(Options { has_regions: true, ..options() }.plan(18_001_347));
-    sound(Options { is_extended: true, ..options() }.plan(18_050_690));
+    sound(Options { has_regions: true, ..options() }.recorded_plan(18_001_347));
+    sound(Options { is_extended: true, ..options() }.recorded_plan(18_050_690));
 }
 
 #[test]
 fn a_removed_node_hands_nothing_to_a_peer_whose_layout_is_behind() {
-    sound(Options { is_ring: true, has_autopilot: true, ..options() }.plan(23_041_315));
+    sound(Options { is_ring: true, has_autopilot: true, ..options() }.recorded_plan(23_041_315));
 }
 
 #[test]
 fn a_hint_may_pass_between_nodes_that_are_unaware_of_their_force_removal() {
-    sound(Options { is_ring: true, ..options() }.plan(46_040_997));
+    sound(Options { is_ring: true, ..options() }.recorded_plan(46_040_997));
 }
 
 #[test]
 fn faults_spare_the_only_copy_of_a_strong_key_while_it_gains_owners() {
-    sound(Options { is_ring: true, is_strong: true, ..options() }.plan(45_030_009));
+    sound(Options { is_ring: true, is_strong: true, ..options() }.recorded_plan(45_030_009));
 }
 
 #[test]
 fn a_move_ends_after_the_force_removal_of_a_sole_owner_that_was_destroyed_while_joining() {
-    let run = sound(Options { is_ring: true, is_extended: true, ..options() }.plan(45_011_222));
+    let run = sound(Options { is_ring: true, is_extended: true, ..options() }.recorded_plan(45_011_222));
     assert!(!run.figures.exemptions.contains_key(&Exemption::ForcedRemoval), "the former owner has every write");
 }
 
 #[test]
 fn a_new_leader_does_not_serve_a_reverted_leave_again() {
-    sound(Options { is_ring: true, has_autopilot: true, ..options() }.plan(31_050_244));
+    sound(Options { is_ring: true, has_autopilot: true, ..options() }.recorded_plan(31_050_244));
 }
 
 #[test]
 fn a_watch_delivers_an_imported_sibling_that_an_owner_got_from_a_rebuild() {
-    sound(Options { has_regions: true, ..options() }.plan(20_001_085));
+    sound(Options { has_regions: true, ..options() }.recorded_plan(20_001_085));
 }
 
 #[test]
 fn a_watch_ends_on_neither_a_reaped_delete_nor_the_votes_of_a_former_owner() {
     for seed in [19_000_118, 19_001_093] {
-        sound(Options { has_regions: true, ..options() }.plan(seed));
+        sound(Options { has_regions: true, ..options() }.recorded_plan(seed));
     }
 }
 
 #[test]
 fn a_watch_verifies_a_key_when_an_old_repair_adds_a_sibling() {
     let options = Options::parse(["--extended", "--ring"].into_iter().map(String::from)).expect("they exist");
-    sound(options.plan(43_011_774));
+    sound(options.recorded_plan(43_011_774));
 }
 
 #[test]
 fn a_leaving_acceptor_does_not_decide_a_list_of_regions_alone() {
-    sound(Options { has_regions: true, ..options() }.plan(24_000_126));
+    sound(Options { has_regions: true, ..options() }.recorded_plan(24_000_126));
 }
 
 #[test]
 fn a_watch_does_not_owe_a_retry_that_ended_before_it_began() {
-    sound(Options { is_ring: true, ..options() }.plan(57_040_895));
+    sound(Options { is_ring: true, ..options() }.recorded_plan(57_040_895));
 }
 
 #[test]
 fn a_resumed_watch_reports_no_gap_for_what_its_token_no_longer_needs() {
-    sound(Options { has_regions: true, ..options() }.plan(57_001_547));
+    sound(Options { has_regions: true, ..options() }.recorded_plan(57_001_547));
     let options = Options::parse(["--strong", "--ring"].into_iter().map(String::from)).expect("they exist");
-    sound(options.plan(57_031_596));
+    sound(options.recorded_plan(57_031_596));
 }
 
 #[test]
 fn a_put_leaves_no_sibling_if_a_partition_heals_just_after_it_has_given_up_reading() {
-    sound(options().plan(59_070_617));
+    sound(options().recorded_plan(59_070_617));
 }
 
 #[test]
 fn a_list_does_not_count_a_force_removed_owner() {
-    sound(Options { is_ring: true, is_extended: true, ..options() }.plan(63_011_807));
+    sound(Options { is_ring: true, is_extended: true, ..options() }.recorded_plan(63_011_807));
 }
 
 #[test]
 fn a_session_notices_a_failover_and_a_failback_during_one_write() {
-    sound(Options { has_regions: true, ..options() }.plan(60_000_126));
+    sound(Options { has_regions: true, ..options() }.recorded_plan(60_000_126));
 }
 
 #[test]
 fn a_former_owner_that_answers_as_a_fallback_is_judged_by_its_hints() {
-    sound(Options { is_ring: true, ..options() }.plan(59_041_473));
+    sound(Options { is_ring: true, ..options() }.recorded_plan(59_041_473));
 }
 
 #[test]
 fn feeds_are_compared_after_a_late_ring_change_has_moved_its_data() {
-    assert!(sound(Options { is_ring: true, ..options() }.plan(61_041_768)).figures.sometimes.mirrors > 0);
+    assert!(sound(Options { is_ring: true, ..options() }.recorded_plan(61_041_768)).figures.sometimes.mirrors > 0);
 }
 
 #[test]
 fn the_retries_of_two_released_clients_may_remove_each_other_beside_a_sibling() {
-    sound(options().plan(63_070_567));
+    sound(options().recorded_plan(63_070_567));
 }
 
 #[test]
 fn a_feed_does_not_owe_a_write_that_one_old_and_one_new_owner_have() {
-    sound(Options { is_ring: true, ..options() }.plan(64_040_022));
+    sound(Options { is_ring: true, ..options() }.recorded_plan(64_040_022));
 }
 
 #[test]
 fn replicas_are_compared_after_the_last_freeze_has_ended() {
-    sound(Options { is_extended: true, ..options() }.plan(64_051_048));
+    sound(Options { is_extended: true, ..options() }.recorded_plan(64_051_048));
 }
 
 #[test]
 fn a_feed_does_not_keep_rewriting_a_strong_key_that_an_owner_has_rebuilt() {
-    sound(Options { has_regions: true, ..options() }.plan(66_001_584));
+    sound(Options { has_regions: true, ..options() }.recorded_plan(66_001_584));
 }
 
 #[test]
 fn a_watch_ends_on_the_newer_sibling_of_a_late_hint() {
-    sound(Options { is_ring: true, is_extended: true, ..options() }.plan(67_011_786));
+    sound(Options { is_ring: true, is_extended: true, ..options() }.recorded_plan(67_011_786));
 }
 
 #[test]
 fn an_operators_run_continues_for_hidden_records_past_the_limit_of_a_sweep() {
-    sound(Options { is_ring: true, ..options() }.plan(67_041_820));
+    sound(Options { is_ring: true, ..options() }.recorded_plan(67_041_820));
 }
 
 #[test]
 fn a_scan_omits_a_key_whose_retried_put_was_deleted_through_its_twin() {
-    sound(Options { is_ring: true, is_extended: true, ..options() }.plan(70_011_189));
+    sound(Options { is_ring: true, is_extended: true, ..options() }.recorded_plan(70_011_189));
 }
 
 #[test]
 fn a_failed_write_that_returns_from_another_region_is_no_import() {
-    sound(Options { has_regions: true, ..options() }.plan(70_020_015));
+    sound(Options { has_regions: true, ..options() }.recorded_plan(70_020_015));
 }
 
 #[test]
 fn a_watch_shows_a_failed_strong_delete_that_repair_completes() {
-    sound(Options { has_regions: true, ..options() }.plan(70_021_677));
+    sound(Options { has_regions: true, ..options() }.recorded_plan(70_021_677));
 }
 
 #[test]
 fn a_put_that_is_minted_again_does_not_spend_its_own_pin() {
-    sound(Options { is_ring: true, is_extended: true, ..options() }.plan(71_031_814));
+    sound(Options { is_ring: true, is_extended: true, ..options() }.recorded_plan(71_031_814));
 }
 
 #[test]
 fn a_hint_outlasts_the_forced_removal_of_all_owners_during_its_delivery() {
-    sound(Options { is_ring: true, is_extended: true, ..options() }.plan(72_030_254));
+    sound(Options { is_ring: true, is_extended: true, ..options() }.recorded_plan(72_030_254));
 }
 
 #[test]
 fn the_final_checks_wait_for_a_removal_that_is_forwarded_twice() {
-    sound(Options { has_regions: true, ..options() }.plan(77_021_454));
+    sound(Options { has_regions: true, ..options() }.recorded_plan(77_021_454));
 }

@@ -135,7 +135,7 @@ impl World {
     }
 
     fn may_roll_back(&self, key: KeyNumber) -> bool {
-        self.has_lost_data() || self.has_lost_primary(key)
+        self.oracle.has_given_up(key) || self.has_lost_primary(key)
     }
 
     fn has_lost_primary(&self, key: KeyNumber) -> bool {

@@ -30,6 +30,9 @@ const ATTEMPTS_MAX: usize = 3;
 impl NodeHost {
     /// Like the server, it uses the node's own coordinator, and retries an operation in doubt under the same id.
     async fn execute_one(self, operation: Operation) -> Outcome {
+        while !self.world().knows_time(self.node) {
+            self.timer(POLL_US.1).await;
+        }
         let (node, issued) = (self.node, self.world().issue(self.node, operation));
         let (operation, mut attempts, mut left) = (&issued.operation, Attempts::default(), ATTEMPTS_MAX);
         let (has_limit, mut is_in_doubt) = (operation.action.op_id().is_some_and(|id| !id.is_stamped()), false);

@@ -15,7 +15,11 @@ use dynamo::{
 use super::{Globe, Place, Promise, clients::GET};
 use crate::{
     invariant::Invariant,
-    oracle::{KeyNumber, numbers::Intent, regions::ring_of},
+    oracle::{
+        KeyNumber,
+        regions::ring_of,
+        strong::{ClockError, Intent},
+    },
     plan::KeyKind,
     world::{
         World,
@@ -158,8 +162,8 @@ impl Globe {
     }
 
     async fn await_level(&self, ring: usize) {
-        let differs = || (Invariant::I9, format!("the owners in r{ring} differ"));
-        self.eventually(async || self.ring(ring).are_keys_level().then_some(()).ok_or_else(differs)).await;
+        let differs = || (Invariant::I9, format!("the owners in r{ring} differ, or its ring is not stable"));
+        self.eventually(async || self.ring(ring).has_converged().then_some(()).ok_or_else(differs)).await;
     }
 
     /// Changes that an operator has left staged would block those of buckets.
@@ -255,12 +259,14 @@ impl Globe {
 
     async fn read_strong(&self, key: KeyNumber) -> Verdict {
         let ring = self.pick(&self.oracle().listed());
-        let call = (self.oracle().numbers(key).begin(Intent::Read), self.now_us());
+        let call = (self.oracle().strong(key).begin(Intent::Read, self.now_us()), self.now_us());
         let outcome = self.attempt(ring, key, Consistency::default(), GET).await;
         self.oracle().strong_ended(key, call, &outcome);
+        let errors = (0..self.rings.len()).map(|ring| self.ring(ring).clock_error().excused_ms);
+        let error = ClockError { allowed_ms: self.plan.clock_tolerance_ms(), excused_ms: errors.max().unwrap_or(0) };
         match outcome {
             Outcome::Failed(failure) => Err((Invariant::I26, format!("r{ring} can't read key {key}: {failure:?}"))),
-            _ => self.oracle().numbers(key).judge_end().map_err(|what| (Invariant::I13, format!("key {key}: {what}"))),
+            _ => self.oracle().strong(key).judge(error).map_err(|what| (Invariant::I13, format!("key {key}: {what}"))),
         }
     }
 

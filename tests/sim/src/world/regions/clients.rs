@@ -24,7 +24,7 @@ use crate::{
     oracle::{
         KeyNumber,
         history::{Call, History},
-        numbers::{EPOCH, Intent, encode},
+        strong::{EPOCH, Intent, encode},
     },
     plan::{Fault, KeyKind, Regions},
     world::{WALL_MS, serving::Asker},
@@ -61,7 +61,8 @@ struct Client {
 
 impl Globe {
     pub(super) async fn run_clients(self: &Rc<Self>) {
-        (0..self.plan.keys).for_each(|key| *self.oracle().client_history(key) = History::new(&self.plan, false));
+        (0..self.plan.keys)
+            .for_each(|key| *self.oracle().client_history(key) = History::new(&self.plan, self.regions.is_lww));
         let contexts = vec![None; self.plan.keys];
         let client = |globe, id| {
             let failover =
@@ -74,7 +75,8 @@ impl Globe {
     pub(super) async fn judge_eviction(&self, ring: usize, key: KeyNumber, action: Action, outcome: Promise<Outcome>) {
         let (began_us, is_strong) = (self.now_us(), self.regions.kind(key) == KeyKind::Strong);
         self.oracle().client_history(key).begin(&action, began_us, false);
-        let number = (is_strong && action.is_write()).then(|| self.oracle().numbers(key).begin(Intent::Delete));
+        let number =
+            (is_strong && action.is_write()).then(|| self.oracle().strong(key).begin(Intent::Delete, began_us));
         let outcome = outcome.await;
         let call = Call { began_us, ended_us: self.now_us(), ring, is_quorum: true, has_majority: true };
         let mut oracle = self.oracle();
@@ -135,12 +137,13 @@ impl Globe {
     }
 
     pub(super) fn wall_ms(&self, place: Place) -> u64 {
-        self.ring(place.ring).nodes[place.node].wall_ms(self.now_us())
+        self.ring(place.ring).excused_time_ms(place.node)
     }
 
     /// Merges the lists of a majority. An item that they agree on, or leave out, is judged as a read at `quorum`.
     fn list_group(&self, ring: usize) {
-        let (bucket, group, (start, end)) = ("default".to_owned(), Regions::GROUP.into(), Default::default());
+        let (bucket, group, (start, end)) =
+            (self.regions.plain_bucket().to_owned(), Regions::GROUP.into(), Default::default());
         let query = Query {
             bucket,
             group,
@@ -155,7 +158,8 @@ impl Globe {
         let items = || (0..self.plan.keys).filter(|key| self.regions.kind(*key) == KeyKind::Plain);
         let (world, mut merge) = (self.ring(ring), Merge::new(&query));
         let owners = items().next().map_or(&[][..], |key| world.oracle.owners(key));
-        let lists = owners.iter().filter_map(|owner| world.list_at(*owner, world.newest().epoch, &query));
+        let serving = owners.iter().filter(|owner| world.knows_time(**owner));
+        let lists = serving.filter_map(|owner| world.list_at(*owner, world.newest().epoch, &query));
         if lists.map(|list| merge.add(list)).filter(|counts| *counts).nth(owners.len() / 2).is_none() {
             return;
         }
@@ -283,14 +287,15 @@ impl Client {
     async fn use_strong(&mut self, key: KeyNumber) {
         let globe = &self.globe;
         self.stamp = hlc::clock_of(WALL_MS + globe.now_us() / 1_000).max(self.stamp + 1);
-        let (op_id, epoch) = (OpId::stamped(self.id, self.stamp), globe.oracle().numbers(key).next_epoch());
+        let (op_id, epoch) = (OpId::stamped(self.id, self.stamp), globe.oracle().strong(key).next_epoch());
+        let ttl_ms = if globe.plan.expiring > 0 && epoch % 2 == 0 { STRONG_TTL_MS } else { 0 };
         let intent = match globe.below(10) {
             _ if globe.chance(globe.regions.deletes / 2) => Intent::Delete,
-            0..3 => Intent::Put { epoch, if_absent: false, expires: globe.plan.expiring > 0 && epoch % 2 == 0 },
-            3..6 => Intent::Increment(None),
+            0..3 => Intent::Put { epoch, if_absent: false, ttl_ms },
+            3..6 => Intent::Increment { ttl_ms: 0 },
             _ => Intent::Read,
         };
-        let (call, began_us) = (globe.oracle().numbers(key).begin(intent), globe.now_us());
+        let (call, began_us) = (globe.oracle().strong(key).begin(intent, globe.now_us()), globe.now_us());
         let (_, outcome) = self.with_retry(key, Consistency::default(), |_| strong_action(intent, op_id)).await;
         if let Outcome::Failed(failure) = &outcome {
             self.stamp = self.stamp.max(failure.stale_stamp.as_ref().map_or(0, |stale| stale.least.max(stale.now)));
@@ -361,12 +366,10 @@ pub(super) fn strong_action(intent: Intent, op_id: OpId) -> Action {
     let increment = Increment { by: 1, ..Increment::default() };
     match intent {
         Intent::Read => GET,
-        Intent::Put { epoch, expires, .. } => {
-            let ttl_ms = if expires { STRONG_TTL_MS } else { 0 };
-            put(encode(epoch * EPOCH, ttl_ms), Basis::Local, op_id, ttl_ms)
-        }
+        Intent::Put { epoch, ttl_ms, .. } => put(encode(epoch * EPOCH, ttl_ms), Basis::Local, op_id, ttl_ms),
         Intent::Delete => Action::Delete { basis: Basis::Local, op_id, seen_clock: 0 },
-        Intent::Increment(_) => Action::Increment { increment, op_id, seen_clock: 0, ttl_ms: 0 },
+        Intent::Increment { ttl_ms } => Action::Increment { increment, op_id, seen_clock: 0, ttl_ms },
+        Intent::Touch | Intent::Swap { .. } => unreachable!("only the clients of a single ring draw these"),
     }
 }
 

@@ -58,6 +58,12 @@ pub(in crate::world) enum Notice {
     Evicting(KeyNumber, Action, Promise<Outcome>),
     Minted(KeyNumber, Bytes),
     Committed(KeyNumber, Bytes),
+    /// An audit has released pins or dropped hidden values.
+    Collapsed {
+        key: KeyNumber,
+        before: Bytes,
+        after: Bytes,
+    },
     /// A record was reaped or stripped.
     Removed {
         key: KeyNumber,

@@ -17,7 +17,7 @@ use super::{
     clients::{GET, put, strong_action},
 };
 use crate::{
-    oracle::{numbers::Intent, regions::name_of},
+    oracle::{regions::name_of, strong::Intent},
     world::{WALL_MS, operators, ring::identity},
 };
 
@@ -33,11 +33,11 @@ impl Globe {
     /// Each region in turn accepts a write only after the other was promoted. Then the first one is read.
     /// Needs two single-node regions and a strong key.
     pub(super) async fn vote_after_promotions(self: &Rc<Self>) {
-        let put = |epoch| Intent::Put { epoch, if_absent: false, expires: false };
+        let put = |epoch| Intent::Put { epoch, if_absent: false, ttl_ms: 0 };
         self.sleep(1).await;
         self.run_strong(0, put(1)).await;
         self.sleep(CHANGE_MS).await;
-        for (ring, intent) in [(0, put(2)), (1, Intent::Increment(None))] {
+        for (ring, intent) in [(0, put(2)), (1, Intent::Increment { ttl_ms: 0 })] {
             let write = self.spawn(async move |globe| globe.run_strong(ring, intent).await);
             self.executor.sleep(MID_COMMIT_US).await;
             self.ring(ring).nodes[0].slow_ms = 3 * CHANGE_MS;
@@ -178,7 +178,7 @@ impl Globe {
     }
 
     async fn run_strong(&self, ring: usize, intent: Intent) {
-        let call = (self.oracle().numbers(0).begin(intent), self.now_us());
+        let call = (self.oracle().strong(0).begin(intent, self.now_us()), self.now_us());
         let op_id = OpId::stamped(call.0 as u64, hlc::clock_of(WALL_MS + self.now_us() / 1_000));
         let outcome = self.attempt(ring, 0, Consistency::default(), strong_action(intent, op_id)).await;
         self.oracle().strong_ended(0, call, &outcome);

@@ -337,8 +337,8 @@ impl World {
             Some(lineage) => !is_known(lineage.dot),
             None => last.ballot == 0 && probed.any(|(actor, seq)| !is_known(Dot { actor, seq })),
         };
-        has_expired
+        Exemption::WatchSilentExpiry.excuses(has_expired)
             || Exemption::WatchMinorityWrite.excuses(is_lost || stored.versions.iter().any(|it| is_unseen(it.clock)))
-            || self.has_lost_data()
+            || self.oracle.has_given_up(key)
     }
 }

@@ -1,0 +1,33 @@
+//! Staged plans for the failpoints of locks and cluster time: three nodes, and strong keys whose values all expire.
+
+use dynamo::bug::Bug;
+
+use crate::plan::{Fault, Faults, Limits, Plan, Reaping, Strong};
+
+/// `None` for the failpoints of other features.
+pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
+    let mut faults = Faults::NONE;
+    match bug {
+        Bug::PutIfAbsentIgnoresTtl => {}
+        Bug::OwnClockTrusted => faults.set(Fault::WrongClock, 1_000),
+        // Requests queue up during a suspension, so they arrive before any sample.
+        Bug::ServesBeforeClockSamples => faults.set(Fault::Suspend, 500),
+        _ => return None,
+    }
+    Some(Plan {
+        nodes: 3,
+        founders: 3,
+        replicas: 3,
+        keys: 6,
+        clients: 4,
+        operations: 200,
+        think_ms: 400,
+        expiring: 1_000,
+        has_cluster_time: true,
+        strong: Strong { has_numbers: true, ..Strong::PLAIN },
+        limits: Limits::WIDE,
+        reaping: Reaping::OFF,
+        faults,
+        ..Plan::strong(seed, false)
+    })
+}

@@ -1,0 +1,52 @@
+//! `expire` on plain values. It mints a dot but no version, and every read that knows this *revision* must apply its TTL.
+
+use dynamo::{
+    operation::Action,
+    replica::Write,
+    token::{self, Undelete},
+};
+
+use super::{Dots, KeyNumber, OpNumber, Oracle, expiries::Lifetime};
+
+#[derive(Debug)]
+pub(super) struct Revision {
+    /// The number of its dot.
+    pub(super) number: usize,
+    /// The write whose value it concerns.
+    pub(super) put: OpNumber,
+    pub(super) expires: u64,
+    /// The dots that its replica knew. It overrides the revisions among them.
+    known: Dots,
+}
+
+/// Whether a put only sets or shortens the TTL of the key's value.
+pub fn is_expire(action: &Action) -> bool {
+    let Action::Put { basis, .. } = action else { return false };
+    matches!(token::undelete_of(token::of(basis)), Some((Undelete::Current, _)))
+}
+
+impl Oracle {
+    /// A replica that knows these dots is minting the key's next one, for an `expire`.
+    pub(super) fn revised(&mut self, key: KeyNumber, put: OpNumber, write: &Write, known: &Dots) {
+        let truth = &mut self.keys[key];
+        truth.revisions.push(Revision {
+            number: truth.minted.len(),
+            put,
+            expires: write.expires,
+            known: known.clone(),
+        });
+        self.seen.revised += 1;
+    }
+
+    /// The expiries that a version may have for a read that knows these dots; `None` if they include no revision of it.
+    pub(super) fn revised_lifetime(&self, key: KeyNumber, number: usize, known: &Dots) -> Option<Lifetime> {
+        let (truth, minting) = (&self.keys[key], &self.keys[key].minted[number]);
+        let revisions = || truth.revisions.iter().filter(|it| it.put == minting.op && known.contains(it.number));
+        revisions().next()?;
+        // A twin gets a revision only if it meets the revised version, and a context still covers what was reaped.
+        let may_miss = self.ops[minting.op].dots.iter().nth(1).is_some() || truth.forgotten.contains(number);
+        let latest = revisions().filter(|it| may_miss || revisions().all(|later| !later.known.contains(it.number)));
+        let lives = latest.map(|it| it.expires).chain(may_miss.then_some(minting.expires)).map(Lifetime::exactly);
+        lives.reduce(|one, other| Lifetime { low: one.low.min(other.low), high: one.high.max(other.high) })
+    }
+}
