@@ -1,16 +1,7 @@
 //! Accepts connections for HTTP and gives them to the workers of the node. Each is served there, with TLS if the node has it, until it ends or
 //! the node stops.
 
-use std::{
-    future::poll_fn,
-    io,
-    net::SocketAddr,
-    pin::{Pin, pin},
-    rc::Rc,
-    sync::Arc,
-    task::Poll,
-    time::{Duration, Instant},
-};
+use std::{cell::Cell, convert::Infallible, io, net::SocketAddr, rc::Rc, sync::Arc, time::Duration};
 
 use axum::{Router, http::Request};
 use hyper::{body::Incoming, rt::Executor, service::service_fn};
@@ -30,6 +21,7 @@ use tokio::{
 
 use super::{
     Gateway,
+    arrival::Arrivals,
     memory::ConnectionMemory,
     router::{self, Connection},
     sessions::Origin,
@@ -106,24 +98,39 @@ async fn serve(
     // From the runtime that has accepted it to that of the worker.
     let stream = stream.into_std().and_then(TcpStream::from_std).map_err(|error| error.to_string())?;
     stream.set_nodelay(true).map_err(|error| error.to_string())?;
+    let mut arrivals = Arrivals::new(worker, &stream);
     let begun =
         timeout(BEGIN_TIMEOUT, begin(&gateway, stream)).await.map_err(|_| "TLS handshake timed out".to_owned())?;
     let (socket, certificate) = begun.map_err(|error| error.to_string())?;
     let is_encrypted = matches!(socket, Socket::Encrypted(_));
+    if is_encrypted {
+        arrivals.note_handshake();
+    }
     let lacks_tls = gateway.node.tls().is_some() && !is_encrypted && !gateway.node.config().tls.optional;
     let user = certificate.as_ref().map(|certificate| certificate.name.clone());
     let origin = Arc::new(Origin::new(address, user, lacks_tls));
     let caller = worker.caller(SOFTWARE, address, is_encrypted, certificate);
-    let ((socket, state), memory) = (LingeringSocket::new(socket), ConnectionMemory::new(&gateway.memory));
-    let connection = Rc::new(Connection { gateway, router, origin, caller, memory, socket: state });
+    let ((socket, state), memory) = (LingeringSocket::new(socket, arrivals), ConnectionMemory::new(&gateway.memory));
+    let connection = Rc::new(Connection {
+        gateway,
+        router,
+        origin,
+        caller,
+        memory,
+        socket: state,
+        worker: worker.clone(),
+        date_age: Cell::default(),
+    });
     let served = Rc::clone(&connection);
-    let service = service_fn(move |request: Request<Incoming>| {
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        if !request.method().is_safe() {
+            request.extensions_mut().insert(served.socket.arrivals.borrow().of_request());
+        }
         let served = Rc::clone(&served);
         async move {
-            let may_write = !request.method().is_safe();
-            let response =
-                served.unless_abandoned(may_write, Instant::now(), pin!(router::serve(&served, request))).await;
-            response.ok_or("the client hung up while this node was stalled")
+            let response = router::serve(&served, request).await;
+            served.socket.arrivals.borrow_mut().note_response();
+            Ok::<_, Infallible>(response)
         }
     });
     let mut builder = Builder::new(LocalExecutor);
@@ -145,23 +152,6 @@ async fn serve(
         served = watcher.watch(serving) => served.map_err(|error| error.to_string()),
         () = connection.caller.ended() => Err("closed by an operator".to_owned()),
         () = connection.memory.stalled() => Err("the client is not reading its responses, and memory is low".to_owned()),
-    }
-}
-
-impl Connection {
-    /// Stops work that may write if its caller has hung up, and a stall has delayed its request. That caller has
-    /// probably written elsewhere since, which this would undo.
-    pub(super) async fn unless_abandoned<F: Future>(
-        &self,
-        may_write: bool,
-        began: Instant,
-        mut work: Pin<&mut F>,
-    ) -> Option<F::Output> {
-        poll_fn(|context| match may_write && self.caller.has_delayed(began.elapsed()) && self.socket.is_read_closed() {
-            true => Poll::Ready(None),
-            false => work.as_mut().poll(context).map(Some),
-        })
-        .await
     }
 }
 

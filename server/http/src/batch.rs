@@ -1,7 +1,7 @@
 //! `/v1/batch`: many operations in one request, a JSON object on each line, and their results on as many lines in the same order. An error of
 //! one does not affect the others.
 
-use std::{collections::HashMap, mem, pin::pin, rc::Rc, sync::Arc, time::Instant};
+use std::{collections::HashMap, mem, pin::pin, rc::Rc, sync::Arc};
 
 use axum::{
     body::Body,
@@ -18,6 +18,7 @@ use tokio::task::yield_now;
 
 use super::{
     conditions::context_text,
+    deadline::Deadline,
     execution::{self, Executed, Execution},
     keys::refuse_conditions,
     memory::{exact_bytes, responses_exhausted},
@@ -87,7 +88,6 @@ struct Round {
 }
 
 pub(super) async fn serve(connection: &Rc<Connection>, head: &Parts, body: Body) -> Result<Response<Body>, Problem> {
-    let began = Instant::now();
     let parameters = Parameters::of(&head.uri, &["level", "r", "w", "n", "timeout"])?.traced(&head.headers);
     if user_session(&head.headers)?.is_some() {
         return Err(Problem::invalid(
@@ -105,19 +105,23 @@ pub(super) async fn serve(connection: &Rc<Connection>, head: &Parts, body: Body)
     if lines(&body).count() > OPERATIONS_MAX {
         return Err(too_large());
     }
+    let deadline = match lines(&body).any(is_write) {
+        true => Some(Deadline::of(connection, head, parameters.timeout).await?),
+        false => None,
+    };
+    deadline.iter().try_for_each(|deadline| deadline.check(connection))?;
     let (connection, headers) = (Rc::clone(connection), head.headers.clone());
     Ok(lines_response(produce(move |chunks| async move {
-        let execution =
-            Execution { connection: &connection, headers: &headers, token: &token, parameters: &parameters };
+        let execution = Execution {
+            connection: &connection,
+            headers: &headers,
+            token: &token,
+            parameters: &parameters,
+            deadline: deadline.as_ref(),
+        };
         let mut lines = lines(&body).peekable();
         while lines.peek().is_some() {
-            let round = execute_round(&execution, &mut lines, &chunks);
-            if connection.unless_abandoned(true, began, pin!(round)).await.is_none() {
-                let message =
-                    "the caller hung up while this node was stalled; the other lines may not have been executed";
-                chunks.send(error_line(&Problem::new("unavailable", message)).into()).await;
-                break;
-            }
+            execute_round(&execution, &mut lines, &chunks).await;
             // The worker has other connections to serve.
             yield_now().await;
         }
@@ -128,6 +132,10 @@ pub(super) async fn serve(connection: &Rc<Connection>, head: &Parts, body: Body)
 fn lines(body: &[u8]) -> impl Iterator<Item = &[u8]> {
     let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
     body.split(|byte| *byte == b'\n').filter(|line| !line.iter().all(u8::is_ascii_whitespace))
+}
+
+fn is_write(line: &[u8]) -> bool {
+    serde_json::from_slice::<Line>(line).is_ok_and(|line| line.op != Kind::Get)
 }
 
 /// Executes the next lines and sends their results. Memory is reserved before, as if each get found the longest value.
@@ -166,7 +174,7 @@ async fn execute_round<'a>(execution: &Execution<'_>, lines: &mut impl Iterator<
     };
     let (results, reservation) = match reserve.await {
         Ok((mut reservation, _admitted)) => {
-            let results = execution.many(&operations).await;
+            let results = execute(execution, &operations).await;
             if gets > 0 {
                 gateway.memory.note_read(results.iter().flatten().map(value_bytes).max().unwrap_or(0));
             }
@@ -202,6 +210,14 @@ async fn execute_round<'a>(execution: &Execution<'_>, lines: &mut impl Iterator<
             chunks.send(memory.attach(bytes, (Arc::clone(&reservation), excess))).await;
         }
     }
+}
+
+/// Once the batch is late, every operation fails.
+async fn execute(execution: &Execution<'_>, operations: &[Operation]) -> Vec<Result<Executed, Problem>> {
+    let work = pin!(execution.many(operations));
+    let Some(deadline) = execution.deadline else { return work.await };
+    let results = deadline.run(execution.connection, async { Ok(work.await) }).await;
+    results.unwrap_or_else(|problem| operations.iter().map(|_| Err(problem.clone())).collect())
 }
 
 fn parse(execution: &Execution<'_>, line: &[u8], value_bytes_max: usize) -> Result<Operation, Problem> {

@@ -3,10 +3,11 @@
 
 use std::{
     collections::HashMap,
+    pin::pin,
     time::{Duration, Instant, SystemTime},
 };
 
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, request::Parts};
 use bytes::Bytes;
 use dynamo::{
     access::Role,
@@ -22,7 +23,7 @@ use dynamo::{
 };
 use futures_util::future::{join, join_all};
 
-use super::{parameters::Parameters, problem::Problem, router::Connection};
+use super::{deadline::Deadline, parameters::Parameters, problem::Problem, router::Connection};
 use admin::client::{Bucket, Context, Edit, Error, HTTP_TIMEOUT, Kind, Lookup, Stored};
 use server::LocalCall;
 
@@ -32,11 +33,26 @@ pub(super) struct Execution<'a> {
     pub(super) headers: &'a HeaderMap,
     pub(super) token: &'a str,
     pub(super) parameters: &'a Parameters,
+    /// `None` for a request that only reads.
+    pub(super) deadline: Option<&'a Deadline>,
 }
 
 pub(super) enum Executed {
     Read(Lookup),
     Written(Stored),
+}
+
+/// Runs the operations of a request that writes, unless it is late. Its body must have been read.
+pub(super) async fn in_time<T>(
+    connection: &Connection,
+    head: &Parts,
+    token: &str,
+    parameters: &Parameters,
+    work: impl AsyncFnOnce(&Execution<'_>) -> Result<T, Problem>,
+) -> Result<T, Problem> {
+    let deadline = Deadline::of(connection, head, parameters.timeout).await?;
+    let execution = Execution { connection, headers: &head.headers, token, parameters, deadline: Some(&deadline) };
+    deadline.run(connection, pin!(work(&execution))).await
 }
 
 impl Execution<'_> {
@@ -61,14 +77,14 @@ impl Execution<'_> {
     /// Extends a key's life, and returns whether it has a value.
     pub(super) async fn touch(&self, address: &Address, ttl: Duration) -> Result<bool, Problem> {
         let action = Action::touch(ttl_ms(Some(ttl)));
-        let operation = Operation { address: address.clone(), consistency: Consistency::default(), action };
-        let began = Instant::now();
-        let reply = self.connection.caller.execute(self.call(), &[operation]).await.pop().ok_or_else(mismatch)?;
-        if matches!(&reply.outcome, Outcome::Failed(failure) if failure.retryable)
-            && let Some(left) = self.time_left(began)
-        {
+        let is_each_quorum = self.parameters.consistency.is_each_quorum();
+        let consistency = if is_each_quorum { Consistency::EACH_QUORUM } else { Consistency::default() };
+        let operation = Operation { address: address.clone(), consistency, action };
+        let call = self.call();
+        let reply = self.connection.caller.execute(call, &[operation]).await.pop().ok_or_else(mismatch)?;
+        if matches!(&reply.outcome, Outcome::Failed(failure) if failure.retryable) && !call.time_left().is_zero() {
             return self
-                .with_client(address, Role::Write, left, async |bucket| bucket.touch(address.key.clone(), ttl).await)
+                .with_client(address, Role::Write, call, async |bucket| bucket.touch(address.key.clone(), ttl).await)
                 .await;
         }
         Ok(matches!(Lookup::from_reply(reply)?, Lookup::Found(_)))
@@ -77,7 +93,7 @@ impl Execution<'_> {
     /// Sets or removes a key's TTL, and returns whether it has a value.
     pub(super) async fn expire(&self, address: &Address) -> Result<bool, Problem> {
         let expire = async |bucket: Bucket| bucket.expire(address.key.clone(), self.parameters.ttl).await;
-        self.with_client(address, Role::Write, self.call().timeout, expire).await
+        self.with_client(address, Role::Write, self.call(), expire).await
     }
 
     /// Adds to a number in a strong bucket. A client does that, because it also knows how to in a cluster that is not upgraded yet.
@@ -85,7 +101,7 @@ impl Execution<'_> {
         let Parameters { minimum, maximum, ttl, .. } = *self.parameters;
         let range = minimum.unwrap_or(i64::MIN)..=maximum.unwrap_or(i64::MAX);
         let add = async move |bucket: Bucket| bucket.increment_within(address.key.clone(), by, range, ttl).await;
-        self.with_client(address, Role::Write, self.call().timeout, add).await
+        self.with_client(address, Role::Write, self.call(), add).await
     }
 
     /// Executes operations concurrently, but those on the same key in order, and returns their results in the same order.
@@ -114,7 +130,7 @@ impl Execution<'_> {
             caller.check(self.token.as_bytes(), role_for(operation), operation.address.name().bucket)?;
             let name = String::from_utf8_lossy(&operation.address.bucket);
             let bucket = self.with_parameters(session.as_ref().map_err(Problem::clone)?.whole_bucket(&name));
-            Ok(send(&bucket.timeout(self.call().timeout), operation).await?)
+            Ok(send(&bucket.timeout(time_left(self.call())?), operation).await?)
         };
         join_all(operations.iter().map(execute)).await
     }
@@ -125,40 +141,40 @@ impl Execution<'_> {
         }
         let replies = self.connection.caller.execute(self.call(), operations).await;
         // Failover has a timeout of its own: one write in doubt may have used up the first.
-        let began = Instant::now();
-        join_all(operations.iter().zip(replies).map(|(operation, reply)| self.settle(operation, reply, began))).await
+        let call = self.call();
+        join_all(operations.iter().zip(replies).map(|(operation, reply)| self.settle(operation, reply, call))).await
     }
 
     async fn one(&self, operation: Operation) -> Result<Executed, Problem> {
         if self.parameters.user.is_some() {
-            return Box::pin(self.through_client(&operation, self.call().timeout)).await;
+            return Box::pin(self.through_client(&operation, self.call())).await;
         }
-        let began = Instant::now();
-        let mut replies = self.connection.caller.execute(self.call(), std::slice::from_ref(&operation)).await;
-        self.settle(&operation, replies.pop().ok_or_else(mismatch)?, began).await
+        let call = self.call();
+        let mut replies = self.connection.caller.execute(call, std::slice::from_ref(&operation)).await;
+        self.settle(&operation, replies.pop().ok_or_else(mismatch)?, call).await
     }
 
+    /// The terms of a step that starts now.
     fn call(&self) -> LocalCall<'_> {
         let Parameters { timeout, traceparent, .. } = self.parameters;
-        let (timeout, traceparent) = (timeout.unwrap_or(HTTP_TIMEOUT), traceparent.as_deref());
-        LocalCall { token: self.token.as_bytes(), timeout, traceparent }
-    }
-
-    fn time_left(&self, began: Instant) -> Option<Duration> {
-        self.call().timeout.checked_sub(began.elapsed()).filter(|left| !left.is_zero())
+        let deadline = match self.deadline {
+            Some(deadline) => deadline.step_end(self.connection),
+            None => Instant::now() + timeout.unwrap_or(HTTP_TIMEOUT),
+        };
+        LocalCall { token: self.token.as_bytes(), deadline, traceparent: traceparent.as_deref() }
     }
 
     /// Converts this node's reply, or fails over to other nodes in the time that is left.
-    async fn settle(&self, operation: &Operation, reply: Reply, began: Instant) -> Result<Executed, Problem> {
+    async fn settle(&self, operation: &Operation, reply: Reply, call: LocalCall<'_>) -> Result<Executed, Problem> {
         let is_read = matches!(operation.action, Action::Get { .. });
         // The client gives a write a new id, so a write in doubt could be applied twice, and so could an update with
         // an id of its caller.
         let has_id = operation.action.op_id().is_some_and(|id| !id.is_none());
         if matches!(&reply.outcome, Outcome::Failed(failure) if failure.retryable && (is_read || !failure.maybe_applied))
             && !has_id
-            && let Some(left) = self.time_left(began)
+            && !call.time_left().is_zero()
         {
-            return Box::pin(self.through_client(operation, left)).await;
+            return Box::pin(self.through_client(operation, call)).await;
         }
         if is_read {
             return Ok(Executed::Read(Lookup::from_reply(reply)?));
@@ -173,25 +189,25 @@ impl Execution<'_> {
         }
     }
 
-    async fn through_client(&self, operation: &Operation, timeout: Duration) -> Result<Executed, Problem> {
+    async fn through_client(&self, operation: &Operation, call: LocalCall<'_>) -> Result<Executed, Problem> {
         let role = role_for(operation);
-        self.with_client(&operation.address, role, timeout, async |bucket| send(&bucket, operation).await).await
+        self.with_client(&operation.address, role, call, async |bucket| send(&bucket, operation).await).await
     }
 
     async fn with_client<T>(
         &self,
         address: &Address,
         role: Role,
-        timeout: Duration,
+        call: LocalCall<'_>,
         work: impl AsyncFnOnce(Bucket) -> Result<T, Error>,
     ) -> Result<T, Problem> {
-        let (began, Connection { gateway, origin, caller, .. }) = (Instant::now(), self.connection);
+        let Connection { gateway, origin, caller, .. } = self.connection;
         let name = String::from_utf8_lossy(&address.bucket);
         // Checked here as well, where the audit log gets the caller's own address.
         caller.check(self.token.as_bytes(), role, address.name().bucket)?;
         let session = gateway.session(origin, self.headers).await?;
         let bucket = self.with_parameters(session.whole_bucket(&name)).unordered();
-        Ok(work(bucket.timeout(timeout.saturating_sub(began.elapsed()))).await?)
+        Ok(work(bucket.timeout(time_left(call)?)).await?)
     }
 
     fn with_parameters(&self, bucket: Bucket) -> Bucket {
@@ -199,6 +215,13 @@ impl Execution<'_> {
         let bucket =
             traceparent.iter().fold(bucket.consistency(*consistency), |bucket, trace| bucket.traceparent(trace));
         user.iter().fold(bucket, |bucket, user| bucket.session(user))
+    }
+}
+
+fn time_left(call: LocalCall<'_>) -> Result<Duration, Problem> {
+    match call.time_left() {
+        Duration::ZERO => Err(Problem::new("timeout", "the request timed out; nothing was done").retryable()),
+        left => Ok(left),
     }
 }
 

@@ -65,7 +65,7 @@ impl GroupCall {
         if self.deletes() { &[Role::Read, Role::Write] } else { &[Role::Read] }
     }
 
-    fn parameters(self) -> &'static [&'static str] {
+    pub(super) fn parameters(self) -> &'static [&'static str] {
         match self {
             Self::Count | Self::MemberCount => &["level", "r", "timeout"],
             Self::Trim => &["level", "r", "w", "timeout", "keep_last"],

@@ -23,7 +23,8 @@ use tokio::time::timeout;
 
 use super::{
     conditions::{Precondition, Tag, is_not_modified, not_matched, precondition, prefers_json, tags},
-    execution::{self, Execution},
+    deadline::cluster_time,
+    execution::{self, Execution, in_time},
     memory::exact_bytes,
     parameters::{CONTEXT, IDEMPOTENCY_KEY, KeyPath, Parameters, READ, WRITE, context},
     problem::Problem,
@@ -72,7 +73,7 @@ pub(super) async fn read(
 ) -> Result<Response<Body>, Problem> {
     let Parts { headers, method, version, .. } = head;
     let token = connection.token(headers)?;
-    let execution = Execution { connection, headers, token: &token, parameters };
+    let execution = Execution { connection, headers, token: &token, parameters, deadline: None };
     let (memory, mut reserved, mut renewal) = (&connection.memory, None, parameters.renew);
     loop {
         let read = execution.operation(path.address.clone(), Action::Get { without_values });
@@ -115,7 +116,7 @@ pub(super) async fn read(
 /// Whether less than half of `ttl` is left until the key expires.
 fn is_due(found: &Lookup, ttl: Duration) -> bool {
     let Lookup::Found(found) = found else { return false };
-    found.expires_at().is_some_and(|end| end <= SystemTime::now() + ttl / 2)
+    found.expires_at().is_some_and(|end| end <= cluster_time() + ttl / 2)
 }
 
 /// The response to a read.
@@ -192,9 +193,9 @@ pub(super) async fn put(
         Problem::new("too_large", message)
     };
     let (value, _upload) = read_body(&connection.gateway.memory, headers, body, bytes_max, too_large).await?;
-    let execution = Execution { connection, headers, token: &token, parameters: &parameters };
     let action = |context: Option<&Context>| execution::put(value.clone(), context, ttl_ms);
-    let stored = write(&execution, path, condition, context, action).await?;
+    let work = async |execution: &Execution<'_>| write(execution, path, condition, context, action).await;
+    let stored = in_time(connection, head, &token, &parameters, work).await?;
     Ok(written(connection, &stored, ttl_ms > 0))
 }
 
@@ -211,8 +212,8 @@ pub(super) async fn delete(
     let token = connection.authenticate(headers)?;
     refuse_body(connection, headers, body).await?;
     let condition = condition(connection, head, path, context.as_ref())?;
-    let execution = Execution { connection, headers, token: &token, parameters: &parameters };
-    let stored = write(&execution, path, condition, context, execution::delete).await?;
+    let work = async |execution: &Execution<'_>| write(execution, path, condition, context, execution::delete).await;
+    let stored = in_time(connection, head, &token, &parameters, work).await?;
     Ok(written(connection, &stored, false))
 }
 
@@ -223,14 +224,14 @@ pub(super) async fn touch(
     path: &KeyPath,
 ) -> Result<Response<Body>, Problem> {
     let Parts { uri, headers, .. } = head;
-    let parameters = Parameters::of(uri, &["ttl", "timeout"])?.traced(headers);
+    let parameters = Parameters::of(uri, &["ttl", "level", "timeout"])?.at_majority()?.traced(headers);
     let ttl =
         parameters.ttl.ok_or_else(|| Problem::invalid("ttl: missing; nothing was done. Add ?ttl=30m, for example"))?;
     refuse_conditions(headers)?;
     let token = connection.authenticate(headers)?;
     refuse_body(connection, headers, body).await?;
-    let execution = Execution { connection, headers, token: &token, parameters: &parameters };
-    match execution.touch(&path.address, ttl).await? {
+    let work = async |execution: &Execution<'_>| execution.touch(&path.address, ttl).await;
+    match in_time(connection, head, &token, &parameters, work).await? {
         true => Ok(with_status(StatusCode::NO_CONTENT, Body::empty())),
         false => Err(not_found(path)),
     }
@@ -244,15 +245,16 @@ pub(super) async fn expire(
     user: Option<&UserSession>,
 ) -> Result<Response<Body>, Problem> {
     let Parts { uri, headers, .. } = head;
-    let parameters = Parameters::of(uri, &["ttl", "never", "timeout"])?.traced(headers).for_user(user);
+    let parameters =
+        Parameters::of(uri, &["ttl", "never", "level", "timeout"])?.at_majority()?.traced(headers).for_user(user);
     if parameters.ttl.is_some() == parameters.never {
         return Err(Problem::invalid("expected either a TTL, such as ?ttl=30m, or ?never; nothing was done"));
     }
     refuse_conditions(headers)?;
     let token = connection.authenticate(headers)?;
     refuse_body(connection, headers, body).await?;
-    let execution = Execution { connection, headers, token: &token, parameters: &parameters };
-    match execution.expire(&path.address).await? {
+    let work = async |execution: &Execution<'_>| execution.expire(&path.address).await;
+    match in_time(connection, head, &token, &parameters, work).await? {
         true => Ok(with_status(StatusCode::NO_CONTENT, Body::empty())),
         false => Err(not_found(path)),
     }
@@ -266,16 +268,18 @@ pub(super) async fn increment(
     user: Option<&UserSession>,
 ) -> Result<Response<Body>, Problem> {
     let Parts { uri, headers, .. } = head;
-    let parameters =
-        Parameters::of(uri, &["by", "minimum", "maximum", "ttl", "timeout"])?.traced(headers).for_user(user);
+    let parameters = Parameters::of(uri, &["by", "minimum", "maximum", "ttl", "level", "timeout"])?
+        .at_majority()?
+        .traced(headers)
+        .for_user(user);
     refuse_conditions(headers)?;
     if headers.contains_key(IDEMPOTENCY_KEY) {
         return Err(Problem::invalid("Idempotency-Key: only counters, sets and maps support it; nothing was done"));
     }
     let token = connection.authenticate(headers)?;
     refuse_body(connection, headers, body).await?;
-    let execution = Execution { connection, headers, token: &token, parameters: &parameters };
-    let sum = execution.increment(&path.address, parameters.by.unwrap_or(1)).await?;
+    let work = async |execution: &Execution<'_>| execution.increment(&path.address, parameters.by.unwrap_or(1)).await;
+    let sum = in_time(connection, head, &token, &parameters, work).await?;
     Ok(json_response(json!({ "number": sum }).to_string()).map(Body::from))
 }
 

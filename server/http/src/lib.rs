@@ -4,14 +4,18 @@
 //! sessions, operators' requests and failover to other nodes use a client. Requests that may take long have threads of their own.
 
 mod accepting;
+mod arrival;
 mod batch;
+mod bug;
 mod changes;
 mod conditions;
 mod console;
+mod deadline;
 mod execution;
 mod groups;
 mod health;
 mod keys;
+mod lateness;
 mod listing;
 mod memory;
 mod metrics;
@@ -25,9 +29,15 @@ mod sessions;
 mod slots;
 mod socket;
 mod streaming;
+mod tcp_info;
 mod types;
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
 
 use daemon::{NodeView, ServeError};
 use tokio::{
@@ -47,6 +57,8 @@ struct Gateway {
     sessions: Sessions,
     memory: Arc<Memory>,
     slots: slots::Slots,
+    /// The number of writes that were refused as late.
+    late_writes: AtomicU64,
     /// For requests that may take long: a worker has other connections to serve.
     runtime: Handle,
     /// Whether the interface ends, which watches would hold up.
@@ -80,6 +92,7 @@ impl HttpServer {
         let gateway = Arc::new(Gateway {
             sessions: Sessions::new(&node),
             memory,
+            late_writes: AtomicU64::new(0),
             slots: slots::Slots::new(admission.operations_max, admission.connections_max),
             node,
             runtime: runtime.handle().clone(),

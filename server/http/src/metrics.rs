@@ -1,6 +1,6 @@
 //! `/metrics`: what the node measures of itself, in the text format of Prometheus.
 
-use std::fmt;
+use std::{fmt, sync::atomic::Ordering};
 
 use axum::{
     body::Body,
@@ -27,6 +27,11 @@ pub(super) async fn metrics(connection: &Connection, token: &[u8], uri: &Uri) ->
     // With thousands of nodes it takes a while to count partitions, and to write the text.
     let node = gateway.node.clone();
     let mut metrics = gateway.runtime.spawn_blocking(move || node.metrics()).await.map_err(failed)?;
+    metrics.push(Metric {
+        name: "quorate_http_late_writes",
+        help: "HTTP writes refused because their client had probably given up",
+        values: Values::Counter(vec![(Vec::new(), gateway.late_writes.load(Ordering::Relaxed) as f64)]),
+    });
     // The names of other tenants are only for users who can read all buckets.
     if !caller.may(token, Role::Read, "*") {
         let user = caller.user(token);

@@ -96,6 +96,14 @@ impl Parameters {
         Ok(read)
     }
 
+    /// For operations that always use a majority of the owners, and would ignore any other level.
+    pub(super) fn at_majority(self) -> Result<Self, Problem> {
+        if self.consistency.is_atomic() || self.consistency.level.is_some_and(|level| level != Level::Quorum) {
+            return Err(Problem::invalid("level: this request supports only quorum and each_quorum; nothing was done"));
+        }
+        Ok(self)
+    }
+
     /// The same for a request that may belong to a trace.
     #[must_use]
     pub(super) fn traced(mut self, headers: &HeaderMap) -> Self {

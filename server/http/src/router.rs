@@ -1,12 +1,12 @@
 //! All addresses of the HTTP interface, and what holds for each of them: no other site may change anything through a browser, and nothing that
 //! users have stored is taken for a page.
 
-use std::{rc::Rc, sync::Arc};
+use std::{cell::Cell, rc::Rc, sync::Arc, time::Duration};
 
 use axum::{
-    Router,
+    Extension, Router,
     body::{Body, to_bytes},
-    extract::DefaultBodyLimit,
+    extract::{DefaultBodyLimit, State},
     http::{
         HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header,
         request::Parts, uri::Authority,
@@ -22,12 +22,13 @@ use tower_service::Service;
 
 use super::{
     Gateway, batch, changes, console,
+    deadline::Deadline,
     groups::{self, GroupCall},
     health, keys, listing,
     memory::{ConnectionMemory, responses_exhausted},
     metrics,
     operators::{self, autopilot, backups, bucket_settings, load, regions, upgrade, users},
-    parameters::{Scope, TRACEPARENT},
+    parameters::{Parameters, Scope, TRACEPARENT},
     problem::Problem,
     received::{read_body, received},
     resources::Resource,
@@ -36,7 +37,7 @@ use super::{
     socket::SocketState,
     streaming::relay,
 };
-use server::{LocalCaller, TraceSpan};
+use server::{LocalCaller, TraceSpan, WorkerHandle};
 
 /// The description of the interface for programs.
 const OPENAPI: &str = include_str!("openapi.json");
@@ -155,6 +156,9 @@ pub(super) struct Connection {
     pub(super) caller: LocalCaller,
     pub(super) memory: ConnectionMemory,
     pub(super) socket: SocketState,
+    pub(super) worker: WorkerHandle,
+    /// How old the `Date` of the last write was.
+    pub(super) date_age: Cell<Duration>,
 }
 
 impl Connection {
@@ -301,12 +305,29 @@ async fn dispatch(connection: &Rc<Connection>, head: &Parts, mut body: Body) -> 
     if !is_read && caller.may(token.as_bytes(), Role::Operator, "*") {
         caller.audit(token.as_bytes(), &request)?;
     }
-    let response = route(connection, head, body).await;
+    let response = if method.is_safe() {
+        route(connection, head, body).await
+    } else {
+        route_change(connection, head, body).await.into_response()
+    };
     if response.status() == StatusCode::FORBIDDEN {
         caller.audit_refusal(Some(&caller.user(token.as_bytes())), &request);
     }
     // What has changed something is answered in any case.
     if is_read { count(connection, head, response).await } else { Ok(response) }
+}
+
+/// Answers a request that may change something, unless it is late.
+async fn route_change(connection: &Connection, head: &Parts, body: Body) -> Result<Response<Body>, Problem> {
+    let Parts { method, uri, headers, .. } = head;
+    let Some(call) = GroupCall::of(uri.path()).filter(|call| call.deletes() && *method == Method::POST) else {
+        let deadline = Deadline::of(connection, head, None).await?;
+        return deadline.run(connection, async { Ok(route(connection, head, body).await) }).await;
+    };
+    let deadline = Deadline::of(connection, head, Parameters::of(uri, call.parameters())?.timeout).await?;
+    // It stays on this worker: after a stall, another thread could delete the next page before it is canceled.
+    let (gateway, origin) = (State(Arc::clone(&connection.gateway)), Extension(Arc::clone(&connection.origin)));
+    deadline.run_steps(connection, Box::pin(groups::serve(gateway, origin, uri.clone(), headers.clone()))).await
 }
 
 /// Whether a route changes something and would ignore a body or a condition that is meant to limit the change.

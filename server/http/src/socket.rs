@@ -10,12 +10,14 @@ use std::{
     time::Duration,
 };
 
+use axum::http::request::Parts;
 use futures_util::FutureExt;
 use tokio::{
     io::{AsyncRead, AsyncWrite, Interest, ReadBuf},
     time::{Instant, Sleep, sleep},
 };
 
+use super::arrival::{Arrival, Arrivals, tcp_stream};
 use wire::Socket;
 
 /// Input is discarded until none has arrived for this long, and at most for [`LINGER_MAX`].
@@ -24,38 +26,47 @@ const LINGER_MAX: Duration = Duration::from_secs(3);
 
 pub(super) struct LingeringSocket {
     socket: Rc<RefCell<Socket>>,
+    arrivals: Rc<RefCell<Arrivals>>,
     /// Set once the sending side is shut down: the idle timer, and the latest end.
     linger: Option<(Pin<Box<Sleep>>, Instant)>,
 }
 
 /// Looks at a socket without keeping it open.
-pub(super) struct SocketState(Weak<RefCell<Socket>>);
+pub(super) struct SocketState {
+    socket: Weak<RefCell<Socket>>,
+    pub(super) arrivals: Rc<RefCell<Arrivals>>,
+}
 
 impl LingeringSocket {
-    pub(super) fn new(socket: Socket) -> (Self, SocketState) {
-        let socket = Rc::new(RefCell::new(socket));
-        let state = SocketState(Rc::downgrade(&socket));
-        (Self { socket, linger: None }, state)
+    pub(super) fn new(socket: Socket, arrivals: Arrivals) -> (Self, SocketState) {
+        let (socket, arrivals) = (Rc::new(RefCell::new(socket)), Rc::new(RefCell::new(arrivals)));
+        let state = SocketState { socket: Rc::downgrade(&socket), arrivals: Rc::clone(&arrivals) };
+        (Self { socket, arrivals, linger: None }, state)
     }
 }
 
 impl SocketState {
+    pub(super) fn estimate_arrival(&self, head: &Parts, arrival: Arrival) -> std::time::Instant {
+        let Some(socket) = self.socket.upgrade() else { return arrival.earliest };
+        self.arrivals.borrow().estimate(&socket.borrow(), head, arrival)
+    }
+
     /// Whether the client has closed its side. It may still wait for a response, so this alone does not cancel a request.
     pub(super) fn is_read_closed(&self) -> bool {
-        let Some(socket) = self.0.upgrade() else { return true };
+        let Some(socket) = self.socket.upgrade() else { return true };
         let socket = socket.borrow();
-        let stream = match &*socket {
-            Socket::Plain(stream) => stream,
-            Socket::Encrypted(stream) => stream.get_ref().0,
-        };
-        let readiness = stream.ready(Interest::READABLE).now_or_never();
+        let readiness = tcp_stream(&socket).ready(Interest::READABLE).now_or_never();
         readiness.is_some_and(|readiness| readiness.ok().is_none_or(|readiness| readiness.is_read_closed()))
     }
 }
 
 impl AsyncRead for LingeringSocket {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.socket.borrow_mut()).poll_read(context, buffer)
+        let before = buffer.filled().len();
+        let read = |socket: &mut Socket| {
+            Pin::new(socket).poll_read(context, buffer).map_ok(|()| buffer.filled().len() - before)
+        };
+        self.arrivals.borrow_mut().read(&mut self.socket.borrow_mut(), read).map_ok(drop)
     }
 }
 
@@ -82,7 +93,7 @@ impl AsyncWrite for LingeringSocket {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { socket, linger } = self.get_mut();
+        let Self { socket, linger, .. } = self.get_mut();
         let mut socket = socket.borrow_mut();
         if linger.is_none() {
             ready!(Pin::new(&mut *socket).poll_shutdown(context))?;

@@ -21,7 +21,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{json, value::RawValue};
 
 use super::{
-    execution::{self, Execution},
+    execution::{self, Execution, in_time},
     keys::{self, json_response, with_status},
     parameters::{IDEMPOTENCY_KEY, KeyPath, Parameters},
     problem::Problem,
@@ -114,8 +114,9 @@ pub(super) async fn update(
     // Another node may have had the same request before.
     let (is_retry, ttl_ms) = (!op_id.is_none(), execution::ttl_ms(parameters.ttl));
     let action = Action::Update { changes: value, is_retry, op_id, seen_clock: 0, ttl_ms };
-    let execution = Execution { connection, headers, token: &token, parameters: &parameters };
-    let stored = execution.write(execution.operation(path.address.clone(), action)).await?;
+    let work =
+        async |execution: &Execution<'_>| execution.write(execution.operation(path.address.clone(), action)).await;
+    let stored = in_time(connection, head, &token, &parameters, work).await?;
     let mut response = with_status(StatusCode::NO_CONTENT, Body::empty());
     response.headers_mut().insert(keys::RECEIPT, keys::receipt(connection, &stored.receipt));
     Ok(response)
@@ -178,5 +179,5 @@ fn idempotency_key<'h>(headers: &'h HeaderMap, user: Option<&UserSession>) -> Re
 /// The only operation of a lane that every node derives alike.
 fn lane(user: &str, idempotency_key: &[u8], update: &[u8]) -> OpId {
     let parts = [user.as_bytes(), idempotency_key, update].map(|part| value_hash(part).to_le_bytes());
-    OpId { client: value_hash(parts.as_flattened()) as u64, sequence: 1 }
+    OpId { client: value_hash(parts.as_flattened()) as u64, sequence: crdt::retention::IDEMPOTENT_SEQUENCE }
 }

@@ -11,7 +11,7 @@ use std::{
 
 use dynamo::{
     access::{Right, Role},
-    command::Command,
+    command::{Command, MARGIN_MS, margin_reduction_ms},
     hlc,
     operation::{Action, ErrorCode, Failure, Operation, Outcome, Reply},
 };
@@ -19,7 +19,7 @@ use schema::convert::TraceContext;
 use tokio::{
     sync::Notify,
     task::{AbortHandle, spawn_local},
-    time::sleep,
+    time::{sleep, timeout_at},
 };
 use wire::Certificate;
 
@@ -44,6 +44,7 @@ const FORWARDED_ATTEMPTS_MAX: u32 = 2;
 const HANG_UP_WAIT: Duration = Duration::from_millis(50);
 
 /// A worker, for what it serves besides RPC.
+#[derive(Clone)]
 pub struct WorkerHandle(Rc<Driver>);
 
 /// The caller of one connection.
@@ -74,10 +75,16 @@ struct Known {
 pub struct LocalCall<'a> {
     /// Empty for the user of the connection's certificate, or for an anonymous caller.
     pub token: &'a [u8],
-    /// For all attempts together.
-    pub timeout: Duration,
+    /// For all attempts together. None starts after it.
+    pub deadline: Instant,
     /// The trace that the call belongs to (W3C Trace Context).
     pub traceparent: Option<&'a str>,
+}
+
+impl LocalCall<'_> {
+    pub fn time_left(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
 }
 
 impl WorkerHandle {
@@ -88,6 +95,29 @@ impl WorkerHandle {
     /// Counts a connection that was closed because too many were open.
     pub fn count_refused_connection(&self) {
         self.0.counters.connections_refused.one();
+    }
+
+    /// Waits while this node is unsure of the time, after a start or a jump of its clock.
+    pub async fn clock_settled(&self) {
+        self.0.node.membership.clock.settled().await;
+    }
+
+    /// The longest wait in a stall of this worker for a request that arrived at this time.
+    pub fn longest_stall_since(&self, arrived: Instant) -> Duration {
+        let node = &self.0.node;
+        Duration::from_millis(node.stalls.log(self.0.number).longest_ms(node.clock.tick_of(arrived), self.0.now()))
+    }
+
+    /// Whether such a request has waited in a stall that was long enough for its caller to give up.
+    pub fn has_delayed(&self, arrived: Instant) -> bool {
+        !self.longest_stall_since(arrived).is_zero() && self.0.has_delayed(arrived.elapsed())
+    }
+
+    /// Since when input may have been waiting for this worker: the start of a stall that has just ended, or else now.
+    pub fn backlog_start(&self) -> Instant {
+        let node = &self.0.node;
+        let start = node.stalls.log(self.0.number).backlog_start(self.0.now());
+        start.map_or_else(Instant::now, |start| node.clock.instant_of(start))
     }
 
     /// The caller of a connection that was accepted. A certificate comes from an authority that this node trusts.
@@ -123,7 +153,7 @@ impl LocalCaller {
     /// that fails without `maybe_applied` can be taken to another node.
     pub async fn execute(&self, call: LocalCall<'_>, operations: &[Operation]) -> Vec<Reply> {
         let replies = if operations.iter().all(|operation| matches!(operation.action, Action::Get { .. })) {
-            let call = LocalCall { timeout: call.timeout.min(ATTEMPT_TIMEOUT), ..call };
+            let call = LocalCall { deadline: call.deadline.min(Instant::now() + ATTEMPT_TIMEOUT), ..call };
             self.attempt(call, operations.iter().cloned().map(Command::from).collect(), 0).await
         } else {
             // Boxed to keep the future of a read small.
@@ -179,19 +209,16 @@ impl LocalCaller {
         }
     }
 
-    /// Whether a request of this age may have waited through a stall, during which the caller may have given up.
-    pub fn has_delayed(&self, age: Duration) -> bool {
-        self.driver.has_delayed(age)
-    }
-
     /// Waits until an operator ends the connection.
     pub async fn ended(&self) {
         self.end.notified().await;
     }
 
     async fn execute_with_retries(&self, call: LocalCall<'_>, operations: &[Operation]) -> Vec<Reply> {
+        // Stamps and limits come from the clock. If the wait outlasts the call, the attempt fails.
+        let _ = timeout_at(call.deadline.into(), self.driver.node.membership.clock.settled()).await;
         if self.driver.has_delayed(Duration::ZERO) {
-            sleep(HANG_UP_WAIT).await;
+            sleep(HANG_UP_WAIT.min(call.time_left() / 2)).await;
         }
         let (began, ids) = (Instant::now(), &self.driver.node.write_ids);
         let (layout, now) = (self.driver.node.membership.layout(), hlc::clock_of(wall_ms()));
@@ -206,18 +233,23 @@ impl LocalCaller {
         let mut finished = Vec::with_capacity(pending.len());
         let (mut attempts_in_doubt, mut pause) = (0_u32, Duration::ZERO);
         loop {
+            let (now_ms, distance_ms, left) = (wall_ms(), self.driver.distance_ms(), call.time_left());
+            let command = |(_, tracked): &mut (usize, Tracked)| {
+                // The limit is a margin after the given time, and must not outlast the call.
+                let left_ms = left.as_millis() as u64;
+                let margin_ms = MARGIN_MS - margin_reduction_ms(&tracked.operation, &layout, left_ms);
+                let excess_ms = (margin_ms + 2 * u64::from(distance_ms)).saturating_sub(left_ms);
+                tracked.command(&layout, now_ms.saturating_sub(excess_ms), distance_ms, left)
+            };
+            let sent = pending.iter_mut().map(command).collect();
             // Later attempts get more time, for a cluster that is slow rather than broken.
-            let left = call.timeout.saturating_sub(began.elapsed());
-            let timeout = left.min(ATTEMPT_TIMEOUT * (1 + attempts_in_doubt / 3));
-            let (now_ms, distance_ms) = (wall_ms(), self.driver.distance_ms());
-            let sent =
-                pending.iter_mut().map(|(_, tracked)| tracked.command(&layout, now_ms, distance_ms, left)).collect();
-            let replies = self.attempt(LocalCall { timeout, ..call }, sent, attempts_in_doubt).await;
+            let deadline = call.deadline.min(Instant::now() + ATTEMPT_TIMEOUT * (1 + attempts_in_doubt / 3));
+            let replies = self.attempt(LocalCall { deadline, ..call }, sent, attempts_in_doubt).await;
             let wait_of = |tracked: &Tracked| Duration::from_millis(tracked.wait_ms(&layout, wall_ms())).max(pause);
             let mut retried = Vec::new();
             for ((index, mut tracked), reply) in pending.into_iter().zip(replies) {
                 if matches!(&reply.outcome, Outcome::Failed(failure) if tracked.should_retry(failure))
-                    && began.elapsed() + wait_of(&tracked) + PAUSE_MIN < call.timeout
+                    && wait_of(&tracked) + PAUSE_MIN < call.time_left()
                 {
                     retried.push((index, tracked));
                 } else {
@@ -282,9 +314,12 @@ impl LocalCaller {
         } else {
             lifecycle.check_serving()?
         }
+        if call.time_left().is_zero() {
+            return Err(Failure::new(ErrorCode::QuorumTimeout, "the request timed out; nothing was done"));
+        }
         let terms = Terms {
             hops: 0,
-            deadline: driver.deadline(u32::try_from(call.timeout.as_millis()).unwrap_or(u32::MAX).max(1)),
+            deadline: driver.deadline(u32::MAX).min(driver.node.clock.tick_of(call.deadline).after(1)),
             trace: call.traceparent.and_then(TraceContext::parse),
             is_unrouted: attempts_in_doubt < FORWARDED_ATTEMPTS_MAX,
             is_background: false,

@@ -116,9 +116,11 @@ pub(crate) async fn add_token(
 ) -> Answer {
     let (head, NewToken { expires }) = read(&gateway, &origin, request).await?;
     let expires = duration("expires", expires.as_deref())?;
-    let (token, hash) = users::new_token(&name, expires).map_err(|error| Problem::of_admin(&error))?;
-    let change = UserChange { name, add_token: Some(hash), ..UserChange::default() };
-    ask(&gateway, &origin, (&head.uri, &head.headers), |connection| update(connection, change, Some(token))).await
+    ask(&gateway, &origin, (&head.uri, &head.headers), |connection| async move {
+        let (token, hash) = users::new_token(&name, expires)?;
+        update(connection, UserChange { name, add_token: Some(hash), ..UserChange::default() }, Some(token)).await
+    })
+    .await
 }
 
 pub(crate) async fn remove_token(

@@ -1,0 +1,38 @@
+//! The bug bank of late writes: failpoints that only this crate's tests turn on, to show that they find each mistake.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Bug {
+    /// The timeout starts when the node reads the request, however long that has waited.
+    TimeoutIgnoresStall,
+    /// `Quorate-Deadline` has no effect.
+    DeadlineIgnored,
+    /// A write that arrives before its deadline gets its whole timeout.
+    DeadlineOnlyOnArrival,
+    /// A hang-up counts only after a stall of this node.
+    HangUpNeedsStall,
+    /// Every client that closes its side is taken to have given up.
+    HalfCloseIsHangUp,
+    /// `Date` counts on an open connection.
+    DateWithoutHangUp,
+    /// `Date` counts together with the default timeout.
+    DateWithoutTimeout,
+    /// `Date` is taken to be exact.
+    DateIgnoresResolution,
+}
+
+#[cfg(test)]
+thread_local! {
+    pub(crate) static CURRENT: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
+}
+
+impl Bug {
+    #[cfg(test)]
+    pub(crate) fn is_on(self) -> bool {
+        CURRENT.get() == Some(self)
+    }
+
+    #[cfg(not(test))]
+    pub(crate) fn is_on(self) -> bool {
+        false
+    }
+}

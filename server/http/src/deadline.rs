@@ -1,0 +1,177 @@
+//! Applies the rules of [`lateness`](super::lateness) to a request. A client that has given up on a write has probably
+//! written again through another node, and the late write would undo that.
+//!
+//! A late write gets 408, or 504 if it may have been applied. Proxies repeat a request after a 503 or a closed connection.
+
+use std::{
+    future::poll_fn,
+    pin::pin,
+    sync::atomic::Ordering,
+    task::Poll,
+    time::{Duration, Instant, SystemTime},
+};
+
+use axum::http::{HeaderMap, HeaderName, header::DATE, request::Parts};
+use tokio::time::{sleep, timeout};
+
+use super::{
+    arrival::Arrival,
+    lateness::{DATE_RESOLUTION, Late, Timing},
+    problem::Problem,
+    router::Connection,
+};
+use admin::format;
+use server::process::clock::wall_ms;
+
+const DEADLINE: HeaderName = HeaderName::from_static("quorate-deadline");
+
+/// After packet loss, the FIN can follow its request by a round trip and a delayed ACK.
+const FIN_WAIT: Duration = Duration::from_millis(100);
+
+/// The time limits of a request that writes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Deadline {
+    timeout: Option<Duration>,
+    absolute: Option<SystemTime>,
+    date_age: Option<Duration>,
+    arrived: Instant,
+    arrived_earliest: Instant,
+}
+
+impl Deadline {
+    /// For a request whose body has been read.
+    pub(super) async fn of(connection: &Connection, head: &Parts, timeout: Option<Duration>) -> Result<Self, Problem> {
+        let arrival = *head.extensions.get::<Arrival>().expect("the connection dates every request that may write");
+        let date = head.headers.get(DATE).and_then(|date| parse_time(date.to_str().ok()?));
+        let absolute = absolute(&head.headers)?;
+        if absolute.is_some() || date.is_some() {
+            connection.worker.clock_settled().await;
+        }
+        let deadline = Self {
+            timeout,
+            absolute,
+            date_age: date.map(|date| cluster_time().duration_since(date).unwrap_or_default()),
+            arrived: connection.socket.estimate_arrival(head, arrival),
+            arrived_earliest: arrival.earliest,
+        };
+        if let Some(age) = deadline.date_age {
+            // With a slow clock, all requests look equally old, and only the first one waits.
+            let is_older = age > connection.date_age.replace(age) + DATE_RESOLUTION;
+            let timing = deadline.timing(connection);
+            if is_older && timing.is_past_date() && !timing.is_closed {
+                sleep(FIN_WAIT).await;
+            }
+        }
+        Ok(deadline)
+    }
+
+    /// When a step that starts now must end.
+    pub(super) fn step_end(&self, connection: &Connection) -> Instant {
+        Instant::now() + self.timing(connection).budget().unwrap_or_default()
+    }
+
+    /// Refuses a late write that has not started.
+    pub(super) fn check(&self, connection: &Connection) -> Result<(), Problem> {
+        self.timing(connection).budget().map(drop).map_err(|late| refusal(connection, late, "nothing was done"))
+    }
+
+    /// Runs work that keeps to [`Deadline::step_end`], and cancels it if the client gives up.
+    pub(super) async fn run<T>(
+        &self,
+        connection: &Connection,
+        work: impl Future<Output = Result<T, Problem>>,
+    ) -> Result<T, Problem> {
+        self.run_until(connection, |late| late == Late::Abandoned, work).await
+    }
+
+    /// Runs work that chooses its own steps, and cancels it as soon as it is late.
+    pub(super) async fn run_steps<T>(
+        &self,
+        connection: &Connection,
+        work: impl Future<Output = Result<T, Problem>>,
+    ) -> Result<T, Problem> {
+        let left = self.timing(connection).until_deadline.unwrap_or(Duration::MAX);
+        let result = timeout(left, self.run_until(connection, |_| true, work)).await;
+        result.unwrap_or_else(|_| Err(cancellation(Late::PastDeadline)))
+    }
+
+    async fn run_until<T>(
+        &self,
+        connection: &Connection,
+        cancels: fn(Late) -> bool,
+        work: impl Future<Output = Result<T, Problem>>,
+    ) -> Result<T, Problem> {
+        self.check(connection)?;
+        let mut work = pin!(work);
+        let result = poll_fn(|context| match self.timing(connection).budget() {
+            Err(late) if cancels(late) => Poll::Ready(Err(cancellation(late))),
+            Ok(_) | Err(_) => work.as_mut().poll(context),
+        });
+        result.await.map_err(|problem| match self.timing(connection).budget() {
+            Err(late) if problem.status().is_server_error() && !problem.maybe_applied() => {
+                refusal(connection, late, problem.message())
+            }
+            Ok(_) | Err(_) => problem,
+        })
+    }
+
+    fn timing(&self, connection: &Connection) -> Timing {
+        let Connection { worker, socket, .. } = connection;
+        let is_closed = socket.is_read_closed();
+        Timing {
+            timeout: self.timeout,
+            until_deadline: self.absolute.map(|end| end.duration_since(cluster_time()).unwrap_or_default()),
+            date_age: self.date_age,
+            stalled: worker.longest_stall_since(self.arrived),
+            is_delayed: is_closed && worker.has_delayed(self.arrived_earliest),
+            is_closed,
+        }
+    }
+}
+
+pub(super) fn cluster_time() -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(wall_ms())
+}
+
+/// The earliest `Quorate-Deadline`. The client and each proxy may add one.
+fn absolute(headers: &HeaderMap) -> Result<Option<SystemTime>, Problem> {
+    let invalid = || {
+        Problem::invalid(
+            "Quorate-Deadline: expected seconds or milliseconds since 1970, a time such as 2030-01-31T12:00:00Z, or an \
+             HTTP date; nothing was done",
+        )
+    };
+    let mut times = Vec::new();
+    for value in headers.get_all(DEADLINE) {
+        let mut items = value.to_str().map_err(|_| invalid())?.split(',');
+        while let Some(item) = items.next() {
+            // An HTTP date has a comma after its weekday.
+            let time = parse_time(item).or_else(|| parse_time(&format!("{item},{}", items.next()?)));
+            times.push(time.ok_or_else(invalid)?);
+        }
+    }
+    Ok(times.into_iter().min())
+}
+
+/// Also accepts the quotes and the `@` of structured fields (RFC 9651).
+fn parse_time(text: &str) -> Option<SystemTime> {
+    let text = text.trim().trim_matches('"').trim_start_matches('@');
+    httpdate::parse_http_date(text).or_else(|_| format::parse_time(text)).ok()
+}
+
+fn refusal(connection: &Connection, late: Late, outcome: &str) -> Problem {
+    connection.gateway.late_writes.fetch_add(1, Ordering::Relaxed);
+    Problem::new("request_timeout", format!("{}; {outcome}", reason(late))).retryable()
+}
+
+fn cancellation(late: Late) -> Problem {
+    Problem::new("timeout", format!("{}; it was canceled, but may have been applied", reason(late))).unknown()
+}
+
+fn reason(late: Late) -> &'static str {
+    match late {
+        Late::Stalled => "the request timed out while this node was stalled",
+        Late::PastDeadline => "the request's Quorate-Deadline has passed, by the cluster's clock",
+        Late::Abandoned => "the request was delayed, and the client has closed its side of the connection",
+    }
+}

@@ -1,0 +1,105 @@
+//! The rules for when a write is too late to apply (`docs/reference/http.md`, "Late writes"). They read no clock or socket.
+
+use std::time::Duration;
+
+use super::bug::Bug;
+use admin::client::HTTP_TIMEOUT;
+
+/// `Date` is rounded down to whole seconds.
+pub(super) const DATE_RESOLUTION: Duration = Duration::from_secs(1);
+
+/// What is known about a write at one moment.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Timing {
+    /// The `timeout` parameter.
+    pub(super) timeout: Option<Duration>,
+    /// The time until its `Quorate-Deadline`, or zero after that.
+    pub(super) until_deadline: Option<Duration>,
+    /// How old its `Date` was when the request was complete.
+    pub(super) date_age: Option<Duration>,
+    /// Its longest wait in a stall of this node.
+    pub(super) stalled: Duration,
+    /// Whether it may have waited in a stall that is long enough for clients to give up.
+    pub(super) is_delayed: bool,
+    /// Whether the client has closed its side. It may still be waiting for the response.
+    pub(super) is_closed: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Late {
+    Stalled,
+    PastDeadline,
+    Abandoned,
+}
+
+impl Timing {
+    /// How long the write's next step may take.
+    pub(super) fn budget(&self) -> Result<Duration, Late> {
+        let is_dated = self.is_past_date() && !Bug::HangUpNeedsStall.is_on();
+        if self.is_closed && (self.is_delayed || is_dated || Bug::HalfCloseIsHangUp.is_on())
+            || is_dated && Bug::DateWithoutHangUp.is_on()
+        {
+            return Err(Late::Abandoned);
+        }
+        let stalled = if Bug::TimeoutIgnoresStall.is_on() { Duration::ZERO } else { self.stalled };
+        let left = self.timeout.unwrap_or(HTTP_TIMEOUT).saturating_sub(stalled);
+        match self.until_deadline.filter(|_| !Bug::DeadlineIgnored.is_on()) {
+            _ if left.is_zero() => Err(Late::Stalled),
+            Some(Duration::ZERO) => Err(Late::PastDeadline),
+            Some(until_deadline) if !Bug::DeadlineOnlyOnArrival.is_on() => Ok(left.min(until_deadline)),
+            Some(_) | None => Ok(left),
+        }
+    }
+
+    /// Whether `Date` says that the timeout has passed. A client's slow clock looks the same.
+    pub(super) fn is_past_date(&self) -> bool {
+        let timeout = self.timeout.or(Bug::DateWithoutTimeout.is_on().then_some(HTTP_TIMEOUT));
+        let resolution = if Bug::DateIgnoresResolution.is_on() { Duration::ZERO } else { DATE_RESOLUTION };
+        self.date_age.zip(timeout).is_some_and(|(age, timeout)| age >= timeout + resolution)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::{Bug, Late, Timing};
+    use crate::bug::CURRENT;
+
+    /// Each case has its correct result, and the bug that it must detect.
+    fn cases() -> Vec<(Timing, Result<Duration, Late>, Option<Bug>)> {
+        let ms = Duration::from_millis;
+        let open = Timing { timeout: Some(ms(500)), ..Timing::default() };
+        let closed = Timing { is_closed: true, ..open };
+        let dated = Timing { date_age: Some(ms(60_000)), ..closed };
+        vec![
+            (Timing { stalled: ms(500), ..open }, Err(Late::Stalled), Some(Bug::TimeoutIgnoresStall)),
+            (Timing { stalled: ms(2_000), timeout: None, ..open }, Err(Late::Stalled), None),
+            (Timing { stalled: ms(499), is_delayed: true, ..open }, Ok(ms(1)), None),
+            (Timing { until_deadline: Some(ms(0)), ..open }, Err(Late::PastDeadline), Some(Bug::DeadlineIgnored)),
+            (Timing { until_deadline: Some(ms(1)), ..open }, Ok(ms(1)), Some(Bug::DeadlineOnlyOnArrival)),
+            (Timing { until_deadline: Some(ms(900)), ..open }, Ok(ms(500)), None),
+            (closed, Ok(ms(500)), Some(Bug::HalfCloseIsHangUp)),
+            (Timing { is_delayed: true, ..closed }, Err(Late::Abandoned), None),
+            (Timing { date_age: Some(ms(1_500)), ..closed }, Err(Late::Abandoned), Some(Bug::HangUpNeedsStall)),
+            (Timing { date_age: Some(ms(1_499)), ..closed }, Ok(ms(500)), Some(Bug::DateIgnoresResolution)),
+            (Timing { is_closed: false, ..dated }, Ok(ms(500)), Some(Bug::DateWithoutHangUp)),
+            (Timing { timeout: None, ..dated }, Ok(ms(2_000)), Some(Bug::DateWithoutTimeout)),
+        ]
+    }
+
+    #[test]
+    fn only_late_writes_are_refused() {
+        for (timing, expected, _) in cases() {
+            assert_eq!(timing.budget(), expected, "{timing:?}");
+        }
+    }
+
+    #[test]
+    fn every_bug_in_the_bank_is_detected() {
+        for (timing, expected, bug) in cases().into_iter().filter(|(_, _, bug)| bug.is_some()) {
+            CURRENT.set(bug);
+            assert_ne!(timing.budget(), expected, "{bug:?}");
+        }
+    }
+}
