@@ -19,6 +19,8 @@ export declare class Native {
   lazy(): Failure | null
   /** The name of the bucket that the client's own methods use. */
   bucketName(): string
+  /** Whether the client's default level is `each_quorum`. */
+  defaultsToEachQuorum(): boolean
   /** Cancels connecting. */
   abandon(): void
   /** Makes the calls that are encoded in the first `length` bytes. Returns whether to `poll` for their answers. */

@@ -174,6 +174,12 @@ impl Native {
         Ok(self.connected()?.client.default_bucket().name().to_owned())
     }
 
+    /// Whether the client's default level is `each_quorum`.
+    #[napi(catch_unwind)]
+    pub fn defaults_to_each_quorum(&mut self) -> napi::Result<bool> {
+        Ok(self.connected()?.client.defaults_to_each_quorum())
+    }
+
     /// Cancels connecting.
     #[napi(catch_unwind)]
     pub fn abandon(&mut self) {

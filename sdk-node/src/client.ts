@@ -148,6 +148,11 @@ export class Client extends Bucket {
     return new Client(bridge);
   }
 
+  /** A level of at least `quorum` that does not lower the client's `each_quorum`. @internal */
+  majorityLevel(): 'quorum' | 'each_quorum' {
+    return this.bridge.native.defaultsToEachQuorum() ? 'each_quorum' : 'quorum';
+  }
+
   /** Waits until a lazy client is connected. Other calls do this themselves. */
   async ready(options?: WaitOptions): Promise<void> {
     await this.#manage(Opcode.Ready, this.name, options);
@@ -180,6 +185,8 @@ export class Client extends Bucket {
    * Fails with `ConflictError` if the bucket has another `conflictRule` or `level`; only those that you set are compared.
    * A bucket that has keys but was never created has the default properties. Creating needs the `owner` permission.
    * So does changing `maxBytes`, `whenFull`, `compression`, `feed` or `deletionProtection`, which are applied to an existing bucket too.
+   *
+   * A bucket can't store the level `each_quorum`. It gets `quorum`, with a warning, and only the returned handle has the level.
    */
   ensureBucket(name: string, options?: EnsureBucketOptions & NoCodec): Promise<Bucket>;
   /** Creates a bucket unless it exists, and returns a handle whose values pass through a codec. */
@@ -195,6 +202,12 @@ export class Client extends Bucket {
     // The handle's timeout is meant for single keys, and may be too short for a change of the ring.
     const settings = { ...settingsOf(bucket.defaults, undefined), timeoutMs: 0 };
     await this.bridge.ask(Opcode.EnsureBucket, settings, [rule, maxBytes, whenFull, compression, feed, protection], readValues, options.signal);
+    if (options.level === 'each_quorum') {
+      const warning =
+        `the bucket ${name} can't store the level each_quorum, and has quorum instead. Only the returned handle ` +
+        'waits for other regions; set each_quorum on every client that writes to the bucket';
+      process.emitWarning(warning, 'QuorateWarning');
+    }
     return bucket;
   }
 

@@ -76,7 +76,7 @@ export function lazyBucket(
       process.emitWarning(warning, 'QuorateWarning');
     }
     // A user's next request must find the last write, whichever server handles it.
-    return client.bucket(name, conflictRule === 'strong' ? {} : { level: 'quorum', resolver: latest });
+    return client.bucket(name, conflictRule === 'strong' ? {} : { level: client.majorityLevel(), resolver: latest });
   };
   return () => {
     bucket ??= ensure().catch((error: unknown) => {

@@ -105,6 +105,10 @@ macro_rules! methods {
                 self.0.name()
             }
 
+            fn client_defaults_to_each_quorum(&self) -> PyResult<bool> {
+                self.0.client_defaults_to_each_quorum()
+            }
+
             #[pyo3(signature = (name, level, r, w, timeout, ttl, codec, resolver, traceparent, session, max_staleness, /))]
             #[allow(clippy::too_many_arguments)]
             fn bucket(

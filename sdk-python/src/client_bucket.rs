@@ -109,6 +109,10 @@ impl ClientBucket {
         Ok(&self.own()?.bucket)
     }
 
+    pub(crate) fn client_defaults_to_each_quorum(&self) -> PyResult<bool> {
+        Ok(self.own()?.client.defaults_to_each_quorum())
+    }
+
     /// The layout. It has no members until a lazy client has connected.
     pub(crate) fn ring(&self) -> PyResult<Arc<Layout>> {
         Ok(self.own()?.client.cached_ring())

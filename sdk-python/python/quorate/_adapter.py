@@ -14,7 +14,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, Literal, NamedTuple, TypeAlias, cast
 
-from quorate import Bucket, Client, ConflictError, Context, Found, QuorateError, connect, from_env
+from quorate import AsyncClient, Bucket, Client, ConflictError, Context, Found, QuorateError, connect, from_env
 from quorate._types import ConflictRule, WhenFull
 
 SessionRule: TypeAlias = Literal["strong"] | Literal["siblings"]
@@ -97,7 +97,7 @@ class Storage:
         if not self._exists:
             self._ensure()
             self._exists = True
-        return self._client.bucket(self._name, level=level_for(self.rule), resolver=latest)
+        return self._client.bucket(self._name, level=level_for(self._client, self.rule), resolver=latest)
 
     def get(self, key: bytes) -> Found | None:
         found = self.bucket.get(key)
@@ -273,9 +273,11 @@ def check_session_rule(rule: str) -> None:
         raise ValueError(f"sessions need the conflict rule strong or siblings, so that a logout wins; got {rule!r}")
 
 
-def level_for(rule: ConflictRule) -> Literal["quorum"] | None:
+def level_for(client: Client | AsyncClient, rule: ConflictRule) -> Literal["quorum", "each_quorum"] | None:
     """A user's next request must find the last write, whichever server handles it."""
-    return None if rule == "strong" else "quorum"
+    if rule == "strong":
+        return None
+    return "each_quorum" if client._calls.client_defaults_to_each_quorum() else "quorum"
 
 
 def latest(values: list[bytes]) -> bytes:

@@ -236,6 +236,7 @@ class _AnyBucket:
 
     @property
     def name(self) -> str: ...
+    def client_defaults_to_each_quorum(self) -> bool: ...
     def bucket(
         self,
         name: str,

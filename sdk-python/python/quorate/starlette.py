@@ -128,7 +128,7 @@ class SessionStore(starsessions.SessionStore):
         if not self._exists:
             await self._db.ensure_bucket(self._name, conflict_rule=self._rule)
             self._exists = True
-        return self._db.bucket(self._name, level=level_for(self._rule), resolver=latest)
+        return self._db.bucket(self._name, level=level_for(self._db, self._rule), resolver=latest)
 
 
 def _serializer_of_caller(frame: FrameType | None) -> starsessions.Serializer | None:

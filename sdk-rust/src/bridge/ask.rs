@@ -288,6 +288,12 @@ impl Client {
         self.own_bucket()
     }
 
+    /// Whether the client's default level is `each_quorum`, which a handle at `quorum` would turn off.
+    #[doc(hidden)]
+    pub fn defaults_to_each_quorum(&self) -> bool {
+        self.shared().config.level.is_each_quorum()
+    }
+
     /// Cancels a pending call made with [`Bucket::ask`]. Its sink receives no answer, unless delivery is already in
     /// progress. A write that was already sent may still be applied.
     pub fn withdraw(&self, ticket: Ticket) {

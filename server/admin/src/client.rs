@@ -1,5 +1,6 @@
 //! A connection to a cluster: the client library, with requests to nodes and errors that name the next step.
 
+mod clock;
 mod nodes;
 
 use std::{
@@ -21,7 +22,8 @@ use serde_json::{Value, json};
 
 use crate::{AdminError, ErrorKind};
 
-pub use nodes::{NodeReply, RingRequestError, clock_now, wall_ms};
+pub use clock::{clock_now, cluster_ms, wall_ms};
+pub use nodes::{NodeReply, RingRequestError};
 pub use quorate::{
     Bucket, Change as ChangeOfKey, Content, Context, Error, Group, Held, Hint, Inspection, List, Lock, Lookup, Marker,
     Node, Object, Page, PeerStatus, Ranking, RankingPage, RepairRun, RepairStatus, RepairTask, Scan, Scanned,
@@ -133,6 +135,7 @@ pub struct ClusterConnection {
 impl ClusterConnection {
     /// Wraps a client that was connected to `endpoints` and has this timeout.
     pub fn new(client: Client, timeout: Duration, endpoints: Vec<String>) -> Self {
+        clock::follow(&client);
         Self {
             client,
             timeout,
@@ -158,6 +161,10 @@ impl ClusterConnection {
 
     pub(crate) fn client(&self) -> &Client {
         &self.client
+    }
+
+    pub fn defaults_to_each_quorum(&self) -> bool {
+        self.client.defaults_to_each_quorum()
     }
 
     pub fn is_traced(&self) -> bool {

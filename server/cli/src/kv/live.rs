@@ -196,7 +196,9 @@ impl Live {
         bulk: &Bulk,
         mut sweep: Sweep<'_>,
     ) -> Result<(), CommandError> {
-        if consistency.level.is_none() && consistency.r == ReadQuorum::OfLevel {
+        if consistency.level.is_none() && connection.defaults_to_each_quorum() {
+            consistency.set_each_quorum();
+        } else if consistency.level.is_none() && consistency.r == ReadQuorum::OfLevel {
             // A scan at `available` may skip keys.
             consistency.level = Some(Level::Quorum);
         }
