@@ -13,6 +13,7 @@ use dynamo::{
     operation::{Action, Basis, Consistency, Operation, Outcome},
     reap::{Entry, Sample, needs_eviction, overflows},
     record,
+    region_role::RegionRole,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
 };
 use futures_util::future::join_all;
@@ -125,7 +126,7 @@ impl Evictor {
         self.stalled_since = self.stalled_since.or(Some(began)).filter(|_| is_stalled);
         let can_reap = can_audit && self.stalled_since.is_none_or(|since| began < since + AUDIT_WAIT);
         let is_hopeless = sample.is_full_of_tombstones(cache.bytes, cache.bytes_max);
-        let victims = sample.victims(cache.bytes, cache.bytes_max, can_reap, host.wall_ms());
+        let victims = sample.victims(cache.bytes, cache.bytes_max, can_reap, dating_ms(host, &cache.name));
         let has_evicted = evict_all(host, &cache.name, victims, &views).await;
         let is_stuck = !can_reap && (is_hopeless || !has_evicted);
         host.reaping().progress().cache(&cache.name).is_exhausted = is_full || is_stuck;
@@ -162,6 +163,14 @@ impl Evictor {
         }
         sample
     }
+}
+
+/// The time by which entries count as [misdated](Entry::is_misdated). None does in an `lww` bucket that has other copies:
+/// its tombstone would get a lower clock, and reveal the values that have lost to it. This node's clock may be the wrong one.
+fn dating_ms(host: &impl Host, name: &str) -> u64 {
+    let is_lww = host.layout().bucket(name).conflict_rule == ConflictRule::LastWriterWins;
+    let is_alone = host.members().others().next().is_none() && host.region_role() == RegionRole::STANDALONE;
+    if is_lww && !is_alone { u64::MAX } else { host.wall_ms() }
 }
 
 /// Returns whether any of the entries is gone here. The other owners tend to choose the same ones at the same time, so
@@ -209,6 +218,7 @@ async fn evict_batch(host: &impl Host, name: &str, entries: Vec<&Entry>, is_gone
     let reads = host.execute(reads).await;
     let is_answered = reads.iter().any(|read| !matches!(read, Outcome::Failed(_)));
     let (wall_ms, is_lww) = (host.wall_ms(), host.layout().bucket(name).conflict_rule == ConflictRule::LastWriterWins);
+    let dating_ms = dating_ms(host, name);
     for (entry, read) in entries.iter().zip(reads) {
         let (context, size) = match read {
             Outcome::Found { siblings, context } if entry.covers(&siblings) => (context, Some(entry.bytes)),
@@ -217,7 +227,7 @@ async fn evict_batch(host: &impl Host, name: &str, entries: Vec<&Entry>, is_gone
             Outcome::Found { .. } | Outcome::NotFound { .. } | Outcome::Stored { .. } | Outcome::Failed(_) => continue,
         };
         // A tombstone below the entry's clock would let a value win that has lost to the entry.
-        let seen_clock = if is_lww && !entry.is_misdated(wall_ms) { entry.clock } else { 0 };
+        let seen_clock = if is_lww && !entry.is_misdated(dating_ms) { entry.clock } else { 0 };
         if hlc::next(wall_ms, [seen_clock]) <= seen_clock {
             continue;
         }

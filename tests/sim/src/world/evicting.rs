@@ -4,13 +4,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use control::Cache;
+use control::{Cache, ClusterState};
 use dynamo::{
     hlc,
     ident::{OpId, StoreKey},
     layout::bucket_of,
     operation::{Action, Basis, Operation, Outcome, Reply, Sibling},
-    record, token,
+    record,
+    region_role::RegionRole,
+    token,
     version::Object,
 };
 
@@ -88,6 +90,9 @@ impl World {
         self.trace.line(self.now_us, || format!("n{node} evicts key {key}"));
         let (store_key, is_cached) = (self.oracle.address(key).store_key, self.is_cached(key));
         let is_lww = bucket_of(&self.oracle.address(key).bucket) == BUCKET_LWW.as_bytes();
+        // The context of a single node covers every value that there is.
+        let is_alone =
+            self.control(node).members().others().next().is_none() && self.role(node) == RegionRole::STANDALONE;
         let clock = hlc::next(self.nodes[node].wall_ms(self.now_us), [seen_clock]);
         let Evictions { sampled, found } = &self.running(node).evictions;
         let versions = || sampled.get(&store_key).into_iter().flat_map(|object| &object.versions);
@@ -100,7 +105,9 @@ impl World {
             _ if !is_cached => "is in no cache",
             None => "it has not read with this context",
             Some((siblings, _)) if siblings.iter().any(is_newer) => "was replaced or touched after it was sampled",
-            Some(_) if is_lww && versions().any(|it| it.clock >= clock) => "hides values that its tombstone will not",
+            Some(_) if is_lww && !is_alone && versions().any(|it| it.clock >= clock) => {
+                "hides values that its tombstone will not"
+            }
             Some(_) => return,
         };
         self.oracle.broken(Invariant::I32, || format!("n{node} evicts key {key}, which {problem}"));
