@@ -27,6 +27,9 @@ const GUARD_MISSED: &str = "a late attempt must find a coordinator that got the 
 /// Random schedules hardly ever reach it.
 const ABSENT_IN_BETWEEN: &str = "a node must become absent just as its custody changes, or with a write in flight";
 
+/// Unit tests stage this exactly.
+const BUSY_KEY: &str = "many clients must update a key between two attempts of one update";
+
 /// A property test of the table finds it.
 const USERS: &str = "the simulator has no user tables";
 
@@ -101,6 +104,9 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::LeaderBehindAcceptors, ABSENT_IN_BETWEEN),
     (Bug::MarkNotStored, ABSENT_IN_BETWEEN),
     (Bug::FenceLowered, ABSENT_IN_BETWEEN),
+    (Bug::AttemptsForgottenByCount, BUSY_KEY),
+    (Bug::AttemptsForgottenByAge, BUSY_KEY),
+    (Bug::ForgottenRetryApplied, BUSY_KEY),
     (Bug::MergedRemovalsOpen, USERS),
     (Bug::MergeRevivesOperator, USERS),
     (Bug::EditOutlivesUser, USERS),
