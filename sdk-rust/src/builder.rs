@@ -77,6 +77,7 @@ impl Default for Builder {
             #[cfg(feature = "traces")]
             traces_endpoint: None,
             tracer: OnceLock::new(),
+            clock: Default::default(),
         };
         Self { config, explicit: Url::default(), url: Url::default(), environment: Url::default(), error: None }
     }

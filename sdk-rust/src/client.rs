@@ -15,7 +15,9 @@ use schema::convert::Status;
 
 use crate::{
     Batch, Bucket, Builder, Completer, Delete, DeleteEntry, Error, Exists, Explanation, Found, Get, IntoBytes, Put,
-    PutEntry, Scan, Stats, Stored, Touch, deadline,
+    PutEntry, Scan, Stats, Stored, Touch,
+    cluster_clock::ClusterClock,
+    deadline,
     driver::{Shared, bootstrap},
     handle::Handle,
     request::{Defaults, Request},
@@ -31,6 +33,12 @@ use crate::{
 #[derive(Clone)]
 pub struct Client {
     bucket: Bucket,
+}
+
+impl From<&Client> for ClusterClock {
+    fn from(client: &Client) -> Self {
+        client.shared().config.clock.clone()
+    }
 }
 
 impl Client {

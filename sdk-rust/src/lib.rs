@@ -52,6 +52,8 @@ mod builder;
 mod bytes_in;
 mod client;
 mod client_level;
+#[doc(hidden)]
+pub mod cluster_clock;
 pub mod codec;
 mod context;
 mod credentials;

@@ -1,6 +1,9 @@
 //! A connection to one node: connects, completes the handshake, and holds the interfaces that the node offers.
 
-use std::{io, time::Duration};
+use std::{
+    io,
+    time::{Duration, Instant},
+};
 
 use capnp::traits::HasTypeId;
 use dynamo::ident::NodeId;
@@ -14,7 +17,7 @@ use schema::{
 use tokio::time::{sleep, timeout};
 use wire::{Budget, ConnectionHandle, DirectAnswers, DirectCalls, Limits, Method};
 
-use crate::{Error, credentials::Credentials};
+use crate::{Error, cluster_clock::ClusterClock, credentials::Credentials};
 
 /// The longest value that a node can be configured for: replies with such a value must be accepted before the node has
 /// announced its limit.
@@ -54,6 +57,7 @@ struct Closing(ConnectionHandle);
 pub(crate) struct Caller<'c> {
     pub(crate) name: &'c str,
     pub(crate) credentials: &'c Credentials,
+    pub(crate) clock: &'c ClusterClock,
     pub(crate) connect_timeout: Duration,
     /// Earlier attempts that timed out. Each doubles the time for the handshake, so that a busy node can finish one.
     pub(crate) timeouts: u32,
@@ -125,9 +129,14 @@ async fn open(caller: Caller<'_>, address: &str, budget: &Budget) -> Result<Open
     let hello =
         HelloRequest { protocol_min: PROTOCOL_VERSION, protocol_max: PROTOCOL_VERSION, ..introduction(caller)? };
     hello.encode(request.get().init_request());
+    let sent = Instant::now();
     let response = request.send().promise.await.map_err(unusable)?;
     let reply = response.get().and_then(|results| results.get_reply()).map_err(unusable)?;
     let hello = HelloReply::decode(reply).map_err(Error::from_failure)?;
+    // Releases that report no system clock do not correct their time either.
+    if reply.get_system_ms() > 0 {
+        caller.clock.note(sent, Duration::from_millis(hello.header.wall_ms));
+    }
     let kv = reply.get_kv().map_err(unusable)?;
     let admin = if reply.has_admin() { Some(reply.get_admin().map_err(unusable)?) } else { None };
     let import = handle

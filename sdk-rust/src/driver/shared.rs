@@ -29,6 +29,7 @@ use super::{
 };
 use crate::{
     Completer, Error,
+    cluster_clock::ClusterClock,
     credentials::Credentials,
     events::{Event, Subscribers},
     open_calls::OpenCalls,
@@ -112,6 +113,7 @@ pub(crate) struct Config {
     pub(crate) refresh_interval: Duration,
     pub(crate) random_node: bool,
     pub(crate) credentials: Credentials,
+    pub(crate) clock: ClusterClock,
     /// Where the client's own parts of traces go.
     #[cfg(feature = "traces")]
     pub(crate) traces_endpoint: Option<String>,
@@ -131,8 +133,8 @@ impl Config {
     }
 
     pub(crate) fn caller(&self) -> Caller<'_> {
-        let Self { name, credentials, connect_timeout, .. } = self;
-        Caller { name, credentials, connect_timeout: *connect_timeout, timeouts: 0 }
+        let Self { name, credentials, clock, connect_timeout, .. } = self;
+        Caller { name, credentials, clock, connect_timeout: *connect_timeout, timeouts: 0 }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{MutexGuard, PoisonError},
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 
 use dynamo::{ident::NodeId, operation::Failure};
@@ -37,7 +37,7 @@ impl Shared {
 
     /// The time since 1970. A simulated client starts then, so its sessions never give up a version for its age.
     pub(crate) fn wall(&self) -> Duration {
-        self.simulated().map_or_else(|| SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(), |it| it.elapsed)
+        self.simulated().map_or_else(|| self.config.clock.now(), |it| it.elapsed)
     }
 
     /// Sleeps without needing a timer in the caller's runtime.

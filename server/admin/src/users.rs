@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use crate::{
     AdminError, ErrorKind,
     client::{
-        ClusterConnection, Limits, Right, Role, Token, TokenEntry, UserChange, UserEntry, Users, UsersRequest, wall_ms,
+        ClusterConnection, Limits, Right, Role, Token, TokenEntry, UserChange, UserEntry, Users, UsersRequest,
+        cluster_ms,
     },
 };
 
@@ -44,13 +45,13 @@ pub async fn check_name(connection: &ClusterConnection, change: &UserChange, is_
     Err(AdminError::new(ErrorKind::Refused, format!("{problem}; nothing was changed")).next("quorate auth list"))
 }
 
-/// A token, and what the cluster keeps of it.
+/// A token, and what the cluster keeps of it. For one that expires, connect first, so that the cluster dates it.
 pub fn new_token(user: &str, expires: Option<Duration>) -> Result<(String, Token), AdminError> {
     let mut secret = [0; TOKEN_BYTES];
     getrandom::fill(&mut secret)
         .map_err(|error| AdminError::failed(format!("can't get random numbers from the operating system: {error}")))?;
     let token = format!("{user}.{}", URL_SAFE_NO_PAD.encode(secret));
-    let expires_ms = expires.map_or(0, |expires| wall_ms() + expires.as_millis() as u64);
+    let expires_ms = expires.map_or(0, |expires| cluster_ms() + expires.as_millis() as u64);
     let hash = *blake3::hash(token.as_bytes()).as_bytes();
     Ok((token, Token { hash, expires_ms }))
 }

@@ -251,7 +251,7 @@ impl Auth {
                 (cluster, UserChange { revoke: rights.into_vec(), ..of(name) }, None)
             }
             Self::Token(NewToken { name, expires, cluster }) => {
-                let (token, hash) = new_token(&name, expires)?;
+                let (token, hash) = client::with_connection(&cluster, async |_| Ok(new_token(&name, expires)?))?;
                 (cluster, UserChange { add_token: Some(hash), ..of(name) }, Some(token))
             }
             Self::RemoveToken(RemoveToken { name, token, cluster }) => {

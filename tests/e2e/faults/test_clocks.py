@@ -1,7 +1,9 @@
 """Nodes keep time by the median of their clocks, so one wrong clock among three is harmless, and is reported."""
 
+import os
 import re
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
@@ -20,7 +22,13 @@ TOLERANCE_SECONDS = 2
 TTL_SECONDS = 1_800
 PAUSE_SECONDS = 10
 
-BOTH_WAYS = [("start", HOUR), ("start", -HOUR), ("step", YEAR), ("step", -YEAR), ("resume", -PAUSE_SECONDS)]
+BOTH_WAYS = [
+    ("start", HOUR),
+    ("start", -HOUR),
+    ("step", YEAR),
+    ("step", -YEAR),
+    ("resume", -PAUSE_SECONDS),
+]
 OTHER_SIZES = [("start", YEAR), ("start", -YEAR), ("step", MINUTE), ("step", -MINUTE)]
 
 _serial = count()
@@ -96,7 +104,9 @@ def assert_expiry_is_on_time(bucket: Bucket[bytes], key: str, offset: float) -> 
 @contextmanager
 def preserving_values(ring: Region) -> Iterator[None]:
     """Checks that values, locks and numbers with a TTL outlast a `with` block."""
-    carts, locks, numbers = (key_per_node(ring, bucket) for bucket in ("plain", "strong", "strong"))
+    carts, locks, numbers = (
+        key_per_node(ring, bucket) for bucket in ("plain", "strong", "strong")
+    )
     plain, strong = ring.db.bucket("plain"), ring.db.bucket("strong")
     held = [strong.lock(key, ttl=TTL_SECONDS) for key in locks]
     for cart, number in zip(carts, numbers, strict=True):
@@ -108,7 +118,10 @@ def preserving_values(ring: Region) -> Iterator[None]:
         with pytest.raises(ConflictError):
             strong.lock(lock, ttl=TTL_SECONDS)
         assert strong.increment(number, ttl=TTL_SECONDS) == 2
-        assert [node.fetch(f"/v1/buckets/plain/keys/{cart}?level=quorum") for node in ring.nodes] == ["milk"] * 3
+        assert [
+            node.fetch(f"/v1/buckets/plain/keys/{cart}?level=quorum")
+            for node in ring.nodes
+        ] == ["milk"] * 3
     assert set(carts) <= {entry.key.decode() for entry in plain.scan()}
     for lock in held:
         lock.release()
@@ -123,22 +136,36 @@ def assert_reported(ring: Region) -> None:
 
 
 def wait_for_gauge(node: Node, offset: float) -> None:
-    wait_for(lambda: node.metric("clock_offset_seconds"), lambda found: abs(found - offset) < TOLERANCE_SECONDS)
+    wait_for(
+        lambda: node.metric("clock_offset_seconds"),
+        lambda found: abs(found - offset) < TOLERANCE_SECONDS,
+    )
 
 
 def named_by_status(node: Node) -> list[str]:
     command = [binary(), "status", "--endpoints", node.address, "--timeout", "30s"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_SECONDS, check=False)
+    done = subprocess.run(
+        command, capture_output=True, text=True, timeout=WAIT_SECONDS, check=False
+    )
     assert node.name in done.stdout, done.stderr
     return re.findall(r"(\w+): its clock is", done.stdout)
 
 
 def warnings(node: Node) -> list[str]:
-    return [line for line in node.log().splitlines() if "WARN" in line.upper() and "system clock" in line]
+    return [
+        line
+        for line in node.log().splitlines()
+        if "WARN" in line.upper() and "system clock" in line
+    ]
 
 
 def test_one_wrong_clock_is_harmless_and_reported(ring: Region) -> None:
-    for fault, offset in [("step", HOUR), ("step", -YEAR), ("start", YEAR), ("step", 0)]:
+    for fault, offset in [
+        ("step", HOUR),
+        ("step", -YEAR),
+        ("start", YEAR),
+        ("step", 0),
+    ]:
         with preserving_values(ring):
             inject(ring, fault, offset)
         assert_keeps_time(ring)
@@ -151,7 +178,9 @@ def test_one_wrong_clock_is_harmless_and_reported(ring: Region) -> None:
 @pytest.mark.parametrize(("fault", "offset"), BOTH_WAYS + OTHER_SIZES)
 def test_values_and_locks_expire_on_time(ring: Region, fault: str, offset: int) -> None:
     def write_briefly() -> list[tuple[str, str]]:
-        pairs = list(zip(key_per_node(ring, "plain"), key_per_node(ring, "strong"), strict=True))
+        pairs = list(
+            zip(key_per_node(ring, "plain"), key_per_node(ring, "strong"), strict=True)
+        )
         for value, lock in pairs:
             ring.db.bucket("plain").put(value, "code", ttl=1)
             ring.db.bucket("strong").lock(lock, ttl=1)
@@ -173,7 +202,9 @@ def test_values_and_locks_expire_on_time(ring: Region, fault: str, offset: int) 
 
 @pytest.mark.long
 @pytest.mark.parametrize(("fault", "offset"), BOTH_WAYS)
-def test_the_later_of_two_concurrent_writes_wins(ring: Region, fault: str, offset: int) -> None:
+def test_the_later_of_two_concurrent_writes_wins(
+    ring: Region, fault: str, offset: int
+) -> None:
     inject(ring, fault, offset)
     bucket, wrong = ring.db.bucket("lww"), ring.nodes[0]
     key = next(new_keys(bucket, wrong))
@@ -193,7 +224,9 @@ def test_the_later_of_two_concurrent_writes_wins(ring: Region, fault: str, offse
 @pytest.mark.long
 @pytest.mark.parametrize(("fault", "offset"), BOTH_WAYS)
 @pytest.mark.parametrize("rule", ["lww", "strong"])
-def test_a_cache_evicts_its_oldest_entries(ring: Region, rule: str, fault: str, offset: int) -> None:
+def test_a_cache_evicts_its_oldest_entries(
+    ring: Region, rule: str, fault: str, offset: int
+) -> None:
     def fill(node: Node) -> set[str]:
         """Writes twice the quota through a node."""
         cache = ring.db.bucket("cache")
@@ -205,12 +238,15 @@ def test_a_cache_evicts_its_oldest_entries(ring: Region, rule: str, fault: str, 
 
     def assert_displaces(new: set[str]) -> None:
         kept = wait_for(
-            lambda: {entry.key.decode() for entry in ring.db.bucket("cache").scan()}, lambda keys: len(keys) < 120
+            lambda: {entry.key.decode() for entry in ring.db.bucket("cache").scan()},
+            lambda keys: len(keys) < 120,
         )
         # Eviction is approximate.
         assert len(kept & new) > len(kept - new)
 
-    ring.db.ensure_bucket("cache", conflict_rule=rule, max_bytes=1 << 20, when_full="evict")
+    ring.db.ensure_bucket(
+        "cache", conflict_rule=rule, max_bytes=1 << 20, when_full="evict"
+    )
     wrong, right, _ = ring.nodes
     inject(ring, fault, offset)
     for node in (right, wrong, right):
@@ -219,7 +255,9 @@ def test_a_cache_evicts_its_oldest_entries(ring: Region, rule: str, fault: str, 
 
 @pytest.mark.long
 @pytest.mark.parametrize(("fault", "offset"), BOTH_WAYS)
-def test_a_feed_resumes_without_a_reset_or_an_early_expiry(ring: Region, fault: str, offset: int) -> None:
+def test_a_feed_resumes_without_a_reset_or_an_early_expiry(
+    ring: Region, fault: str, offset: int
+) -> None:
     def write() -> set[tuple[str, str]]:
         keys = key_per_node(ring, "orders")
         for key in keys:
@@ -232,7 +270,12 @@ def test_a_feed_resumes_without_a_reset_or_an_early_expiry(ring: Region, fault: 
             for event in feed:
                 if event.kind == "caught_up":
                     break
-                events.add((event.kind, event.key.decode() if event.kind in ("put", "delete") else ""))
+                events.add(
+                    (
+                        event.kind,
+                        event.key.decode() if event.kind in ("put", "delete") else "",
+                    )
+                )
             return events, feed.token
 
     ring.db.ensure_bucket("orders", feed="30m")
@@ -270,7 +313,12 @@ def test_a_starting_node_samples_its_peers_before_it_serves(ring: Region) -> Non
     node.start()
     deadline, status = time.monotonic() + WAIT_SECONDS, None
     while status != 200:
-        with suppress(ConnectionError), closing(HTTPConnection(node.http_address, timeout=WAIT_SECONDS)) as connection:
+        with (
+            suppress(ConnectionError),
+            closing(
+                HTTPConnection(node.http_address, timeout=WAIT_SECONDS)
+            ) as connection,
+        ):
             connection.request("GET", f"/v1/buckets/strong/keys/{key}")
             status = connection.getresponse().status
         assert status != 404
@@ -280,7 +328,9 @@ def test_a_starting_node_samples_its_peers_before_it_serves(ring: Region) -> Non
 
 @pytest.mark.long
 @pytest.mark.parametrize("offset", [HOUR, -HOUR])
-def test_a_wrong_clock_stays_harmless_when_another_node_is_down(ring: Region, offset: int) -> None:
+def test_a_wrong_clock_stays_harmless_when_another_node_is_down(
+    ring: Region, offset: int
+) -> None:
     inject(ring, "step", offset)
     assert_keeps_time(ring)
     assert_reported(ring)
@@ -314,7 +364,9 @@ def test_a_wrong_clock_does_not_stop_a_ring_of_two_or_spread_in_it() -> None:
 
 
 @pytest.mark.long
-def test_a_node_that_starts_without_peers_serves_and_later_takes_their_time(ring: Region) -> None:
+def test_a_node_that_starts_without_peers_serves_and_later_takes_their_time(
+    ring: Region,
+) -> None:
     node = ring.nodes[0]
     ring.kill()
     node.clock.offset = -HOUR
@@ -325,3 +377,35 @@ def test_a_node_that_starts_without_peers_serves_and_later_takes_their_time(ring
     assert_reported(ring)
     ring.db = ring.connect()
     assert_keeps_time(ring)
+
+
+def test_clients_and_commands_with_a_wrong_clock_judge_expiry_by_the_cluster(
+    ring: Region,
+) -> None:
+    def run(offset: int, *command: str) -> None:
+        clock.offset = offset
+        environment = {
+            **os.environ,
+            "LD_PRELOAD": clock.library,
+            "QUORATE_ENDPOINTS": ring.cluster.endpoints,
+        }
+        subprocess.run(command, env=environment, check=True, timeout=4 * WAIT_SECONDS)
+
+    clock, bucket = FakeClock(ring.cluster.folder), ring.db.bucket("lww", level="all")
+    dump = str(ring.cluster.folder / "dump.jsonl")
+    bucket.put("login", "ada", ttl=TTL_SECONDS)
+    run(YEAR, "sh", "-c", '"$0" kv dump --bucket lww > "$1"', binary(), dump)
+    bucket.delete("login")
+    run(YEAR, binary(), "kv", "load", dump, "--level", "all")
+    assert bucket.get_value("login") == b"ada"
+
+    before = bucket.get("login").expires_at
+    read = f"import quorate, sys; db = quorate.connect(sys.argv[1], timeout=30); db.bucket('lww').get('login', renew={YEAR})"
+    run(
+        -YEAR,
+        sys.executable,
+        "-c",
+        f"{read}; db.bucket('lww').get('login', level='all')",
+        ring.cluster.endpoints,
+    )
+    wait_for(lambda: bucket.get("login").expires_at > before)

@@ -1,10 +1,7 @@
 //! Requests to nodes: to single ones, to all of them at once, or, for what any node can answer for the whole cluster, to one
 //! that does.
 
-use std::{
-    sync::PoisonError,
-    time::{Instant, SystemTime, UNIX_EPOCH},
-};
+use std::{sync::PoisonError, time::Instant};
 
 use dynamo::{
     ident::NodeId,
@@ -85,17 +82,6 @@ impl ClusterConnection {
         });
         join_all(asked).await
     }
-}
-
-/// The current time as a hybrid logical clock.
-pub fn clock_now() -> u64 {
-    quorate::hlc::clock_of(wall_ms())
-}
-
-/// The time of this machine, in milliseconds since 1970.
-pub fn wall_ms() -> u64 {
-    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The timeout of these requests: the node asks all others, or has a layout decided. A longer --timeout of the operator

@@ -116,7 +116,7 @@ pub(crate) async fn add_token(
 ) -> Answer {
     let (head, NewToken { expires }) = read(&gateway, &origin, request).await?;
     let expires = duration("expires", expires.as_deref())?;
-    ask(&gateway, &origin, (&head.uri, &head.headers), |connection| async move {
+    ask(&gateway, &origin, (&head.uri, &head.headers), move |connection| async move {
         let (token, hash) = users::new_token(&name, expires)?;
         update(connection, UserChange { name, add_token: Some(hash), ..UserChange::default() }, Some(token)).await
     })

@@ -1,0 +1,31 @@
+//! The time for commands. They often run on a node, whose clock may be the wrong one.
+
+use std::{
+    sync::{Mutex, PoisonError},
+    time::UNIX_EPOCH,
+};
+
+use quorate::{Client, cluster_clock::ClusterClock, hlc};
+
+/// That of the cluster which this process has connected to last.
+static CLOCK: Mutex<Option<ClusterClock>> = Mutex::new(None);
+
+pub(super) fn follow(client: &Client) {
+    *CLOCK.lock().unwrap_or_else(PoisonError::into_inner) = Some(ClusterClock::from(client));
+}
+
+/// The cluster's time in milliseconds since 1970, or this machine's before the first connection. Expiry is judged by it.
+pub fn cluster_ms() -> u64 {
+    let clock = CLOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    clock.as_ref().map_or_else(wall_ms, |clock| clock.now().as_millis() as u64)
+}
+
+/// [`cluster_ms`] as a hybrid logical clock.
+pub fn clock_now() -> u64 {
+    hlc::clock_of(cluster_ms())
+}
+
+/// The time of this machine, in milliseconds since 1970.
+pub fn wall_ms() -> u64 {
+    UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)
+}
