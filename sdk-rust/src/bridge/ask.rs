@@ -434,18 +434,18 @@ fn writes(replies: batch::Replies) -> Answer {
     Answer::Writes(replies.map(|reply| reply.and_then(Stored::from_reply)).collect())
 }
 
-/// Pings every node. A tenth of the timeout is kept back, so that nodes that do not answer are reported before the call
+/// Pings every node. A fifth of the timeout is kept back, so that nodes that do not answer are reported before the call
 /// itself times out.
 async fn ping(bucket: Bucket, defaults: Defaults) -> Result<Answer, Error> {
-    let until = deadline::after(defaults.timeout - defaults.timeout / 10);
+    let until = deadline::after(defaults.timeout - defaults.timeout / 5);
     let shared = &bucket.handle().shared;
     shared.ready(until).await?;
-    let timeout = until.saturating_duration_since(Instant::now());
+    let left = move || until.saturating_duration_since(Instant::now());
     let layout = shared.layout();
     let ping = |(at, member): (u16, &dynamo::layout::Member)| {
         let (id, name) = (member.id, member.name.clone());
         async move {
-            let asked = shared.on_thread(0, move |driver| driver.ping(id, timeout)).await;
+            let asked = shared.on_thread(0, move |driver| driver.ping(id, left())).await;
             Pinged { node: dynamo::layout::NodeIndex(at), name, took: asked.and_then(|took| took) }
         }
     };
