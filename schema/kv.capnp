@@ -85,7 +85,8 @@ struct Put @0x93cd47a1e6085bf2 {
 
 struct Attempt @0xe7b2c94a1d58f036 {
   # Keeps a delayed attempt of a write from undoing later writes (docs/concepts/protocol.md, "Late attempts").
-  # Except in a touch, it needs an operation id. It is ignored in strong buckets and by nodes before 0.3.0.
+  # Except in a touch, it needs an operation id. Nodes before 0.3.0 ignore it. In strong buckets, only a node that
+  # forwards a write sets it, and the limit is then the deadline.
   limit @0 :UInt64;
   # The highest clock that the write may get: `ReplyHeader.wallMs` as of now, plus 500 ms and a round trip, times 2^16,
   # and above `after`. If it is too low, the error has a `staleStamp`; resend the write with the same id and a limit
@@ -100,6 +101,9 @@ struct Attempt @0xe7b2c94a1d58f036 {
   # off from them, it refuses a put without a context, which could leave a sibling.
   witness @4 :UInt16;
   # Only between nodes: one more than the index of the owner at which the sender will confirm the second copy, or 0.
+  since @5 :UInt64;
+  # With `after`: the node's time, times 2^16, when the first of those attempts was sent. A counter, set or map that may
+  # have forgotten it then refuses the retry, instead of counting it again. Releases up to 0.3.0 ignore it.
 }
 
 struct Waiter @0xd7c3a9e25b81f046 {
@@ -127,6 +131,8 @@ struct Increment @0xe9b45f17c06a3d82 {
   magnitudeMax @8 :UInt64;
   # Refuse a sum that is further from zero; 0 for no limit.
   consistency @9 :Common.Consistency;
+  attempt @10 :Attempt;
+  # Only between nodes.
 }
 
 struct BoundedIncrement @0xb4d8e17a63c9f052 {

@@ -150,6 +150,7 @@ fn put(name: &str, nodes: u16, bytes: usize) {
         siblings: 1,
         seen: Some(object.seen()),
         is_held: false,
+        retained: None,
     };
     let action = || Action::Put {
         value: value.clone(),

@@ -593,6 +593,12 @@ bugs! {
     OwnClockTrusted,
     /// After a start or a jump of a clock, a node coordinates before peers have confirmed its time.
     ServesBeforeClockSamples,
+    /// A counter, set or map forgets an attempt after a number of later ones, and leaves no watermark.
+    AttemptsForgottenByCount,
+    /// A counter, set or map forgets an old attempt although an owner may hold another one.
+    AttemptsForgottenByAge,
+    /// A retry is applied although the state may have forgotten its first attempt.
+    ForgottenRetryApplied,
 }
 
 /// Whether this failpoint is switched on.

@@ -36,6 +36,8 @@ pub struct Attempt {
     pub limit: u64,
     /// The highest limit of the earlier attempts that are in doubt; 0 if there are none.
     pub after: u64,
+    /// The clock at which the first of those was sent. Clients up to 0.3.0 leave it 0.
+    pub since: u64,
     /// Whether the key's first owner has recently missed a write of this caller.
     pub catches_up: bool,
     /// Whether the caller can retry at a majority of the owners that does not include this node.
@@ -50,6 +52,7 @@ pub struct Attempt {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Attempts {
     last: Attempt,
+    last_sent_ms: u64,
     refusal: Option<StaleStamp>,
     refusals: u8,
     /// Refusals because of the time, not because of a fence.
@@ -107,12 +110,16 @@ impl Attempts {
         let in_time = hlc::clock_of(wall_ms).max(now).saturating_add(hlc::clock_of(margin_ms << self.delays));
         self.margin_ms = self.margin_ms.max(margin_ms << self.delays);
         let above_fence = least.max(self.last.after).saturating_add(SLACK << (2 * self.refusals));
+        self.last_sent_ms = wall_ms;
         self.last.limit = in_time.max(above_fence);
         self.last
     }
 
     /// The last attempt may have been applied, or may still be.
     pub fn note_doubt(&mut self) {
+        if self.last.since == 0 {
+            self.last.since = hlc::clock_of(self.last_sent_ms);
+        }
         if !bug::is_on(Bug::RetrySetsNoFence) {
             self.last.after = self.last.after.max(self.last.limit);
         }

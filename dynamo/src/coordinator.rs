@@ -20,7 +20,7 @@ use slab::Slab;
 use crate::{
     bug::{self, Bug},
     command::Command,
-    crdt::update::Bounds,
+    crdt::retention::Bounds,
     custody::Custody,
     hint::HintOperation,
     ident::StoreKey,
@@ -39,6 +39,7 @@ use crate::{
 mod absences;
 mod call;
 mod catching_up;
+mod checkpoints;
 mod consistency;
 mod context;
 mod deadlines;
@@ -307,6 +308,8 @@ pub struct Counters {
     pub late_attempts: u64,
     /// Writes of keys whose pins have overflowed.
     pub pin_overflows: u64,
+    /// Idempotency keys that later ones have displaced before their time.
+    pub idempotency_keys_evicted: u64,
 }
 
 #[derive(Debug)]

@@ -22,6 +22,7 @@ use crate::{
 mod attempts;
 pub mod codec;
 mod overwrite;
+pub mod retention;
 pub mod siblings;
 pub mod update;
 
@@ -48,7 +49,7 @@ pub struct State {
     seen: BTreeMap<Writer, u64>,
     entries: Vec<Entry>,
     marks: Vec<Mark>,
-    /// A logical clock that counts updates, to evict the oldest marks and notes without trusting wall clocks.
+    /// The time of the latest update, which dates marks and notes. Releases up to 0.3.0 count updates instead.
     tick: u64,
     /// The clock of the latest update that found the key without a live value.
     born: u64,
@@ -221,14 +222,17 @@ impl State {
                     continue;
                 }
                 Item::Share { total, .. } => total.saturating_sub(entry.latest_reset(entries).1),
-                Item::Pending { operation, amount } if !retries.contains(operation) && !self.has_mark(*operation) => {
-                    retries.push(*operation);
-                    *amount
+                Item::Pending { operation, amount } if !self.has_mark(*operation) => {
+                    retries.push((*operation, *amount));
+                    continue;
                 }
                 Item::Pending { .. } | Item::Reset { .. } | Item::Note(_) => continue,
             };
             sum = Some(amount.saturating_add(sum.unwrap_or(0)));
         }
+        retries.sort_by_key(|(operation, _)| *operation);
+        retries.dedup_by_key(|(operation, _)| *operation);
+        let sum = retries.into_iter().map(|(_, amount)| amount).chain(sum).reduce(i128::saturating_add);
         match (register.map(|(_, _, value)| value), sum) {
             (None, sum) => sum.map(Content::Number),
             (Some(json), sum) => Some(match integer(json) {
@@ -236,6 +240,12 @@ impl State {
                 None => Content::Json(json.clone()),
             }),
         }
+    }
+
+    /// The sequence of a lane's latest mark.
+    fn last_of_lane(&self, lane: u64) -> Option<u64> {
+        let last = self.marks[..self.marks.partition_point(|mark| mark.operation.client <= lane)].last()?.operation;
+        (last.client == lane).then_some(last.sequence)
     }
 
     fn has_mark(&self, operation: OpId) -> bool {

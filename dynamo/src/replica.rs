@@ -11,7 +11,7 @@ use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use bytes::Bytes;
 
 use crate::{
-    crdt::update::Bounds,
+    crdt::retention::{Retained, Retention},
     ident::{NodeId, OpId, OpTag, StoreKey, WriteId},
     layout::{ConflictRule, View},
     operation::{Address, Basis, Failure},
@@ -268,7 +268,7 @@ pub struct UpdateTerms {
     pub is_retry: bool,
     /// What the coordinator has read of the key, which the replica merges first.
     pub read: Option<Object>,
-    pub bounds: Bounds,
+    pub retention: Retention,
 }
 
 /// What a version to be minted replaces: its context token has been opened.
@@ -291,6 +291,8 @@ pub struct Minted {
     pub seen: Option<ReadContext>,
     /// Whether the record must not leave this node before its commit, because it has the state of a counter, set or map.
     pub is_held: bool,
+    /// Only for an update of a busy counter, set or map.
+    pub retained: Option<Box<Retained>>,
 }
 
 /// Why a record is merged.

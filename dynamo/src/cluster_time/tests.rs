@@ -1,3 +1,5 @@
+//! Starts, steps, partitions and suspensions, as one node sees them.
+
 use super::{ClusterTime, Reading, VOTERS_MAX, WAIT_MS};
 use crate::{
     bug::{Bug, assert_noticed},

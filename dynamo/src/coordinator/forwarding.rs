@@ -18,13 +18,18 @@ use super::{
 };
 use crate::{
     command::{Attempt, Command},
+    hlc,
     layout::REPLICAS_MAX,
     operation::{ErrorCode, Failure, Outcome, Receipt, Reply, WriteQuorum},
     quorum::{CONFIGURATIONS_MAX, ReplicaIndex, ReplicaSet},
+    ring::topology,
 };
 
 /// Most owners that are taken over from a refusal: as many as all configurations that can be active have.
 const OWNERS_FOLLOWED_MAX: usize = CONFIGURATIONS_MAX * REPLICAS_MAX as usize;
+
+/// The most by which the times of two nodes differ.
+const SKEW_MS_MAX: u64 = 2 * hlc::AHEAD_MS_MAX;
 
 /// The next node to carry out an operation.
 enum ForwardTarget {
@@ -250,7 +255,11 @@ impl Forwarding {
         if self.is_witness {
             operation.consistency.w = WriteQuorum::Count(1);
         }
-        let attempt = Attempt { witness: shared.config.me.filter(|_| self.is_witness), ..state.attempt };
+        let mut attempt = Attempt { witness: shared.config.me.filter(|_| self.is_witness), ..state.attempt };
+        // A relative budget would start anew if this node stalled before sending. Smaller rings do not agree on the time.
+        if state.consistency.is_strong && state.writes() && topology::nodes(shared.layout()) >= 3 {
+            attempt.limit = hlc::clock_of(state.wall_ms(state.deadline.max(shared.now.after(SKEW_MS_MAX))));
+        }
         let operation = Box::new(Command { operation, attempt });
         shared.effects.push(Effect::Forward { call, to, operation, deadline: state.deadline });
     }

@@ -86,6 +86,11 @@ pub(super) fn begin(
         | Action::Increment { .. }
         | Action::Update { .. } => ResolvedConsistency::resolve(&operation.consistency, &bucket, layout.replicas)?,
     };
+    let deadline = match hlc::wall_ms_of(attempt.limit).saturating_sub(now_wall_ms) {
+        _ if !consistency.is_strong || hops == 0 || !attempt.has_limit() => deadline,
+        0 => return Err(failure::expired()),
+        left_ms => deadline.min(shared.now.after(left_ms)),
+    };
     let can_have_limit = !consistency.is_strong && Attempt::applies_to(&operation.action);
     let attempt = if can_have_limit && attempt.has_limit() { attempt } else { Attempt::default() };
     // Its client may have given up and retried it elsewhere, and no limit would tell.
@@ -277,8 +282,8 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
             Reading::begin(Purpose::Touch { expires, rule, op_id }, state, shared).map(Stage::Reading)
         }
         Action::Update { ref changes, is_retry, op_id, seen_clock, ttl_ms } => {
-            let (has_notes, bounds) = (shared.config.has_fences, shared.config.update_bounds);
-            let update = Some(Box::new(UpdateTerms { is_retry, has_notes, bounds, ..UpdateTerms::default() }));
+            let (has_notes, retention) = (shared.config.has_fences, shared.retention(state, op_id, is_retry));
+            let update = Some(Box::new(UpdateTerms { is_retry, has_notes, retention, ..UpdateTerms::default() }));
             let (content, expires) = (content_of(changes, None, shared)?, expiry(state.now_wall_ms, ttl_ms));
             let write = Write { expires, update, ..state.write(content, MintBasis::Local, op_id, seen_clock) };
             if decode_update(changes)?.overwrites() && !bug::is_on(Bug::RemoveWithoutRead) {

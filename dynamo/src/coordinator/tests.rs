@@ -93,6 +93,7 @@ fn minted(object: &Object, is_sole: bool) -> Minted {
         siblings: object.versions.len() as u16,
         seen: is_sole.then(|| object.seen()),
         is_held: false,
+        retained: None,
     }
 }
 

@@ -17,6 +17,7 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
+    crdt::retention::Checkpoint,
     hint::HintOperation,
     ident::{NodeId, OpTag},
     layout::View,
@@ -48,6 +49,8 @@ pub(super) struct Writing {
     is_resumed: bool,
     /// Whether an owner has stored the version beside one from another coordinator.
     has_siblings: bool,
+    /// Of an update, until all owners have confirmed it.
+    checkpoint: Option<Checkpoint>,
 }
 
 /// What the reply says of the minted version.
@@ -116,6 +119,7 @@ impl Writing {
             failure_reason: FailureReason::default(),
             is_resumed: false,
             has_siblings: false,
+            checkpoint: None,
         }
     }
 
@@ -228,7 +232,9 @@ impl Writing {
         let is_fallback = state.route.fallbacks().contains(replica);
         let answer = match result {
             PeerCallResult::Answered(ReplicaReply::Stored) => WriteAnswer::Durable,
-            PeerCallResult::Answered(ReplicaReply::Digest(_)) if !is_fallback => {
+            PeerCallResult::Answered(ReplicaReply::Digest(digest)) if !is_fallback => {
+                // With the same digest, the siblings are only the expired versions that the update has kept.
+                self.checkpoint.take_if(|_| self.record.as_ref().is_none_or(|sent| record::digest(sent) != digest));
                 self.has_siblings = true;
                 WriteAnswer::Durable
             }
@@ -350,6 +356,10 @@ impl Writing {
             shared.overflowed = Some(state.operation.address.clone());
         }
         self.kind = minted.kind(self.tag);
+        if let Some(retained) = minted.retained {
+            shared.counters.idempotency_keys_evicted += retained.keys_evicted as u64;
+            self.checkpoint = retained.checkpoint;
+        }
         self.send_out(minted.record, state, shared);
         let context =
             minted.seen.map(|seen| token::seal(&shared.config.token_key, &state.operation.address.store_key, &seen));
@@ -418,6 +428,10 @@ impl Writing {
 
     fn conclude(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
         shared.note_undelivered(self.tally.failed(), state);
+        let is_confirmed = state.route.owners().without(self.tally.durable()).is_empty();
+        if let Some(checkpoint) = self.checkpoint.take_if(|_| is_confirmed) {
+            shared.confirm_checkpoint(state, checkpoint);
+        }
         if state.consistency.is_sloppy || state.is_answered {
             self.assign_fallbacks(state, shared);
         }

@@ -4,24 +4,13 @@
 //! whatever its operation has added there. The dot of a first attempt is in its mark, and that of a retry in its note.
 //! Cancellation happens when a field is read, so the join knows nothing of it, and forgetting a note loses no update.
 
-use alloc::{
-    borrow::Cow,
-    collections::{BTreeMap, BTreeSet},
-    vec::Vec,
-};
-use core::cmp::Reverse;
+use alloc::{borrow::Cow, collections::BTreeSet, vec::Vec};
 
 use super::{Dot, Entry, Item, Kind, State};
 use crate::{
     bug::{self, Bug},
     ident::OpId,
 };
-
-/// Older notes are evicted once newer ones take a quarter of the largest state. Only bulk updates get there.
-const NOTES_BYTES_MAX: usize = 256 << 10;
-
-/// The approximate size of an encoded note, without the name of its field.
-const NOTE_BYTES: usize = 24;
 
 /// Records that a retried operation has added to a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,19 +66,30 @@ impl State {
         let with = |status| notes.clone().filter(move |(_, note)| note.status == status);
         let keys = |status| with(status).map(|(_, note)| (note.operation, note.amount)).collect::<BTreeSet<_>>();
         let (removed, folded) = (keys(Status::Removed), keys(Status::Folded));
+        // A busy field has thousands of notes and pending entries, which must not be searched for each of them.
+        let holds_attempts = |(_, entry): &(usize, &Entry)| entry.note().is_none() && entry.retry().is_none();
+        let holders = field.iter().enumerate().filter(holds_attempts);
+        let removed_at = |entry: &Entry| if entry.is_member() { 0 } else { entry.latest_reset(field).0 };
+        let holders: Vec<_> = holders.map(|(index, entry)| (index, entry, removed_at(entry))).collect();
         let locate = |operation, dot, amount: Option<i128>| {
-            let index = field.iter().position(|entry| entry.includes(dot, amount.is_some(), field))?;
+            let &(index, ..) =
+                holders.iter().find(|(_, entry, reset)| entry.includes(dot, amount.is_some(), *reset))?;
             Some(Cancellation { index, operation, dot, amount: amount.unwrap_or(0) })
         };
         let mut canceled = Vec::new();
         for &(operation, amount) in &removed {
-            let marks = self.marks.iter().filter(|mark| mark.operation == operation);
+            let marks = &self.marks[self.marks.partition_point(|mark| mark.operation < operation)..];
+            let marks = marks.iter().take_while(|mark| mark.operation == operation);
             canceled.extend(marks.filter_map(|mark| locate(operation, mark.dot, amount)));
         }
+        let mut counted = BTreeSet::new();
+        let has_twins = folded.len() < with(Status::Folded).count();
         for (dot, note) in with(Status::Applied).filter(|(_, note)| note.amount.is_none()).chain(with(Status::Folded)) {
             // A first attempt stands for its retries. A put's does not: two puts may have replaced each other's.
             let is_put = note.amount.is_none() && field[0].field.kind == Kind::Map;
-            if removed.contains(&(note.operation, note.amount)) || !is_put && self.has_mark(note.operation) {
+            // Of writers that have folded the same retry concurrently, the first counts it.
+            let is_twin = has_twins && note.status == Status::Folded && !counted.insert((note.operation, note.amount));
+            if is_twin || removed.contains(&(note.operation, note.amount)) || !is_put && self.has_mark(note.operation) {
                 canceled.extend(locate(note.operation, dot, note.amount));
             }
         }
@@ -146,21 +146,8 @@ impl State {
         self.by_field().flat_map(|field| self.cancellations(field)).map(|canceled| canceled.operation).collect()
     }
 
-    /// Keeps the notes of the latest operations, and of those that are `pinned` or pending.
-    pub(super) fn evict_notes(&mut self, operations_max: usize, pinned: &BTreeSet<OpId>) {
-        let mut operations: BTreeMap<OpId, (u64, usize)> = BTreeMap::new();
-        for (entry, note) in self.entries.iter().filter_map(|entry| Some((entry, entry.note()?))) {
-            let (tick, bytes) = operations.entry(note.operation).or_default();
-            (*tick, *bytes) = (note.tick.max(*tick), *bytes + NOTE_BYTES + entry.field.name.len());
-        }
-        let mut operations: Vec<_> = operations.into_iter().collect();
-        operations.sort_by_key(|(_, (tick, _))| Reverse(*tick));
-        let (mut kept, mut total) = (&self.retries() | pinned, 0);
-        for (operation, (_, bytes)) in operations.into_iter().take(operations_max) {
-            kept.extend((total < NOTES_BYTES_MAX).then_some(operation));
-            total += bytes;
-        }
-        self.entries.retain(|entry| entry.note().is_none_or(|note| kept.contains(&note.operation)));
+    pub(super) fn noted_operations(&self) -> BTreeSet<OpId> {
+        self.entries.iter().filter_map(Entry::note).map(|note| note.operation).collect()
     }
 
     /// The same value in the first format, which clients decode, and without the entries that only joins need.
@@ -190,13 +177,14 @@ impl Entry {
         matches!(self.item, Item::Member | Item::MergedMember)
     }
 
-    /// Whether it holds the amount, or else the member or register, that was added to its field at this dot.
-    fn includes(&self, dot: Dot, is_amount: bool, field: &[Self]) -> bool {
+    /// Whether it holds the amount, or else the member or register, that was added to its field at this dot. A share
+    /// was last removed at the counter `reset`.
+    fn includes(&self, dot: Dot, is_amount: bool, reset: u64) -> bool {
         match self.item {
             Item::Member | Item::Register { .. } => !is_amount && self.dot == dot,
             Item::Share { since, .. } => {
                 (is_amount && self.dot.writer == dot.writer && (since..=self.dot.seq).contains(&dot.seq))
-                    && (self.latest_reset(field).0 < dot.seq || bug::is_on(Bug::CancelIgnoresReset))
+                    && (reset < dot.seq || bug::is_on(Bug::CancelIgnoresReset))
             }
             Item::MergedMember | Item::Pending { .. } | Item::Reset { .. } | Item::Note(_) => false,
         }

@@ -15,7 +15,8 @@ use bytes::Bytes;
 use super::{
     State,
     codec::for_clients,
-    update::{Attempt, Change, Update},
+    retention::Retained,
+    update::{Applied, Attempt, Change, Update},
     wrong_kind,
 };
 use crate::{
@@ -54,6 +55,7 @@ pub struct Updated {
     pub expires: u64,
     /// The versions that it does not replace.
     pub kept: Vec<Version>,
+    pub retained: Retained,
 }
 
 impl Object {
@@ -130,7 +132,12 @@ impl Updated {
     pub(crate) fn new(state: &State, expires: u64) -> Self {
         let bytes = Bytes::from(state.encode());
         let expires = if state.kind().is_some() { expires } else { EXPIRES_EMPTIED };
-        Self { content: Content::Value { hash: value_hash(&bytes), bytes }, expires, kept: Vec::new() }
+        Self {
+            content: Content::Value { hash: value_hash(&bytes), bytes },
+            expires,
+            kept: Vec::new(),
+            retained: Retained::default(),
+        }
     }
 }
 
@@ -226,7 +233,7 @@ impl Joined {
             let births = state.seen.keys().map(|writer| writer.birth);
             self.state.retired = births.fold(self.state.retired.max(state.retired), u64::max);
         }
-        let is_new = self.state.apply(update, attempt)?;
+        let Applied { is_new, retained } = self.state.apply(update, attempt)?;
         if !is_extended {
             self.state.retired = 0;
         }
@@ -235,7 +242,7 @@ impl Joined {
             Some(kept) if expires == 0 || !is_new => kept,
             Some(_) | None => expires,
         };
-        let updated = Updated::new(&self.state, expires);
+        let updated = Updated { retained, ..Updated::new(&self.state, expires) };
         Ok(if is_new && clears { updated } else { Updated { kept: self.kept(now), ..updated } })
     }
 

@@ -8,8 +8,9 @@ use proptest::{collection::vec as list, prelude::*};
 use super::{
     Kind, State, Value,
     codec::{MAGIC, append_changes},
+    retention::{Bounds, Retention},
     siblings::Joined,
-    update::{Attempt, Bounds, CHANGES_MAX, Change, Update},
+    update::{Attempt, CHANGES_MAX, Change, Update},
 };
 use crate::{
     bug::{Bug, assert_noticed},
@@ -18,7 +19,9 @@ use crate::{
     version::{Actor, Content, Dot, Object, Version},
 };
 
-const SMALL: Bounds = Bounds { marks: 2, retries: 2, notes: 2, duplicates: 2 };
+mod retention;
+
+const SMALL: Bounds = Bounds { marks: 2, attempts_max: 2, retries: 2, duplicates: 2, ..Bounds::DEFAULT };
 
 #[derive(Clone, Debug)]
 struct Replica {
@@ -56,7 +59,8 @@ impl Replica {
             is_retry,
             has_notes: self.has_notes,
             clock: self.seq,
-            bounds: self.bounds,
+            now: 0,
+            retention: Retention { bounds: self.bounds, ..Retention::default() },
         }
     }
 
@@ -248,15 +252,8 @@ fn the_earlier_marks_of_a_lane_do_not_evict_its_latest() {
 }
 
 #[test]
-fn one_lane_or_retry_too_many_counts_twice_and_loses_nothing() {
-    let Bounds { marks, retries, .. } = Bounds::DEFAULT;
-    for (others, expected) in [(marks - 1, 1_000), (marks, 2_000)] {
-        let [mut a] = replicas(Bounds::DEFAULT);
-        a.first(lane(1), 1_000);
-        (0..others as u64).for_each(|client| a.first(lane(2 + client), 0));
-        a.retry(lane(1), 1_000);
-        assert_eq!(a.total(), expected);
-    }
+fn without_notes_one_retry_too_many_counts_twice_and_loses_nothing() {
+    let retries = Bounds::DEFAULT.retries;
     for (others, expected) in [(retries - 1, 1_000), (retries, 2_000)] {
         let [mut a, mut b] = replicas(Bounds::DEFAULT);
         b.has_notes = false;
@@ -359,7 +356,7 @@ fn a_restore_does_not_undo_earlier_removals() {
 
 #[test]
 fn one_note_too_many_lets_a_first_attempt_count_and_loses_nothing() {
-    let bounds = Bounds { notes: 4, retries: 9, ..SMALL };
+    let bounds = Bounds { attempts_max: 4, retries: 9, ..SMALL };
     for (others, expected) in [(3, 3), (4, 1_004)] {
         let [mut a, mut b] = replicas(bounds);
         a.first(lane(1), 1_000);
@@ -406,7 +403,7 @@ fn a_late_first_attempt_stands_for_the_addition_that_it_has_replaced() {
 #[test]
 #[ignore = "long"]
 fn a_state_does_not_grow_with_operations_clients_or_removed_entries() {
-    let [mut a, mut b] = replicas(Bounds::DEFAULT);
+    let [mut a, mut b] = replicas(Bounds { attempts_max: 128, ..Bounds::DEFAULT });
     for number in 0..1_000 {
         let name = text(&format!("field {number}"));
         let increment = Update { kind: Kind::Map, changes: vec![Change::Increment(name.clone(), 1)] };
@@ -585,7 +582,10 @@ fn a_retry_of_many_fields_is_folded_into_each_share_once() {
     let changes = (0..20_000).map(|number| Change::Increment(text(&format!("{number}")), 3)).collect();
     let update = Update { kind: Kind::Map, changes };
     a.try_apply(&update, lane(1), false).unwrap();
-    b.try_apply(&update, lane(1), true).unwrap();
+    let mut keyed = b.attempt(lane(1), true);
+    keyed.retention.has_idempotency_key = true;
+    b.state.apply(&update, &keyed).unwrap();
+    assert!(b.state.retries().is_empty());
     b.hear(&a);
     assert_eq!(b.fields().iter().filter(|field| field.ends_with("=3")).count(), 20_000);
 }

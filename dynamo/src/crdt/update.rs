@@ -3,7 +3,8 @@
 //! A state remembers clients, not operations. A client has one update of a key in flight, and `OpId::client` is its *lane*.
 //! A first attempt goes into the writer's share and replaces the lane's mark. A retry may meet a replica that has not seen
 //! the first attempt, so its amounts are kept apart as pending entries, which that attempt's mark cancels when it arrives.
-//! A client leaves a lane after an attempt whose outcome is unknown, so the mark stays until it is evicted.
+//! A client leaves a lane after an attempt whose outcome is unknown, so the mark stays until it is forgotten
+//! ([`super::retention`]).
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -18,6 +19,7 @@ use bytes::Bytes;
 use super::{
     Content, Dot, Entry, Field, Item, Kind, Mark, State, Value, Writer,
     attempts::{Note, Status},
+    retention::{Retained, Retention},
 };
 use crate::{
     bug::{self, Bug},
@@ -50,33 +52,8 @@ pub enum Change {
     Clear,
 }
 
-/// How much a state remembers. Beyond these bounds a retried update may count twice or outlive its removal, but it is
-/// never lost. Resets have no bound: each stays until the share's writer has seen it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Bounds {
-    /// Lanes with a mark.
-    pub marks: usize,
-    /// Pending retries of one writer. It counts older ones like first attempts.
-    pub retries: usize,
-    /// Retried operations with notes.
-    pub notes: usize,
-    /// Entries of a set beyond two per member. Past this bound, an addition merges the entries of its member.
-    pub duplicates: usize,
-}
-
-impl Bounds {
-    /// Each takes a few kilobytes, which every update replicates.
-    pub const DEFAULT: Self = Self { marks: 128, retries: 64, notes: 256, duplicates: 512 };
-}
-
-impl Default for Bounds {
-    fn default() -> Self {
-        Self::DEFAULT
-    }
-}
-
 /// One attempt of an update at one replica.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Attempt {
     /// The replica's writer, with a counter above all that it has used.
     pub dot: version::Dot,
@@ -89,14 +66,24 @@ pub struct Attempt {
     /// Whether all nodes can read the second format.
     pub has_notes: bool,
     pub clock: u64,
-    pub bounds: Bounds,
+    /// The replica's time as a clock, which unlike `clock` is never ahead; 0 if it is unknown.
+    pub now: u64,
+    pub retention: Retention,
+}
+
+/// The result of an attempt.
+#[derive(Debug)]
+pub struct Applied {
+    /// False if the state already had its operation.
+    pub is_new: bool,
+    pub retained: Retained,
 }
 
 impl Attempt {
     /// The only attempt of an update that has no operation id and sets no register.
     pub fn only(dot: version::Dot) -> Self {
-        let (operation, bounds) = (OpId::NONE, Bounds::DEFAULT);
-        Self { dot, birth: dot.seq, operation, is_retry: false, has_notes: false, clock: 0, bounds }
+        let (operation, retention) = (OpId::NONE, Retention::default());
+        Self { dot, birth: dot.seq, operation, is_retry: false, has_notes: false, clock: 0, now: 0, retention }
     }
 }
 
@@ -161,35 +148,39 @@ impl State {
         state.apply(&update, &Attempt::only(dot)).map(|_| state)
     }
 
-    /// Applies an update, unless the state already has its operation. Returns whether it did. After an error the state
-    /// must be discarded.
-    pub fn apply(&mut self, update: &Update, attempt: &Attempt) -> Result<bool, Failure> {
+    /// Applies an update, unless the state already has its operation. After an error the state must be discarded.
+    pub fn apply(&mut self, update: &Update, attempt: &Attempt) -> Result<Applied, Failure> {
+        let (attempt, bounds) = (&mut attempt.clone(), attempt.retention.bounds);
+        attempt.retention.checkpoint.take_if(|checkpoint| !self.includes(checkpoint));
         let dot = self.begin(attempt);
         if bug::is_on(Bug::MarksEvictedBeforeSettling) {
-            self.evict_marks(attempt.bounds.marks, &BTreeSet::new());
+            self.forget_marks(attempt);
         }
         self.drop_canceled();
-        self.settle(dot.writer);
+        self.drop_idle(dot.writer);
         let operation = if bug::is_on(Bug::UpdateWithoutId) { OpId::NONE } else { attempt.operation };
         let is_new = operation.is_none() || !self.has_operation(operation);
         let has_notes = (attempt.has_notes || self.has_extended_items()) && !bug::is_on(Bug::RemovalMissesAttempts);
         let is_retry = attempt.is_retry && !operation.is_none() && !bug::is_on(Bug::RetryAsFirstAttempt);
+        let was_full = is_retry && !attempt.retention.has_idempotency_key && self.is_full(attempt);
+        if is_retry && is_new {
+            self.admit_retry(attempt, was_full)?;
+        }
         let mut effects = self.effects(update, attempt.clock);
-        let notes = if is_retry && has_notes { self.notes(&effects, operation, dot, is_new) } else { Vec::new() };
+        let notes = if is_retry && has_notes { self.notes(&effects, attempt, dot, is_new) } else { Vec::new() };
         if is_new {
             self.check_kind(update.kind)?;
             if has_notes && update.kind == Kind::Set && !bug::is_on(Bug::AddInDoubtReplaces) {
-                self.keep_additions(&mut effects, attempt.bounds.duplicates);
+                self.keep_additions(&mut effects, bounds.duplicates);
             }
             let is_pending = is_retry && effects.values().any(|effect| effect.amount.is_some());
-            let retries = self.retries();
+            let unnoted =
+                if update.overwrites() { &self.retries() - &self.noted_operations() } else { BTreeSet::new() };
             self.change(effects, dot, is_pending.then_some(operation))?;
             // Without a note or a mark, a late attempt would bring back what was removed. A mark cancels all amounts of a
             // retry, so none may be left.
-            for removed in retries.difference(&self.retries()).filter(|_| !bug::is_on(Bug::RemovedRetryForgotten)) {
-                if !self.has_note(*removed) {
-                    self.mark(*removed, dot);
-                }
+            if !unnoted.is_empty() && !bug::is_on(Bug::RemovedRetryForgotten) {
+                unnoted.difference(&self.retries()).for_each(|removed| self.mark(*removed, dot));
             }
             if !is_pending && notes.is_empty() && !operation.is_none() {
                 self.mark(operation, dot);
@@ -199,31 +190,26 @@ impl State {
             self.entries.extend(notes);
             self.entries.sort();
         }
-        self.count_old_retries(dot, attempt.bounds.retries);
-        let pinned = self.canceling_operations();
-        if !bug::is_on(Bug::MarksEvictedBeforeSettling) {
-            self.evict_marks(attempt.bounds.marks, &pinned);
-        }
-        self.evict_notes(attempt.bounds.notes, &pinned);
+        let retained = self.forget(dot, attempt, was_full);
         self.drop_duplicates();
         if bug::is_on(Bug::ResetsEvicted) {
-            let mut room = 0..attempt.bounds.retries;
+            let mut room = 0..bounds.retries;
             self.entries.retain(|entry| !matches!(entry.item, Item::Reset { .. }) || room.next().is_some());
         }
-        Ok(is_new)
+        Ok(Applied { is_new, retained })
     }
 
     /// The notes of a retry. If an earlier attempt was applied here, only a put needs one, because no mark cancels its
     /// other retries.
-    fn notes(&self, effects: &BTreeMap<Field, Effect>, operation: OpId, dot: Dot, is_new: bool) -> Vec<Entry> {
-        let mut notes = Vec::new();
+    fn notes(&self, effects: &BTreeMap<Field, Effect>, attempt: &Attempt, dot: Dot, is_new: bool) -> Vec<Entry> {
+        let (operation, tick, mut notes) = (attempt.operation, attempt.note_tick(self.tick), Vec::new());
         if self.has_note(operation) {
             return notes;
         }
         for (field, effect) in effects {
             let value = effect.item.as_ref().filter(|_| is_new || field.kind == Kind::Map).map(|_| None);
             for amount in value.into_iter().chain(effect.amount.filter(|_| is_new).map(Some)) {
-                let item = Item::Note(Note { operation, amount, status: Status::Applied, tick: self.tick });
+                let item = Item::Note(Note { operation, amount, status: Status::Applied, tick });
                 notes.push(Entry { field: field.clone(), dot, item });
             }
         }
@@ -251,43 +237,39 @@ impl State {
         let writer = self.seen.keys().rfind(is_usable).copied().unwrap_or(Writer { id, birth });
         self.origins.clear();
         self.seen.insert(writer, seq);
-        self.tick = self.tick.saturating_add(1);
+        self.tick = attempt.tick_after(self.tick);
         Dot { writer, seq }
     }
 
     /// Drops what no longer has an effect: pending retries that a mark cancels or that have a twin, and resets of shares
     /// that this writer has given up. All writers keep the same twin, or each would drop the other's.
-    fn settle(&mut self, me: Writer) {
+    fn drop_idle(&mut self, me: Writer) {
         let is_passive = |entry: &Entry| !matches!(entry.item, Item::Pending { .. } | Item::Reset { .. });
         if self.entries.iter().all(is_passive) {
             return;
         }
-        let entries = mem::take(&mut self.entries);
-        for field in entries.chunk_by(|one, other| one.field == other.field) {
-            let twin_kept = |of: OpId| {
-                let twins = field.iter().filter(|entry| entry.retry() == Some(of)).map(|entry| entry.dot);
-                twins.min_by_key(|dot| (bug::is_on(Bug::PendingTwinsDropEachOther) && dot.writer != me, *dot))
-            };
-            for entry in field {
-                let is_needed = match &entry.item {
-                    Item::Pending { operation, .. } => {
-                        !self.has_mark(*operation) && twin_kept(*operation) == Some(entry.dot)
-                    }
-                    Item::Reset { share, .. } => share.writer != me || entry.is_active_reset(field),
-                    Item::Member | Item::Register { .. } | Item::Share { .. } | Item::MergedMember | Item::Note(_) => {
-                        true
-                    }
-                };
-                if is_needed {
-                    self.entries.push(entry.clone());
-                }
-            }
+        let mut is_kept = Vec::with_capacity(self.entries.len());
+        for field in self.by_field() {
+            let first = is_kept.len();
+            is_kept.extend(field.iter().map(|entry| match &entry.item {
+                Item::Pending { .. } => false,
+                Item::Reset { share, .. } => share.writer != me || entry.is_active_reset(field),
+                Item::Member | Item::Register { .. } | Item::Share { .. } | Item::MergedMember | Item::Note(_) => true,
+            }));
+            let yields = |entry: &Entry| bug::is_on(Bug::PendingTwinsDropEachOther) && entry.dot.writer != me;
+            let pending =
+                (first..).zip(field).filter_map(|(index, entry)| Some((entry.retry()?, yields(entry), index)));
+            let mut pending: Vec<_> = pending.filter(|(operation, ..)| !self.has_mark(*operation)).collect();
+            pending.sort_unstable();
+            pending.dedup_by_key(|(operation, ..)| *operation);
+            pending.into_iter().for_each(|(.., index)| is_kept[index] = true);
         }
+        let mut is_kept = is_kept.into_iter();
+        self.entries.retain(|_| is_kept.next() == Some(true));
     }
 
     pub(super) fn has_operation(&self, operation: OpId) -> bool {
-        let is_covered = |mark: &Mark| mark.operation.client == operation.client && mark.operation >= operation;
-        self.marks.iter().any(is_covered)
+        self.last_of_lane(operation.client) >= Some(operation.sequence)
             || self.entries.iter().any(|entry| entry.retry() == Some(operation))
             || self.has_note(operation)
     }
@@ -364,7 +346,7 @@ impl State {
                 Some(entry.clone())
             }
             Item::Note(note) => {
-                let item = Item::Note(Note { status: Status::Removed, tick: self.tick, ..note });
+                let item = Item::Note(Note { status: Status::Removed, ..note });
                 Some(Entry { field: entry.field.clone(), dot, item })
             }
             Item::Member
@@ -396,57 +378,16 @@ impl State {
     }
 
     /// Replaces the mark of the operation's lane.
-    fn mark(&mut self, operation: OpId, dot: Dot) {
+    pub(super) fn mark(&mut self, operation: OpId, dot: Dot) {
         self.marks.retain(|mark| mark.operation.client != operation.client);
         let at = self.marks.partition_point(|mark| mark.operation < operation);
         self.marks.insert(at, Mark { operation, dot, tick: self.tick });
-    }
-
-    /// Moves this writer's oldest pending retries into its shares. Their first attempts have probably never been applied.
-    fn count_old_retries(&mut self, dot: Dot, retries_max: usize) {
-        let own = self.entries.iter().filter(|entry| entry.dot.writer == dot.writer);
-        let own: BTreeSet<(u64, OpId)> = own.filter_map(|entry| Some((entry.dot.seq, entry.retry()?))).collect();
-        for &(_, retry) in own.iter().take(own.len().saturating_sub(retries_max)) {
-            let has_note = self.has_note(retry);
-            for field in mem::take(&mut self.entries).chunk_by(|one, other| one.field == other.field) {
-                let (pending, mut entries): (Vec<_>, Vec<_>) =
-                    field.iter().cloned().partition(|entry| entry.retry() == Some(retry));
-                for Entry { field, item, .. } in pending {
-                    let Item::Pending { operation, amount } = item else { continue };
-                    if has_note {
-                        let note = Note { operation, amount: Some(amount), status: Status::Folded, tick: self.tick };
-                        let is_same = |old: Note| (old.operation, old.amount) == (operation, note.amount);
-                        entries.retain(|entry| !entry.note().is_some_and(is_same));
-                        entries.push(Entry { field: field.clone(), dot, item: Item::Note(note) });
-                    }
-                    count(&mut entries, field, dot, amount);
-                }
-                self.entries.append(&mut entries);
-            }
-            self.entries.sort();
-            if !has_note {
-                self.mark(retry, dot);
-            }
-        }
-    }
-
-    /// Evicts whole lanes. After a join, a lane may have several marks, and its latest operation may have the lowest tick.
-    fn evict_marks(&mut self, lanes_max: usize, pinned: &BTreeSet<OpId>) {
-        let lanes = self.marks.chunk_by(|one, next| one.operation.client == next.operation.client);
-        let age = |lane: &[Mark]| Some((lane.iter().map(|mark| mark.tick).max(), lane.last()?.operation));
-        let mut latest: Vec<_> = lanes.filter_map(age).collect();
-        if latest.len() == self.marks.len() && latest.len() <= lanes_max {
-            return;
-        }
-        latest.sort_unstable();
-        let kept: BTreeSet<OpId> = latest.iter().rev().take(lanes_max).map(|(_, operation)| *operation).collect();
-        self.marks.retain(|mark| kept.contains(&mark.operation) || pinned.contains(&mark.operation));
     }
 }
 
 impl Entry {
     /// The operation of a pending retry.
-    fn retry(&self) -> Option<OpId> {
+    pub(super) fn retry(&self) -> Option<OpId> {
         if let Item::Pending { operation, .. } = self.item { Some(operation) } else { None }
     }
 
@@ -457,7 +398,7 @@ impl Entry {
 }
 
 /// Adds to the writer's share of a field. The caller restores the order of the entries.
-fn count(entries: &mut Vec<Entry>, field: Field, dot: Dot, amount: i128) {
+pub(super) fn count(entries: &mut Vec<Entry>, field: Field, dot: Dot, amount: i128) {
     for entry in entries.iter_mut().filter(|entry| entry.dot.writer == dot.writer && entry.field == field) {
         if let Item::Share { total, .. } = &mut entry.item {
             (entry.dot, *total) = (dot, total.saturating_add(amount));

@@ -320,6 +320,7 @@ impl Minted {
             siblings: u16::try_from(shown.count()).unwrap_or(u16::MAX),
             seen: is_sole.then(|| object.seen()),
             is_held: object.has_state(),
+            retained: None,
         }
     }
 }

@@ -4,7 +4,7 @@
 //! is sent to peers only after its local commit. An owner keeps its writer in the partition's row, and takes a new one
 //! whenever it may have lost a record. A fallback writes under the actor of its hints.
 
-use alloc::{format, vec::Vec};
+use alloc::{boxed::Box, format, vec::Vec};
 
 use bytes::Bytes;
 
@@ -17,6 +17,7 @@ use crate::{
     bug::{self, Bug},
     crdt::{
         State,
+        retention::Retained,
         siblings::{Joined, Updated},
         update::{Attempt, Update},
     },
@@ -30,6 +31,10 @@ use crate::{
 
 /// No update grows a state beyond this, since each one rewrites and replicates all of it.
 pub const STATE_BYTES_MAX: u64 = 1 << 20;
+
+/// An update grows a state by up to about this multiple of its own size, plus the bytes of a mark and a writer.
+const GROWTH_FACTOR: u64 = 4;
+const GROWTH_BYTES: u64 = 128;
 
 /// Where the dots of an update come from.
 pub(crate) struct Minter<'m> {
@@ -114,11 +119,14 @@ pub(super) fn mint(
         // The state has ended since the touch read it. A new version would look like a delete.
         object.touch(now, write.expires);
         let record = Bytes::from(record::encode(address, &object));
-        let minted = Minted { record, dot: None, retried: true, clock, siblings: 0, seen: None, is_held: true };
+        let minted =
+            Minted { record, dot: None, retried: true, clock, siblings: 0, seen: None, is_held: true, retained: None };
         return Ok(Minting::New { object, minted });
     }
+    let bytes_max = STATE_BYTES_MAX.min(limits.value_bytes_max);
+    let largest_bytes = object.live().map(|version| version.content.len()).max().unwrap_or(0);
     let dot = minter.actors.mint(minter.partition);
-    let Updated { content, expires, kept } = if terms.is_touch {
+    let Updated { content, expires, kept, retained } = if terms.is_touch {
         let mut touched = joined.touch(now, write.expires, terms.has_notes);
         object.touch(now, write.expires);
         let is_plain = |version: &mut Version| version.content.bytes().and_then(State::decode).is_none();
@@ -132,12 +140,16 @@ pub(super) fn mint(
         let is_reborn =
             !bug::is_on(Bug::WriterNotReborn) && (minter.writer.is_some() || !bug::is_on(Bug::FallbackKeepsWriter));
         let birth = if is_reborn { inner.seq } else { 1 };
-        let UpdateTerms { is_retry, has_notes, bounds, .. } = terms;
-        let attempt = Attempt { dot: inner, birth, operation: write.op_id, is_retry, has_notes, clock, bounds };
+        let UpdateTerms { is_retry, has_notes, mut retention, .. } = terms;
+        // Other clients' marks give way to content. The watermark keeps that safe.
+        if largest_bytes + GROWTH_FACTOR * write.content.len() + GROWTH_BYTES > bytes_max {
+            retention.bounds.attempts_max = retention.bounds.attempts_max.min(retention.bounds.marks);
+        }
+        let attempt = Attempt { dot: inner, birth, operation: write.op_id, is_retry, has_notes, clock, now, retention };
         joined.update(&update, &attempt, now, write.expires)?
     };
     if !update.only_removes() {
-        check_size(&update, &content, &object, STATE_BYTES_MAX.min(limits.value_bytes_max))?;
+        check_size(&update, &content, &object, bytes_max)?;
     }
     object.overwrite(&object.seen_except(&kept), clock, None);
     object.versions = kept;
@@ -157,6 +169,7 @@ pub(super) fn mint(
         siblings,
         seen,
         is_held: !bug::is_on(Bug::UpdateSentBeforeCommit),
+        retained: (retained != Retained::default()).then(|| Box::new(retained)),
     };
     Ok(Minting::New { object, minted })
 }

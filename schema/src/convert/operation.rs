@@ -100,6 +100,9 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
             increment.set_op_sequence(op_id.sequence);
             increment.set_seen_clock(*seen_clock);
             increment.set_ttl_ms(*ttl_ms);
+            if attempt != Attempt::default() {
+                encode_attempt(increment.reborrow().init_attempt(), attempt);
+            }
             encode_consistency(increment.init_consistency(), &operation.consistency);
         }
         Action::Update { changes, is_retry, op_id, seen_clock, ttl_ms } => {
@@ -194,6 +197,7 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
 fn encode_attempt(mut wire: wire::attempt::Builder<'_>, attempt: Attempt) {
     wire.set_limit(attempt.limit);
     wire.set_after(attempt.after);
+    wire.set_since(attempt.since);
     wire.set_catches_up(attempt.catches_up);
     wire.set_has_alternative(attempt.has_alternative);
     wire.set_witness(attempt.witness.map_or(0, |node| node.0.wrapping_add(1)));
@@ -203,7 +207,14 @@ fn decode_attempt(wire: capnp::Result<wire::attempt::Reader<'_>>) -> Result<Atte
     let wire = wire.map_err(|error| malformed("attempt", error))?;
     let (catches_up, has_alternative) = (wire.get_catches_up(), wire.get_has_alternative());
     let witness = wire.get_witness().checked_sub(1).map(NodeIndex);
-    Ok(Attempt { limit: wire.get_limit(), after: wire.get_after(), catches_up, has_alternative, witness })
+    Ok(Attempt {
+        limit: wire.get_limit(),
+        after: wire.get_after(),
+        since: wire.get_since(),
+        catches_up,
+        has_alternative,
+        witness,
+    })
 }
 
 /// The size of an operation, for keeping within [`BATCH_BYTES_MAX`].
@@ -369,7 +380,7 @@ impl Reading {
         Ok(Draft {
             bucket: self.bucket(wire.get_bucket())?,
             key: self.key(wire.get_key())?,
-            attempt: Attempt::default(),
+            attempt: decode_attempt(wire.get_attempt())?,
             consistency: decode_consistency(wire.get_consistency())?,
             action: DraftAction::Ready(Action::Increment {
                 increment,

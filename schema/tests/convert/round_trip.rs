@@ -244,7 +244,7 @@ proptest! {
 
     #[test]
     fn an_operation_alone_reads_as_in_a_batch(operation in operation(), limit in 1_u64.., after: u64, catches_up: bool) {
-        let attempt = if Attempt::applies_to(&operation.action) { Attempt { limit, after, catches_up, has_alternative: !catches_up, witness: catches_up.then_some(NodeIndex(0)) } } else { Attempt::default() };
+        let attempt = if Attempt::applies_to(&operation.action) { Attempt { limit, after, since: after / 2, catches_up, has_alternative: !catches_up, witness: catches_up.then_some(NodeIndex(0)) } } else { Attempt::default() };
         let mut message = message();
         let mut wire: kv_capnp::operation::Builder<'_> = message.init_root();
         convert::encode_operation(wire.reborrow(), &operation, attempt);

@@ -14,7 +14,7 @@ use std::{
 
 use dynamo::{
     bug::{self, Bug},
-    crdt::codec::append_changes,
+    crdt::{codec::append_changes, retention::IDEMPOTENT_SEQUENCE},
     ident::{OpId, StoreKey},
     operation::{Action, Increment, Operation, Reply},
 };
@@ -247,7 +247,7 @@ impl Engine {
         if entry.increment().is_some() {
             return;
         }
-        self.updates.sequence += 1;
+        self.updates.sequence = self.updates.sequence.max(IDEMPOTENT_SEQUENCE) + 1;
         let lane = *self.updates.lane.get_or_insert_with(|| self.random.next());
         entry.submission.operation.action.set_op_id(OpId { client: lane, sequence: self.updates.sequence });
     }

@@ -60,7 +60,12 @@ LONG_FOLDERS = ("tests/kubernetes/", "tests/models/", "tests/proof/soak/")
 UPSTREAM_SUITES = "tests/adapters/test_*_suite.py"
 
 # The long tests in these pytest files run many nodes each. Six files at once would make nodes miss their deadlines.
-MANY_NODES = ("tests/e2e/regions/", "tests/e2e/ring/test_large.py", "tests/proof/soak/test_soak.py")
+MANY_NODES = (
+    "tests/e2e/faults/test_busy_counters.py",
+    "tests/e2e/regions/",
+    "tests/e2e/ring/test_large.py",
+    "tests/proof/soak/test_soak.py",
+)
 
 # npm projects that test the Node package from outside, with dependencies of their own.
 NODE_PROJECTS = ("tests/adapters/node", "examples/shop/typescript")

@@ -49,7 +49,7 @@ fn the_entries_nearest_to_expiry_are_evicted_in_proportion_to_the_excess() {
 fn an_entry_dated_far_in_the_future_is_evicted_first() {
     for (ahead_ms, first) in [(120_000, 1), (120_001, 0)] {
         let mut misdated = object(&expiring(0, 9));
-        misdated.versions[0].clock = crate::hlc::clock_of(NOW_MS + ahead_ms);
+        misdated.versions[0].clock = clock_of(NOW_MS + ahead_ms);
         let (sample, bytes) = sample_of([encode(&misdated), expiring(1, 5)]);
         assert_eq!(sample.victims(bytes, bytes, true, NOW_MS)[0].address.store_key, key(first));
     }

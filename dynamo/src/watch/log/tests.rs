@@ -172,8 +172,16 @@ fn a_retried_or_late_version_is_logged_beside_a_newer_sibling() {
     };
     let mut writes = Vec::new();
     LoggedWrite::received(address.store_key, &record, true).split(&report, &mut writes);
-    let minted =
-        Minted { record, dot: Some(dot(12)), retried: true, clock: 12, siblings: 0, seen: None, is_held: false };
+    let minted = Minted {
+        record,
+        dot: Some(dot(12)),
+        retried: true,
+        clock: 12,
+        siblings: 0,
+        seen: None,
+        is_held: false,
+        retained: None,
+    };
     writes.push(LoggedWrite::minted(address.store_key, &minted));
     assert_eq!(writes.iter().map(|write| write.change().unwrap().clock).collect::<Vec<_>>(), [11, 13, 12]);
     for write in writes {

@@ -7,10 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use dynamo::crdt::{
-    Kind, Value,
-    update::{Bounds, Change},
-};
+use dynamo::crdt::{Kind, Value, retention::Bounds, update::Change};
 
 use super::{Dots, OpNumber};
 use crate::exemption::Exemption;
@@ -23,7 +20,7 @@ const EXEMPTIONS: [Exemption; 3] = [Exemption::RetriedMapPut, Exemption::FenceNo
 
 /// Generous sizes of the parts of an encoded state.
 const HEADER_BYTES: usize = 48;
-const PART_BYTES: usize = 24;
+const PART_BYTES: usize = 32;
 const ENTRY_BYTES: usize = 36;
 
 /// The attempts that a state includes, by the numbers of their dots. The two sets differ once a version has expired.
@@ -43,6 +40,8 @@ pub(super) struct Attempt {
     pub(super) op: OpNumber,
     pub(super) lane: u64,
     pub(super) is_retry: bool,
+    /// Whether a checkpoint or the watermark can miss it, so that only the attempts that are always kept protect it.
+    pub(super) is_exposed: bool,
     pub(super) clock: u64,
     pub(super) node: usize,
     /// Changes whenever the node may take a new writer.
@@ -259,16 +258,17 @@ impl States {
     /// The largest state that this history justifies. Beyond the bounds, it grows only with writers, fields, and updates
     /// that were applied twice: what cancels their duplicates must stay.
     pub(super) fn bytes_max(&self, history: &History) -> usize {
-        let (model, Bounds { marks, retries, notes, duplicates }) = (self.model(history), self.bounds);
+        let (model, Bounds { attempts_max, duplicates, .. }) = (self.model(history), self.bounds);
         let writers = model.writers;
-        let lanes = model.entries.iter().map(|entry| entry.attempt.lane).collect::<BTreeSet<_>>().len().min(marks);
+        let lanes =
+            model.entries.iter().map(|entry| entry.attempt.lane).collect::<BTreeSet<_>>().len().min(attempts_max) + 1;
         let (doubled, single): (Vec<&Entry>, Vec<&Entry>) =
             model.retries.iter().partition(|retry| model.attempts(retry.attempt.op).count() > 1);
         // A retry has a note in each of its fields, and a pending amount or a member.
         let size = |retry: &&Entry| 2 * retry.attempt.effects.fields.len();
         let mut sizes: Vec<usize> = single.iter().map(size).collect();
         sizes.sort_unstable();
-        let remembered = sizes.into_iter().rev().take(notes + writers * retries);
+        let remembered = sizes.into_iter().rev().take((1 + writers) * attempts_max);
         let mut entries: usize = remembered.chain(doubled.iter().map(size)).sum();
         let names = model.names();
         let repeated = if self.kind == Kind::Set { lanes.min(writers * (duplicates + names.len())) } else { 0 };
@@ -356,7 +356,7 @@ impl Model<'_> {
         allowed.bases.extend(latest.is_none().then_some(0));
 
         // A pending retry may be moved into a share while a removal takes it.
-        let may_fold = is_lenient && self.retries.len() > self.bounds.retries.max(self.bounds.notes);
+        let may_fold = is_lenient && self.retries.len() > self.kept(self.entries.iter().copied()).1;
         let mut increments: BTreeMap<OpNumber, (i64, Vec<&Entry>)> = BTreeMap::new();
         for entry in &self.entries {
             if let Some(amount) = entry.attempt.effects.amount(name) {
@@ -427,9 +427,19 @@ impl Model<'_> {
         let known = self.entries.iter().copied().filter(|entry| at.may_know(entry)).chain([at]);
         let later = known.filter(|entry| !attempt.attempt.before.sure.contains(entry.number));
         let retries = self.retries.iter().filter(|retry| at.may_know(retry)).map(|retry| retry.attempt.op);
-        later.map(|entry| entry.attempt.lane).collect::<BTreeSet<_>>().len() > self.bounds.marks
-            || attempt.attempt.is_retry
-                && retries.collect::<BTreeSet<_>>().len() > self.bounds.retries.min(self.bounds.notes)
+        let attempts = self.entries.iter().chain(&self.retries).copied().chain([at]);
+        let (lanes_kept, retries_kept) = self.kept(attempts.filter(|entry| entry.attempt.op == attempt.attempt.op));
+        later.map(|entry| entry.attempt.lane).collect::<BTreeSet<_>>().len() > lanes_kept
+            || attempt.attempt.is_retry && retries.collect::<BTreeSet<_>>().len() > retries_kept
+    }
+
+    /// How many later lanes and retries these attempts are sure to outlast.
+    fn kept<'e>(&self, mut attempts: impl Iterator<Item = &'e Entry>) -> (usize, usize) {
+        let Bounds { marks, settled_notes, attempts_max, .. } = self.bounds;
+        match attempts.any(|entry| entry.attempt.is_exposed) {
+            true => (marks.min(attempts_max), settled_notes.min(attempts_max)),
+            false => (attempts_max, attempts_max),
+        }
     }
 }
 

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use dynamo::{
     crdt::{
         Kind, State, Value,
-        update::{Bounds, Change, Update},
+        retention::Bounds,
+        update::{Change, Update},
     },
     hlc,
     ident::OpId,
@@ -194,7 +195,7 @@ impl Oracle {
         // A recognized retry may change the record without a new dot.
         let version = object.versions.iter().rfind(|version| !self.dots.contains_key(&version.dot))?;
         let (record, dot, clock) = (record.clone(), Some(version.dot), version.clock);
-        Some(Minted { record, dot, retried: false, clock, siblings: 0, seen: None, is_held: true })
+        Some(Minted { record, dot, retried: false, clock, siblings: 0, seen: None, is_held: true, retained: None })
     }
 
     /// A plain delete counts as a removal of all states that it replaces. Returns the dot of the version that records this.
@@ -295,8 +296,21 @@ impl Oracle {
         let (is_retry, clock, node) = (terms.is_retry, version.clock, minter.node);
         let follows =
             if update.kind == Kind::Map && update.overwrites() { self.follows(key, op) } else { BTreeMap::new() };
-        let mut attempt =
-            Attempt { op, lane, is_retry, clock, node, generation, effects, before: history.clone(), follows };
+        let truth = &self.keys[key];
+        let is_released = write.fencing.limit == 0;
+        let is_exposed = is_released || minter.is_fallback || truth.was_bereft || truth.history.has_wrong_clocks;
+        let mut attempt = Attempt {
+            op,
+            lane,
+            is_retry,
+            is_exposed,
+            clock,
+            node,
+            generation,
+            effects,
+            before: history.clone(),
+            follows,
+        };
         if lives.iter().all(|(_, life)| life.low <= now) {
             attempt.before.born = now;
         }

@@ -1,0 +1,427 @@
+//! How long a state remembers attempts (`docs/design/data-types.md`, "Forgetting attempts").
+//!
+//! Time alone cannot decide that: a crashed owner may hold a first attempt for days. An attempt is *settled* once all
+//! owners have it, none has another that it has not met ([`Checkpoint`]), and its client has had time to retry. Only then
+//! is it forgotten. A *watermark* records how far, so that an even later retry is refused instead of counted again.
+//!
+//! The stored format has no fields for this, so ticks are clocks, and the watermark is the mark of a reserved lane.
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    vec::Vec,
+};
+use core::{cmp::Reverse, mem};
+
+use super::{
+    Dot, Entry, Item, Mark, State, Writer,
+    attempts::{Note, Status},
+    update::{Attempt, count},
+};
+use crate::{
+    bug::{self, Bug},
+    hlc::{self, clock_of},
+    ident::OpId,
+    operation::{ErrorCode, Failure},
+};
+
+/// The sequence of every operation that is derived from an idempotency key. Clients number theirs from the next.
+pub const IDEMPOTENT_SEQUENCE: u64 = 1;
+
+/// An idempotency key is kept this long, unless [`Bounds::keys`] later ones arrive first.
+const KEY_WINDOW_MS: u64 = 30_000;
+
+/// Clients up to 0.3.0 are not protected by the watermark, so the notes of their retries are kept this much longer.
+const OLD_CLIENT_WINDOW_MS: u64 = 60_000;
+
+/// A checkpoint says nothing about other regions, so their attempts are left to them for this long.
+const OTHER_REGION_WINDOW_MS: u64 = 86_400_000;
+
+/// The lane whose sequence is the watermark.
+const WATERMARK_LANE: u64 = u64::from_be_bytes(*b"\0forgot\0");
+
+/// The low bits of a tick identify its region.
+const REGION_MASK: u64 = 0xfff;
+
+/// A tick that is further ahead comes from a wrong clock, and counts as the oldest.
+const TICK_AHEAD_MS_MAX: u64 = 120_000;
+
+/// The room for the notes of retries, and again for those of idempotency keys. Only bulk updates fill it.
+const NOTES_BYTES_MAX: usize = 512 << 10;
+
+/// The approximate size of an encoded note, without the name of its field.
+const NOTE_BYTES: usize = 28;
+
+/// How much a state remembers. Resets have no bound: each stays until the share's writer has seen it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Bounds {
+    /// How long a client may take to retry.
+    pub window_ms: u64,
+    /// Lanes whose marks stay although they are settled, so that a quiet key recognizes a retry at any time.
+    pub marks: usize,
+    /// The same for the notes of retries.
+    pub settled_notes: usize,
+    /// The same for the notes of idempotency keys, and for those of retries if there are other regions.
+    pub notes: usize,
+    /// Most lanes, and most retries, whether settled or not.
+    pub attempts_max: usize,
+    /// Later idempotency keys that a key outlasts.
+    pub keys: usize,
+    /// Pending entries that one writer keeps of idempotency keys, of bulk updates, or before cluster version 4.
+    pub retries: usize,
+    /// Entries of a set beyond two per member. Past this bound, an addition merges the entries of its member.
+    pub duplicates: usize,
+}
+
+/// The version vector of a state that every owner has stored without finding a concurrent one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Checkpoint(Arc<[Dot]>);
+
+/// What an update's coordinator knows that decides what may be forgotten.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Retention {
+    pub bounds: Bounds,
+    pub checkpoint: Option<Checkpoint>,
+    /// The ring's id, if it is one of several regions.
+    pub region: Option<u64>,
+    /// The clock at which the first attempt in doubt was sent; 0 if the client does not say.
+    pub since: u64,
+    pub has_idempotency_key: bool,
+}
+
+/// What an update reports to its coordinator.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Retained {
+    /// Valid once all owners have confirmed the update. `None` if the state has nothing to forget.
+    pub checkpoint: Option<Checkpoint>,
+    /// Idempotency keys that were evicted before their time.
+    pub keys_evicted: usize,
+}
+
+/// Idempotency keys and clients' retries have separate bounds, so that neither displaces the other.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pool {
+    Keys,
+    Retries,
+}
+
+/// The notes of one operation.
+struct Retry {
+    operation: OpId,
+    tick: u64,
+    bytes: usize,
+    is_confirmed: bool,
+    is_settled: bool,
+}
+
+impl Bounds {
+    /// A mark takes about 22 bytes and a retry 45, which every update replicates. The window is five times a client's
+    /// default timeout.
+    pub const DEFAULT: Self = Self {
+        window_ms: 10_000,
+        marks: 128,
+        settled_notes: 16,
+        notes: 256,
+        attempts_max: 4_096,
+        keys: 512,
+        retries: 64,
+        duplicates: 4_096,
+    };
+}
+
+impl Default for Bounds {
+    fn default() -> Self {
+        Self::DEFAULT
+    }
+}
+
+impl Checkpoint {
+    fn covers(&self, dot: Dot) -> bool {
+        self.0.binary_search_by_key(&dot.writer, |last| last.writer).is_ok_and(|at| dot.seq <= self.0[at].seq)
+    }
+}
+
+impl Pool {
+    fn of(operation: OpId) -> Self {
+        if operation.sequence == IDEMPOTENT_SEQUENCE { Self::Keys } else { Self::Retries }
+    }
+}
+
+impl Attempt {
+    /// The tick of its update.
+    pub(super) fn tick_after(&self, last: u64) -> u64 {
+        if self.now == 0 {
+            return last.saturating_add(1);
+        }
+        let time = self.now.max((self.plausible(last) | REGION_MASK).saturating_add(1));
+        (time & !REGION_MASK) | (self.retention.region.unwrap_or(0) & REGION_MASK)
+    }
+
+    /// The tick of its notes, if its update has this one.
+    pub(super) fn note_tick(&self, tick: u64) -> u64 {
+        let is_old_client = self.retention.since == 0 && Pool::of(self.operation) == Pool::Retries;
+        tick.saturating_add(if is_old_client { clock_of(OLD_CLIENT_WINDOW_MS) } else { 0 })
+    }
+
+    fn plausible(&self, tick: u64) -> u64 {
+        if self.now == 0 || tick.saturating_sub(self.now) <= clock_of(TICK_AHEAD_MS_MAX) { tick } else { 0 }
+    }
+
+    /// Whether all owners have the mark or note with this dot.
+    fn is_confirmed(&self, dot: Dot) -> bool {
+        self.retention.checkpoint.as_ref().is_some_and(|it| it.covers(dot)) || bug::is_on(Bug::AttemptsForgottenByAge)
+    }
+
+    /// Whether the client of an operation with this tick has had time to retry it.
+    fn is_past_window(&self, operation: OpId, tick: u64) -> bool {
+        let Retention { bounds, region, .. } = &self.retention;
+        let window_ms = match Pool::of(operation) {
+            _ if region.is_some_and(|region| (region ^ tick) & REGION_MASK != 0) => OTHER_REGION_WINDOW_MS,
+            Pool::Keys => KEY_WINDOW_MS,
+            Pool::Retries => bounds.window_ms,
+        };
+        self.now.saturating_sub(self.plausible(tick)) >= clock_of(window_ms)
+    }
+}
+
+impl State {
+    /// Refuses a retry that this state does not recognize, if it may have forgotten an earlier attempt or has no room for
+    /// this one. Clients up to 0.3.0 do not say when they began, and are never refused.
+    pub(super) fn admit_retry(&self, attempt: &Attempt, is_full: bool) -> Result<(), Failure> {
+        let Retention { since, has_idempotency_key, .. } = attempt.retention;
+        if since == 0 || has_idempotency_key || bug::is_on(Bug::ForgottenRetryApplied) {
+            return Ok(());
+        }
+        // Another node may have dated the attempt, and two clocks can be off in opposite directions.
+        let earliest = since.saturating_sub(clock_of(2 * hlc::AHEAD_MS_MAX));
+        if self.watermark(attempt) < earliest && !is_full {
+            return Ok(());
+        }
+        let message = "too many other clients have updated the key to tell whether an earlier attempt was applied, so \
+                       the update was not retried. It counts at most once";
+        Err(Failure { retryable: false, maybe_applied: true, ..Failure::new(ErrorCode::Unavailable, message) })
+    }
+
+    /// Whether the pool of a retry has no room for it.
+    pub(super) fn is_full(&self, attempt: &Attempt) -> bool {
+        let (mut retries, bounds) = (self.noted(Pool::of(attempt.operation), attempt), attempt.retention.bounds);
+        let fills =
+            |retries: &[Retry]| retries.len() >= if is_bulky(retries) { bounds.retries } else { bounds.attempts_max };
+        if fills(&retries) {
+            // These are part of the value, and would fill the pool for good.
+            let canceling = self.canceling_operations();
+            retries.retain(|retry| !canceling.contains(&retry.operation));
+        }
+        fills(&retries)
+    }
+
+    /// Forgets what is settled, and what exceeds the bounds, at the end of the update `dot`.
+    pub(super) fn forget(&mut self, dot: Dot, attempt: &Attempt, was_full: bool) -> Retained {
+        let Retention { bounds, region, has_idempotency_key, .. } = attempt.retention;
+        let (mut forgotten, mut keys_evicted, mut has_excess) = (0, 0, false);
+        if !attempt.has_notes {
+            let unnoted = &self.retries() - &self.noted_operations();
+            self.fold(&self.oldest_pending(dot.writer, bounds.retries, |it| unnoted.contains(&it)), dot, None);
+        }
+        for pool in [Pool::Keys, Pool::Retries] {
+            let kept_min = if pool == Pool::Keys || region.is_some() { bounds.notes } else { bounds.settled_notes };
+            let kept_max = match pool {
+                _ if bug::is_on(Bug::AttemptsForgottenByCount) => Some(kept_min),
+                _ if pool != Pool::of(attempt.operation) => None,
+                Pool::Keys if has_idempotency_key => Some(bounds.keys + 1),
+                Pool::Keys | Pool::Retries => was_full.then_some(bounds.attempts_max),
+            };
+            let retries = self.noted(pool, attempt);
+            has_excess |= retries.len() > kept_min || is_bulky(&retries);
+            for retry in self.forget_retries(retries, (kept_min, kept_max), dot, attempt) {
+                match pool {
+                    Pool::Keys if attempt.now.saturating_sub(retry.tick) < clock_of(KEY_WINDOW_MS) => keys_evicted += 1,
+                    Pool::Keys => {}
+                    Pool::Retries => forgotten = forgotten.max(retry.tick),
+                }
+            }
+        }
+        forgotten = forgotten.max(self.forget_marks(attempt));
+        if forgotten > self.watermark(attempt) && !bug::is_on(Bug::AttemptsForgottenByCount) {
+            self.mark(OpId { client: WATERMARK_LANE, sequence: forgotten }, dot);
+        }
+        has_excess |= self.lanes().count() > bounds.marks;
+        let seen = self.seen.iter().map(|(&writer, &seq)| Dot { writer, seq });
+        Retained { checkpoint: has_excess.then(|| Checkpoint(seen.collect())), keys_evicted }
+    }
+
+    /// Whether it includes everything that a checkpoint covers. A rebuilt record may not.
+    pub(super) fn includes(&self, checkpoint: &Checkpoint) -> bool {
+        checkpoint.0.iter().all(|dot| self.seen.get(&dot.writer) >= Some(&dot.seq))
+    }
+
+    /// Drops the notes of a pool's oldest retries, and returns those. A pending amount is first folded into a share, and
+    /// its note stays until a later checkpoint shows that no concurrent removal needs it.
+    fn forget_retries(
+        &mut self,
+        mut retries: Vec<Retry>,
+        (kept_min, kept_max): (usize, Option<usize>),
+        dot: Dot,
+        attempt: &Attempt,
+    ) -> Vec<Retry> {
+        let Retention { bounds, ref checkpoint, region, has_idempotency_key, .. } = attempt.retention;
+        if let Some(kept_max) = kept_max {
+            let pending_max = if has_idempotency_key || is_bulky(&retries) { bounds.retries } else { kept_max };
+            let pool = retries.first().map(|retry| Pool::of(retry.operation));
+            self.fold(&self.oldest_pending(dot.writer, pending_max, |it| Some(Pool::of(it)) == pool), dot, None);
+        }
+        retries.sort_unstable_by_key(|retry| Reverse((retry.tick, retry.operation)));
+        let (mut newer, mut newer_bytes) = (0, 0);
+        retries.retain(|retry| {
+            let limit = if retry.is_settled { Some(kept_min) } else { kept_max };
+            let is_excess = limit.is_some_and(|limit| newer >= limit || newer_bytes >= NOTES_BYTES_MAX);
+            (newer, newer_bytes) = (newer + 1, newer_bytes + retry.bytes);
+            is_excess
+        });
+        if has_idempotency_key {
+            spare_unconfirmed(&mut retries, bounds.attempts_max / 2);
+        }
+        if retries.is_empty() {
+            return retries;
+        }
+        let (pending, canceling) = (self.retries(), self.canceling_operations());
+        // Of two writers with checkpoints, one has stored the other's. So only one of them folds.
+        let mut others = self.seen.iter().filter(|(writer, _)| **writer != dot.writer);
+        if checkpoint.as_ref().is_some_and(|it| others.all(|(&writer, &seq)| it.covers(Dot { writer, seq }))) {
+            let settled = retries.iter().filter(|retry| retry.is_settled).map(|retry| retry.operation);
+            // A removal in another region gets another window to arrive.
+            self.fold(&settled.filter(|it| pending.contains(it)).collect(), dot, region.map(|_| self.tick));
+        }
+        retries.retain(|retry| !pending.contains(&retry.operation) && !canceling.contains(&retry.operation));
+        let dropped: BTreeSet<OpId> = retries.iter().map(|retry| retry.operation).collect();
+        self.entries.retain(|entry| entry.note().is_none_or(|note| !dropped.contains(&note.operation)));
+        retries
+    }
+
+    /// Evicts whole lanes, and returns the highest tick among them. After a join, a lane may have several marks, and its
+    /// latest operation may have the lowest tick.
+    pub(super) fn forget_marks(&mut self, attempt: &Attempt) -> u64 {
+        let Bounds { marks: kept_min, attempts_max, .. } = attempt.retention.bounds;
+        let is_by_count = bug::is_on(Bug::AttemptsForgottenByCount) || bug::is_on(Bug::MarksEvictedBeforeSettling);
+        let is_settled =
+            |mark: &Mark| attempt.is_past_window(mark.operation, mark.tick) && attempt.is_confirmed(mark.dot);
+        let describe = |lane: &[Mark]| {
+            let tick = lane.iter().map(|mark| attempt.plausible(mark.tick)).max()?;
+            Some((tick, lane[0].operation.client, is_by_count || lane.iter().all(is_settled)))
+        };
+        let mut lanes: Vec<_> = self.lanes().filter_map(describe).collect();
+        let (mut evicted, mut forgotten) = (BTreeSet::new(), 0);
+        for (kept, is_forced) in [(kept_min, false), (attempts_max, true)] {
+            let Some(last) = lanes.len().checked_sub(kept + 1) else { continue };
+            lanes.select_nth_unstable(last);
+            for (tick, lane, _) in lanes.extract_if(..=last, |(_, _, is_settled)| *is_settled || is_forced) {
+                evicted.insert(lane);
+                forgotten = forgotten.max(tick);
+            }
+        }
+        let outdated = self.marks.windows(2).map(|pair| (pair[0].operation, pair[1].operation));
+        let outdated: BTreeSet<OpId> =
+            outdated.filter(|(one, next)| one.client == next.client && one < next).map(|(one, _)| one).collect();
+        if !evicted.is_empty() || !outdated.is_empty() {
+            let canceling = self.canceling_operations();
+            let is_needed =
+                |it: OpId| !evicted.contains(&it.client) && !outdated.contains(&it) || canceling.contains(&it);
+            self.marks.retain(|mark| is_needed(mark.operation));
+        }
+        forgotten
+    }
+
+    /// Moves pending amounts into the shares of this update's writer. Their notes get the `tick`, or keep their own.
+    fn fold(&mut self, operations: &BTreeSet<OpId>, dot: Dot, tick: Option<u64>) {
+        if operations.is_empty() {
+            return;
+        }
+        let notes = self.entries.iter().filter_map(Entry::note).filter(|note| operations.contains(&note.operation));
+        let ticks: BTreeMap<OpId, u64> = notes.map(|note| (note.operation, tick.unwrap_or(note.tick))).collect();
+        for field in mem::take(&mut self.entries).chunk_by(|one, other| one.field == other.field) {
+            let mut amounts = BTreeMap::new();
+            let mut entries = Vec::with_capacity(field.len());
+            for entry in field {
+                match entry.item {
+                    Item::Pending { operation, amount } if operations.contains(&operation) => {
+                        amounts.insert(operation, amount);
+                    }
+                    _ => entries.push(entry.clone()),
+                }
+            }
+            let is_replaced =
+                |note: Note| note.amount.is_some() && amounts.get(&note.operation) == note.amount.as_ref();
+            entries.retain(|entry| !entry.note().is_some_and(is_replaced));
+            if let Some(sum) = amounts.values().copied().reduce(i128::saturating_add) {
+                count(&mut entries, field[0].field.clone(), dot, sum);
+            }
+            entries.extend(amounts.into_iter().filter_map(|(operation, amount)| {
+                let note =
+                    Note { operation, amount: Some(amount), status: Status::Folded, tick: *ticks.get(&operation)? };
+                Some(Entry { field: field[0].field.clone(), dot, item: Item::Note(note) })
+            }));
+            entries.sort();
+            self.entries.append(&mut entries);
+        }
+        operations.iter().filter(|it| !ticks.contains_key(it)).for_each(|unnoted| self.mark(*unnoted, dot));
+    }
+
+    /// The selected pending operations of a writer, except for the latest.
+    fn oldest_pending(&self, writer: Writer, kept: usize, is_selected: impl Fn(OpId) -> bool) -> BTreeSet<OpId> {
+        let own = self.entries.iter().filter(|entry| entry.dot.writer == writer);
+        let own: BTreeSet<(u64, OpId)> = own.filter_map(|entry| Some((entry.dot.seq, entry.retry()?))).collect();
+        own.into_iter().rev().map(|(_, operation)| operation).filter(|it| is_selected(*it)).skip(kept).collect()
+    }
+
+    fn noted(&self, pool: Pool, attempt: &Attempt) -> Vec<Retry> {
+        let describe = |entry: &Entry| {
+            let Note { operation, tick, .. } = entry.note().filter(|note| Pool::of(note.operation) == pool)?;
+            let bytes = NOTE_BYTES + entry.field.name.len();
+            let is_confirmed = attempt.is_confirmed(entry.dot);
+            let is_settled = is_confirmed && attempt.is_past_window(operation, tick);
+            Some(Retry { operation, tick: attempt.plausible(tick), bytes, is_confirmed, is_settled })
+        };
+        let mut retries: Vec<Retry> = self.entries.iter().filter_map(describe).collect();
+        retries.sort_unstable_by_key(|retry| retry.operation);
+        retries.dedup_by(|next, retry| {
+            let is_same = next.operation == retry.operation;
+            if is_same {
+                retry.tick = retry.tick.max(next.tick);
+                retry.bytes += next.bytes;
+                retry.is_confirmed &= next.is_confirmed;
+                retry.is_settled &= next.is_settled;
+            }
+            is_same
+        });
+        retries
+    }
+
+    /// The marks of each client's lane.
+    fn lanes(&self) -> impl Iterator<Item = &[Mark]> {
+        let lanes = self.marks.chunk_by(|one, next| one.operation.client == next.operation.client);
+        lanes.filter(|lane| lane[0].operation.client != WATERMARK_LANE)
+    }
+
+    /// The highest tick of a forgotten attempt.
+    fn watermark(&self, attempt: &Attempt) -> u64 {
+        self.last_of_lane(WATERMARK_LANE).map_or(0, |tick| attempt.plausible(tick))
+    }
+}
+
+/// Takes the oldest unconfirmed retries off a list that is sorted from the newest. An absent owner may hold other attempts
+/// of those, from just before it failed.
+fn spare_unconfirmed(retries: &mut Vec<Retry>, count_max: usize) {
+    let (mut count, mut bytes) = (0, 0);
+    retries.reverse();
+    retries.retain(|retry| {
+        let is_spared = !retry.is_confirmed && count < count_max && bytes < NOTES_BYTES_MAX;
+        if is_spared {
+            (count, bytes) = (count + 1, bytes + retry.bytes);
+        }
+        !is_spared
+    });
+}
+
+fn is_bulky(retries: &[Retry]) -> bool {
+    retries.iter().map(|retry| retry.bytes).sum::<usize>() >= NOTES_BYTES_MAX
+}
