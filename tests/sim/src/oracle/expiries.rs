@@ -210,7 +210,8 @@ impl Oracle {
                 None => shown.map(|(_, life)| life.low).min(),
             };
             let expires = Lifetime::exactly(sibling.expires).high;
-            if truth.states.is_none() && lives.iter().all(|(_, life)| life.high < expires) {
+            // A touch reports its own expiry, which no replica stores if a concurrent write has replaced the value.
+            if truth.states.is_none() && until != Some(expires) && lives.iter().all(|(_, life)| life.high < expires) {
                 self.broken(Invariant::I16, || format!("a value of key {key} expires at {expires}, after {lives:?}"));
             }
             self.check_shown_expiry(key, sibling, least.max(until));

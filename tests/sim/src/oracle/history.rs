@@ -177,6 +177,14 @@ impl History {
         }
     }
 
+    /// A value was minted. To keep its calls in order, a client may write it again under another operation id.
+    pub fn minted_value(&mut self, value: &Bytes, now_us: u64) {
+        let write = self.by_value.get(value).map(|at| &mut self.writes[*at]);
+        if let Some(write) = write.filter(|write| write.acknowledged.is_none()) {
+            write.last_minted_us = now_us;
+        }
+    }
+
     /// A replica has minted or recognized an attempt.
     pub fn served(&mut self, op_id: &OpId, is_pinned: bool) {
         let write = self.by_op_id.get(op_id).map(|at| &mut self.writes[*at]);

@@ -147,7 +147,17 @@ impl<'c> Replay<'c> {
             self.erased.contains(&gap)
                 || acknowledged.any(|it| it.gaps.contains(&gap) && self.checker.erases(it.call, ended.ms))
         };
-        (finder.gaps.start..=finder.last_version).any(|version| self.is_absent(version, touched_before, ended.ms))
+        // An increment shows the expiry of the unseen put before it, which a faster clock may have found expired.
+        let follows_unseen_put = self.versions.get(finder.last_version + 1).is_some_and(|next| {
+            let is_its_put = |it: &Unplaced| {
+                it.call.began < ended
+                    && next.value.is_some_and(|value| it.can_write(finder.last_version, first_of_epoch(value)))
+            };
+            next.writer().is_some_and(|it| matches!(it.intent, Intent::Increment { .. }))
+                && self.unplaced.iter().any(is_its_put)
+        });
+        let last_version = finder.last_version + usize::from(follows_unseen_put);
+        (finder.gaps.start..=last_version).any(|version| self.is_absent(version, touched_before, ended.ms))
             || finder.gaps.clone().any(is_erased)
             || finder.gaps.contains(&last_gap) && self.is_open(last_gap) && self.erase(last_gap, ended.ms)
     }
