@@ -81,7 +81,7 @@ struct Dot {
 
 /// A member of a set, a field of a map, or the nameless field of a counter. Kinds mix only if they were created
 /// concurrently.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Eq)]
 struct Field {
     kind: Kind,
     name: Bytes,
@@ -230,7 +230,7 @@ impl State {
             };
             sum = Some(amount.saturating_add(sum.unwrap_or(0)));
         }
-        retries.sort_by_key(|(operation, _)| *operation);
+        retries.sort_unstable();
         retries.dedup_by_key(|(operation, _)| *operation);
         let sum = retries.into_iter().map(|(_, amount)| amount).chain(sum).reduce(i128::saturating_add);
         match (register.map(|(_, _, value)| value), sum) {
@@ -250,6 +250,26 @@ impl State {
 
     fn has_mark(&self, operation: OpId) -> bool {
         self.marks.binary_search_by_key(&operation, |mark| mark.operation).is_ok()
+    }
+}
+
+impl Ord for Field {
+    /// Avoids `memcmp` for the empty name of a counter. With a dangling pointer, it is many times slower on some CPUs.
+    fn cmp(&self, other: &Self) -> Ordering {
+        let are_nameless = self.name.is_empty() && other.name.is_empty();
+        self.kind.cmp(&other.kind).then_with(|| if are_nameless { Ordering::Equal } else { self.name.cmp(&other.name) })
+    }
+}
+
+impl PartialOrd for Field {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Field {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
     }
 }
 

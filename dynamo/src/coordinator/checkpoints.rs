@@ -19,13 +19,16 @@ impl Shared {
         let attempt = state.attempt;
         // Clients up to 0.3.0 use that sequence too. Their retries have no limit, or a fence without a start.
         let is_from_old_client = !attempt.has_limit() || attempt.is_retry() && attempt.since == 0;
-        let checkpoint = self.checkpoints.get(&state.operation.address.store_key);
+        let has_idempotency_key = is_retry && op_id.sequence == IDEMPOTENT_SEQUENCE && !is_from_old_client;
+        // Retries come in bursts. If one raised the watermark, the others might be refused.
+        let may_forget = !is_retry || has_idempotency_key;
+        let checkpoint = self.checkpoints.get(&state.operation.address.store_key).filter(|_| may_forget);
         Retention {
             bounds: self.config.update_bounds,
             checkpoint: checkpoint.filter(|_| !self.has_absent_holder(state)).cloned(),
             region: self.role.is_linked.then(|| self.config.ring.newest().cluster as u64),
             since: attempt.since,
-            has_idempotency_key: is_retry && op_id.sequence == IDEMPOTENT_SEQUENCE && !is_from_old_client,
+            has_idempotency_key,
         }
     }
 
