@@ -106,9 +106,15 @@ impl Attempt {
 impl Attempts {
     /// The next attempt, for a node whose time is `wall_ms`.
     pub fn next(&mut self, wall_ms: u64, margin_ms: u64) -> Attempt {
+        self.next_within(wall_ms, margin_ms, u64::MAX)
+    }
+
+    /// The same with a margin that does not outlast a call that has `left_ms`, however often it has been doubled.
+    pub fn next_within(&mut self, wall_ms: u64, margin_ms: u64, left_ms: u64) -> Attempt {
+        let margin_ms = (margin_ms << self.delays).min(left_ms);
         let StaleStamp { now, least } = self.refusal.unwrap_or(StaleStamp { now: 0, least: 0 });
-        let in_time = hlc::clock_of(wall_ms).max(now).saturating_add(hlc::clock_of(margin_ms << self.delays));
-        self.margin_ms = self.margin_ms.max(margin_ms << self.delays);
+        let in_time = hlc::clock_of(wall_ms).max(now).saturating_add(hlc::clock_of(margin_ms));
+        self.margin_ms = self.margin_ms.max(margin_ms);
         let above_fence = least.max(self.last.after).saturating_add(SLACK << (2 * self.refusals));
         self.last_sent_ms = wall_ms;
         self.last.limit = in_time.max(above_fence);

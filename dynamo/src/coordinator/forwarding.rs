@@ -13,7 +13,7 @@ use super::{
     Effect, ForwardFailed, PeerCallResult,
     call::{Ask, CallId},
     context::{OperationState, Shared, Transition},
-    failure::{FailureReason, QuorumFailure},
+    failure::{self, FailureReason, QuorumFailure},
     witnessing::{self, Witnessing},
 };
 use crate::{
@@ -22,14 +22,10 @@ use crate::{
     layout::REPLICAS_MAX,
     operation::{ErrorCode, Failure, Outcome, Receipt, Reply, WriteQuorum},
     quorum::{CONFIGURATIONS_MAX, ReplicaIndex, ReplicaSet},
-    ring::topology,
 };
 
 /// Most owners that are taken over from a refusal: as many as all configurations that can be active have.
 const OWNERS_FOLLOWED_MAX: usize = CONFIGURATIONS_MAX * REPLICAS_MAX as usize;
-
-/// The most by which the times of two nodes differ.
-const SKEW_MS_MAX: u64 = 2 * hlc::AHEAD_MS_MAX;
 
 /// The next node to carry out an operation.
 enum ForwardTarget {
@@ -52,6 +48,8 @@ pub(super) struct Forwarding {
     can_coordinate: bool,
     /// Whether the write was last forwarded with W = 1, so that this node must confirm the second copy.
     is_witness: bool,
+    /// Whether an owner has refused a deadline that has not passed here, as can happen with a wrong clock in a ring of two.
+    has_other_time: bool,
     /// Set once that write is acknowledged.
     witnessing: Option<Box<Witnessing>>,
 }
@@ -64,6 +62,7 @@ impl Forwarding {
             awaited_reads: ReplicaSet::NONE,
             can_coordinate,
             is_witness: false,
+            has_other_time: false,
             witnessing: None,
         }
     }
@@ -148,7 +147,14 @@ impl Forwarding {
         if has_failed && !self.awaited_reads.is_empty() {
             return Transition::Wait;
         }
+        let may_resend =
+            state.consistency.is_strong && state.writes() && !self.has_other_time && shared.now < state.deadline;
         match result {
+            Ok(Reply { outcome: Outcome::Failed(refusal), .. }) if may_resend && refusal == failure::expired() => {
+                self.has_other_time = true;
+                self.send(self.at, state, shared);
+                Transition::Wait
+            }
             Ok(Reply { outcome: Outcome::Failed(failure), receipt }) if self.may_go_elsewhere(&failure) => {
                 if receipt.epoch > shared.config.ring.epoch() {
                     shared.request_layout(receipt.epoch);
@@ -256,9 +262,9 @@ impl Forwarding {
             operation.consistency.w = WriteQuorum::Count(1);
         }
         let mut attempt = Attempt { witness: shared.config.me.filter(|_| self.is_witness), ..state.attempt };
-        // A relative budget would start anew if this node stalled before sending. Smaller rings do not agree on the time.
-        if state.consistency.is_strong && state.writes() && topology::nodes(shared.layout()) >= 3 {
-            attempt.limit = hlc::clock_of(state.wall_ms(state.deadline.max(shared.now.after(SKEW_MS_MAX))));
+        // A relative budget would start anew if this node stalled before sending.
+        if state.consistency.is_strong && state.writes() && !self.has_other_time {
+            attempt.limit = hlc::clock_of(state.wall_ms(state.deadline));
         }
         let operation = Box::new(Command { operation, attempt });
         shared.effects.push(Effect::Forward { call, to, operation, deadline: state.deadline });

@@ -86,11 +86,9 @@ pub(super) fn begin(
         | Action::Increment { .. }
         | Action::Update { .. } => ResolvedConsistency::resolve(&operation.consistency, &bucket, layout.replicas)?,
     };
-    let deadline = match hlc::wall_ms_of(attempt.limit).saturating_sub(now_wall_ms) {
-        _ if !consistency.is_strong || hops == 0 || !attempt.has_limit() => deadline,
-        0 => return Err(failure::expired()),
-        left_ms => deadline.min(shared.now.after(left_ms)),
-    };
+    if consistency.is_strong && hops > 0 && (1..hlc::clock_of(now_wall_ms)).contains(&attempt.limit) {
+        return Err(failure::expired());
+    }
     let can_have_limit = !consistency.is_strong && Attempt::applies_to(&operation.action);
     let attempt = if can_have_limit && attempt.has_limit() { attempt } else { Attempt::default() };
     // Its client may have given up and retried it elsewhere, and no limit would tell.

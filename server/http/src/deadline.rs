@@ -4,6 +4,7 @@
 //! A late write gets 408, or 504 if it may have been applied. Proxies repeat a request after a 503 or a closed connection.
 
 use std::{
+    cell::Cell,
     future::poll_fn,
     pin::pin,
     sync::atomic::Ordering,
@@ -29,11 +30,15 @@ const DEADLINE: HeaderName = HeaderName::from_static("quorate-deadline");
 const FIN_WAIT: Duration = Duration::from_millis(100);
 
 /// The time limits of a request that writes.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Deadline {
     timeout: Option<Duration>,
     absolute: Option<SystemTime>,
     date_age: Option<Duration>,
+    /// How long it waited for the node to compare clocks, which counts as a stall.
+    held: Duration,
+    /// When its last step began. A stall before that has shortened that step, and does not shorten the next.
+    step_began: Cell<Option<Instant>>,
     arrived: Instant,
     arrived_earliest: Instant,
 }
@@ -44,12 +49,17 @@ impl Deadline {
         let arrival = *head.extensions.get::<Arrival>().expect("the connection dates every request that may write");
         let date = head.headers.get(DATE).and_then(|date| parse_time(date.to_str().ok()?));
         let absolute = absolute(&head.headers)?;
+        let mut held = Duration::ZERO;
         if absolute.is_some() || date.is_some() {
+            let began = Instant::now();
             connection.worker.clock_settled().await;
+            held = began.elapsed();
         }
         let deadline = Self {
             timeout,
             absolute,
+            held,
+            step_began: Cell::new(None),
             date_age: date.map(|date| cluster_time().duration_since(date).unwrap_or_default()),
             arrived: connection.socket.estimate_arrival(head, arrival),
             arrived_earliest: arrival.earliest,
@@ -67,7 +77,11 @@ impl Deadline {
 
     /// When a step that starts now must end.
     pub(super) fn step_end(&self, connection: &Connection) -> Instant {
-        Instant::now() + self.timing(connection).budget().unwrap_or_default()
+        let (mut timing, now) = (self.timing(connection), Instant::now());
+        if let Some(last) = self.step_began.replace(Some(now)).filter(|_| timing.budget().is_ok()) {
+            timing.stalled = connection.worker.longest_stall_since(last);
+        }
+        now + timing.budget().unwrap_or_default()
     }
 
     /// Refuses a late write that has not started.
@@ -122,7 +136,7 @@ impl Deadline {
             timeout: self.timeout,
             until_deadline: self.absolute.map(|end| end.duration_since(cluster_time()).unwrap_or_default()),
             date_age: self.date_age,
-            stalled: worker.longest_stall_since(self.arrived),
+            stalled: worker.longest_stall_since(self.arrived).max(self.held),
             is_delayed: is_closed && worker.has_delayed(self.arrived_earliest),
             is_closed,
         }
@@ -131,6 +145,15 @@ impl Deadline {
 
 pub(super) fn cluster_time() -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(wall_ms())
+}
+
+/// For a handler that reads its own body: refuses the request if its `Quorate-Deadline` has passed meanwhile.
+pub(super) fn check_after_body(headers: &HeaderMap) -> Result<(), Problem> {
+    if absolute(headers)?.is_some_and(|end| end <= cluster_time()) {
+        let message = format!("{}; nothing was done", reason(Late::PastDeadline));
+        return Err(Problem::new("request_timeout", message).retryable());
+    }
+    Ok(())
 }
 
 /// The earliest `Quorate-Deadline`. The client and each proxy may add one.

@@ -82,10 +82,13 @@ impl Execution<'_> {
         let operation = Operation { address: address.clone(), consistency, action };
         let call = self.call();
         let reply = self.connection.caller.execute(call, &[operation]).await.pop().ok_or_else(mismatch)?;
-        if matches!(&reply.outcome, Outcome::Failed(failure) if failure.retryable) && !call.time_left().is_zero() {
-            return self
-                .with_client(address, Role::Write, call, async |bucket| bucket.touch(address.key.clone(), ttl).await)
-                .await;
+        if let Outcome::Failed(failure) = &reply.outcome
+            && failure.retryable
+            && !call.time_left().is_zero()
+        {
+            let touch = async |bucket: Bucket| bucket.touch(address.key.clone(), ttl).await;
+            let result = self.with_client(address, Role::Write, call, touch).await;
+            return result.map_err(|problem| if failure.maybe_applied { problem.unknown() } else { problem });
         }
         Ok(matches!(Lookup::from_reply(reply)?, Lookup::Found(_)))
     }

@@ -121,6 +121,7 @@ async fn read<T: DeserializeOwned>(
     let body = timeout(BODY_TIMEOUT, to_bytes(body, BODY_BYTES)).await.map_err(late)?;
     let body =
         body.map_err(|error| Problem::invalid(format!("the request could not be read: {error}; nothing was done")))?;
+    super::deadline::check_after_body(&head.headers)?;
     let body = serde_json::from_slice(&body);
     Ok((head, body.map_err(|error| Problem::invalid(format!("{error}; nothing was done")))?))
 }

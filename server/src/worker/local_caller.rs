@@ -11,7 +11,7 @@ use std::{
 
 use dynamo::{
     access::{Right, Role},
-    command::{Command, MARGIN_MS, margin_reduction_ms},
+    command::Command,
     hlc,
     operation::{Action, ErrorCode, Failure, Operation, Outcome, Reply},
 };
@@ -234,14 +234,8 @@ impl LocalCaller {
         let (mut attempts_in_doubt, mut pause) = (0_u32, Duration::ZERO);
         loop {
             let (now_ms, distance_ms, left) = (wall_ms(), self.driver.distance_ms(), call.time_left());
-            let command = |(_, tracked): &mut (usize, Tracked)| {
-                // The limit is a margin after the given time, and must not outlast the call.
-                let left_ms = left.as_millis() as u64;
-                let margin_ms = MARGIN_MS - margin_reduction_ms(&tracked.operation, &layout, left_ms);
-                let excess_ms = (margin_ms + 2 * u64::from(distance_ms)).saturating_sub(left_ms);
-                tracked.command(&layout, now_ms.saturating_sub(excess_ms), distance_ms, left)
-            };
-            let sent = pending.iter_mut().map(command).collect();
+            let sent =
+                pending.iter_mut().map(|(_, tracked)| tracked.command(&layout, now_ms, distance_ms, left)).collect();
             // Later attempts get more time, for a cluster that is slow rather than broken.
             let deadline = call.deadline.min(Instant::now() + ATTEMPT_TIMEOUT * (1 + attempts_in_doubt / 3));
             let replies = self.attempt(LocalCall { deadline, ..call }, sent, attempts_in_doubt).await;

@@ -84,7 +84,10 @@ impl Tracked {
     /// Its next attempt, in a ring whose longest round trip takes `distance_ms`, for a call that has time `left`.
     pub(super) fn command(&mut self, layout: &Layout, wall_ms: u64, distance_ms: u32, left: Duration) -> Command {
         let margin_ms = MARGIN_MS - margin_reduction_ms(&self.operation, layout, left.as_millis() as u64);
-        let attempt = self.limits.as_mut().map(|limits| limits.next(wall_ms, margin_ms + 2 * u64::from(distance_ms)));
+        let attempt = self
+            .limits
+            .as_mut()
+            .map(|limits| limits.next_within(wall_ms, margin_ms + 2 * u64::from(distance_ms), left.as_millis() as u64));
         Command { operation: self.operation.clone(), attempt: attempt.unwrap_or_default() }
     }
 

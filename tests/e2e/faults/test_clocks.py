@@ -104,9 +104,7 @@ def assert_expiry_is_on_time(bucket: Bucket[bytes], key: str, offset: float) -> 
 @contextmanager
 def preserving_values(ring: Region) -> Iterator[None]:
     """Checks that values, locks and numbers with a TTL outlast a `with` block."""
-    carts, locks, numbers = (
-        key_per_node(ring, bucket) for bucket in ("plain", "strong", "strong")
-    )
+    carts, locks, numbers = (key_per_node(ring, bucket) for bucket in ("plain", "strong", "strong"))
     plain, strong = ring.db.bucket("plain"), ring.db.bucket("strong")
     held = [strong.lock(key, ttl=TTL_SECONDS) for key in locks]
     for cart, number in zip(carts, numbers, strict=True):
@@ -118,10 +116,7 @@ def preserving_values(ring: Region) -> Iterator[None]:
         with pytest.raises(ConflictError):
             strong.lock(lock, ttl=TTL_SECONDS)
         assert strong.increment(number, ttl=TTL_SECONDS) == 2
-        assert [
-            node.fetch(f"/v1/buckets/plain/keys/{cart}?level=quorum")
-            for node in ring.nodes
-        ] == ["milk"] * 3
+        assert [node.fetch(f"/v1/buckets/plain/keys/{cart}?level=quorum") for node in ring.nodes] == ["milk"] * 3
     assert set(carts) <= {entry.key.decode() for entry in plain.scan()}
     for lock in held:
         lock.release()
@@ -144,19 +139,13 @@ def wait_for_gauge(node: Node, offset: float) -> None:
 
 def named_by_status(node: Node) -> list[str]:
     command = [binary(), "status", "--endpoints", node.address, "--timeout", "30s"]
-    done = subprocess.run(
-        command, capture_output=True, text=True, timeout=WAIT_SECONDS, check=False
-    )
+    done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_SECONDS, check=False)
     assert node.name in done.stdout, done.stderr
     return re.findall(r"(\w+): its clock is", done.stdout)
 
 
 def warnings(node: Node) -> list[str]:
-    return [
-        line
-        for line in node.log().splitlines()
-        if "WARN" in line.upper() and "system clock" in line
-    ]
+    return [line for line in node.log().splitlines() if "WARN" in line.upper() and "system clock" in line]
 
 
 def test_one_wrong_clock_is_harmless_and_reported(ring: Region) -> None:
@@ -178,9 +167,7 @@ def test_one_wrong_clock_is_harmless_and_reported(ring: Region) -> None:
 @pytest.mark.parametrize(("fault", "offset"), BOTH_WAYS + OTHER_SIZES)
 def test_values_and_locks_expire_on_time(ring: Region, fault: str, offset: int) -> None:
     def write_briefly() -> list[tuple[str, str]]:
-        pairs = list(
-            zip(key_per_node(ring, "plain"), key_per_node(ring, "strong"), strict=True)
-        )
+        pairs = list(zip(key_per_node(ring, "plain"), key_per_node(ring, "strong"), strict=True))
         for value, lock in pairs:
             ring.db.bucket("plain").put(value, "code", ttl=1)
             ring.db.bucket("strong").lock(lock, ttl=1)
@@ -202,9 +189,7 @@ def test_values_and_locks_expire_on_time(ring: Region, fault: str, offset: int) 
 
 @pytest.mark.long
 @pytest.mark.parametrize(("fault", "offset"), BOTH_WAYS)
-def test_the_later_of_two_concurrent_writes_wins(
-    ring: Region, fault: str, offset: int
-) -> None:
+def test_the_later_of_two_concurrent_writes_wins(ring: Region, fault: str, offset: int) -> None:
     inject(ring, fault, offset)
     bucket, wrong = ring.db.bucket("lww"), ring.nodes[0]
     key = next(new_keys(bucket, wrong))
@@ -224,9 +209,7 @@ def test_the_later_of_two_concurrent_writes_wins(
 @pytest.mark.long
 @pytest.mark.parametrize(("fault", "offset"), BOTH_WAYS)
 @pytest.mark.parametrize("rule", ["lww", "strong"])
-def test_a_cache_evicts_its_oldest_entries(
-    ring: Region, rule: str, fault: str, offset: int
-) -> None:
+def test_a_cache_evicts_its_oldest_entries(ring: Region, rule: str, fault: str, offset: int) -> None:
     def fill(node: Node) -> set[str]:
         """Writes twice the quota through a node."""
         cache = ring.db.bucket("cache")
@@ -244,9 +227,7 @@ def test_a_cache_evicts_its_oldest_entries(
         # Eviction is approximate.
         assert len(kept & new) > len(kept - new)
 
-    ring.db.ensure_bucket(
-        "cache", conflict_rule=rule, max_bytes=1 << 20, when_full="evict"
-    )
+    ring.db.ensure_bucket("cache", conflict_rule=rule, max_bytes=1 << 20, when_full="evict")
     wrong, right, _ = ring.nodes
     inject(ring, fault, offset)
     for node in (right, wrong, right):
@@ -255,9 +236,7 @@ def test_a_cache_evicts_its_oldest_entries(
 
 @pytest.mark.long
 @pytest.mark.parametrize(("fault", "offset"), BOTH_WAYS)
-def test_a_feed_resumes_without_a_reset_or_an_early_expiry(
-    ring: Region, fault: str, offset: int
-) -> None:
+def test_a_feed_resumes_without_a_reset_or_an_early_expiry(ring: Region, fault: str, offset: int) -> None:
     def write() -> set[tuple[str, str]]:
         keys = key_per_node(ring, "orders")
         for key in keys:
@@ -315,9 +294,7 @@ def test_a_starting_node_samples_its_peers_before_it_serves(ring: Region) -> Non
     while status != 200:
         with (
             suppress(ConnectionError),
-            closing(
-                HTTPConnection(node.http_address, timeout=WAIT_SECONDS)
-            ) as connection,
+            closing(HTTPConnection(node.http_address, timeout=WAIT_SECONDS)) as connection,
         ):
             connection.request("GET", f"/v1/buckets/strong/keys/{key}")
             status = connection.getresponse().status
@@ -328,9 +305,7 @@ def test_a_starting_node_samples_its_peers_before_it_serves(ring: Region) -> Non
 
 @pytest.mark.long
 @pytest.mark.parametrize("offset", [HOUR, -HOUR])
-def test_a_wrong_clock_stays_harmless_when_another_node_is_down(
-    ring: Region, offset: int
-) -> None:
+def test_a_wrong_clock_stays_harmless_when_another_node_is_down(ring: Region, offset: int) -> None:
     inject(ring, "step", offset)
     assert_keeps_time(ring)
     assert_reported(ring)

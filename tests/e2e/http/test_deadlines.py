@@ -77,10 +77,7 @@ def keys(node: Node) -> list[str]:
 @pytest.fixture
 def unchanged(node: Node, keys: list[str]) -> Iterator[None]:
     def state() -> object:
-        return [
-            (it.body, it.headers["Quorate-Expires"])
-            for it in (ask(node, "GET", path) for path in keys)
-        ]
+        return [(it.body, it.headers["Quorate-Expires"]) for it in (ask(node, "GET", path) for path in keys)]
 
     before = state()
     yield
@@ -136,9 +133,7 @@ def test_every_route_refuses_a_past_or_malformed_deadline(node: Node) -> None:
 def test_every_route_serves_a_half_closing_client_in_time(node: Node) -> None:
     for method, path, body in WRITES:
         headers = {DEADLINE: time.time() + 60, "Date": formatdate(usegmt=True)}
-        connection = send(
-            node.http_port, request(method, f"{path}timeout=30s", body, headers)
-        )
+        connection = send(node.http_port, request(method, f"{path}timeout=30s", body, headers))
         connection.shutdown(socket.SHUT_WR)
         assert last_status(connection) in (200, 204), path
 
@@ -147,16 +142,12 @@ def test_every_route_serves_a_half_closing_client_in_time(node: Node) -> None:
 def test_reads_ignore_the_deadline(node: Node) -> None:
     past = {DEADLINE: str(time.time() - 60)}
     assert ask(node, "GET", f"{KEYS}/k", None, past).body == b"1"
-    assert "error" not in json.loads(
-        ask(node, "POST", "/v1/batch", b'{"op":"get","key":"k"}', past).body
-    )
+    assert "error" not in json.loads(ask(node, "POST", "/v1/batch", b'{"op":"get","key":"k"}', past).body)
 
 
 def test_spellings_of_the_deadline(node: Node) -> None:
     def put(deadline: object) -> int:
-        return ask(
-            node, "PUT", f"{KEYS}/spelled?timeout=30s", b"v", {DEADLINE: str(deadline)}
-        ).status
+        return ask(node, "PUT", f"{KEYS}/spelled?timeout=30s", b"v", {DEADLINE: str(deadline)}).status
 
     for at, expected in [(time.time() + 600, 204), (time.time() - 5, 408)]:
         iso, date = (
@@ -198,10 +189,7 @@ def test_spellings_of_the_deadline(node: Node) -> None:
 def test_a_slow_body_counts_against_the_deadline_but_not_the_timeout(
     node: Node,
 ) -> None:
-    requests = [
-        request("PUT", f"{KEYS}/slow", b"ab", headers)
-        for headers in ({DEADLINE: time.time() + 1}, {})
-    ]
+    requests = [request("PUT", f"{KEYS}/slow", b"ab", headers) for headers in ({DEADLINE: time.time() + 1}, {})]
     connections = [send(node.http_port, data[:-1]) for data in requests]
     time.sleep(2.2)
     for connection in connections:
@@ -213,9 +201,7 @@ def test_a_slow_body_counts_against_the_deadline_but_not_the_timeout(
     ("query", "closes", "expected"),
     [("timeout=30s", True, 408), ("timeout=30s", False, 204), ("", True, 204)],
 )
-def test_an_old_date_needs_a_hang_up_and_a_timeout(
-    node: Node, query: str, closes: bool, expected: int
-) -> None:
+def test_an_old_date_needs_a_hang_up_and_a_timeout(node: Node, query: str, closes: bool, expected: int) -> None:
     data = request(
         "PUT",
         f"{KEYS}/dated?{query}",
@@ -231,12 +217,8 @@ def test_an_old_date_needs_a_hang_up_and_a_timeout(
 
 @pytest.mark.usefixtures("unchanged")
 def test_writes_that_outwait_their_timeout_in_a_stall_are_refused(node: Node) -> None:
-    requests = [
-        request(method, f"{path}timeout=1s", body) for method, path, body in WRITES
-    ]
-    requests.append(
-        request("PUT", f"{KEYS}/k?timeout=1s", b"2", {"Quorate-Session": ""})
-    )
+    requests = [request(method, f"{path}timeout=1s", body) for method, path, body in WRITES]
+    requests.append(request("PUT", f"{KEYS}/k?timeout=1s", b"2", {"Quorate-Session": ""}))
     requests.append(request("PUT", f"{KEYS}/k", b"2"))
     connections = [pooled(send(node.http_port)) for _ in requests]
     started = send(node.http_port, requests[0][:-1])
@@ -271,10 +253,7 @@ def test_a_stall_refuses_no_write_that_has_time_left(node: Node) -> None:
     new = send(node.http_port, data)
     assert status(retrying) == 408
     retrying.sendall(data)
-    assert (
-        list(map(last_status, [patient, during, queued, after, new, retrying]))
-        == [204] * 6
-    )
+    assert list(map(last_status, [patient, during, queued, after, new, retrying])) == [204] * 6
 
 
 @pytest.mark.usefixtures("unchanged")
@@ -288,21 +267,15 @@ def test_a_fresh_pipelined_request_does_not_hide_the_age_of_earlier_ones(
         with node.frozen():
             connection.sendall(request("PUT", f"{KEYS}/k?timeout=1s", bytes(500)) * 50)
             time.sleep(1.3)
-            connection.sendall(
-                request("GET", f"{KEYS}/k", headers={"Connection": "close"})
-            )
-        assert re.findall(rb"HTTP/1.1 (\d+)", responses.read()) == [b"408"] * 50 + [
-            b"200"
-        ]
+            connection.sendall(request("GET", f"{KEYS}/k", headers={"Connection": "close"}))
+        assert re.findall(rb"HTTP/1.1 (\d+)", responses.read()) == [b"408"] * 50 + [b"200"]
 
 
 @pytest.mark.usefixtures("unchanged")
 def test_an_http2_ping_does_not_hide_the_age_of_a_write(node: Node) -> None:
     headers, settings, ping, end_stream_and_headers = 1, 4, 6, 5
 
-    def frame(
-        kind: int, flags: int = 0, stream: int = 0, payload: bytes = b""
-    ) -> bytes:
+    def frame(kind: int, flags: int = 0, stream: int = 0, payload: bytes = b"") -> bytes:
         return struct.pack(">IBBI", len(payload), kind, flags, stream)[1:] + payload
 
     fields = {
@@ -311,13 +284,9 @@ def test_an_http2_ping_does_not_hide_the_age_of_a_write(node: Node) -> None:
         ":authority": "localhost",
         ":path": f"{KEYS}/k?timeout=1s",
     }
-    block = "".join(
-        f"\0{len(name):c}{name}{len(value):c}{value}" for name, value in fields.items()
-    ).encode()
+    block = "".join(f"\0{len(name):c}{name}{len(value):c}{value}" for name, value in fields.items()).encode()
     before = node.metric("http_late_writes_total")
-    with send(
-        node.http_port, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(settings)
-    ) as connection:
+    with send(node.http_port, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(settings)) as connection:
         assert connection.recv(4096)
         with node.frozen():
             connection.sendall(frame(headers, end_stream_and_headers, 1, block))
@@ -327,10 +296,7 @@ def test_an_http2_ping_does_not_hide_the_age_of_a_write(node: Node) -> None:
 
 
 def test_a_stall_stops_a_batch_that_has_started(node: Node) -> None:
-    lines = (
-        json.dumps({"op": "put", "bucket": "batch", "key": str(at), "value": "v"})
-        for at in range(10_000)
-    )
+    lines = (json.dumps({"op": "put", "bucket": "batch", "key": str(at), "value": "v"}) for at in range(10_000))
     data = request("POST", "/v1/batch?timeout=2s", "\n".join(lines).encode())
     with send(node.http_port, data) as connection, HTTPResponse(connection) as response:
         response.begin()
@@ -370,14 +336,7 @@ def test_a_write_in_flight_is_not_retried_after_its_deadline() -> None:
     ):
         first, second, third = cluster.nodes
         buckets = [db.bucket("b"), db.bucket("strong")]
-        keys = [
-            next(
-                str(at)
-                for at in range(999)
-                if it.explain(str(at)).owners[0].name == "n1"
-            )
-            for it in buckets
-        ]
+        keys = [next(str(at) for at in range(999) if it.explain(str(at)).owners[0].name == "n1") for it in buckets]
         connections = []
         with second.frozen(), third.frozen():
             for bucket, key in zip(buckets, keys, strict=True):
@@ -422,30 +381,21 @@ def test_the_manuals_proxy_protects_writes_that_are_delayed_behind_it(
                     "other?timeout=30s",
                     "other?timeout=30000ms",
                 )
-                connections = [
-                    send(proxy.port, request("DELETE", f"{KEYS}/{path}"))
-                    for path in paths
-                ]
+                connections = [send(proxy.port, request("DELETE", f"{KEYS}/{path}")) for path in paths]
                 assert list(map(last_status, connections)) == [408, 408, 408, 204, 204]
         finally:
             link.shutdown()
 
 
 @pytest.mark.long
-def test_a_strong_write_that_a_frozen_node_was_about_to_forward_is_not_applied_later() -> (
-    None
-):
+def test_a_strong_write_that_a_frozen_node_was_about_to_forward_is_not_applied_later() -> None:
     def write_until_frozen(path: str) -> None:
         # Like a proxy, it keeps its connection open.
-        connection = connections.enter_context(
-            send(int(gateway.http_address.rpartition(":")[2]))
-        )
+        connection = connections.enter_context(send(int(gateway.http_address.rpartition(":")[2])))
         connection.settimeout(1.5)
         with suppress(OSError):
             while not is_frozen.is_set():
-                connection.sendall(
-                    request("PUT", f"{path}1s", b"old", {DEADLINE: time.time() + 1})
-                )
+                connection.sendall(request("PUT", f"{path}1s", b"old", {DEADLINE: time.time() + 1}))
                 status(connection)
 
     with (
@@ -456,10 +406,7 @@ def test_a_strong_write_that_a_frozen_node_was_about_to_forward_is_not_applied_l
         gateway, _, other = cluster.nodes
         for freeze in range(8):
             paths, is_frozen = (
-                [
-                    f"/v1/buckets/strong/keys/{freeze}-{key}?timeout="
-                    for key in range(24)
-                ],
+                [f"/v1/buckets/strong/keys/{freeze}-{key}?timeout=" for key in range(24)],
                 Event(),
             )
             writers = pool.map(write_until_frozen, paths)
@@ -467,8 +414,6 @@ def test_a_strong_write_that_a_frozen_node_was_about_to_forward_is_not_applied_l
             with gateway.frozen():
                 is_frozen.set()
                 list(writers)
-                assert {
-                    ask(other, "PUT", f"{path}20s", b"new").status for path in paths
-                } == {204}
+                assert {ask(other, "PUT", f"{path}20s", b"new").status for path in paths} == {204}
             time.sleep(1.5)
             assert {ask(other, "GET", f"{path}20s").body for path in paths} == {b"new"}
