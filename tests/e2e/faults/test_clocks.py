@@ -375,12 +375,13 @@ def test_clients_and_commands_with_a_wrong_clock_judge_expiry_by_the_cluster(
     assert bucket.get_value("login") == b"ada"
 
     before = bucket.get("login").expires_at
-    read = f"import quorate, sys; db = quorate.connect(sys.argv[1], timeout=30); db.bucket('lww').get('login', renew={YEAR})"
-    run(
-        -YEAR,
-        sys.executable,
-        "-c",
-        f"{read}; db.bucket('lww').get('login', level='all')",
-        ring.cluster.endpoints,
-    )
+    program = f"""
+import quorate
+bucket = quorate.connect({ring.cluster.endpoints!r}, timeout=30).bucket("lww", level="all")
+bucket.get("login", renew={YEAR})
+for _ in range(1_000):
+    if bucket.get("login").expires_at.timestamp() > {before.timestamp() + 1}:
+        break
+"""
+    run(-YEAR, sys.executable, "-c", program)
     wait_for(lambda: bucket.get("login").expires_at > before)
