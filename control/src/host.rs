@@ -155,6 +155,8 @@ pub trait Replica {
         after: Option<StoreKey>,
         visit: impl FnMut(&StoreKey, &Bytes),
     ) -> Option<StoreKey>;
+    /// Waits, as operations do, while cluster time is in doubt.
+    async fn wait_for_cluster_time(&self);
     /// Executes operations as a client would, with ids and retries. Returns their outcomes in order.
     async fn execute(&self, operations: Vec<Operation>) -> Vec<Outcome>;
     /// The buckets whose quota is nearly reached, except caches. `*` ends a prefix, and stands alone if the store, the

@@ -64,6 +64,10 @@ pub struct ClusterTime {
     unreachable: BTreeSet<NodeId>,
     /// Since when the time awaits confirmation. Earlier samples may be from before the monotonic clock stopped.
     doubted_since: Option<Tick>,
+    /// The latest sample, if it disagreed with the time: its peer, and when it arrived.
+    dissent: Option<(NodeId, Tick)>,
+    /// Samples that were requested earlier have been discarded.
+    valid_since: Tick,
     waits_until: Tick,
     needs_samples: bool,
     next_sample: Tick,
@@ -112,6 +116,8 @@ impl ClusterTime {
             samples: BTreeMap::new(),
             unreachable: BTreeSet::new(),
             doubted_since: Some(now.tick),
+            dissent: None,
+            valid_since: now.tick,
             waits_until: now.tick.after(WAIT_MS),
             // The handshakes bring them.
             needs_samples: false,
@@ -149,15 +155,16 @@ impl ClusterTime {
 
     /// How many peers the driver should ping now. It asks after each input, and at [`Self::next_sample`].
     pub fn take_pings(&mut self, now: Tick) -> usize {
-        let pings = if mem::take(&mut self.needs_samples) { VOTERS_MAX } else { usize::from(now >= self.next_sample) };
-        if pings > 0 {
-            self.next_sample = now.after(SAMPLE_INTERVAL_MS);
+        if now < self.next_sample() {
+            return 0;
         }
+        self.next_sample = now.after(SAMPLE_INTERVAL_MS);
+        let pings = if mem::take(&mut self.needs_samples) { VOTERS_MAX } else { 1 };
         if self.can_be_outvoted() { pings } else { 0 }
     }
 
     pub fn next_sample(&self) -> Tick {
-        self.next_sample
+        if self.needs_samples { self.doubted_since.unwrap_or(Tick(0)) } else { self.next_sample }
     }
 
     /// Follows a change of the ring.
@@ -172,7 +179,7 @@ impl ClusterTime {
     pub fn observe(&mut self, now: Reading) {
         if now.has_jumped(mem::replace(&mut self.system_origin, now.origin())) {
             self.doubted_since = None;
-            self.doubt(now.tick, now.tick);
+            self.doubt(now.tick);
             self.take_median();
         }
     }
@@ -180,7 +187,7 @@ impl ClusterTime {
     /// A peer has reported its system clock, in reply to a handshake or ping that was sent at `sent`.
     pub fn sample(&mut self, now: Reading, peer: NodeId, sent: Tick, peer_ms: u64) {
         self.observe(now);
-        let is_outdated = self.samples.get(&peer).is_some_and(|known| known.sent > sent);
+        let is_outdated = sent < self.valid_since || self.samples.get(&peer).is_some_and(|known| known.sent > sent);
         if !self.peers.contains(&peer) || now.tick.since(sent) > WAIT_MS || is_outdated {
             return;
         }
@@ -192,14 +199,24 @@ impl ClusterTime {
         let origin = self.base.origin.min(origin_at(sent)).max(origin_at(now.tick));
         let previous = self.samples.insert(peer, Sample { origin, sent });
         let confirms = agree(origin, self.base.origin);
-        if !confirms && previous.is_none_or(|previous| !agree(origin, previous.origin)) {
-            self.doubt(sent, now.tick);
+        let dissent = mem::replace(&mut self.dissent, (!confirms).then_some((peer, now.tick)));
+        let seconded = dissent.filter(|(other, _)| {
+            let agrees = self.samples.get(other).is_some_and(|sample| agree(sample.origin, origin));
+            agrees && *other != peer && !confirms && self.doubted_since.is_some()
+        });
+        if let Some((_, received)) = seconded {
+            self.discard_samples(received.after(1), origin);
+        } else if !confirms && previous.is_none_or(|previous| !agree(origin, previous.origin)) {
+            // A peer whose clock keeps changing must not void the others' replies again and again.
+            if self.doubted_since.is_none() || previous.is_none_or(|it| agree(it.origin, self.base.origin)) {
+                self.doubt(now.tick);
+            }
         }
         if let Some(since) = self.doubted_since.filter(|since| sent >= *since) {
-            if confirms {
+            if confirms || seconded.is_some() {
                 self.doubted_since = None;
             } else if self.samples.values().filter(|sample| sample.sent >= since).count() >= 2 {
-                self.samples.retain(|_, sample| sample.sent >= since);
+                self.discard_samples(since, origin);
                 self.doubted_since = None;
             }
         }
@@ -215,15 +232,22 @@ impl ClusterTime {
     pub fn suspect(&mut self, now: Tick) {
         if self.doubted_since.is_none() && now >= self.next_suspicion {
             self.next_suspicion = now.after(SAMPLE_INTERVAL_MS);
-            self.doubt(now, now);
+            self.doubt(now);
         }
     }
 
-    fn doubt(&mut self, since: Tick, now: Tick) {
+    /// Discards the samples that were requested before `since`, unless they agree with `origin`.
+    fn discard_samples(&mut self, since: Tick, origin: i64) {
+        self.valid_since = since;
+        self.samples.retain(|_, sample| sample.sent >= since || agree(sample.origin, origin));
+    }
+
+    fn doubt(&mut self, now: Tick) {
         if self.doubted_since.is_none() || now >= self.waits_until {
             self.waits_until = now.after(WAIT_MS);
         }
-        self.doubted_since.get_or_insert(since);
+        // A suspension takes no ticks, so even a ping of the current tick may have been answered before it.
+        self.doubted_since = Some(now.after(1));
         self.needs_samples = true;
     }
 

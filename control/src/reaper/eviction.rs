@@ -217,6 +217,8 @@ async fn evict_batch(host: &impl Host, name: &str, entries: Vec<&Entry>, is_gone
     let (mut deletes, mut sizes) = (Vec::new(), Vec::new());
     let reads = host.execute(reads).await;
     let is_answered = reads.iter().any(|read| !matches!(read, Outcome::Failed(_)));
+    // The replies may have put the time in doubt, and the deletes will use the corrected one.
+    host.wait_for_cluster_time().await;
     let (wall_ms, is_lww) = (host.wall_ms(), host.layout().bucket(name).conflict_rule == ConflictRule::LastWriterWins);
     let dating_ms = dating_ms(host, name);
     for (entry, read) in entries.iter().zip(reads) {

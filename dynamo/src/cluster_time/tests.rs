@@ -104,10 +104,40 @@ fn a_resumed_machine_discards_its_samples() {
         node.true_ms += HOUR as u64;
         node.set_clock(if is_clock_set { 0 } else { -HOUR });
         node.ping(4, 0);
-        assert_eq!((node.error(), node.time.take_pings(node.now.tick)), (None, VOTERS_MAX));
+        assert_eq!((node.error(), node.time.take_pings(node.now.tick.after(1))), (None, VOTERS_MAX));
         node.ping(7, 0);
         assert_eq!(node.error(), Some(0));
     }
+}
+
+#[test]
+fn replies_from_before_a_suspension_confirm_nothing() {
+    for is_clock_set in [false, true] {
+        let mut node = Node::healthy(4);
+        let (sent, stale_ms) = (node.now.tick, node.true_ms);
+        node.true_ms += HOUR as u64;
+        if is_clock_set {
+            node.now.system_ms = node.true_ms;
+        } else {
+            node.time.sample(node.now, NodeId(1), sent, node.true_ms);
+        }
+        node.time.sample(node.now, NodeId(2), sent, stale_ms);
+        assert_eq!(node.error(), None);
+        (1..=2).for_each(|peer| node.ping(peer, 0));
+        (3..=4).for_each(|peer| node.time.sample(node.now, NodeId(peer), sent, stale_ms));
+        assert_eq!(node.error(), Some(0));
+    }
+}
+
+#[test]
+fn a_step_after_a_suspension_does_not_restore_the_old_samples() {
+    let mut node = Node::healthy(6);
+    node.true_ms += HOUR as u64;
+    node.ping(1, 0);
+    node.set_clock(-2 * HOUR);
+    node.ping(2, 0);
+    node.pass(WAIT_MS);
+    assert_eq!(node.error(), Some(0));
 }
 
 #[test]

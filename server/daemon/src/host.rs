@@ -149,6 +149,10 @@ impl Replica for NodeHost {
         chunk.next
     }
 
+    async fn wait_for_cluster_time(&self) {
+        self.node.membership.clock.settled().await;
+    }
+
     async fn execute(&self, operations: Vec<Operation>) -> Vec<Outcome> {
         let ((answer, answered), count) = (oneshot::channel(), operations.len());
         let start = move |driver: &Rc<Driver>| {

@@ -28,7 +28,7 @@ pub struct ClusterClock {
     /// The system clock's last origin, or [`WAITING`]. With it, requests notice a jump without taking the lock.
     system_origin: AtomicI64,
     wait_ended: Notify,
-    wait_began: Notify,
+    samples_due: Notify,
 }
 
 impl ClusterClock {
@@ -38,7 +38,7 @@ impl ClusterClock {
             store,
             system_origin: AtomicI64::new(WAITING),
             wait_ended: Notify::new(),
-            wait_began: Notify::new(),
+            samples_due: Notify::new(),
         }
     }
 
@@ -103,7 +103,7 @@ impl ClusterClock {
 
     fn update<T>(&self, change: impl FnOnce(&mut ClusterTime, Reading) -> T) -> T {
         let (mut time, now) = (self.lock(), read_together());
-        let was_corrected = time.is_corrected();
+        let (was_corrected, next_sample) = (time.is_corrected(), time.next_sample());
         time.observe(now);
         let result = change(&mut time, now);
 
@@ -114,10 +114,11 @@ impl ClusterClock {
         }
         let waits = time.waits_until(now.tick).is_some();
         let has_waited = self.system_origin.swap(if waits { WAITING } else { now.origin() }, SeqCst) == WAITING;
-        match (has_waited, waits) {
-            (false, true) => self.wait_began.notify_one(),
-            (true, false) => self.wait_ended.notify_waiters(),
-            (false, false) | (true, true) => {}
+        if has_waited && !waits {
+            self.wait_ended.notify_waiters();
+        }
+        if time.next_sample() < next_sample {
+            self.samples_due.notify_one();
         }
         match (was_corrected, time.is_corrected()) {
             (false, true) => tracing::warn!(
@@ -144,7 +145,7 @@ impl Membership {
             if pings > 0 {
                 ping(&self.ring_snapshot(), pings, turn);
             }
-            let _ = timeout(Duration::from_millis(pause_ms), self.clock.wait_began.notified()).await;
+            let _ = timeout(Duration::from_millis(pause_ms), self.clock.samples_due.notified()).await;
         }
     }
 }

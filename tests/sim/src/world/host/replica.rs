@@ -30,9 +30,7 @@ const ATTEMPTS_MAX: usize = 3;
 impl NodeHost {
     /// Like the server, it uses the node's own coordinator, and retries an operation in doubt under the same id.
     async fn execute_one(self, operation: Operation) -> Outcome {
-        while !self.world().knows_time(self.node) {
-            self.timer(POLL_US.1).await;
-        }
+        self.wait_for_cluster_time().await;
         let (node, issued) = (self.node, self.world().issue(self.node, operation));
         let (operation, mut attempts, mut left) = (&issued.operation, Attempts::default(), ATTEMPTS_MAX);
         let (has_limit, mut is_in_doubt) = (operation.action.op_id().is_some_and(|id| !id.is_stamped()), false);
@@ -119,6 +117,12 @@ impl Replica for NodeHost {
         world.sampled(self.node, bucket, &store_key, &stored);
         visit(&store_key, &stored);
         Some(store_key)
+    }
+
+    async fn wait_for_cluster_time(&self) {
+        while !self.world().knows_time(self.node) {
+            self.timer(POLL_US.1).await;
+        }
     }
 
     async fn execute(&self, operations: Vec<Operation>) -> Vec<Outcome> {
