@@ -80,6 +80,18 @@ bugs! {
     TreeIgnoresVersions,
     /// A sync pulls what the replica lacks and never pushes what its peer lacks.
     ExchangeOnlyPulls,
+    /// A streamed or repaired record replaces the stored one instead of being merged with it.
+    RepairOverwrites,
+    /// A stream reads its whole range into memory.
+    StreamBuffersRange,
+    /// A stream continues although most records are equal.
+    StreamNeverStops,
+    /// A sync asks for sums below a Merkle leaf, so the leaf's records are read again for their keys.
+    LeafListedTwice,
+    /// A receiver without clients floods a busy source.
+    ReceiverIgnoresBackpressure,
+    /// Each receiver gets the source's whole rate limit.
+    RateLimitPerReceiver,
     /// Ranges of two Merkle trees are compared by how many keys they have.
     CompareCounts,
     /// A hint is deleted after its delivery was tried, whatever the target replied.

@@ -1,18 +1,20 @@
 //! Sync of one partition with one other owner: anti-entropy over Merkle trees (paper, section 4.7).
 //!
 //! The sums of both sides are compared from the partition downwards: its sum, the sums of its 256 child ranges, those
-//! of each child range that differs, and, as soon as a range has few keys, its keys with their digests. So a partition
+//! of each child range that differs, and, at a leaf, its keys with their digests. So a partition
 //! in sync costs one sum, and a difference costs one path down. Differences are checked again a moment later, because a
 //! write may have been in progress. Then records that the other side has are read from it and merged here, and records
 //! that it lacks are sent to it and merged there. Nothing is ever overwritten or deleted: a key that only one side has
 //! was not deleted on the other, or the other would have its tombstone.
+//!
+//! A range that mostly differs is streamed first ([`Exchange::streaming`]), and then compared again.
 //!
 //! A node that hands a partition over only sends ([`Exchange::push`]), because it will delete its own copy. A new owner
 //! only receives ([`Exchange::pull`]), so that it does not depend on the other side being able to store anything.
 //!
 //! [`maintenance`](crate::maintenance) decides when to sync which partitions with which nodes.
 
-use alloc::vec::Vec;
+use alloc::{boxed::Box, vec::Vec};
 use core::mem;
 
 use crate::{
@@ -20,20 +22,28 @@ use crate::{
     ident::StoreKey,
     layout::{NodeIndex, View},
     operation::ErrorCode,
-    peer::{MoveAnswer, MoveQuery, MoveRequest, TreeAnswer, TreeRequest},
+    peer::{MoveAnswer, MoveQuery, MoveRequest, TreeAnswer, TreePath, TreeRequest},
     replica::{MoveOperation, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
-    round::{RoundAnswer, RoundRequest, TaskResult, TaskStep},
+    round::{RoundAnswer, RoundRequest, RoundSize, TaskResult, TaskStep},
     tick::Tick,
 };
 
 mod compare;
+mod stream;
 mod transfer;
 
 use compare::{Comparison, Range};
+use stream::Stream;
 use transfer::{Difference, Transfer};
 
-/// Most ranges compared in one round: their answers are at most half a megabyte.
+/// The value of [`Exchange::uncovered`] at the start.
+pub(crate) const WHOLE_PARTITION: u64 = 1 << 24;
+
+/// Most ranges compared in one round.
 const RANGES_PER_ROUND: usize = 64;
+
+/// A round lists this many keys for each record of its [`RoundSize`].
+const KEYS_PER_RECORD: usize = 4;
 
 /// After so many differing keys, these are checked and merged before more are looked for, which bounds the memory of an
 /// exchange.
@@ -50,6 +60,12 @@ pub struct Exchange {
     /// Ranges still to be compared, the next one last.
     ranges: Vec<Range>,
     differing: Vec<StoreKey>,
+    /// Ranges still to be streamed, and where in each to start.
+    streams: Vec<(TreePath, u64)>,
+    stream_threshold: u64,
+    /// Whether it has waited before its first stream, for bulk writes or reaping to reach both replicas.
+    may_stream: bool,
+    size: RoundSize,
     /// The clock of this side's floor, while the other side's is still to be compared with it.
     floor_clock: Option<u64>,
     phase: Phase,
@@ -104,6 +120,7 @@ enum Phase {
     Confirming(Vec<StoreKey>),
     /// Records that still differ are being sent.
     Moving(Transfer),
+    Streaming(Box<Stream>),
     /// The other side was asked for its floor; this is the clock of this side's.
     ComparingFloors(u64),
     RaisingFloor,
@@ -121,6 +138,10 @@ impl Exchange {
             verifies: false,
             ranges: alloc::vec![Range::whole(&view)],
             differing: Vec::new(),
+            streams: Vec::new(),
+            stream_threshold: u64::MAX,
+            may_stream: false,
+            size: RoundSize::MIN,
             floor_clock: None,
             phase: Phase::Comparing(Vec::new()),
             report: ExchangeReport::default(),
@@ -152,6 +173,24 @@ impl Exchange {
         Self { verifies: true, ..self }
     }
 
+    /// Streams ranges that mostly differ and have more than `threshold` differences. Only for two-way exchanges: the
+    /// others follow a copy, which leaves few differences.
+    #[must_use]
+    pub fn streaming(self, threshold: u64) -> Self {
+        debug_assert_eq!(self.direction, Direction::Both);
+        Self { stream_threshold: threshold, ..self }
+    }
+
+    /// How much of the partition's key space is left, out of [`WHOLE_PARTITION`].
+    pub(crate) fn uncovered(&self) -> u64 {
+        let asked = if let Phase::Comparing(asked) = &self.phase { &asked[..] } else { &[] };
+        let streaming = if let Phase::Streaming(stream) = &self.phase { stream.width_left() } else { 0 };
+        let ranges = self.ranges.iter().chain(asked).filter(|range| !range.is_streamed).map(|range| range.path);
+        let paths = ranges.chain(self.streams.iter().map(|(path, _)| *path));
+        let width = paths.map(|path| path.last_key().first_bits() - path.prefix).fold(streaming, u64::saturating_add);
+        width / ((u64::MAX >> self.view.bits) / WHOLE_PARTITION)
+    }
+
     pub fn report(&self) -> &ExchangeReport {
         &self.report
     }
@@ -165,10 +204,13 @@ impl Exchange {
     }
 
     /// Continues after a round with its answers in order, or starts, or continues after a wait, with none.
-    pub fn next(&mut self, now: Tick, answers: Vec<RoundAnswer>) -> TaskStep {
+    pub fn next(&mut self, now: Tick, answers: Vec<RoundAnswer>, size: RoundSize) -> TaskStep {
+        self.size = size;
         match mem::replace(&mut self.phase, Phase::Resting) {
             Phase::Comparing(asked) => self.compared(now, asked, answers),
+            Phase::Resting if self.differing.is_empty() => self.compare(),
             Phase::Resting => self.confirm(),
+            Phase::Streaming(stream) => self.streamed(stream, answers),
             Phase::Confirming(asked) => self.confirmed(asked, &answers),
             Phase::Moving(transfer) => self.moved(transfer, answers),
             Phase::ComparingFloors(own) => match answers.first() {
@@ -198,26 +240,52 @@ impl Exchange {
             if is_unfit(&here) || is_unfit(&there) {
                 return TaskStep::End(TaskResult::NeedsOperator);
             }
-            let mut comparison =
-                Comparison { ranges: &mut self.ranges, differing: &mut self.differing, verifies: self.verifies };
+            let mut comparison = Comparison {
+                ranges: &mut self.ranges,
+                differing: &mut self.differing,
+                verifies: self.verifies,
+                streams: &mut self.streams,
+                stream_threshold: self.stream_threshold,
+            };
             if comparison.compare(&self.view, range, here, there).is_err() {
                 return TaskStep::End(TaskResult::Failed);
             }
         }
-        if self.differing.len() >= DIFFERING_MAX || (self.ranges.is_empty() && !self.differing.is_empty()) {
+        let is_first_stream = !self.streams.is_empty() && !mem::replace(&mut self.may_stream, true);
+        let confirms = self.differing.len() >= DIFFERING_MAX || (self.ranges.is_empty() && !self.differing.is_empty());
+        if is_first_stream || confirms {
             return TaskStep::Wait(now.after(self.confirm_after_ms));
         }
         self.compare()
     }
 
+    fn streamed(&mut self, mut stream: Box<Stream>, answers: Vec<RoundAnswer>) -> TaskStep {
+        let next = stream.next(answers, self.size, &mut self.report);
+        if next == TaskStep::End(TaskResult::Complete) {
+            self.ranges.push(Range { is_streamed: true, ..Range::children(stream.path()) });
+            return self.compare();
+        }
+        self.phase = Phase::Streaming(stream);
+        next
+    }
+
     fn compare(&mut self) -> TaskStep {
+        if let Some((path, from)) = self.streams.pop() {
+            return self.streamed(Box::new(Stream::new(self.view, self.peer, path, from)), Vec::new());
+        }
         if self.ranges.is_empty() {
             let Some(own) = self.floor_clock.take() else { return TaskStep::End(TaskResult::Complete) };
             self.phase = Phase::ComparingFloors(own);
             let question = MoveRequest { view: self.view, ask: MoveQuery::Status };
             return TaskStep::Ask(alloc::vec![RoundRequest::Move { to: self.peer, question }]);
         }
-        let asked = self.ranges.split_off(self.ranges.len().saturating_sub(RANGES_PER_ROUND));
+        let mut keys = 0;
+        let fits = |range: &&Range| {
+            keys += range.weight();
+            keys <= self.size.records() * KEYS_PER_RECORD
+        };
+        let count = self.ranges.iter().rev().take(RANGES_PER_ROUND).take_while(fits).count().max(1);
+        let asked = self.ranges.split_off(self.ranges.len() - count);
         let (view, to) = (self.view, self.peer);
         let asks = asked.iter().flat_map(|range| {
             let question = TreeRequest { view, path: range.path, ask: range.ask };
@@ -230,7 +298,7 @@ impl Exchange {
 
     /// Checks the differing keys a second time.
     fn confirm(&mut self) -> TaskStep {
-        let rest = self.differing.split_off(self.differing.len().min(DIFFERING_MAX));
+        let rest = self.differing.split_off(self.differing.len().min(self.size.records()));
         let asked = mem::replace(&mut self.differing, rest);
         let to = self.peer;
         let asks = asked.iter().flat_map(|store_key| {

@@ -14,22 +14,27 @@ use crate::{
     bug::{Bug, is_on},
     hint::{HintKey, HintOperation},
     ident::{NodeId, StoreKey},
-    layout::{NodeIndex, View},
+    layout::{NodeIndex, REPLICAS_MAX, View},
     local_partitions::LocalPartitions,
     record,
     replica::{MergeKind, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
-    round::{Hint, HintPage, MergeResult, RoundAnswer, RoundRequest, TaskResult, TaskStep, merge_result},
+    round::{
+        Hint, HintPage, MergeResult, ROUND_ASKS_MAX, RoundAnswer, RoundRequest, RoundSize, TaskResult, TaskStep,
+        merge_result,
+    },
 };
 
-/// Most hints of one page: a few times what a group commit includes.
-const PAGE_RECORDS_MAX: u32 = 256;
+/// A hint may have to be sent to every owner in one round.
+const PAGE_RECORDS_MAX: usize = ROUND_ASKS_MAX / (REPLICAS_MAX as usize + 1);
 
-const PAGE_BYTES_MAX: u32 = 1 << 20;
+/// A page with larger hints has fewer of them.
+const PAGE_BYTES_PER_RECORD: u32 = 2 << 10;
 
 #[derive(Debug)]
 pub struct Handoff {
     target: NodeId,
     after: Option<HintKey>,
+    size: RoundSize,
     phase: Phase,
     report: HandoffReport,
 }
@@ -67,7 +72,7 @@ struct Sent {
 
 impl Handoff {
     pub fn new(target: NodeId) -> Self {
-        Self { target, after: None, phase: Phase::Idle, report: HandoffReport::default() }
+        Self { target, after: None, size: RoundSize::MIN, phase: Phase::Idle, report: HandoffReport::default() }
     }
 
     pub fn target(&self) -> NodeId {
@@ -79,7 +84,8 @@ impl Handoff {
     }
 
     /// Continues after a round with its answers in order, or starts with none.
-    pub fn next(&mut self, answers: Vec<RoundAnswer>, holdings: &LocalPartitions) -> TaskStep {
+    pub fn next(&mut self, answers: Vec<RoundAnswer>, size: RoundSize, holdings: &LocalPartitions) -> TaskStep {
+        self.size = size;
         match mem::replace(&mut self.phase, Phase::Idle) {
             Phase::Idle => self.scan(),
             Phase::Scanning => match answers.into_iter().next() {
@@ -94,7 +100,8 @@ impl Handoff {
     fn scan(&mut self) -> TaskStep {
         self.phase = Phase::Scanning;
         let (target, after) = (self.target, self.after);
-        let (records_max, bytes_max) = (PAGE_RECORDS_MAX, PAGE_BYTES_MAX);
+        let records_max = self.size.records().min(PAGE_RECORDS_MAX) as u32;
+        let bytes_max = records_max * PAGE_BYTES_PER_RECORD;
         TaskStep::Ask(alloc::vec![RoundRequest::HintScan { target, after, records_max, bytes_max }])
     }
 
@@ -206,7 +213,7 @@ mod tests {
 
     use bytes::Bytes;
 
-    use super::Handoff;
+    use super::{Handoff, RoundSize};
     use crate::{
         bug::{Bug, assert_noticed},
         hint::{HintKey, HintOperation},
@@ -238,14 +245,16 @@ mod tests {
         let key = HintKey { target, bits: 0, prefix: 0, store_key: address.store_key };
         let hint = Hint { key, record: Bytes::from(record::encode(&address, &Object::new())) };
         let mut handoff = Handoff::new(target);
-        assert!(matches!(handoff.next(Vec::new(), &holdings), TaskStep::Ask(_)));
+        assert!(matches!(handoff.next(Vec::new(), RoundSize::MAX, &holdings), TaskStep::Ask(_)));
         let page = RoundAnswer::Hints(HintPage { hints: vec![hint], after: None });
-        let TaskStep::Ask(asks) = handoff.next(vec![page], &holdings) else { panic!("the hint is not sent") };
+        let TaskStep::Ask(asks) = handoff.next(vec![page], RoundSize::MAX, &holdings) else {
+            panic!("the hint is not sent")
+        };
         let recipient = |ask: &RoundRequest| match ask {
             RoundRequest::Peer { to, .. } => *to,
             other => panic!("{other:?}"),
         };
-        (asks.iter().map(recipient).collect(), handoff.next(answers.to_vec(), &later))
+        (asks.iter().map(recipient).collect(), handoff.next(answers.to_vec(), RoundSize::MAX, &later))
     }
 
     fn deletes_the_hint(next: &TaskStep) -> bool {

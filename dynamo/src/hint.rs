@@ -25,7 +25,7 @@ mod usage;
 pub use key::{HINT_KEY_BYTES, HintKey};
 pub use read::answer_read;
 pub use table::{HintBatch, HintTable, StagedHintBatch};
-pub use usage::{DISK_PERCENT_MAX, HintBounds, HintUsage, TARGET_BYTES_MAX, USAGE_ROW_BYTES, UsageError};
+pub use usage::{DISK_PERCENT_MAX, HintBounds, HintUsage, USAGE_ROW_BYTES, UsageError};
 
 /// The open write transaction of the hints. Later reads of the same transaction see its writes. After an error the
 /// transaction must be aborted, and the batch with it.

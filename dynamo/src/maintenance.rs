@@ -5,8 +5,8 @@
 //!
 //! It is a state machine like the coordinator: [`MaintenanceScheduler::step`] takes one input and appends effects,
 //! [`MaintenanceScheduler::next_deadline`] says when it has to be called again. It keeps no clock and draws no randomness of its
-//! own. The number of tasks that run at once is limited, and so is the work that all of them do in a second;
-//! [`Input::Share`] lowers that limit: background work gives way to clients, but never stops.
+//! own. The number of tasks that run at once is limited, and they pause between rounds as the [`RateLimiter`] of
+//! this node or of a peer requires: background work yields to clients, but never stops.
 //!
 //! Everything here is safe to lose and to repeat: the records it moves are merged, and all it deletes itself are hints
 //! that their owners acknowledged.
@@ -36,6 +36,10 @@ use crate::{
 mod backlog;
 mod move_task;
 mod moves;
+mod pacing;
+mod progress;
+mod rate;
+mod rate_control;
 mod rate_limit;
 mod ring_updates;
 mod schedule;
@@ -43,10 +47,15 @@ mod sync_peers;
 mod task;
 
 pub use backlog::UNREADABLE_MAX;
+pub use pacing::Backpressure;
+pub use progress::{RepairProgress, Throughput};
+pub use rate_control::{RateController, WORK_PER_SECOND_MIN};
+pub use rate_limit::{RateLimiter, SETTING_MAX_RATE, max_rate};
 
 use backlog::Backlog;
 use moves::Moves;
-use rate_limit::RateLimiter;
+use pacing::Pacer;
+use progress::{Meters, Position};
 use schedule::Schedule;
 use sync_peers::SyncPeers;
 use task::{RunningTask, Task};
@@ -84,8 +93,9 @@ pub struct MaintenanceConfig {
     pub exchanges_max: usize,
     pub rebuilds_max: usize,
     pub copies_max: usize,
-    /// Most units of work in a second at full speed; a unit is one access to a store or 4 KiB moved.
-    pub work_per_second: u64,
+    /// See [`Exchange::streaming`].
+    pub stream_threshold: u64,
+    pub limiter: Arc<RateLimiter>,
 }
 
 impl MaintenanceConfig {
@@ -113,9 +123,9 @@ impl MaintenanceConfig {
             // a handful of sources busy, and partitions that are copied first can be completed while the others are
             // still being copied.
             copies_max: 4,
-            // Ten thousand differences in some ten seconds, and no more than a few hundredths of what clients could have: measured
-            // with three nodes on two cores.
-            work_per_second: 10_000,
+            // Fewer differences would not fill a page.
+            stream_threshold: 64,
+            limiter: Arc::default(),
         }
     }
 }
@@ -154,8 +164,6 @@ pub struct MaintenanceStatus {
     pub unreadable: u64,
     /// Records that were found unreadable when the list was full: another scrub finds them again.
     pub unreadable_forgotten: u64,
-    /// The share of its full speed that background work has, in thousandths.
-    pub share_permille: u32,
 }
 
 impl TaskProgress {
@@ -281,11 +289,6 @@ pub enum Input {
     /// An operator accepts the loss of what only the unreadable records here have: each is replaced by what the other
     /// owners have of it.
     AcceptLoss,
-    /// The share of its full speed that background work has, in thousandths.
-    Share {
-        /// 1 to 1000.
-        permille: u32,
-    },
     /// The time of [`MaintenanceScheduler::next_deadline`] has been reached.
     Deadline,
 }
@@ -311,13 +314,14 @@ pub struct MaintenanceScheduler {
     schedule: Schedule,
     backlog: Backlog,
     moves: Moves,
-    pace: RateLimiter,
+    pacer: Pacer,
+    meters: Meters,
     /// Layouts are not asked for again before this.
     wants_again_at: Tick,
     now: Tick,
     /// The running tasks, by a number that is never reused.
     work: BTreeMap<u64, RunningTask>,
-    /// Tasks that continue as soon as the rate limit allows.
+    /// Tasks that can continue.
     ready: VecDeque<u64>,
     /// By the round's number: the task that waits for its answers.
     rounds: BTreeMap<u64, u64>,
@@ -339,7 +343,8 @@ impl MaintenanceScheduler {
             schedule: Schedule::new(&config, &holdings, now),
             backlog: Backlog::new(&config, now),
             moves: Moves::new(&config, &holdings, now),
-            pace: RateLimiter::new(config.work_per_second, now),
+            pacer: Pacer::new(Arc::clone(&config.limiter)),
+            meters: Meters::default(),
             wants_again_at: now,
             now,
             sync_peers,
@@ -390,7 +395,6 @@ impl MaintenanceScheduler {
                 }
             }
             Input::AcceptLoss => self.backlog.accept_loss(now),
-            Input::Share { permille } => self.pace.set_share(now, permille),
             Input::Deadline => {}
         }
         self.go_on(now, effects);
@@ -407,13 +411,23 @@ impl MaintenanceScheduler {
         behind
     }
 
+    /// Takes what a peer said with its answer to a call. It must precede that [`Input::Answer`].
+    pub fn backpressure(&mut self, now: Tick, call: CallId, backpressure: Backpressure) {
+        if let Some(work) = self.rounds.get(&round_of(call)).and_then(|number| self.work.get_mut(number)) {
+            work.pace.apply(now, backpressure);
+        }
+    }
+
+    pub fn limiter(&self) -> &RateLimiter {
+        &self.config.limiter
+    }
+
     pub fn next_deadline(&self) -> Option<Tick> {
         let work = self.work.values().filter_map(RunningTask::deadline).min();
-        let ready = (!self.ready.is_empty()).then(|| self.pace.opens_at());
         let begin_exchange = if self.has_room_for_exchange() { self.schedule.next_due(&self.sync_peers) } else { None };
         let begin_rebuild = if self.has_room_for_rebuild() { self.backlog.next_rebuild() } else { None };
         let (look, returns, moves) = (self.backlog.next_look(), self.sync_peers.next_return(), self.moves.next_due());
-        let times = [work, ready, begin_exchange, begin_rebuild, look, returns, moves];
+        let times = [work, begin_exchange, begin_rebuild, look, returns, moves];
         times.into_iter().flatten().min()
     }
 
@@ -457,7 +471,6 @@ impl MaintenanceScheduler {
             rebuild: self.rebuild.seen(state(rebuilds, self.backlog.unreadable() > 0)),
             unreadable: self.backlog.unreadable() as u64,
             unreadable_forgotten: self.backlog.forgotten(),
-            share_permille: self.pace.share(),
         }
     }
 
@@ -481,9 +494,7 @@ impl MaintenanceScheduler {
             self.exchange.begin(self.sync_peers.request_with(node));
         }
         self.begin_work(now);
-        while self.pace.is_open(now)
-            && let Some(number) = self.ready.pop_front()
-        {
+        while let Some(number) = self.ready.pop_front() {
             self.advance(now, number, effects);
             self.begin_work(now);
         }
@@ -525,7 +536,8 @@ impl MaintenanceScheduler {
         {
             self.exchange.begin(usize::from(is_new));
             let view = self.holdings.view(partition);
-            let mut exchange = Exchange::new(view, peer, self.config.confirm_after_ms);
+            let mut exchange =
+                Exchange::new(view, peer, self.config.confirm_after_ms).streaming(self.config.stream_threshold);
             if self.holdings.layout().has_strong_bucket() {
                 exchange = exchange.with_floor(self.holdings.row(partition).map_or(0, |row| row.floor_clock));
             }
@@ -535,23 +547,30 @@ impl MaintenanceScheduler {
 
     fn begin(&mut self, task: Task) {
         let number = self.number();
-        self.work.insert(number, RunningTask::new(task));
+        self.work.insert(number, RunningTask::new(task, self.pacer.start_task(self.now)));
         self.ready.push_back(number);
     }
 
     fn advance(&mut self, now: Tick, number: u64, effects: &mut Vec<Effect>) {
         let Some(work) = self.work.get_mut(&number) else { return };
-        let (answers, discount) = (work.take_answers(), work.task.discount());
+        let answers = work.take_answers();
+        let (cost, resume_at) = self.pacer.end_round(now, &mut work.pace, &answers);
+        self.meters.transferred(now, &work.task, cost.bytes);
+        if resume_at > now {
+            return work.wait_until(resume_at, answers);
+        }
         if let Task::Move(step) = &work.task {
             self.moves.received(now, step.received(&answers));
         }
         self.learn(now, &answers);
         let Some(work) = self.work.get_mut(&number) else { return };
-        self.pace.spend(answers.iter().map(RoundAnswer::cost).sum::<u64>().div_ceil(discount));
-        match work.next(now, answers, &self.holdings, &mut self.backlog) {
+        let before = Position::of(&work.task);
+        let next = work.next(now, answers, &self.holdings, &mut self.backlog);
+        self.meters.advanced(now, &work.task, before);
+        match next {
             TaskStep::Ask(asks) => {
                 debug_assert!((1..=ROUND_ASKS_MAX).contains(&asks.len()));
-                self.pace.spend(asks.iter().map(RoundRequest::cost).sum::<u64>().div_ceil(discount));
+                work.pace.start_round(&asks);
                 let round = self.number();
                 self.rounds.insert(round, number);
                 if let Some(work) = self.work.get_mut(&number) {
@@ -560,7 +579,7 @@ impl MaintenanceScheduler {
                 let name = |at: usize| CallId(round << ASK_BITS | at as u64);
                 effects.extend(asks.into_iter().enumerate().map(|(at, ask)| Effect { call: name(at), ask }));
             }
-            TaskStep::Wait(until) => work.wait_until(until),
+            TaskStep::Wait(until) => work.wait_until(until, Vec::new()),
             TaskStep::End(end) => {
                 if let Some(work) = self.work.remove(&number) {
                     self.ended(now, work.task, end);

@@ -122,7 +122,7 @@ pub enum MoveQuery {
     /// independently. Answered by `Status` after the commit. A replica that lacks the layouts of that view fetches
     /// them first.
     Adopt,
-    /// Return records in the order of their store keys, for the first copy. No quorum relies on it, so any view is
+    /// Return records in the order of their store keys, for a first copy or a stream. No quorum relies on it, so any view is
     /// accepted. Answered by `Range`.
     Range {
         /// Return only records after this key.

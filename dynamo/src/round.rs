@@ -11,13 +11,18 @@ use bytes::Bytes;
 
 use crate::{
     hint::{HintKey, HintOperation},
-    ident::NodeId,
-    layout::NodeIndex,
+    ident::{NodeId, StoreKey},
+    layout::{NodeIndex, View},
     operation::{ErrorCode, Failure},
     peer::{MoveAnswer, MoveRequest, TreeAnswer, TreeRequest},
-    replica::{MoveOperation, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
+    replica::{ReplicaReply, ReplicaRequest, WriteOperation},
     tick::Tick,
 };
+
+mod cost;
+
+pub(crate) use cost::PageSizer;
+pub use cost::{Cost, RoundSize};
 
 /// A request of a round. Each variant names its answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +42,8 @@ pub enum RoundRequest {
     LocalTree { question: TreeRequest },
     /// A `Read` or `Digest` from a snapshot of this node's store: [`RoundAnswer::Peer`].
     LocalRead { operation: ReplicaRequest },
+    /// Like [`MoveQuery::Range`](crate::peer::MoveQuery::Range), from this node's store: [`RoundAnswer::Move`].
+    LocalRange { view: View, after: Option<StoreKey>, bytes_max: u32 },
     /// A write to this node's store: [`RoundAnswer::Written`] after the commit.
     LocalWrite { operation: WriteOperation },
     /// The nodes for which this node has hints: [`RoundAnswer::Targets`].
@@ -107,68 +114,6 @@ pub enum TaskResult {
 
 pub const ROUND_ASKS_MAX: usize = 4096;
 
-/// The minimum cost of a request or an answer, in units of work: one lookup in a store, one entry in a message.
-const UNIT: u64 = 1;
-
-/// So many bytes of records cost one more unit.
-const UNIT_BYTES: usize = 4096;
-
-impl RoundRequest {
-    /// Its cost in units of work, without its answer.
-    pub fn cost(&self) -> u64 {
-        match self {
-            Self::Tree { .. }
-            | Self::Move { .. }
-            | Self::LocalTree { .. }
-            | Self::LocalRead { .. }
-            | Self::LocalHint { .. } => UNIT,
-            Self::HintScan { .. }
-            | Self::HintTargets
-            | Self::LocalPartitionStatus { .. }
-            | Self::FetchLayout { .. } => 0,
-            Self::Peer { operation, .. } => match &operation.action {
-                ReplicaAction::Read | ReplicaAction::Witness(_) | ReplicaAction::Digest | ReplicaAction::ReadHint => {
-                    UNIT
-                }
-                ReplicaAction::Merge { record, .. }
-                | ReplicaAction::Vote(record)
-                | ReplicaAction::Hint { record, .. } => weight(record.len()),
-            },
-            Self::LocalWrite { operation } => match operation {
-                WriteOperation::Merge { record, .. }
-                | WriteOperation::Import { record, .. }
-                | WriteOperation::Vote { record, .. } => weight(record.len()),
-                WriteOperation::Rebuild { record, .. } => weight(record.as_ref().map_or(0, Bytes::len)),
-                WriteOperation::Move(MoveOperation::Drop { records_max, .. }) => u64::from(*records_max),
-                WriteOperation::Mint { .. }
-                | WriteOperation::Reap { .. }
-                | WriteOperation::Strip { .. }
-                | WriteOperation::Move(_) => UNIT,
-            },
-        }
-    }
-}
-
-impl RoundAnswer {
-    /// Its cost in units of work, in addition to that of its request.
-    pub fn cost(&self) -> u64 {
-        /// The bytes of a sum and of a key in a message.
-        const SUM_BYTES: usize = 16;
-        const KEY_BYTES: usize = 64;
-        let bytes = match self {
-            Self::Tree(TreeAnswer::Children(children)) => children.len() * SUM_BYTES,
-            Self::Tree(TreeAnswer::Keys { keys, .. }) => keys.len() * KEY_BYTES,
-            Self::Peer(reply) => reply.record_bytes(),
-            Self::Move(MoveAnswer::Range { records, .. }) => {
-                records.iter().map(|(_, record)| KEY_BYTES + record.len()).sum()
-            }
-            Self::Hints(page) => page.hints.iter().map(|hint| hint.record.len()).sum(),
-            _ => 0,
-        };
-        (bytes / UNIT_BYTES) as u64
-    }
-}
-
 /// The result of a merge, local or at another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MergeResult {
@@ -216,8 +161,4 @@ fn refusal(failure: &Failure) -> MergeResult {
         | ErrorCode::WrongCluster
         | ErrorCode::Conflict => MergeResult::Failed,
     }
-}
-
-fn weight(bytes: usize) -> u64 {
-    UNIT + (bytes / UNIT_BYTES) as u64
 }

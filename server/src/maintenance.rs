@@ -51,7 +51,7 @@ pub struct NodeParts {
     /// How the other threads reach the maintenance thread.
     pub maintenance: Arc<MaintenanceHandle>,
     pub reaping: Arc<ReapState>,
-    /// Latencies of clients' calls, by worker.
+    /// Latencies of clients' calls and of the replica requests that they cause, by worker.
     pub client_latencies: Arc<[LatencyHistogram]>,
 }
 
@@ -76,7 +76,8 @@ pub fn start(node: Arc<NodeParts>) -> (tokio::task::JoinSet<()>, FindConnection)
     tasks.spawn_local(Rc::clone(&driver).listen());
     tasks.spawn_local(Rc::clone(&driver).reconnect_to_alive_peers());
     tasks.spawn_local(Rc::clone(&driver).watch_deadlines());
-    tasks.spawn_local(throttle::control(Rc::clone(&driver)));
+    tasks.spawn_local(throttle::control_rate(Rc::clone(&driver)));
+    tasks.spawn_local(throttle::control_share(Rc::clone(&driver)));
     tasks.spawn_local(scrub::keep(Rc::clone(&driver)));
     tasks.spawn_local(Rc::clone(&driver).follow_ring());
     tasks.spawn_local(Rc::clone(&driver).follow_views());

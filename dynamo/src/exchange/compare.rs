@@ -6,16 +6,16 @@ use crate::{
     bug::{Bug, is_on},
     ident::StoreKey,
     layout::View,
-    merkle::UNREADABLE,
+    merkle::{LEAF_KEYS_MAX, UNREADABLE},
     peer::{TreeAnswer, TreePath, TreeQuery, TreeSum},
 };
 
-/// A range with at most so many keys on either side is compared by its keys. A key takes 64 bytes in a message, and the
+/// A partition with at most so many keys on either side is compared by its keys. A key takes 64 bytes in a message, and the
 /// sums of 256 ranges 4 KiB, so below that a further level of sums would cost more than it could save.
 const KEYS_FEW: u64 = 64;
 
-/// Keys requested for a range with few keys. There may be more by now.
-const KEYS_MAX: u32 = 128;
+/// Extra keys requested for a range, which may have grown since it was counted.
+const KEYS_SLACK: u32 = 64;
 
 /// Keys requested for a range that can't be divided further. So many identifiers with 64 bits in common are constructed
 /// on purpose.
@@ -26,6 +26,8 @@ const KEYS_DEEPEST_MAX: u32 = 1024;
 pub(super) struct Range {
     pub(super) path: TreePath,
     pub(super) ask: TreeQuery,
+    /// It has just been streamed, and is compared to find what the stream missed.
+    pub(super) is_streamed: bool,
 }
 
 pub(super) struct Comparison<'e> {
@@ -33,6 +35,10 @@ pub(super) struct Comparison<'e> {
     pub(super) differing: &'e mut Vec<StoreKey>,
     /// Whether ranges with equal sums are compared by their keys too.
     pub(super) verifies: bool,
+    /// Ranges to stream, each with the first 64 bits of its first child that differs.
+    pub(super) streams: &'e mut Vec<(TreePath, u64)>,
+    /// A range is streamed only if it has more known differences than this.
+    pub(super) stream_threshold: u64,
 }
 
 /// An answer is missing, or does not match its query.
@@ -41,19 +47,31 @@ pub(super) struct NoComparison;
 
 impl Range {
     pub(super) fn whole(view: &View) -> Self {
-        Self { path: TreePath::of_partition(view.prefix, view.bits), ask: TreeQuery::Sum }
+        Self { path: TreePath::of_partition(view.prefix, view.bits), ask: TreeQuery::Sum, is_streamed: false }
     }
 
-    /// The next query for a range that differs and has so many keys.
-    fn closer(path: TreePath, count: u64) -> Self {
+    pub(super) fn children(path: TreePath) -> Self {
+        Self { path, ask: TreeQuery::Children, is_streamed: false }
+    }
+
+    /// The approximate size of its answer, in keys.
+    pub(super) fn weight(&self) -> usize {
+        match self.ask {
+            TreeQuery::Keys(most) => most.saturating_sub(KEYS_SLACK) as usize,
+            TreeQuery::Sum | TreeQuery::Children => KEYS_FEW as usize,
+        }
+    }
+
+    /// The next query for a range that differs and has `count` keys. It is listed if it has at most `listed_max`.
+    fn closer(path: TreePath, count: u64, listed_max: u64) -> Self {
         let ask = if path.child(0).is_none() {
             TreeQuery::Keys(KEYS_DEEPEST_MAX)
-        } else if count <= KEYS_FEW {
-            TreeQuery::Keys(KEYS_MAX)
+        } else if count <= listed_max {
+            TreeQuery::Keys((count as u32 + KEYS_SLACK).min(LEAF_KEYS_MAX))
         } else {
             TreeQuery::Children
         };
-        Self { path, ask }
+        Self { path, ask, is_streamed: false }
     }
 }
 
@@ -69,19 +87,15 @@ impl Comparison<'_> {
         match (here, there) {
             (TreeAnswer::Sum(here), TreeAnswer::Sum(there)) if range.ask == TreeQuery::Sum => {
                 if self.descends(here, there) {
-                    self.ranges.push(Range::closer(range.path, here.count.max(there.count)));
+                    let listed_max = KEYS_FEW.min(self.stream_threshold);
+                    self.ranges.push(Range::closer(range.path, here.count.max(there.count), listed_max));
                 }
                 Ok(())
             }
             (TreeAnswer::Children(here), TreeAnswer::Children(there))
                 if range.ask == TreeQuery::Children && here.len() == 256 && there.len() == 256 =>
             {
-                let parts = (0..=u8::MAX).filter_map(|part| range.path.child(part));
-                for (path, (here, there)) in parts.zip(here.into_iter().zip(there)) {
-                    if self.descends(here, there) && !is_skipped(view, path.prefix) {
-                        self.ranges.push(Range::closer(path, here.count.max(there.count)));
-                    }
-                }
+                self.children(view, range, &here, &there);
                 Ok(())
             }
             (TreeAnswer::Keys { keys: here, more }, TreeAnswer::Keys { keys: there, more: more_there }) => {
@@ -92,13 +106,36 @@ impl Comparison<'_> {
         }
     }
 
+    fn children(&mut self, view: &View, range: Range, here: &[TreeSum], there: &[TreeSum]) {
+        let streams = !range.is_streamed && self.may_mostly_differ(here, there);
+        // Sums below a leaf would be computed by reading all its records, so it is listed instead.
+        let listed_max = if is_on(Bug::LeafListedTwice) { KEYS_FEW } else { LEAF_KEYS_MAX.into() };
+        let parts = (0..=u8::MAX).filter_map(|part| range.path.child(part));
+        for (path, (here, there)) in parts.zip(here.iter().zip(there)) {
+            if self.descends(*here, *there) && !is_skipped(view, path.prefix) {
+                if streams {
+                    return self.streams.push((range.path, path.prefix));
+                }
+                self.ranges.push(Range::closer(path, here.count.max(there.count), listed_max));
+            }
+        }
+    }
+
+    /// Whether a stream is worth trying. Sums cannot tell one difference in a child from many, but a stream's first page can.
+    fn may_mostly_differ(&self, here: &[TreeSum], there: &[TreeSum]) -> bool {
+        let occupied = here.iter().zip(there).filter(|(here, there)| here.count > 0 || there.count > 0);
+        let differing = occupied.clone().filter(|(here, there)| differ(**here, **there));
+        let known = differing.clone().map(|(here, there)| here.count.abs_diff(there.count).max(1));
+        known.fold(0, u64::saturating_add) > self.stream_threshold && 2 * differing.count() >= occupied.count()
+    }
+
     fn descends(&self, here: TreeSum, there: TreeSum) -> bool {
         differ(here, there) || (self.verifies && here.count > 0)
     }
 
     fn keys(&mut self, view: &View, range: Range, here: &[(StoreKey, u128)], there: &[(StoreKey, u128)], more: bool) {
         if more && range.path.child(0).is_some() {
-            self.ranges.push(Range { path: range.path, ask: TreeQuery::Children });
+            self.ranges.push(Range::children(range.path));
             return;
         }
         // If a side has more keys than it returned, nothing is known beyond its last one: only the part that both
@@ -153,8 +190,14 @@ mod tests {
         there: TreeAnswer,
     ) -> Result<(Vec<Range>, Vec<StoreKey>), NoComparison> {
         let (mut ranges, mut differing) = (Vec::new(), Vec::new());
-        let mut comparison = Comparison { ranges: &mut ranges, differing: &mut differing, verifies: false };
-        comparison.compare(&VIEW, Range { path, ask }, here, there)?;
+        let mut comparison = Comparison {
+            ranges: &mut ranges,
+            differing: &mut differing,
+            verifies: false,
+            streams: &mut Vec::new(),
+            stream_threshold: u64::MAX,
+        };
+        comparison.compare(&VIEW, Range { path, ask, is_streamed: false }, here, there)?;
         Ok((ranges, differing))
     }
 
@@ -190,16 +233,16 @@ mod tests {
         let few = at(sum(KEYS_FEW, 7), sum(1, 8)).0;
         assert!(matches!(few[..], [Range { ask: TreeQuery::Keys(_), .. }]), "{few:?}");
         let many = at(sum(KEYS_FEW + 1, 7), sum(0, 0)).0;
-        assert_eq!(many, [Range { path: whole(), ask: TreeQuery::Children }]);
+        assert_eq!(many, [Range::children(whole())]);
     }
 
     #[test]
     fn of_256_ranges_only_those_that_differ_are_looked_into() {
-        let mut there = vec![sum(100, 1); 256];
-        there[0x5c] = sum(100, 2);
-        let here = TreeAnswer::Children(vec![sum(100, 1); 256]);
+        let mut there = vec![sum(1_001, 1); 256];
+        there[0x5c] = sum(1_001, 2);
+        let here = TreeAnswer::Children(vec![sum(1_001, 1); 256]);
         let (ranges, _) = compare(whole(), TreeQuery::Children, here, TreeAnswer::Children(there)).unwrap();
-        assert_eq!(ranges, [Range { path: TreePath { prefix: 0xa5c << 52, bits: 12 }, ask: TreeQuery::Children }]);
+        assert_eq!(ranges, [Range::children(TreePath { prefix: 0xa5c << 52, bits: 12 })]);
     }
 
     #[test]
@@ -219,7 +262,7 @@ mod tests {
         assert_eq!((ranges.len(), differing.len()), (1, 0));
         assert_eq!(ranges[0].ask, TreeQuery::Children);
         let deepest = TreePath { prefix: first, bits: 60 };
-        assert_eq!(Range::closer(deepest, 1_000_000).ask, TreeQuery::Keys(KEYS_DEEPEST_MAX));
+        assert_eq!(Range::closer(deepest, 1_000_000, KEYS_FEW).ask, TreeQuery::Keys(KEYS_DEEPEST_MAX));
         let other = keys(&[(key(first, 1), 2), (key(first, 2), 2), (key(first, 9), 9)], false);
         let (ranges, differing) = compare(deepest, TreeQuery::Keys(2), some(true), other).unwrap();
         assert_eq!(ranges, []);

@@ -11,13 +11,15 @@ use crate::{
     layout::{NodeIndex, View},
     merkle::{self, Listing},
     operation::{Address, ErrorCode, Failure},
-    peer::{TreeAnswer, TreeQuery, TreeRequest, TreeSum},
+    peer::{MoveAnswer, MoveQuery, MoveRequest, TreeAnswer, TreeQuery, TreeRequest, TreeSum},
     record,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
-    round::{RoundAnswer, RoundRequest, TaskResult, TaskStep},
+    round::{RoundAnswer, RoundRequest, RoundSize, TaskResult, TaskStep},
     tick::Tick,
     version::{Actor, Content, Dot, Object, Version, put::ReadContext},
 };
+
+mod streams;
 
 const VIEW: View = View { prefix: 0, bits: 0, lo: 1, hi: 1 };
 const PEER: NodeIndex = NodeIndex(1);
@@ -33,6 +35,12 @@ struct Owners {
     queries: Vec<TreeQuery>,
     keys_listed: usize,
     operations: usize,
+    streams: bool,
+    /// The number of records in each page that was read.
+    pages: Vec<usize>,
+    /// Range reads leave this record out, as if it were unreadable.
+    skipped: Option<StoreKey>,
+    refuses_ranges: bool,
 }
 
 fn address(number: usize) -> Address {
@@ -78,6 +86,18 @@ fn read(records: &Records, operation: &ReplicaRequest) -> ReplicaReply {
     }
 }
 
+fn page(records: &Records, after: Option<StoreKey>, bytes_max: u32) -> (Vec<(StoreKey, Bytes)>, bool) {
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    for (key, record) in records.iter().filter(|(key, _)| Some(**key) > after) {
+        bytes += record.len();
+        if bytes > bytes_max as usize && !page.is_empty() {
+            return (page, true);
+        }
+        page.push((*key, record.clone()));
+    }
+    (page, false)
+}
+
 impl Owners {
     /// Both sides with so many equal records.
     fn in_sync(keys: usize) -> Self {
@@ -88,10 +108,10 @@ impl Owners {
 
     /// Syncs them. `meanwhile` happens between the comparison and the second look at what differs.
     fn sync(&mut self, meanwhile: impl FnOnce(&mut Self)) -> ExchangeReport {
-        let mut exchange = Exchange::new(VIEW, PEER, CONFIRM_MS);
+        let mut exchange = Exchange::new(VIEW, PEER, CONFIRM_MS).streaming(if self.streams { 64 } else { u64::MAX });
         let (mut now, mut answers, mut meanwhile) = (Tick(0), Vec::new(), Some(meanwhile));
         loop {
-            match exchange.next(now, mem::take(&mut answers)) {
+            match exchange.next(now, mem::take(&mut answers), RoundSize::MAX) {
                 TaskStep::Ask(asks) => answers = asks.into_iter().map(|ask| self.answer(ask)).collect(),
                 TaskStep::Wait(until) => {
                     assert_eq!(until, now.after(CONFIRM_MS));
@@ -127,6 +147,17 @@ impl Owners {
                 };
                 merge(&mut self.there, operation.store_key, record);
                 RoundAnswer::Peer(ReplicaReply::Stored)
+            }
+            RoundRequest::LocalRange { after, bytes_max, .. } => {
+                let (records, more) = page(&self.here, after, bytes_max);
+                RoundAnswer::Move(MoveAnswer::Range { records, more })
+            }
+            RoundRequest::Move { .. } if self.refuses_ranges => RoundAnswer::Move(MoveAnswer::Unknown),
+            RoundRequest::Move { question: MoveRequest { ask: MoveQuery::Range { after, bytes_max }, .. }, .. } => {
+                let (mut records, more) = page(&self.there, after, bytes_max);
+                records.retain(|(key, _)| Some(*key) != self.skipped);
+                self.pages.push(records.len());
+                RoundAnswer::Move(MoveAnswer::Range { records, more })
             }
             other => panic!("no sync sends {other:?}"),
         }
@@ -186,6 +217,16 @@ fn a_difference_costs_one_path_down_the_tree_and_its_record() {
 }
 
 #[test]
+fn a_leaf_is_listed_once() {
+    assert_noticed(Bug::LeafListedTwice, || {
+        let mut owners = Owners::in_sync(25_000);
+        owners.here.remove(&address(7).store_key);
+        assert_eq!(owners.sync(|_| {}).pulled, 1);
+        assert!(matches!(owners.queries[..], [TreeQuery::Sum, TreeQuery::Children, TreeQuery::Keys(_)]));
+    });
+}
+
+#[test]
 fn a_write_that_is_on_its_way_is_no_difference() {
     let (mut owners, address) = (Owners::in_sync(500), address(7));
     let newer = record_by(&address, &[1, 2]);
@@ -199,9 +240,9 @@ fn a_write_that_is_on_its_way_is_no_difference() {
 fn a_store_that_can_not_be_compared_is_a_matter_for_an_operator() {
     for (code, end) in [(ErrorCode::Corrupt, TaskResult::NeedsOperator), (ErrorCode::Overloaded, TaskResult::Failed)] {
         let mut exchange = Exchange::new(VIEW, PEER, CONFIRM_MS);
-        assert!(matches!(exchange.next(Tick(0), Vec::new()), TaskStep::Ask(_)));
+        assert!(matches!(exchange.next(Tick(0), Vec::new(), RoundSize::MAX), TaskStep::Ask(_)));
         let answers = [TreeAnswer::Sum(TreeSum::default()), TreeAnswer::Failed(Failure::new(code, "no tree"))];
-        let next = exchange.next(Tick(0), answers.map(RoundAnswer::Tree).to_vec());
+        let next = exchange.next(Tick(0), answers.map(RoundAnswer::Tree).to_vec(), RoundSize::MAX);
         assert_eq!(next, TaskStep::End(end), "{code:?}");
     }
 }

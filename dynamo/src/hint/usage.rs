@@ -108,9 +108,12 @@ fn seed(target: NodeId) -> u64 {
     (target.0 >> 64) as u64 ^ target.0 as u64
 }
 
-/// Most bytes of hints for one node: some millions of small records, minutes of a busy node's writes. After a longer
-/// absence, sync restores a node faster than single hints.
-pub const TARGET_BYTES_MAX: u64 = 1 << 30;
+/// The hints for one node may use this fraction of the space for all. Their file stores them with some overhead, and a
+/// second node's hints must still fit.
+const TARGET_DIVISOR: u64 = 4;
+
+/// On a small disk, one node may use more than that fraction.
+const TARGET_BYTES_MIN: u64 = 1 << 30;
 
 /// The share of the disk that hints may use, in percent: they are temporary, and most of the disk is for the node's own
 /// data.
@@ -129,7 +132,7 @@ impl HintBounds {
     /// The limits of a node that may use so many bytes of disk.
     pub fn of_disk(disk_bytes: u64) -> Self {
         let total_bytes_max = disk_bytes / 100 * DISK_PERCENT_MAX;
-        Self { target_bytes_max: TARGET_BYTES_MAX, total_bytes_max }
+        Self { target_bytes_max: (total_bytes_max / TARGET_DIVISOR).max(TARGET_BYTES_MIN), total_bytes_max }
     }
 }
 
@@ -153,4 +156,19 @@ pub(super) fn check(bounds: &HintBounds, old: &HintUsage, new: &HintUsage, total
 fn full(what: &str) -> Failure {
     let message = alloc::format!("{what}; nothing was done. Another node may be able to store the hint");
     Failure { retry_after_ms: FULL_RETRY_MS, ..Failure::with_message(ErrorCode::StorageFull, message) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{HintBounds, HintUsage, check};
+
+    #[test]
+    fn the_limit_for_one_target_grows_with_the_disk() {
+        const GB: u64 = 1_000_000_000;
+        for (disk_bytes, limit) in [(GB, GB / 10), (20 * GB, 1 << 30), (2_000 * GB, 50 * GB)] {
+            let (bounds, none) = (HintBounds::of_disk(disk_bytes), HintUsage::default());
+            let fits = |bytes| check(&bounds, &none, &HintUsage { bytes, ..none }, &none).is_ok();
+            assert!(fits(limit) && !fits(limit + 1), "{bounds:?}");
+        }
+    }
 }

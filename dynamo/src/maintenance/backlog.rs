@@ -42,6 +42,8 @@ struct Unreadable {
 #[derive(Clone, Copy, Debug, Default)]
 struct Target {
     is_served: bool,
+    /// As of the last search.
+    objects: u64,
     /// Some were refused, and none are sent before this time.
     rests_until: Tick,
 }
@@ -149,7 +151,7 @@ impl Backlog {
         self.targets.extend(before.iter().filter(|(_, target)| target.is_served));
         for HintTarget { target, objects } in targets {
             if objects > 0 {
-                self.targets.insert(target, before.get(&target).copied().unwrap_or_default());
+                self.targets.insert(target, Target { objects, ..before.get(&target).copied().unwrap_or_default() });
             }
         }
     }
@@ -157,6 +159,10 @@ impl Backlog {
     /// Whether hints are known to be kept for any node.
     pub(super) fn has_hints(&self) -> bool {
         !self.targets.is_empty()
+    }
+
+    pub(super) fn hints_in_delivery(&self) -> u64 {
+        self.targets.values().filter(|target| target.is_served).map(|target| target.objects).sum()
     }
 
     /// The nodes whose hints can be delivered and are not being delivered; to be followed by
@@ -197,7 +203,7 @@ impl Backlog {
             self.targets.remove(&target);
             self.look_now(now);
         } else if let Some(target) = self.targets.get_mut(&target) {
-            *target = Target { is_served: false, rests_until: now.after(config.retry_max_ms) };
+            *target = Target { is_served: false, rests_until: now.after(config.retry_max_ms), ..*target };
         }
     }
 }

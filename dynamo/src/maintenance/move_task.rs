@@ -11,7 +11,7 @@ use crate::{
     layout::View,
     local_partitions::LocalPartitions,
     rebalance::{MoveActivity, MoveError, copy::CopyStep, fill::FillStep, hand_over::HandOverStep, retire::RetireStep},
-    round::{RoundAnswer, RoundRequest, TaskResult, TaskStep},
+    round::{RoundAnswer, RoundRequest, RoundSize, TaskResult, TaskStep},
     tick::Tick,
 };
 
@@ -56,17 +56,23 @@ impl MoveTask {
     }
 
     /// Continues it with the answers of its last round.
-    pub(super) fn next(&mut self, now: Tick, answers: Vec<RoundAnswer>, holdings: &LocalPartitions) -> TaskStep {
+    pub(super) fn next(
+        &mut self,
+        now: Tick,
+        answers: Vec<RoundAnswer>,
+        size: RoundSize,
+        holdings: &LocalPartitions,
+    ) -> TaskStep {
         match self {
             Self::FetchLayout { is_asked: true, .. } => TaskStep::End(TaskResult::Failed),
             Self::FetchLayout { epoch, is_asked, .. } => {
                 *is_asked = true;
                 TaskStep::Ask(alloc::vec![RoundRequest::FetchLayout { epoch: *epoch }])
             }
-            Self::Copy(copy) => copy.next(now, answers, holdings),
-            Self::Fill(fill) => fill.next(now, answers),
+            Self::Copy(copy) => copy.next(now, answers, size, holdings),
+            Self::Fill(fill) => fill.next(now, answers, size),
             Self::Retire(retire) => retire.next(&answers),
-            Self::HandOver(hand_over) => hand_over.next(now, answers),
+            Self::HandOver(hand_over) => hand_over.next(now, answers, size),
         }
     }
 

@@ -8,7 +8,9 @@ use alloc::{
     vec::Vec,
 };
 
-use super::{MaintenanceConfig, Transfer, TransferState, TransferTotals, move_task::MoveTask, sync_peers::SyncPeers};
+use super::{
+    MaintenanceConfig, Transfer, TransferState, TransferTotals, move_task::MoveTask, rate::Rate, sync_peers::SyncPeers,
+};
 use crate::{
     layout::NodeIndex,
     local_partitions::LocalPartitions,
@@ -214,6 +216,10 @@ impl Moves {
         self.rate.add(now, bytes);
     }
 
+    pub(super) fn waiting_copies(&self) -> usize {
+        self.due[Lane::Copy as usize].len()
+    }
+
     /// Whether the last attempt of any of them failed because this node's store is full.
     pub(super) fn lacks_space(&self) -> bool {
         self.entries.values().any(|entry| entry.last.error == Some(MoveError::StoreFull))
@@ -384,47 +390,11 @@ fn describe_error(
     })
 }
 
-/// The seconds that are averaged: long enough to be steady, short enough to show that something has stopped.
-const SECONDS: usize = 8;
-
-/// Bytes received in total, and per second of late.
-#[derive(Clone, Debug, Default)]
-struct Rate {
-    total: u64,
-    /// Seconds and the bytes received in each, by the second modulo their number.
-    seconds: [(u64, u64); SECONDS],
-}
-
-impl Rate {
-    fn add(&mut self, now: Tick, bytes: u64) {
-        let second = now.0 / 1_000;
-        self.total += bytes;
-        let slot = &mut self.seconds[(second % SECONDS as u64) as usize];
-        if slot.0 != second {
-            *slot = (second, 0);
-        }
-        slot.1 += bytes;
-    }
-
-    fn total(&self) -> u64 {
-        self.total
-    }
-
-    /// Bytes received per second of late, without the present second, which is not over.
-    fn per_second(&self, now: Tick) -> u64 {
-        let second = now.0 / 1_000;
-        let first = second.saturating_sub(SECONDS as u64 - 1);
-        let lately = self.seconds.iter().filter(|(at, bytes)| (first..second).contains(at) && *bytes > 0);
-        let (oldest, bytes) = lately.fold((second, 0), |(oldest, sum), (at, bytes)| (oldest.min(*at), sum + bytes));
-        bytes / (second - oldest).max(1)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use alloc::{sync::Arc, vec};
 
-    use super::{LocalPartitions, MaintenanceConfig, MoveError, NodeIndex, Rate, SyncPeers, describe_error};
+    use super::{LocalPartitions, MaintenanceConfig, MoveError, NodeIndex, SyncPeers, describe_error};
     use crate::{
         layout::{View, round_robin::one_partition, spans::Span},
         peer::PartitionStatus,
@@ -450,16 +420,5 @@ mod tests {
             let reason = describe_error(&holdings, &peers, error, 1).unwrap_or_default();
             assert!(reason.contains(&*name), "{error:?}: {reason}");
         }
-    }
-
-    #[test]
-    fn what_came_lately_is_counted_by_the_second_and_forgotten_when_nothing_comes() {
-        let mut rate = Rate::default();
-        for now in (0..3_000).step_by(100) {
-            rate.add(Tick(now), 50);
-        }
-        assert_eq!(rate.per_second(Tick(3_000)), 500);
-        assert_eq!(rate.per_second(Tick(60_000)), 0);
-        assert_eq!(rate.total(), 1_500);
     }
 }

@@ -1,128 +1,119 @@
-//! The rate limit of background work: units of work accrue with time, in the share that is left to it, and every round
-//! spends some. A round may overdraw; then no other begins until the debt is paid off. So no round is ever too large to
-//! begin.
-//!
-//! The share is lowered while clients wait too long, whatever they wait for: on a machine that is busy with other
-//! programs they always do. So there is a floor in units per second, at which a rebalance also ends.
+//! The rate limit of a node's repair and moves, which covers its own tasks and the requests that it serves for its peers'
+//! tasks. It uses virtual scheduling (GCRA): work is charged after it is done, and its task then pauses until everything
+//! charged so far has been paid for. Tasks therefore take turns, and no round is too large to start.
 
-use crate::tick::Tick;
+use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Parts of a unit, so that a slow pace accrues something in a millisecond: thousandths of thousandths.
-const PARTS: i64 = 1_000_000;
+use crate::{
+    bug::{Bug, is_on},
+    round::Cost,
+    settings::Settings,
+    tick::Tick,
+};
 
-/// How long unused units are saved up, at full speed.
-const SAVED_MS: u64 = 100;
+/// The cluster setting with the ceiling, in bytes per second and node.
+pub const SETTING_MAX_RATE: &str = "repair.max_rate";
 
-/// The floor, in units per second. A KiB that moves costs about a third of one, so this brings some 6 MiB in a second
-/// to each node, 100 GB in a night. Full speed was measured to take a few hundredths of what clients could have (see
-/// [`MaintenanceConfig`](super::MaintenanceConfig)), and this is a fifth of it.
-const PER_SECOND_MIN: i64 = 2_000;
+/// The debt that causes no pause. It absorbs the imprecision of timers.
+const BURST_MS: u64 = 10;
 
-/// Units of work that may be spent.
-#[derive(Debug)]
-pub(super) struct RateLimiter {
-    per_second: i64,
-    share_permille: u32,
-    /// In parts of a unit; negative after an overdraft.
-    saved: i64,
-    since: Tick,
+/// The longest wait for the work of other tasks. Releases up to 0.3.0 do not pause, and must not starve those that do.
+const DEBT_MAX_MS: u64 = 5_000;
+
+/// Shared by the threads of a node. It has no limit by default.
+#[derive(Debug, Default)]
+pub struct RateLimiter {
+    /// 0 for no limit.
+    work_per_second: AtomicU64,
+    /// 0 for no limit.
+    bytes_per_second: AtomicU64,
+    paid_at_us: AtomicU64,
+    work_total: AtomicU64,
+}
+
+/// The value of [`SETTING_MAX_RATE`]; `None` if it is off.
+pub fn max_rate(settings: &Settings) -> Option<u64> {
+    core::str::from_utf8(settings.get(SETTING_MAX_RATE)?).ok()?.parse().ok()
 }
 
 impl RateLimiter {
-    pub(super) fn new(per_second: u64, now: Tick) -> Self {
-        let per_second = i64::try_from(per_second).unwrap_or(i64::MAX / PARTS).clamp(1, i64::MAX / PARTS / 1_000);
-        Self { per_second, share_permille: 1_000, saved: 1, since: now }
+    /// Sets the limit that protects clients, in [`Cost::work`] per second.
+    pub fn set_work_limit(&self, per_second: Option<u64>) {
+        self.work_per_second.store(per_second.unwrap_or(0), Relaxed);
     }
 
-    pub(super) fn set_share(&mut self, now: Tick, permille: u32) {
-        self.accrue(now);
-        let least = (PER_SECOND_MIN * 1_000 / self.per_second).clamp(1, 1_000);
-        self.share_permille = permille.clamp(u32::try_from(least).unwrap_or(1_000), 1_000);
+    /// Sets the operator's ceiling, in [`Cost::bytes`] per second.
+    pub fn set_ceiling(&self, per_second: Option<u64>) {
+        self.bytes_per_second.store(per_second.unwrap_or(0), Relaxed);
     }
 
-    /// The share, in thousandths.
-    pub(super) fn share(&self) -> u32 {
-        self.share_permille
+    /// All work that has been charged.
+    pub fn work_total(&self) -> u64 {
+        self.work_total.load(Relaxed)
     }
 
-    pub(super) fn is_open(&mut self, now: Tick) -> bool {
-        self.accrue(now);
-        self.saved > 0
-    }
-
-    /// When a round may begin, if nothing changes.
-    pub(super) fn opens_at(&self) -> Tick {
-        if self.saved > 0 {
-            return self.since;
+    /// Charges finished work, and returns how many milliseconds its task must pause.
+    pub fn charge(&self, now: Tick, cost: Cost) -> u64 {
+        self.work_total.fetch_add(cost.work, Relaxed);
+        let time_us = |amount: u64, rate: &AtomicU64| (amount * 1_000_000).checked_div(rate.load(Relaxed)).unwrap_or(0);
+        let cost_us = time_us(cost.work, &self.work_per_second).max(time_us(cost.bytes, &self.bytes_per_second));
+        if cost_us == 0 {
+            return 0;
         }
-        let wait_ms = (1 - self.saved + self.per_ms() - 1) / self.per_ms();
-        self.since.after(u64::try_from(wait_ms).unwrap_or(0))
-    }
-
-    pub(super) fn spend(&mut self, units: u64) {
-        let parts = i64::try_from(units).unwrap_or(i64::MAX).saturating_mul(PARTS);
-        self.saved = self.saved.saturating_sub(parts);
-    }
-
-    fn accrue(&mut self, now: Tick) {
-        let passed_ms = i64::try_from(now.since(self.since)).unwrap_or(i64::MAX);
-        self.since = self.since.max(now);
-        let most = self.per_ms().saturating_mul(SAVED_MS as i64).max(1);
-        self.saved = self.saved.saturating_add(self.per_ms().saturating_mul(passed_ms)).min(most);
-    }
-
-    /// Parts that accrue in a millisecond: units per second, times thousandths.
-    fn per_ms(&self) -> i64 {
-        self.per_second.saturating_mul(i64::from(self.share_permille)).max(1)
+        let now_us = now.0 * 1_000;
+        let debt_max_us = if is_on(Bug::RateLimitPerReceiver) { 0 } else { DEBT_MAX_MS * 1_000 };
+        let add = |paid_at_us: u64| paid_at_us.clamp(now_us, now_us + debt_max_us) + cost_us;
+        let (Ok(before) | Err(before)) = self.paid_at_us.fetch_update(Relaxed, Relaxed, |before| Some(add(before)));
+        ((add(before) - now_us) / 1_000).saturating_sub(BURST_MS)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::RateLimiter;
-    use crate::tick::Tick;
+    use super::{BURST_MS, Cost, DEBT_MAX_MS, RateLimiter, Tick};
+    use crate::bug::{Bug, assert_noticed};
 
-    /// Units spent in a second by a caller that spends `round` whenever it may.
-    fn spent_in_a_second(pace: &mut RateLimiter, round: u64, from: u64) -> u64 {
-        let mut spent = 0;
-        for now in from..from + 1_000 {
-            while pace.is_open(Tick(now)) {
-                pace.spend(round);
-                spent += round;
+    const ROUND: Cost = Cost { work: 2_000, bytes: 1_000 };
+
+    fn limiter(work: Option<u64>, bytes: Option<u64>) -> RateLimiter {
+        let limiter = RateLimiter::default();
+        limiter.set_work_limit(work);
+        limiter.set_ceiling(bytes);
+        limiter
+    }
+
+    /// The rounds that each task completes in ten seconds, at up to one per millisecond.
+    fn rounds<const TASKS: usize>(limiter: &RateLimiter) -> [u64; TASKS] {
+        let mut tasks = [(0, 0); TASKS];
+        for now in 50_000..60_000 {
+            for (resume_at, rounds) in tasks.iter_mut().filter(|(resume_at, _)| *resume_at <= now) {
+                *resume_at = now + limiter.charge(Tick(now), ROUND);
+                *rounds += 1;
             }
         }
-        spent
+        tasks.map(|(_, rounds)| rounds)
     }
 
     #[test]
-    fn work_goes_at_its_full_speed_and_at_its_share_but_never_below_the_floor() {
-        let mut pace = RateLimiter::new(10_000, Tick(0));
-        assert!((9_950..10_100).contains(&spent_in_a_second(&mut pace, 7, 0)));
-        pace.set_share(Tick(1_000), 250);
-        assert!((2_400..2_600).contains(&spent_in_a_second(&mut pace, 7, 1_000)));
-        pace.set_share(Tick(2_000), 0);
-        assert!((1_950..2_050).contains(&spent_in_a_second(&mut pace, 7, 2_000)), "the floor");
-        assert_eq!(pace.share(), 200);
-        // A scheduler with a low limit at full speed is not slowed down at all.
-        let mut slow = RateLimiter::new(1_000, Tick(0));
-        slow.set_share(Tick(0), 0);
-        assert_eq!(slow.share(), 1_000);
+    fn the_lower_of_the_two_limits_applies() {
+        assert_eq!(rounds(&limiter(None, None)), [10_000]);
+        assert_eq!(rounds(&limiter(Some(20_000), Some(50_000))), [101]);
+        assert_eq!(rounds(&limiter(Some(20_000), Some(5_000))), [51]);
     }
 
     #[test]
-    fn a_round_larger_than_a_seconds_worth_begins_and_is_paid_for_after() {
-        let mut pace = RateLimiter::new(100, Tick(0));
-        assert!(pace.is_open(Tick(0)));
-        pace.spend(500);
-        assert!(!pace.is_open(Tick(4_900)));
-        assert!(pace.opens_at() > Tick(4_900) && pace.opens_at() <= Tick(5_001), "{:?}", pace.opens_at());
-        let opens_at = pace.opens_at();
-        assert!(pace.is_open(opens_at));
+    fn many_receivers_share_one_limit_equally() {
+        assert_noticed(Bug::RateLimitPerReceiver, || {
+            let rounds = rounds::<50>(&limiter(Some(100_000), None));
+            assert!(rounds.iter().all(|rounds| (10..=12).contains(rounds)), "{rounds:?}");
+        });
     }
 
     #[test]
-    fn little_is_saved_up_while_there_is_nothing_to_do() {
-        let mut pace = RateLimiter::new(1_000, Tick(0));
-        assert!(spent_in_a_second(&mut pace, 1, 1_000_000) < 1_150);
+    fn a_peer_that_never_pauses_delays_others_by_a_bounded_time() {
+        let limiter = limiter(Some(20_000), None);
+        let longest = (0..1_000).map(|_| limiter.charge(Tick(0), ROUND)).max();
+        assert_eq!(longest, Some(DEBT_MAX_MS + 100 - BURST_MS));
+        assert_eq!(limiter.charge(Tick(0), Cost::default()), 0, "control messages never wait");
     }
 }

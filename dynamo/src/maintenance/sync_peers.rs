@@ -12,6 +12,7 @@ use crate::{
     ident::NodeId,
     layout::NodeIndex,
     local_partitions::LocalPartitions,
+    random::Random,
     round::TaskResult,
     tick::Tick,
 };
@@ -26,6 +27,7 @@ pub(super) struct SyncPeers {
     busy: BTreeMap<u32, Tick>,
     /// Until then, catching up does not wait for hinted handoff: the node is empty, so its ring is probably new.
     hurries_until: Tick,
+    random: Random,
 }
 
 #[derive(Debug, Default)]
@@ -50,7 +52,8 @@ impl SyncPeers {
         let (nodes, busy) = (BTreeMap::new(), BTreeMap::new());
         let is_empty = holdings.rows().all(|(_, row)| row.records == 0);
         let hurries_until = now.after(if is_empty { return_after_ms } else { 0 });
-        let mut peers = Self { return_after_ms, retry_min_ms, retry_max_ms, nodes, busy, hurries_until };
+        let random = Random::new(!config.seed);
+        let mut peers = Self { return_after_ms, retry_min_ms, retry_max_ms, nodes, busy, hurries_until, random };
         peers.follow(holdings, true);
         peers
     }
@@ -162,6 +165,12 @@ impl SyncPeers {
         self.nodes.values().any(|peer| !peer.requested.is_empty())
     }
 
+    /// The number of partitions that wait for a sync with a reachable peer, without those that are being synced.
+    pub(super) fn waiting_partitions(&self) -> usize {
+        let requested = self.nodes.values().filter(|peer| !peer.is_away).flat_map(|peer| &peer.requested);
+        requested.filter(|partition| !self.busy.contains_key(partition)).collect::<BTreeSet<_>>().len()
+    }
+
     /// When the next requested sync can start, as far as it depends on time.
     pub(super) fn next_request(&self) -> Option<Tick> {
         let ready = self.nodes.values().filter(|peer| !peer.is_away);
@@ -172,10 +181,16 @@ impl SyncPeers {
     }
 
     /// A requested sync that can start; its partition is busy until [`SyncPeers::exchange_ended`].
+    ///
+    /// The choice is random. A node that was down and all its peers sync at the same time, and in a fixed order they
+    /// would all transfer the same records.
     pub(super) fn take_request(&mut self, now: Tick) -> Option<(u32, NodeIndex)> {
-        let (partition, node) = self.nodes.iter().filter(|(_, peer)| peer.is_ready(now)).find_map(|(node, peer)| {
-            let free = peer.requested.iter().find(|partition| !self.busy.contains_key(partition));
-            free.map(|partition| (*partition, *node))
+        let first = NodeIndex(self.random.below(u64::from(self.nodes.last_key_value()?.0.0) + 1) as u16);
+        let peers = self.nodes.range(first..).chain(self.nodes.range(..first));
+        let (partition, node) = peers.filter(|(_, peer)| peer.is_ready(now)).find_map(|(node, peer)| {
+            let first = self.random.below(u64::from(*peer.requested.last()?) + 1) as u32;
+            let mut requested = peer.requested.range(first..).chain(peer.requested.range(..first));
+            requested.find(|partition| !self.busy.contains_key(partition)).map(|partition| (*partition, *node))
         })?;
         self.nodes.get_mut(&node)?.requested.remove(&partition);
         self.busy.insert(partition, now);

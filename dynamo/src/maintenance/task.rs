@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::mem;
 
-use super::{backlog::Backlog, move_task::MoveTask};
+use super::{backlog::Backlog, move_task::MoveTask, pacing::TaskPace};
 use crate::{
     exchange::Exchange,
     handoff::Handoff,
@@ -36,6 +36,7 @@ pub(super) enum Task {
 #[derive(Debug)]
 pub(super) struct RunningTask {
     pub(super) task: Task,
+    pub(super) pace: TaskPace,
     waits: Waits,
 }
 
@@ -43,39 +44,22 @@ pub(super) struct RunningTask {
 enum Waits {
     /// It can continue, with these answers.
     Ready(Vec<RoundAnswer>),
-    /// It waits until this time.
-    Until(Tick),
+    /// It waits until this time, and then continues with these answers.
+    Until(Tick, Vec<RoundAnswer>),
     /// It waits for the answers of a round.
     For { round: u64, answers: Vec<Option<RoundAnswer>>, missing: usize, deadline: Tick },
 }
 
-/// The divisor of the cost of urgent tasks. Hints may be the only copies of their records, an unreadable record is one
-/// copy less, and a partition that moves keeps two configurations busy: when the rate is low, these tasks get four
-/// times as much done as syncs, which only look for unknown differences.
-const URGENT_DISCOUNT: u64 = 4;
-
-impl Task {
-    /// The divisor of its cost.
-    pub(super) fn discount(&self) -> u64 {
-        match self {
-            Self::Survey | Self::Exchange(_) => 1,
-            Self::Handoff(_) | Self::Rebuild(_) | Self::Move(_) | Self::Learn { .. } | Self::FetchLayout { .. } => {
-                URGENT_DISCOUNT
-            }
-        }
-    }
-}
-
 impl RunningTask {
-    pub(super) fn new(task: Task) -> Self {
-        Self { task, waits: Waits::Ready(Vec::new()) }
+    pub(super) fn new(task: Task, pace: TaskPace) -> Self {
+        Self { task, pace, waits: Waits::Ready(Vec::new()) }
     }
 
     /// When it continues even without an answer.
     pub(super) fn deadline(&self) -> Option<Tick> {
         match self.waits {
             Waits::Ready(_) => None,
-            Waits::Until(until) => Some(until),
+            Waits::Until(until, _) => Some(until),
             Waits::For { deadline, .. } => Some(deadline),
         }
     }
@@ -85,8 +69,8 @@ impl RunningTask {
         self.waits = Waits::For { round, answers, missing: asks, deadline };
     }
 
-    pub(super) fn wait_until(&mut self, until: Tick) {
-        self.waits = Waits::Until(until);
+    pub(super) fn wait_until(&mut self, until: Tick, answers: Vec<RoundAnswer>) {
+        self.waits = Waits::Until(until, answers);
     }
 
     /// Takes one answer, at most one for each request; `true` if it was the last.
@@ -107,7 +91,10 @@ impl RunningTask {
     /// Ends the wait: missing answers count as lost. Returns the round that was waited for.
     pub(super) fn give_up(&mut self) -> Option<u64> {
         match mem::replace(&mut self.waits, Waits::Ready(Vec::new())) {
-            Waits::Ready(_) | Waits::Until(_) => None,
+            Waits::Ready(answers) | Waits::Until(_, answers) => {
+                self.waits = Waits::Ready(answers);
+                None
+            }
             Waits::For { round, answers, .. } => {
                 let answers = answers.into_iter().map(|answer| answer.unwrap_or(RoundAnswer::Unanswered)).collect();
                 self.waits = Waits::Ready(answers);
@@ -119,7 +106,7 @@ impl RunningTask {
     pub(super) fn take_answers(&mut self) -> Vec<RoundAnswer> {
         match &mut self.waits {
             Waits::Ready(answers) => mem::take(answers),
-            Waits::Until(_) | Waits::For { .. } => Vec::new(),
+            Waits::Until(..) | Waits::For { .. } => Vec::new(),
         }
     }
 
@@ -133,10 +120,10 @@ impl RunningTask {
     ) -> TaskStep {
         match &mut self.task {
             Task::Survey => survey(now, answers, backlog),
-            Task::Exchange(exchange) => exchange.next(now, answers),
-            Task::Handoff(handoff) => handoff.next(answers, holdings),
+            Task::Exchange(exchange) => exchange.next(now, answers, self.pace.size),
+            Task::Handoff(handoff) => handoff.next(answers, self.pace.size, holdings),
             Task::Rebuild(rebuild) => rebuild.next(answers),
-            Task::Move(step) => step.next(now, answers, holdings),
+            Task::Move(step) => step.next(now, answers, self.pace.size, holdings),
             Task::Learn { view, is_asked } => {
                 let operation = WriteOperation::Move(MoveOperation::Adopt { view: *view });
                 once(is_asked, RoundRequest::LocalWrite { operation })

@@ -18,12 +18,9 @@ use crate::{
     local_partitions::LocalPartitions,
     peer::{MoveAnswer, MoveQuery, MoveRequest, PartitionStatus, TreePath},
     replica::{MergeKind, MoveOperation, ReplicaReply, WriteOperation},
-    round::{MergeResult, RoundAnswer, RoundRequest, TaskResult, TaskStep, merge_result},
+    round::{MergeResult, PageSizer, RoundAnswer, RoundRequest, RoundSize, TaskResult, TaskStep, merge_result},
     tick::Tick,
 };
-
-/// Bytes of records of one page: little enough to wait for and to hold twice, enough to be worth a round trip.
-const PAGE_BYTES_MAX: u32 = 1 << 20;
 
 /// Records merged in one round: a few of a store's group commits.
 const MERGES_MAX: usize = 1024;
@@ -46,6 +43,8 @@ pub struct CopyStep {
     waiting: VecDeque<(StoreKey, Bytes)>,
     /// The source has more records than were fetched.
     more: bool,
+    size: RoundSize,
+    sizer: PageSizer,
     phase: Phase,
     pub(crate) report: Report,
     pub(crate) error: Option<MoveError>,
@@ -86,6 +85,8 @@ impl CopyStep {
             fetched: resumed(row.copied),
             waiting: VecDeque::new(),
             more: true,
+            size: RoundSize::MIN,
+            sizer: PageSizer::new(),
             phase: Phase::Idle,
             report: Report { records: row.records, ..Report::default() },
             error: None,
@@ -102,7 +103,14 @@ impl CopyStep {
     }
 
     /// Continues after a round of requests, given the answers in order; or begins, or wakes up, given none.
-    pub fn next(&mut self, now: Tick, answers: Vec<RoundAnswer>, holdings: &LocalPartitions) -> TaskStep {
+    pub fn next(
+        &mut self,
+        now: Tick,
+        answers: Vec<RoundAnswer>,
+        size: RoundSize,
+        holdings: &LocalPartitions,
+    ) -> TaskStep {
+        self.size = size;
         match mem::replace(&mut self.phase, Phase::Idle) {
             Phase::Idle => self.locate(),
             Phase::Locating => {
@@ -167,7 +175,8 @@ impl CopyStep {
         let fetches = self.waiting.is_empty() && self.more && !self.is_waiting_for_space();
         if fetches {
             let Some(&source) = self.sources.first() else { return self.fail(MoveError::NoSource) };
-            asks.push(self.ask(source, MoveQuery::Range { after: self.fetched, bytes_max: PAGE_BYTES_MAX }));
+            let bytes_max = self.sizer.bytes_max(self.size);
+            asks.push(self.ask(source, MoveQuery::Range { after: self.fetched, bytes_max }));
         }
         self.phase = Phase::Moving { merging, remarks, fetches };
         TaskStep::Ask(asks)
@@ -233,6 +242,7 @@ impl CopyStep {
             return false;
         }
         self.report.bytes += records.iter().map(|(_, record)| record.len() as u64).sum::<u64>();
+        self.sizer.observe(&records);
         self.waiting.extend(records);
         (self.fetched, self.more) = (before, more);
         true

@@ -17,7 +17,7 @@ use crate::{
     layout::{NodeIndex, View},
     peer::{MoveQuery, MoveRequest},
     replica::MoveOperation,
-    round::{MergeResult, RoundAnswer, RoundRequest, TaskResult, TaskStep, merge_result},
+    round::{MergeResult, RoundAnswer, RoundRequest, RoundSize, TaskResult, TaskStep, merge_result},
     tick::Tick,
 };
 
@@ -91,7 +91,7 @@ impl FillStep {
     }
 
     /// Continues after a round of requests, given the answers in order; or begins, or wakes up, given none.
-    pub fn next(&mut self, now: Tick, answers: Vec<RoundAnswer>) -> TaskStep {
+    pub fn next(&mut self, now: Tick, answers: Vec<RoundAnswer>, size: RoundSize) -> TaskStep {
         match mem::replace(&mut self.phase, Phase::Idle) {
             Phase::Idle if is_on(Bug::NoFence) || is_on(Bug::SyncBeforeFence) => {
                 self.fenced = self.active.members();
@@ -99,7 +99,7 @@ impl FillStep {
             }
             Phase::Idle => self.fence(),
             Phase::Fencing(asked) => self.fence_answered(now, &asked, &answers),
-            Phase::Levelling(exchange) => self.go_on(now, exchange, answers),
+            Phase::Levelling(exchange) => self.go_on(now, exchange, answers, size),
             Phase::RaisingFloor if answers.first().and_then(status_of).is_some() => self.fill(),
             Phase::RaisingFloor => self.fail(MoveError::Changed),
             Phase::Filling => match answers.first().and_then(status_of) {
@@ -165,11 +165,17 @@ impl FillStep {
         };
         let is_fenced = !is_on(Bug::NoFence) && !is_on(Bug::SyncBeforeFence);
         let view = if is_fenced { self.active.view } else { self.row };
-        self.go_on(now, Box::new(Exchange::pull(view, peer, self.confirm_after_ms)), Vec::new())
+        self.go_on(now, Box::new(Exchange::pull(view, peer, self.confirm_after_ms)), Vec::new(), RoundSize::MIN)
     }
 
-    fn go_on(&mut self, now: Tick, mut exchange: Box<Exchange>, answers: Vec<RoundAnswer>) -> TaskStep {
-        match exchange.next(now, answers) {
+    fn go_on(
+        &mut self,
+        now: Tick,
+        mut exchange: Box<Exchange>,
+        answers: Vec<RoundAnswer>,
+        size: RoundSize,
+    ) -> TaskStep {
+        match exchange.next(now, answers, size) {
             TaskStep::End(end) => {
                 let (report, peer) = (exchange.report(), exchange.peer());
                 let (is_merged, is_full) = (end == TaskResult::Complete && report.is_merged_here(), report.is_full);

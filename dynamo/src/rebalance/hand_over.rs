@@ -17,7 +17,7 @@ use crate::{
     ident::StoreKey,
     layout::NodeIndex,
     replica::{MoveOperation, ReplicaReply},
-    round::{RoundAnswer, TaskResult, TaskStep},
+    round::{RoundAnswer, RoundSize, TaskResult, TaskStep},
     tick::Tick,
 };
 
@@ -76,7 +76,7 @@ impl HandOverStep {
     }
 
     /// Continues after a round of requests, given the answers in order; or begins, or wakes up, given none.
-    pub fn next(&mut self, now: Tick, answers: Vec<RoundAnswer>) -> TaskStep {
+    pub fn next(&mut self, now: Tick, answers: Vec<RoundAnswer>, size: RoundSize) -> TaskStep {
         match mem::replace(&mut self.phase, Phase::Idle) {
             Phase::Idle => {
                 self.phase = Phase::Adopting;
@@ -89,7 +89,7 @@ impl HandOverStep {
                 }
                 Some(_) | None => self.fail(MoveError::Changed),
             },
-            Phase::Giving(exchange) => self.go_on(now, exchange, answers),
+            Phase::Giving(exchange) => self.go_on(now, exchange, answers, size),
             Phase::Deleting => match answers.first() {
                 Some(RoundAnswer::Written(ReplicaReply::Moved { more: false, .. })) => {
                     TaskStep::End(TaskResult::Complete)
@@ -108,7 +108,7 @@ impl HandOverStep {
         if let Some(peer) = self.waiting.pop() {
             let push = Exchange::push(self.active.view, peer);
             let push = if self.active.newest().len() == 1 { push.verifying() } else { push };
-            return self.go_on(now, Box::new(push), Vec::new());
+            return self.go_on(now, Box::new(push), Vec::new(), RoundSize::MIN);
         }
         if self.active.are_majority_of_newest(&self.given) {
             return self.delete();
@@ -125,8 +125,14 @@ impl HandOverStep {
         self.fail(MoveError::NoMajority { epoch: self.active.view.hi, missing })
     }
 
-    fn go_on(&mut self, now: Tick, mut exchange: Box<Exchange>, answers: Vec<RoundAnswer>) -> TaskStep {
-        match exchange.next(now, answers) {
+    fn go_on(
+        &mut self,
+        now: Tick,
+        mut exchange: Box<Exchange>,
+        answers: Vec<RoundAnswer>,
+        size: RoundSize,
+    ) -> TaskStep {
+        match exchange.next(now, answers, size) {
             TaskStep::End(end) => {
                 let report = exchange.report();
                 self.report.given += report.pushed;

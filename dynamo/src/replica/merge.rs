@@ -89,6 +89,9 @@ impl<R: Rows> Work<'_, R> {
         let arrived: Vec<Dot> =
             missing_from(&object, &incoming).filter(|_| is_import || incoming.versions.len() > 1).collect();
         let extends_context = !object.context.includes(&incoming.context);
+        if source == Source::Repair && bug::is_on(Bug::RepairOverwrites) {
+            object = Object::new();
+        }
         object.merge(&incoming);
         let overwritten: Vec<Dot> = missing_from(&object, &incoming).collect();
         let is_replaced = overwritten.is_empty() && object.versions.len() == incoming.versions.len();

@@ -7,6 +7,7 @@ pub mod capacity;
 pub mod compact;
 pub mod load;
 pub mod names;
+pub mod progress;
 pub mod reap;
 pub mod regions;
 pub mod release;

@@ -3,14 +3,19 @@
 
 use dynamo::{
     custody::{Custody, FALLBACKS_DEFAULT, SETTING_FALLBACKS},
+    maintenance::SETTING_MAX_RATE,
     operation::{ErrorCode, Failure},
     reap::{AFTER_MS_DEFAULT, LOCK_OUT_AFTER_MS_DEFAULT, Policy, SETTING_AFTER, SETTING_LOCK_OUT_AFTER},
     settings::Settings,
     upgrade::Feature,
 };
+use schema::units::{BYTES, with_unit};
 use serde::{Deserialize, Serialize};
 
-use crate::units::{DURATION_MS_MAX, duration};
+use crate::units::{DURATION_MS_MAX, bytes, duration};
+
+/// Repair must finish, and a lower rate is most likely a missing unit.
+const MAX_RATE_MIN: u64 = 1_000_000;
 
 const DEFINITIONS: &[Definition] = &[
     Definition {
@@ -52,6 +57,11 @@ pub enum SettingsAction {
         count: Option<u64>,
         force: bool,
     },
+    /// Sets `repair.max_rate`.
+    SetMaxRate {
+        /// `None` for `off`.
+        bytes_per_second: Option<u64>,
+    },
     Reset {
         name: String,
     },
@@ -63,6 +73,8 @@ pub struct SettingsReport {
     pub settings: Vec<Setting>,
     /// `None` if the cluster version does not have it.
     pub fallbacks: Option<Fallbacks>,
+    /// `None` from releases up to 0.3.0.
+    pub max_rate: Option<MaxRate>,
     /// Whether the settings apply. They don't until the upgrade is finalized.
     pub in_effect: bool,
     /// The nodes that have not confirmed a change. They get it from their peers when they return.
@@ -88,11 +100,18 @@ pub struct Fallbacks {
     pub is_pending: bool,
 }
 
+/// The setting `repair.max_rate`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MaxRate {
+    /// `None` for `off`.
+    pub bytes_per_second: Option<u64>,
+}
+
 /// A validated change.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Change {
     pub name: &'static str,
-    /// Milliseconds or a count; `None` for `off`.
+    /// Milliseconds, a count or bytes per second; `None` for `off`.
     pub value: Option<u64>,
 }
 
@@ -112,7 +131,7 @@ pub fn saved_names() -> impl Iterator<Item = &'static str> {
     DEFINITIONS
         .iter()
         .map(|definition| definition.name)
-        .chain([SETTING_FALLBACKS])
+        .chain([SETTING_FALLBACKS, SETTING_MAX_RATE])
         .chain(dynamo::autopilot::Policy::SETTINGS)
 }
 
@@ -123,6 +142,15 @@ pub fn saved(settings: &Settings) -> Saved {
 /// Formats a value for display.
 pub fn show(value_ms: Option<u64>) -> String {
     value_ms.map_or_else(|| "off".to_owned(), duration)
+}
+
+pub fn show_rate(bytes_per_second: Option<u64>) -> String {
+    bytes_per_second.map_or_else(|| show(None), |rate| format!("{}/s", bytes(rate)))
+}
+
+pub fn parse_rate(text: &str) -> Result<u64, &'static str> {
+    let bytes = with_unit(text.strip_suffix("/s").unwrap_or(text), &BYTES, 1.0);
+    bytes.and_then(|bytes| bytes.try_into().ok()).ok_or("expected a rate such as 50MB/s, or `off`")
 }
 
 pub fn list(settings: &Settings) -> Vec<Setting> {
@@ -154,6 +182,13 @@ fn change_fallbacks(count: Option<u64>, force: bool) -> Result<Change, Failure> 
     }
 }
 
+fn change_max_rate(value: Option<u64>) -> Result<Change, Failure> {
+    if value.is_some_and(|rate| rate < MAX_RATE_MIN) {
+        return Err(invalid(format!("{SETTING_MAX_RATE} must be at least 1MB per second, or off")));
+    }
+    Ok(Change { name: SETTING_MAX_RATE, value })
+}
+
 fn invalid(why: String) -> Failure {
     Failure::with_message(ErrorCode::InvalidRequest, why + "; nothing was changed")
 }
@@ -170,17 +205,29 @@ impl SettingsAction {
             Self::Set { name, .. } if name == SETTING_FALLBACKS => {
                 return Err(invalid(format!("{name} takes a number of nodes, not a duration")));
             }
+            Self::SetMaxRate { bytes_per_second } => return change_max_rate(*bytes_per_second).map(Some),
+            Self::Reset { name } | Self::Set { name, value_ms: None, .. } if name == SETTING_MAX_RATE => {
+                return change_max_rate(None).map(Some);
+            }
+            Self::Set { name, .. } if name == SETTING_MAX_RATE => {
+                return Err(invalid(format!("{name} takes bytes per second, not a duration")));
+            }
             Self::Set { name, .. } | Self::Reset { name } => name,
         };
         let Some(definition) = DEFINITIONS.iter().find(|definition| definition.name == name.as_str()) else {
-            let names: Vec<&str> =
-                DEFINITIONS.iter().map(|definition| definition.name).chain([SETTING_FALLBACKS]).collect();
+            let names: Vec<&str> = DEFINITIONS
+                .iter()
+                .map(|definition| definition.name)
+                .chain([SETTING_FALLBACKS, SETTING_MAX_RATE])
+                .collect();
             return Err(invalid(format!("there is no such setting (the settings are {})", names.join(", "))));
         };
         // The table has no way to remove an entry, so a reset stores the default.
         let (value_ms, force) = match self {
             Self::Set { value_ms, force, .. } => (*value_ms, *force),
-            Self::List | Self::SetFallbacks { .. } | Self::Reset { .. } => (Some(definition.default_ms), false),
+            Self::List | Self::SetFallbacks { .. } | Self::SetMaxRate { .. } | Self::Reset { .. } => {
+                (Some(definition.default_ms), false)
+            }
         };
         match (value_ms, definition.safe_minimum) {
             (Some(ms), _) if !(1..=DURATION_MS_MAX).contains(&ms) => {
@@ -219,6 +266,8 @@ mod tests {
             [(14, false), (1, true), (13, false), (0, true), (15, true)].map(accepts),
             [true, true, false, false, false]
         );
+        let accepts = |bytes_per_second| SettingsAction::SetMaxRate { bytes_per_second }.change().is_ok();
+        assert_eq!([None, Some(1_000_000), Some(999_999)].map(accepts), [true, true, false]);
         assert!(SettingsAction::Reset { name: "reap".to_owned() }.change().is_err());
     }
 }

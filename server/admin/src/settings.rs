@@ -1,6 +1,8 @@
 //! Lists and changes the settings that apply to the whole cluster.
 
-pub use reports::settings::{SettingsAction, SettingsReport, show};
+use dynamo::maintenance::SETTING_MAX_RATE;
+use reports::progress::COUNTER_THROTTLED;
+pub use reports::settings::{SettingsAction, SettingsReport, show, show_rate};
 
 use crate::{
     AdminError, ErrorKind,
@@ -9,8 +11,17 @@ use crate::{
 
 /// Carries out an action through any node, and returns the settings after it.
 pub async fn apply(connection: &ClusterConnection, action: &SettingsAction) -> Result<SettingsReport, AdminError> {
-    let report =
-        connection.ask_for_feature(async |node| node.call_serialized(JsonMethod::Settings, action).await).await;
+    let ask = async |node: quorate::Node| node.call_serialized(JsonMethod::Settings, action).await;
+    let is_max_rate = match action {
+        SettingsAction::SetMaxRate { .. } => true,
+        SettingsAction::Reset { name } => name == SETTING_MAX_RATE,
+        SettingsAction::List | SettingsAction::Set { .. } | SettingsAction::SetFallbacks { .. } => false,
+    };
+    let report = if is_max_rate {
+        connection.ask_supporting(COUNTER_THROTTLED, ask).await
+    } else {
+        connection.ask_for_feature(ask).await
+    };
     report.map_err(|failed| match AdminError::from(failed) {
         error if error.kind == ErrorKind::MaybeApplied => error.next("run the command again"),
         error => error,

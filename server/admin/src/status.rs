@@ -3,6 +3,7 @@
 mod clocks;
 mod health;
 mod isolation;
+mod progress;
 pub mod warnings;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -28,6 +29,7 @@ use crate::{
 
 pub use clocks::ClockOffset;
 pub use health::Health;
+pub use progress::{Estimate, Progress};
 
 /// The state of a cluster and of each of its nodes.
 #[derive(Debug)]
@@ -179,6 +181,7 @@ pub fn summary(report: &ClusterReport) -> Value {
     object["waiting"] = waiting.collect();
     object["replaced"] = json!(report.replaced);
     object["moving"] = staging.map(|staging| staging.moving).into();
+    object["progress"] = Progress::of(&report.nodes).as_json();
     let deviations = report.deviations.iter().map(|one| json!({"node": one.name, "ahead_ms": one.ahead_ms}));
     object["clocks_off"] = deviations.collect();
     object["upgrade"] = upgrade::summary(&report.upgrade);

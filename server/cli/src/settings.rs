@@ -1,9 +1,12 @@
 //! `quorate settings`: shows and changes the settings that apply to the whole cluster.
 
-use admin::settings::{self, SettingsAction, show};
+use admin::settings::{self, SettingsAction, show, show_rate};
 use clap::{Args, Subcommand};
-use dynamo::custody::{FALLBACKS_DEFAULT, SETTING_FALLBACKS};
-use reports::names::list;
+use dynamo::{
+    custody::{FALLBACKS_DEFAULT, SETTING_FALLBACKS},
+    maintenance::SETTING_MAX_RATE,
+};
+use reports::{names::list, settings::parse_rate};
 
 use crate::{
     arguments::{self, Cluster},
@@ -41,13 +44,13 @@ enum Action {
     },
     /// Change a setting.
     Set {
-        /// The setting: reap.after, reap.lock_out_after or ring.fallbacks.
+        /// The setting: reap.after, reap.lock_out_after, repair.max_rate or ring.fallbacks.
         #[arg(value_name = "NAME")]
         name: String,
 
-        /// A duration such as 90m or 7d, a number for ring.fallbacks, or `off`.
-        #[arg(value_name = "VALUE", value_parser = parse_value)]
-        value: Value,
+        /// A duration such as 90m or 7d, a rate such as 50MB/s for repair.max_rate, a number for ring.fallbacks, or `off`.
+        #[arg(value_name = "VALUE")]
+        value: String,
 
         /// Accept a value below the safe minimum, such as a reap.after of less than an hour.
         #[arg(long)]
@@ -67,25 +70,14 @@ enum Action {
     },
 }
 
-/// Both are `None` for `off`. A plain number can be seconds or a count.
-#[derive(Clone, Copy, Debug, Default)]
-struct Value {
-    ms: Option<u64>,
-    count: Option<u64>,
-}
-
 impl Settings {
     pub fn run(self) -> Result<Exit, CommandError> {
         let (cluster, action) = match self.action {
             None => (self.cluster, SettingsAction::List),
             Some(Action::List { cluster }) => (cluster, SettingsAction::List),
-            Some(Action::Set { name, value: Value { ms, count }, force, cluster })
-                if name == SETTING_FALLBACKS && ms.is_some() == count.is_some() =>
-            {
-                (cluster, SettingsAction::SetFallbacks { count, force })
-            }
             Some(Action::Set { name, value, force, cluster }) => {
-                (cluster, SettingsAction::Set { name, value_ms: value.ms, force })
+                let invalid = |why| CommandError::usage(format!("invalid value '{value}': {why}"));
+                (cluster, parse_change(name, &value, force).map_err(invalid)?)
             }
             Some(Action::Reset { name, cluster }) => (cluster, SettingsAction::Reset { name }),
         };
@@ -104,6 +96,10 @@ impl Settings {
             let description = "How many nodes besides its owners may hold a key; reaping ignores all others";
             rows.push([SETTING_FALLBACKS.to_owned(), count, FALLBACKS_DEFAULT.to_string(), description.to_owned()]);
         }
+        if let Some(rate) = &report.max_rate {
+            let description = "Ceiling on each node's traffic for anti-entropy, hinted handoff and moves".to_owned();
+            rows.push([SETTING_MAX_RATE.to_owned(), show_rate(rate.bytes_per_second), show_rate(None), description]);
+        }
         rows.print()?;
         if report.fallbacks.is_some_and(|fallbacks| fallbacks.is_pending) {
             eprintln!("quorate: {SETTING_FALLBACKS} applies once an owner of every partition has confirmed it");
@@ -118,13 +114,19 @@ impl Settings {
     }
 }
 
-fn parse_value(text: &str) -> Result<Value, String> {
-    if text.eq_ignore_ascii_case("off") {
-        return Ok(Value::default());
+fn parse_change(name: String, text: &str, force: bool) -> Result<SettingsAction, String> {
+    let value = Some(text).filter(|text| !text.eq_ignore_ascii_case("off"));
+    if name == SETTING_MAX_RATE {
+        return Ok(SettingsAction::SetMaxRate { bytes_per_second: value.map(parse_rate).transpose()? });
     }
-    if text.parse() == Ok(0_u64) {
+    let count = text.parse().ok();
+    if count == Some(0) {
         return Err("expected a positive count or duration, or `off`".to_owned());
     }
-    let duration = arguments::duration(text)?;
-    Ok(Value { ms: Some((duration.as_secs_f64() * 1e3).round() as u64), count: text.parse().ok() })
+    let duration = value.map(arguments::duration).transpose()?;
+    if name == SETTING_FALLBACKS && duration.is_some() == count.is_some() {
+        return Ok(SettingsAction::SetFallbacks { count, force });
+    }
+    let value_ms = duration.map(|duration| (duration.as_secs_f64() * 1e3).round() as u64);
+    Ok(SettingsAction::Set { name, value_ms, force })
 }

@@ -4,7 +4,7 @@ mod table;
 
 use admin::{
     ring::names::Names,
-    status::{self, ClusterReport, Health, are_all_serving, is_serving, warnings},
+    status::{self, ClusterReport, Health, Progress, are_all_serving, is_serving, warnings},
 };
 use clap::Args;
 use dynamo::{layout::MemberState, staging::Change};
@@ -125,6 +125,7 @@ impl Status {
             output::print_line(crate::autopilot::headline(report))?;
         }
         moves(found).iter().try_for_each(output::print_line)?;
+        print_progress(&found.nodes)?;
         if self.summary {
             // The full output has this among its warnings.
             let awaited = status::reaping_waits_for(&found.nodes);
@@ -143,6 +144,16 @@ impl Status {
         }
         Ok(())
     }
+}
+
+fn print_progress(nodes: &[NodeStatus]) -> Result<(), CommandError> {
+    let Progress { sync, hints, moves } = Progress::of(nodes);
+    for (what, estimate) in [("copying partitions", moves), ("catching up", sync), ("delivering hints", hints)] {
+        if let Some(estimate) = estimate {
+            output::say!("{what}: {estimate}")?;
+        }
+    }
+    Ok(())
 }
 
 /// Staged changes, moves, and nodes that stopped before they had left; each line with the next step.

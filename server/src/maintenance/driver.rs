@@ -14,7 +14,7 @@ use control::ClusterState;
 use dynamo::{
     coordinator::CallId,
     layout::NodeIndex,
-    maintenance::{Effect, Input, MaintenanceConfig, MaintenanceScheduler},
+    maintenance::{Backpressure, Effect, Input, MaintenanceConfig, MaintenanceScheduler},
     peer::MoveAnswer,
     round::{RoundAnswer, RoundRequest},
     tick::Tick,
@@ -43,7 +43,7 @@ pub(crate) struct Driver {
     pub(super) node: Arc<NodeParts>,
     /// The ring with which the scheduler was created.
     began_with: Arc<RingSnapshot>,
-    /// The speed of maintenance, in thousandths of full speed.
+    /// The speed of the scrub, in thousandths of full speed.
     pub(super) share: Cell<u32>,
     /// Notified when an operator requests a scrub.
     pub(super) scrub_wanted: Notify,
@@ -70,6 +70,7 @@ impl Driver {
         let (me, ring) = (known.me, Arc::clone(&known.ring));
         let mut config =
             MaintenanceConfig::new(me, ring, node.membership.partition_statuses(), u64::from_le_bytes(seed));
+        config.limiter = Arc::clone(&node.maintenance.limiter);
         config.is_unclean = node.store.was_unclean();
         config.exchange_every_ms = u64::from(node.config.background.exchange_every_ms);
         let mut scheduler = MaintenanceScheduler::new(config, node.clock.now());
@@ -145,6 +146,16 @@ impl Driver {
     /// Passes the results of effects to the scheduler.
     pub(super) fn answered(self: &Rc<Self>, answers: impl IntoIterator<Item = Answered>) {
         self.tell(answers.into_iter().map(|(call, answer)| Input::Answer { call, answer }));
+    }
+
+    pub(super) fn backpressure(&self, calls: &[CallId], backpressure: Backpressure) {
+        let (now, scheduler) = (self.node.clock.now(), &mut self.state.borrow_mut().scheduler);
+        calls.iter().for_each(|call| scheduler.backpressure(now, *call, backpressure));
+    }
+
+    pub(super) fn publish_progress(&self) {
+        let progress = self.state.borrow().scheduler.progress(self.node.clock.now());
+        self.node.maintenance.show(|seen| seen.progress = progress);
     }
 
     /// Changes the links; calls that this removes from their queues are reported as not sent.
@@ -316,6 +327,9 @@ impl Driver {
             }
             RoundRequest::LocalTree { question } => {
                 answers.push((call, RoundAnswer::Tree(node.store.answer_tree_question(&question))))
+            }
+            RoundRequest::LocalRange { view, after, bytes_max } => {
+                answers.push((call, RoundAnswer::Move(node.store.read_range(&view, after, bytes_max))));
             }
             RoundRequest::LocalRead { operation } => local.read(call, operation),
             RoundRequest::LocalWrite { operation } => {

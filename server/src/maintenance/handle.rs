@@ -4,13 +4,13 @@
 use std::{
     collections::BTreeSet,
     mem,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use dynamo::{
     ident::StoreKey,
     layout::NodeIndex,
-    maintenance::{MaintenanceStatus, Transfer, TransferTotals, UNREADABLE_MAX},
+    maintenance::{MaintenanceStatus, RateLimiter, RepairProgress, Transfer, TransferTotals, UNREADABLE_MAX},
     tick::Tick,
 };
 use schema::convert::RepairRun;
@@ -23,6 +23,8 @@ type Behind = Vec<(NodeIndex, Tick)>;
 
 #[derive(Debug, Default)]
 pub struct MaintenanceHandle {
+    /// Workers charge it for the requests of peers' maintenance.
+    pub(crate) limiter: Arc<RateLimiter>,
     inbox: Mutex<Inbox>,
     wake: Notify,
     seen: Mutex<StatusSnapshot>,
@@ -55,6 +57,9 @@ pub(super) struct StatusSnapshot {
     pub(super) status: MaintenanceStatus,
     pub(super) scrub: ScrubProgress,
     pub(super) traffic: Traffic,
+    pub(super) progress: RepairProgress,
+    /// How far the speed is below full, in thousandths.
+    pub(super) slowdown_permille: u32,
 }
 
 /// The traffic of the maintenance connections since the start, both ways.
@@ -123,6 +128,10 @@ impl MaintenanceHandle {
     /// The traffic of the maintenance connections.
     pub fn traffic(&self) -> Traffic {
         self.seen().traffic
+    }
+
+    pub fn progress(&self) -> RepairProgress {
+        self.seen().progress
     }
 
     /// Whether a sync or a rebuild of this partition is running.

@@ -16,7 +16,7 @@ const BUCKETS: usize = 32 * STEPS;
 const SHOWN: std::ops::RangeInclusive<usize> = 6..=24;
 
 /// The fewest calls that a 99th percentile can be computed from.
-const CALLS_MIN: u64 = 100;
+pub(super) const CALLS_MIN: u64 = 100;
 
 /// The calls of one worker since the start. Aligned so that the histograms of two workers share no cache line.
 #[derive(Debug)]
@@ -78,11 +78,11 @@ impl Counted {
         Self(counted)
     }
 
-    /// The 99th percentile of the calls since `earlier`; `None` if there were too few.
-    pub(super) fn p99_since(&self, earlier: &Self) -> Option<Duration> {
+    /// The 99th percentile of the calls since `earlier`; `None` if there were fewer than `calls_min`.
+    pub(super) fn p99_since(&self, earlier: &Self, calls_min: u64) -> Option<Duration> {
         let since = self.0.iter().zip(&earlier.0).map(|(now, then)| now.wrapping_sub(*then));
         let total: u64 = since.clone().sum();
-        if total < CALLS_MIN {
+        if total < calls_min {
             return None;
         }
         let mut above = total;
@@ -147,8 +147,8 @@ mod tests {
             pulses[call % 2].note(duration);
         }
         let after = Counted::of(pulses.iter());
-        let p99 = after.p99_since(&before).unwrap();
+        let p99 = after.p99_since(&before, 1).unwrap();
         assert!((Duration::from_millis(90)..Duration::from_millis(120)).contains(&p99), "{p99:?}");
-        assert_eq!(after.p99_since(&after), None, "no calls say nothing");
+        assert_eq!(after.p99_since(&after, 1), None, "no calls say nothing");
     }
 }

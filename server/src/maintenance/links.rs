@@ -13,15 +13,15 @@ use std::{
 use dynamo::{
     coordinator::CallId,
     layout::NodeIndex,
-    maintenance::{Input, round_of},
+    maintenance::{Backpressure, Input, round_of},
     operation::Failure,
-    peer::{MoveAnswer, MoveQuery, MoveRequest, TreeAnswer, TreeRequest},
+    peer::{MoveAnswer, MoveQuery, MoveRequest, TreeAnswer, TreeQuery, TreeRequest},
     replica::{ReplicaReply, ReplicaRequest},
     round::RoundAnswer,
 };
 use futures_util::FutureExt;
 use schema::convert::{
-    BATCH_BYTES_MAX, RequestHeader, Role, decode_move_answers, decode_peer_results, decode_positions,
+    BATCH_BYTES_MAX, RequestHeader, Role, TREE_KEYS_MAX, decode_move_answers, decode_peer_results, decode_positions,
     decode_tree_answers, encode_move_questions, encode_peer_operations, encode_tree_questions, peer_operation_bytes,
 };
 use tokio::{
@@ -40,6 +40,9 @@ use crate::{
 
 /// Most questions or operations of one call: what a peer's worker can answer between two calls of its clients.
 const CALL_ITEMS_MAX: usize = 128;
+
+/// Most keys that one call lists. The peer may have to read each of their records from disk before the call times out.
+const CALL_KEYS_MAX: usize = TREE_KEYS_MAX / 8;
 
 /// Most calls in flight to one node: one is sent while another is answered, and its clients' calls find a gap between them.
 const CALLS_IN_FLIGHT_MAX: usize = 4;
@@ -134,7 +137,7 @@ impl Links {
             let Some(capabilities) = &link.capabilities else { continue };
             while link.in_flight < CALLS_IN_FLIGHT_MAX {
                 let departure = if !link.questions.is_empty() {
-                    let count = link.questions.len().min(CALL_ITEMS_MAX);
+                    let count = questions_of_a_call(&link.questions);
                     Outgoing::Questions(to, capabilities.clone(), link.questions.drain(..count).collect())
                 } else if !link.operations.is_empty() {
                     let count = operations_of_a_call(&link.operations);
@@ -240,6 +243,16 @@ impl Links {
     }
 }
 
+/// How many of the queued tree questions the next call takes: the keys of one answer are limited.
+fn questions_of_a_call(waiting: &VecDeque<(CallId, TreeRequest)>) -> usize {
+    let mut keys = 0;
+    let fits = |(_, question): &&(CallId, TreeRequest)| {
+        keys += if let TreeQuery::Keys(most) = question.ask { most as usize } else { 0 };
+        keys <= CALL_KEYS_MAX
+    };
+    waiting.iter().take(CALL_ITEMS_MAX).take_while(fits).count().max(1)
+}
+
 /// How many of the queued operations the next call takes: those of one round, because the bytes that one call may read are limited.
 fn operations_of_a_call(waiting: &VecDeque<(CallId, ReplicaRequest)>) -> usize {
     let Some((first, _)) = waiting.front() else { return 0 };
@@ -281,7 +294,7 @@ async fn ask(driver: Rc<Driver>, to: NodeIndex, capabilities: &Capabilities, ite
     encode_tree_questions(wire.init_questions(items.len() as u32), items.iter().map(|(_, question)| question));
     let asked = bytes(request.get().reborrow_as_reader().total_size());
     let (reply, count) = (request.send().promise, items.len());
-    let calls = items.into_iter().map(|(call, _)| call).collect();
+    let calls: Vec<CallId> = items.into_iter().map(|(call, _)| call).collect();
     let read = async {
         let response = reply.await?;
         let reply = response.get()?.get_reply()?;
@@ -289,11 +302,12 @@ async fn ask(driver: Rc<Driver>, to: NodeIndex, capabilities: &Capabilities, ite
             traffic.tree_calls += 1;
             traffic.tree_bytes += asked + bytes(reply.total_size());
         });
+        driver.backpressure(&calls, Backpressure::decode(reply.get_header()?.get_paced_ms()));
         note_reported_positions(&driver, to, capabilities, reply.get_positions());
         Ok(decode_tree_answers(reply.get_answers()?, count))
     };
     let answer = |answer: Result<TreeAnswer, Failure>| RoundAnswer::Tree(answer.unwrap_or_else(TreeAnswer::Failed));
-    conclude(&driver, to, calls, read, answer).await;
+    conclude(&driver, to, &calls, read, answer).await;
 }
 
 async fn operate(
@@ -311,7 +325,7 @@ async fn operate(
     let asked = bytes(request.get().reborrow_as_reader().total_size());
     let (reply, count, record_bytes_max) =
         (request.send().promise, items.len(), driver.node.membership.record_bytes_max());
-    let calls = items.into_iter().map(|(call, _)| call).collect();
+    let calls: Vec<CallId> = items.into_iter().map(|(call, _)| call).collect();
     let read = async {
         let response = reply.await?;
         let reply = response.get()?.get_reply()?;
@@ -319,11 +333,12 @@ async fn operate(
             traffic.object_calls += 1;
             traffic.object_bytes += asked + bytes(reply.total_size());
         });
+        driver.backpressure(&calls, Backpressure::decode(reply.get_header()?.get_paced_ms()));
         note_reported_positions(&driver, to, capabilities, reply.get_positions());
         Ok(decode_peer_results(reply.get_results()?, count, record_bytes_max))
     };
     let answer = |result: Result<ReplicaReply, Failure>| RoundAnswer::Peer(result.unwrap_or_else(ReplicaReply::Failed));
-    conclude(&driver, to, calls, read, answer).await;
+    conclude(&driver, to, &calls, read, answer).await;
 }
 
 async fn ask_to_move(
@@ -339,7 +354,7 @@ async fn ask_to_move(
     let asked = bytes(request.get().reborrow_as_reader().total_size());
     let (reply, count, record_bytes_max) =
         (request.send().promise, items.len(), driver.node.membership.record_bytes_max());
-    let calls = items.into_iter().map(|(call, _)| call).collect();
+    let calls: Vec<CallId> = items.into_iter().map(|(call, _)| call).collect();
     let read = async {
         let response = reply.await?;
         let reply = response.get()?.get_reply()?;
@@ -347,6 +362,7 @@ async fn ask_to_move(
             traffic.object_calls += 1;
             traffic.object_bytes += asked + bytes(reply.total_size());
         });
+        driver.backpressure(&calls, Backpressure::decode(reply.get_header()?.get_paced_ms()));
         note_reported_positions(&driver, to, capabilities, reply.get_positions());
         // A new owner must not complete without the list of regions that has fenced the old ones.
         if driver.node.membership.regions.note_term(to, reply.get_header()?.get_region_term()) {
@@ -356,7 +372,7 @@ async fn ask_to_move(
         Ok(decode_move_answers(reply.get_answers()?, count, record_bytes_max))
     };
     let answer = |answer: Result<MoveAnswer, Failure>| RoundAnswer::Move(answer.unwrap_or_else(MoveAnswer::Failed));
-    conclude(&driver, to, calls, read, answer).await;
+    conclude(&driver, to, &calls, read, answer).await;
 }
 
 /// Remembers how many changes the other node's store has made durable. If the positions can't be decoded, they are ignored, and the answers
@@ -388,7 +404,7 @@ fn header(driver: &Driver) -> RequestHeader {
 async fn conclude<T>(
     driver: &Rc<Driver>,
     to: NodeIndex,
-    calls: Vec<CallId>,
+    calls: &[CallId],
     read: impl Future<Output = Result<Result<Vec<T>, Failure>, capnp::Error>>,
     answer: impl Fn(Result<T, Failure>) -> RoundAnswer,
 ) {
@@ -396,9 +412,11 @@ async fn conclude<T>(
     let result = timeout(limit, read).await;
     driver.change_links(|links| links.arrived(to, result.is_err()));
     let answers: Vec<Answered> = match result {
-        Ok(Ok(Ok(results))) => calls.into_iter().zip(results.into_iter().map(|result| answer(Ok(result)))).collect(),
-        Ok(Ok(Err(failure))) => calls.into_iter().map(|call| (call, answer(Err(failure.clone())))).collect(),
-        Ok(Err(_)) | Err(_) => calls.into_iter().map(|call| (call, RoundAnswer::Unanswered)).collect(),
+        Ok(Ok(Ok(results))) => {
+            calls.iter().copied().zip(results.into_iter().map(|result| answer(Ok(result)))).collect()
+        }
+        Ok(Ok(Err(failure))) => calls.iter().copied().map(|call| (call, answer(Err(failure.clone())))).collect(),
+        Ok(Err(_)) | Err(_) => calls.iter().copied().map(|call| (call, RoundAnswer::Unanswered)).collect(),
     };
     driver.answered(answers);
 }

@@ -13,7 +13,7 @@ use crate::membership::RingSnapshot;
 impl MaintenanceHandle {
     /// What this node reports of its maintenance; it has the hints of `store`.
     pub fn status(&self, store: &Store, known: &RingSnapshot, now: Tick) -> RepairStatus {
-        let super::handle::StatusSnapshot { status, scrub, traffic: _ } = self.seen();
+        let super::handle::StatusSnapshot { status, scrub, slowdown_permille, .. } = self.seen();
         let kept = backlogs(store, known);
         let mut hints = task("hints", &status.hints, now);
         // Hinted handoff has finished when no hints are left.
@@ -27,7 +27,7 @@ impl MaintenanceHandle {
             ],
             hints: kept,
             unreadable: status.unreadable,
-            throttle: status.share_permille as f32 / 1_000.0,
+            throttle: (1_000 - slowdown_permille) as f32 / 1_000.0,
         }
     }
 }

@@ -1,17 +1,33 @@
-//! The throttle of maintenance (paper, section 6.5): its speed is halved whenever clients' calls take longer than they should, and raised
-//! step by step when they don't.
+//! Adjusts the speed of maintenance to the latency of foreground requests (paper, section 6.5).
 //!
-//! Slow calls do not tell their cause: on a machine that is busy with other things they are slow whatever this node does. The maintenance
-//! scheduler therefore keeps a minimum speed of its own, at which rebalance and repairs finish in good time. Only the scrub, which nothing
-//! waits for, slows down to the minimum here.
+//! Repair and moves follow a [`RateController`] and the operator's ceiling. The scrub, which nothing waits for, gets a share of the
+//! time instead: it is halved while latency exceeds the target, and raised step by step otherwise.
 
-use std::{collections::VecDeque, rc::Rc, time::Duration};
+use std::{
+    collections::VecDeque,
+    rc::Rc,
+    time::{Duration, Instant},
+};
 
-use dynamo::maintenance::Input;
+use control::ClusterState;
+use dynamo::maintenance::{RateController, max_rate};
 
-use super::{Driver, latency::Counted};
+use super::{
+    Driver,
+    latency::{CALLS_MIN, Counted},
+};
 
-/// How often the speed is adjusted.
+/// How often the rate limit is adjusted, if there are enough calls for a p99.
+const SAMPLE_MIN: Duration = Duration::from_millis(250);
+
+/// A sample ends after this long even with few calls. With fewer than [`SPARSE_CALLS_MIN`], the node counts as idle.
+const SAMPLE_MAX: Duration = Duration::from_secs(1);
+const SPARSE_CALLS_MIN: u64 = 5;
+
+/// The lowest speed that is reported, which operators' alerts rely on.
+const REPORTED_PERMILLE_MIN: u32 = 200;
+
+/// How often the share is adjusted.
 const EVERY: Duration = Duration::from_millis(500);
 
 /// The number of adjustments over which calls are measured: seconds, so that one hiccup weighs little, but a burst is noticed.
@@ -50,25 +66,40 @@ impl Throttle {
     }
 }
 
-/// Adjusts the speed, for ever.
-pub(super) async fn control(driver: Rc<Driver>) {
+/// Adjusts the rate limit of repair and moves, and publishes their progress, forever.
+pub(super) async fn control_rate(driver: Rc<Driver>) {
+    let (node, limiter) = (&driver.node, &driver.node.maintenance.limiter);
+    let mut controller = RateController::new(u64::from(node.config.background.target_ms) * 1_000);
+    let (mut began, mut calls_before, mut work_before) = (Instant::now(), Counted::of(node.client_latencies.iter()), 0);
+    loop {
+        limiter.set_ceiling(max_rate(&node.membership.state().settings.get()));
+        driver.publish_progress();
+        tokio::time::sleep(SAMPLE_MIN).await;
+        let (elapsed, calls, work) = (began.elapsed(), Counted::of(node.client_latencies.iter()), limiter.work_total());
+        let p99 = calls.p99_since(&calls_before, if elapsed < SAMPLE_MAX { CALLS_MIN } else { SPARSE_CALLS_MIN });
+        if p99.is_some() || elapsed >= SAMPLE_MAX {
+            let work_per_second = ((work - work_before) as f64 / elapsed.as_secs_f64()) as u64;
+            limiter.set_work_limit(controller.adjust(p99.map(|p99| p99.as_micros() as u64), work_per_second));
+            (began, calls_before, work_before) = (Instant::now(), calls, work);
+        }
+    }
+}
+
+/// Adjusts the share, forever.
+pub(super) async fn control_share(driver: Rc<Driver>) {
     let target = Duration::from_millis(u64::from(driver.node.config.background.target_ms));
     let mut throttle = Throttle::new(target);
     let mut window = VecDeque::from([Counted::of(driver.node.client_latencies.iter())]);
-    let mut before = 1_000;
     loop {
         tokio::time::sleep(EVERY).await;
         let now = Counted::of(driver.node.client_latencies.iter());
-        let share = throttle.decide(window.front().and_then(|earlier| now.p99_since(earlier)));
+        let share = throttle.decide(window.front().and_then(|earlier| now.p99_since(earlier, CALLS_MIN)));
         window.push_back(now);
         if window.len() > WINDOW {
             window.pop_front();
         }
-        if share != before {
-            before = share;
-            driver.share.set(share);
-            driver.tell([Input::Share { permille: share }]);
-        }
+        driver.share.set(share);
+        driver.node.maintenance.show(|seen| seen.slowdown_permille = 1_000 - share.max(REPORTED_PERMILLE_MIN));
     }
 }
 

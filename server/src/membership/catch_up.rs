@@ -8,13 +8,20 @@ use dynamo::{
     ident::StoreKey,
     layout::View,
     operation::{ErrorCode, Failure},
-    peer::{MoveAnswer, MoveQuery, MoveRequest, TreeAnswer, TreeRequest},
+    peer::{MoveAnswer, MoveQuery, MoveRequest, TreeAnswer, TreeQuery, TreeRequest},
     replica::{MoveOperation, Refusal, ReplicaReply, ReplicaRequest, WriteOperation},
     ring::Ring,
 };
-use tokio::time::timeout;
+use store::Store;
+use tokio::{sync::Semaphore, time::timeout};
 
-use super::Membership;
+use super::{Membership, unblocked};
+
+/// A worker lists at most this many keys itself.
+const INLINE_KEYS_MAX: u32 = 128;
+
+/// Bounds the threads that read for peers' maintenance, however many peers there are.
+static BULK_READS: Semaphore = Semaphore::const_new(8);
 
 /// How long an operation may wait for the layouts of its view: a little less than its sender waits for an answer.
 const LAYOUT_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -33,7 +40,7 @@ pub(crate) fn needs_catch_up(node: &Membership, operation: &ReplicaRequest, resu
 
 /// Answers a question about a Merkle tree, after catching up with its view if necessary.
 pub(crate) async fn tree(node: &Arc<Membership>, question: &TreeRequest) -> TreeAnswer {
-    let answer = node.store.answer_tree_question(question);
+    let answer = read_tree(node, *question).await;
     let TreeAnswer::Failed(failure) = &answer else { return answer };
     let is_behind =
         failure.code == ErrorCode::StaleView && is_refused_as_behind(node, &question.view, &question.path.first_key());
@@ -41,7 +48,7 @@ pub(crate) async fn tree(node: &Arc<Membership>, question: &TreeRequest) -> Tree
         return answer;
     }
     match adopt_view(node, question.view).await {
-        Ok(_) => node.store.answer_tree_question(question),
+        Ok(_) => read_tree(node, *question).await,
         Err(failure) => TreeAnswer::Failed(failure),
     }
 }
@@ -50,7 +57,11 @@ pub(crate) async fn tree(node: &Arc<Membership>, question: &TreeRequest) -> Tree
 pub async fn answer(node: &Arc<Membership>, MoveRequest { view, ask }: MoveRequest) -> MoveAnswer {
     match ask {
         MoveQuery::Status => partition_status(node, &view),
-        MoveQuery::Range { after, bytes_max } => node.store.read_range(&view, after, bytes_max),
+        MoveQuery::Range { after, bytes_max } => {
+            bulk_read(node, move |store| store.read_range(&view, after, bytes_max))
+                .await
+                .unwrap_or_else(MoveAnswer::Failed)
+        }
         MoveQuery::Adopt => match adopt_view(node, view).await {
             Ok(answer) => answer,
             Err(failure) => MoveAnswer::Failed(failure),
@@ -116,6 +127,27 @@ pub async fn catch_up(node: &Arc<Membership>, view: &View) -> Result<(), Failure
             )
         }),
     }
+}
+
+async fn read_tree(node: &Arc<Membership>, question: TreeRequest) -> TreeAnswer {
+    if matches!(question.ask, TreeQuery::Keys(most) if most > INLINE_KEYS_MAX) {
+        bulk_read(node, move |store| store.answer_tree_question(&question)).await.unwrap_or_else(TreeAnswer::Failed)
+    } else {
+        node.store.answer_tree_question(&question)
+    }
+}
+
+/// Reads on another thread, so that the worker's clients do not wait for the disk.
+async fn bulk_read<T: Send + 'static>(
+    node: &Arc<Membership>,
+    read: impl FnOnce(&Store) -> T + Send + 'static,
+) -> Result<T, Failure> {
+    let (node, permit) = (Arc::clone(node), BULK_READS.acquire().await);
+    unblocked(move || {
+        let _permit = permit;
+        Ok(read(&node.store))
+    })
+    .await
 }
 
 fn is_refused_as_behind(node: &Membership, view: &View, store_key: &StoreKey) -> bool {

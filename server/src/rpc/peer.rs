@@ -16,19 +16,21 @@ use dynamo::{
     departures::Departures,
     ident::NodeId,
     layout::NodeIndex,
+    maintenance::Backpressure,
     operation::{ErrorCode, Failure},
     peer::{MoveAnswer, MoveQuery, MoveRequest, TreeAnswer, TreeRequest},
     reap::{self, Mark},
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
+    round::Cost,
 };
 use futures_util::future::LocalBoxFuture;
 use schema::{
     convert::{
-        BallotRequest, LayoutPiece, LayoutRequest, MOVE_BYTES_MAX, RequestHeader, SettingsReply, SettingsRequest,
-        StageReply, TREE_KEYS_MAX, TraceContext, decode_audit_request, decode_move_questions, decode_peer_operations,
-        decode_stage, decode_tree_questions, encode_audit_reply, encode_ballot_answer, encode_failure,
-        encode_move_answers, encode_peer_results, encode_positions, encode_tree_answers, move_answer_bytes,
-        peer_operation_bytes, tree_answer_keys,
+        BallotRequest, LayoutPiece, LayoutRequest, MOVE_BYTES_MAX, ReplyHeader, RequestHeader, SettingsReply,
+        SettingsRequest, StageReply, TREE_KEYS_MAX, TraceContext, decode_audit_request, decode_move_questions,
+        decode_peer_operations, decode_stage, decode_tree_questions, encode_audit_reply, encode_ballot_answer,
+        encode_failure, encode_move_answers, encode_peer_results, encode_positions, encode_tree_answers,
+        move_answer_bytes, peer_operation_bytes, tree_answer_keys,
     },
     peer_capnp::{layout_request, move_request, peer, peer_request, tree_request},
 };
@@ -50,6 +52,8 @@ struct Peer {
     share: Rc<ConnectionQuota>,
     caller: NodeId,
     process: ProcessId,
+    /// Whether the connection carries the caller's maintenance rather than its clients' requests.
+    is_bulk: bool,
     /// The epoch at which the caller's node index was last looked up, and the index.
     index: Cell<(u64, Option<NodeIndex>)>,
     audit: AnswerAudit,
@@ -64,9 +68,10 @@ pub fn capability(
     share: Rc<ConnectionQuota>,
     caller: NodeId,
     process: ProcessId,
+    is_bulk: bool,
     audit: AnswerAudit,
 ) -> peer::Client {
-    wire::new_client(Peer { driver, share, caller, process, index: Cell::new((0, None)), audit })
+    wire::new_client(Peer { driver, share, caller, process, is_bulk, index: Cell::new((0, None)), audit })
 }
 
 impl Peer {
@@ -82,10 +87,19 @@ impl Peer {
         self.driver.note_reported_epoch(header.epoch, Some(self.caller));
     }
 
+    /// Charges the work of a maintenance call to this node's rate limit. The header tells the caller how long to pause.
+    fn paced_header(&self, arrival: &Arrival<'_>, cost: Cost) -> ReplyHeader {
+        let node = &self.driver.node;
+        let paced_ms = Backpressure::Pause(node.maintenance.limiter.charge(node.clock.now(), cost)).encode();
+        ReplyHeader { paced_ms, ..arrival.reply_header(self.share.limit()) }
+    }
+
+    /// Starts the operations. On a bulk connection, it sets their `cost`.
     fn begin(
         &self,
         arrival: &Arrival<'_>,
         request: peer_request::Reader<'_>,
+        cost: &mut Cost,
     ) -> Result<Results<ReplicaReply>, Failure> {
         let header = RequestHeader::decode(request.get_header())?;
         self.note_header(&header);
@@ -101,6 +115,9 @@ impl Peer {
             operations.iter_mut().for_each(refuse_hint);
         }
         admitted.grow(operations.iter().flatten().map(peer_operation_bytes).sum());
+        if self.is_bulk {
+            *cost = operations.iter().flatten().map(Cost::of_operation).sum();
+        }
         let mark = Mark { process: self.process.start(), count: request.get_mark() };
         let sender = Sender { id: self.caller, index: self.index.get().1, epoch: header.epoch, mark };
         Ok(ReplicaRequests::execute(&self.driver, sender, operations, admitted))
@@ -247,7 +264,8 @@ impl peer::Server for Peer {
         let request = params.get()?.get_request()?;
         let span = self.span(request);
         let since = span.as_ref().map(|_| SystemTime::now());
-        let begun = self.begin(&arrival, request);
+        let mut cost = Cost::default();
+        let begun = self.begin(&arrival, request, &mut cost);
         // Everything was copied out of the message; its memory must not be held until the disk has answered.
         drop(params);
         let disk = span.as_ref().zip(since).and_then(|(span, since)| {
@@ -264,7 +282,17 @@ impl peer::Server for Peer {
         let results = results(begun).await?;
         drop(disk);
         let mut reply = wire.get().init_reply();
-        arrival.reply_header(self.share.limit()).encode(reply.reborrow().init_header());
+        let header = if self.is_bulk {
+            self.paced_header(&arrival, cost + results.iter().flatten().map(Cost::of_reply).sum())
+        } else {
+            arrival.reply_header(self.share.limit())
+        };
+        // A replica must protect the clients of other nodes too.
+        if !self.is_bulk && results.is_ok() {
+            self.driver.node.client_latencies[self.driver.number]
+                .note(Duration::from_micros(header.server_micros.into()));
+        }
+        header.encode(reply.reborrow().init_header());
         let positions = self.driver.node.store.positions();
         encode_positions(reply.reborrow().init_positions(list_length(positions.len())), &positions);
         match results {
@@ -283,7 +311,8 @@ impl peer::Server for Peer {
             Err(failure) => Err(failure),
         };
         let mut reply = wire.get().init_reply();
-        arrival.reply_header(self.share.limit()).encode(reply.reborrow().init_header());
+        let cost = answers.iter().flatten().map(Cost::of_move).sum();
+        self.paced_header(&arrival, cost).encode(reply.reborrow().init_header());
         let positions = self.driver.node.store.positions();
         encode_positions(reply.reborrow().init_positions(list_length(positions.len())), &positions);
         match answers {
@@ -393,7 +422,8 @@ impl peer::Server for Peer {
             Err(failure) => Err(failure),
         };
         let mut reply = wire.get().init_reply();
-        arrival.reply_header(self.share.limit()).encode(reply.reborrow().init_header());
+        let cost = answers.iter().flatten().map(Cost::of_tree).sum();
+        self.paced_header(&arrival, cost).encode(reply.reborrow().init_header());
         let positions = self.driver.node.store.positions();
         encode_positions(reply.reborrow().init_positions(list_length(positions.len())), &positions);
         match answers {

@@ -62,7 +62,7 @@ pub struct NodeParts {
     pub(super) load_history: LoadHistory,
     /// What clients ask for most, counted on request.
     pub hot_keys: HotKeyCounts,
-    /// Latencies of clients' calls, by worker.
+    /// Latencies of clients' calls and of the replica requests that they cause, by worker.
     pub(crate) client_latencies: Arc<[LatencyHistogram]>,
     /// Limits what clients may have in flight.
     pub client_limit: Arc<AdmissionLimit>,

@@ -74,6 +74,8 @@ pub struct Limits {
     pub hint_bytes_max: u64,
     /// Bytes of records that a node sends at once to a new owner.
     pub page_bytes_max: u32,
+    /// Whether syncs stream even a single difference, under a rate limit that makes their rounds pause.
+    pub stresses_repair: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -307,6 +309,7 @@ impl Limits {
         group_writes_max: 4_096,
         hint_bytes_max: 1 << 30,
         page_bytes_max: PAGE_BYTES_MAX,
+        stresses_repair: false,
     };
 
     fn draw(random: &mut Random, is_tiny: bool) -> Self {
@@ -315,8 +318,10 @@ impl Limits {
         // Derived instead of drawn, so that the rest of a seed's plan does not depend on them.
         let repair_burst = [0, 1, 1_024, 1_024][call_timeout_ms as usize % 4];
         let distance_ms = if call_timeout_ms.is_multiple_of(3) { 10 } else { 0 };
+        let stresses_repair = call_timeout_ms % 5 < 2;
         if is_tiny {
             Self {
+                stresses_repair,
                 operations_max: random.between(2, 6) as usize,
                 lingering_max: random.below(3) as usize,
                 hedge_after_ms,
@@ -329,7 +334,7 @@ impl Limits {
                 ..Self::WIDE
             }
         } else {
-            Self { hedge_after_ms, repair_burst, distance_ms, call_timeout_ms, ..Self::WIDE }
+            Self { hedge_after_ms, repair_burst, distance_ms, call_timeout_ms, stresses_repair, ..Self::WIDE }
         }
     }
 }

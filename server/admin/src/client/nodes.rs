@@ -277,18 +277,28 @@ impl ClusterConnection {
         self.ask_these_in_turn(self.version_checking_nodes().await, question).await
     }
 
+    /// Asks the nodes whose release reports this counter, or all if there are none.
+    pub async fn ask_supporting<T>(
+        &self,
+        counter: &str,
+        question: impl AsyncFn(quorate::Node) -> Result<T, Error>,
+    ) -> Result<T, RingRequestError> {
+        self.ask_these_in_turn(self.nodes_reporting(counter).await, question).await
+    }
+
     /// Not generic, so that its requests are compiled only once.
     async fn version_checking_nodes(&self) -> Vec<NodeIndex> {
-        let checks = |status: &StatusAnswer| status.counters.iter().any(|counter| counter.name == COUNTER_CLUSTER);
-        let mut asked = self.asked();
-        if self.ask_hedged(async |node| node.status().await).await.is_some_and(|status| !checks(&status)) {
-            let replies = self.ask(&asked, async |node| node.status().await).await;
-            let checking = replies.iter().filter(|reply| reply.answer.as_ref().is_ok_and(checks));
-            asked = Some(checking.map(|reply| reply.index).collect::<Vec<_>>())
-                .filter(|new| !new.is_empty())
-                .unwrap_or(asked);
+        match self.ask_hedged(async |node| node.status().await).await {
+            Some(status) if !has_counter(&status, COUNTER_CLUSTER) => self.nodes_reporting(COUNTER_CLUSTER).await,
+            Some(_) | None => self.asked(),
         }
-        asked
+    }
+
+    async fn nodes_reporting(&self, counter: &str) -> Vec<NodeIndex> {
+        let asked = self.asked();
+        let replies = self.ask(&asked, async |node| node.status().await).await;
+        let reporting = replies.iter().filter(|reply| reply.answer.as_ref().is_ok_and(|it| has_counter(it, counter)));
+        Some(reporting.map(|reply| reply.index).collect::<Vec<_>>()).filter(|new| !new.is_empty()).unwrap_or(asked)
     }
 
     async fn ask_these_in_turn<T>(
@@ -327,4 +337,8 @@ impl From<RingRequestError> for AdminError {
             _ => failed.error,
         }
     }
+}
+
+fn has_counter(status: &StatusAnswer, name: &str) -> bool {
+    status.counters.iter().any(|counter| counter.name == name)
 }

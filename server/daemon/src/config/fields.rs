@@ -220,7 +220,7 @@ pub(super) static FIELDS: &[Field] = fields! {
     /// `gossip.probe_every_ms`.
     gossip.suspicion_ms: milliseconds,
     /// Target p99 latency of client requests. While latency is above it, background maintenance is throttled,
-    /// to no less than 20% of its normal speed. Choose about ten times the latency of an idle node.
+    /// even if that latency is usual for the node. Choose about ten times the latency of an idle node.
     background.target_ms: milliseconds,
     /// Anti-entropy interval: how often each partition is synced with another owner. A sync is very cheap
     /// when the replicas match. 0 syncs only when a node comes back or an operator requests it.

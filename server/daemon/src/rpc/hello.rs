@@ -66,6 +66,7 @@ pub(crate) struct HelloService {
     connection: RefCell<Option<ConnectionHandle>>,
     caller: Cell<Caller>,
     process: Cell<ProcessId>,
+    is_bulk: Cell<bool>,
     /// Held during `hello`, so that two calls can't both be admitted.
     turn: tokio::sync::Mutex<()>,
 }
@@ -80,6 +81,7 @@ impl HelloService {
             connection: RefCell::new(None),
             caller: Cell::new(Caller::Unidentified),
             process: Cell::default(),
+            is_bulk: Cell::default(),
             turn: tokio::sync::Mutex::default(),
         })
     }
@@ -171,6 +173,7 @@ impl HelloService {
             self.close_when(Arc::clone(&node.membership).outgrown(peer.node, versions.supported, own));
         }
         self.process.set(process);
+        self.is_bulk.set(request.role == Role::PeerBulk);
         Ok(peer.node)
     }
 
@@ -250,7 +253,8 @@ impl HelloService {
         });
         wire.set_kv(kv::capability(intake, connection, status::encode));
         if let Caller::Peer(id) = caller {
-            wire.set_peer(peer::capability(Rc::clone(driver), share, id, self.process.get(), |node, request| {
+            let (process, is_bulk) = (self.process.get(), self.is_bulk.get());
+            wire.set_peer(peer::capability(Rc::clone(driver), share, id, process, is_bulk, |node, request| {
                 Box::pin(async move { reaper::answer(&NodeHost::new(node), request).await })
             }));
         }

@@ -48,6 +48,7 @@ pub(super) fn encode(node: &NodeParts, header: ReplyHeader, mut wire: status_rep
     counters.extend(node.gossip.counters().map(|(name, value, help)| counter(name, value, help)));
     counters.extend(node.membership.fetches.counters().map(|(name, value, help)| counter(name, value, help)));
     counters.extend(background_counters(node));
+    counters.extend(reports::progress::counters(node.maintenance.progress()));
     counters.extend(reap_counters(node));
     counters.extend(version_counters(node.membership.own_versions()));
     let warnings = warnings(node, &known, &store, &hints, &peers);

@@ -9,6 +9,8 @@ use crate::{
     plan::{Fault, Faults, Levels, Limits, Plan, Reaping},
 };
 
+const LOAD: &str = "it only adds load";
+
 /// What is missing arrives in other ways.
 const COSTS: &str = "costs time but breaks no invariant while everything else works";
 
@@ -36,6 +38,11 @@ const USERS: &str = "the simulator has no user tables";
 /// Failpoints that break no invariant here, and why. The unit tests of the machine that makes the mistake notice them.
 const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::ExchangeOnlyPulls, COSTS),
+    (Bug::StreamBuffersRange, LOAD),
+    (Bug::StreamNeverStops, LOAD),
+    (Bug::LeafListedTwice, LOAD),
+    (Bug::ReceiverIgnoresBackpressure, LOAD),
+    (Bug::RateLimitPerReceiver, LOAD),
     (Bug::CatchUpReordersPuts, "the client writes the last put again, so only other readers can tell"),
     (Bug::PipelineNotVerified, "a current coordinator reorders the puts of one call only if it refuses some of them"),
     (Bug::UpdateUndoesTouch, "simulated clients do not inherit expiries"),

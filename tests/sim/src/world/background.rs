@@ -6,11 +6,11 @@ use dynamo::{
     coordinator::{CallId, PeerCallResult},
     ident::StoreKey,
     layout::{NodeIndex, View},
-    maintenance::{Effect, Input, MaintenanceConfig},
-    peer::{TreeAnswer, TreeRequest},
+    maintenance::{Backpressure, Effect, Input, MaintenanceConfig},
+    peer::{MoveAnswer, TreeAnswer, TreeRequest},
     record,
     replica::{ReplicaAction, ReplicaReply},
-    round::{RoundAnswer, RoundRequest},
+    round::{Cost, RoundAnswer, RoundRequest},
 };
 
 use super::{
@@ -24,12 +24,20 @@ use crate::invariant::Invariant;
 /// Most inputs of a scheduler at one instant; more means that it keeps itself busy.
 const STEPS_AT_ONCE_MAX: u32 = 20_000;
 
+/// A few records are enough to exceed this limit.
+const STRESSED_WORK_PER_SECOND: u64 = 500_000;
+
 impl World {
     pub(super) fn maintenance_config(&mut self, node: usize, is_unclean: bool) -> MaintenanceConfig {
         let settings = self.plan.repair;
         let seed = self.random.draw();
         let (me, ring) = (self.position(node, node), Arc::clone(&self.nodes[node].ring));
         let rows = self.partition_statuses(node);
+        let mut config = MaintenanceConfig::new(me, ring, rows, seed);
+        if self.plan.limits.stresses_repair {
+            config.stream_threshold = 0;
+            config.limiter.set_work_limit(Some(STRESSED_WORK_PER_SECOND));
+        }
         MaintenanceConfig {
             is_unclean,
             exchange_every_ms: settings.exchange_every_ms,
@@ -38,7 +46,7 @@ impl World {
             round_timeout_ms: 3_000,
             retry_min_ms: 200,
             retry_max_ms: 4_000,
-            ..MaintenanceConfig::new(me, ring, rows, seed)
+            ..config
         }
     }
 
@@ -76,6 +84,11 @@ impl World {
                 Some(RoundAnswer::Tree(self.nodes[node].disk.answer_tree(&question)))
             }
             RoundRequest::LocalRead { operation } => Some(RoundAnswer::Peer(self.read(node, &operation))),
+            RoundRequest::LocalRange { view, after, bytes_max } => {
+                let bytes_max = bytes_max.min(self.plan.limits.page_bytes_max);
+                let (records, more) = self.nodes[node].disk.range(&view, after, bytes_max);
+                Some(RoundAnswer::Move(MoveAnswer::Range { records, more }))
+            }
             RoundRequest::HintTargets => Some(RoundAnswer::Targets(self.nodes[node].hint_store.targets())),
             RoundRequest::HintScan { target, after, records_max, .. } => {
                 Some(RoundAnswer::Hints(self.nodes[node].hint_store.scan(target, after, records_max as usize)))
@@ -108,8 +121,21 @@ impl World {
             return Some(RoundAnswer::NotSent);
         };
         let incarnation = self.nodes[node].process.as_ref().map_or(0, |process| process.incarnation);
+        if let (Caller::Maintenance(call), Body::Ask { operation, .. }) = (caller, &body) {
+            self.charge_peer(node, to, call, Cost::of_operation(operation));
+        }
         self.send(node, to, incarnation, body);
         None
+    }
+
+    /// Charges a call to the peer's rate limit, and tells the caller to pause, as the header of a reply does.
+    pub(super) fn charge_peer(&mut self, node: usize, peer: Party, call: CallId, cost: Cost) {
+        let [tick, peer_tick] = [node, peer].map(|node| self.nodes[node].tick(self.now_us));
+        let Some(source) = &self.nodes[peer].process else { return };
+        let pause = Backpressure::Pause(source.scheduler.limiter().charge(peer_tick, cost));
+        if let Some(process) = &mut self.nodes[node].process {
+            process.scheduler.backpressure(tick, call, pause);
+        }
     }
 
     /// A peer's maintenance queries this node's hash trees.
@@ -130,6 +156,7 @@ impl World {
 
     pub(super) fn hear_tree(&mut self, node: usize, peer: Party, call: CallId, answer: TreeAnswer) {
         self.end_call(node, peer, Caller::Maintenance(call), true);
+        self.charge_peer(node, peer, call, Cost::of_tree(&answer));
         self.step_maintenance(node, Input::Answer { call, answer: RoundAnswer::Tree(answer) });
     }
 

@@ -8,7 +8,7 @@ use dynamo::{
     operation::{ErrorCode, Failure},
     peer::{MoveAnswer, MoveQuery, MoveRequest, PartitionStatus, TreeRequest},
     replica::{MoveOperation, PartitionRow, ReplicaReply, ReplicaRequest, WriteOperation},
-    round::RoundAnswer,
+    round::{Cost, RoundAnswer},
 };
 
 use super::{
@@ -118,6 +118,7 @@ impl World {
 
     pub(super) fn hear_move(&mut self, node: usize, peer: Party, call: CallId, answer: MoveAnswer) {
         self.end_call(node, peer, Caller::Maintenance(call), true);
+        self.charge_peer(node, peer, call, Cost::of_move(&answer));
         self.step_maintenance(node, maintenance::Input::Answer { call, answer: RoundAnswer::Move(answer) });
     }
 

@@ -252,6 +252,10 @@ impl World {
         !self.locks_out(node, identity(sender), &self.oracle.address(key).store_key)
     }
 
+    pub fn tick(&self, node: usize) -> dynamo::tick::Tick {
+        self.nodes[node].tick(self.now_us)
+    }
+
     pub fn epoch(&self, node: usize) -> u64 {
         self.nodes[node].ring.epoch()
     }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use dynamo::maintenance::{Input, TaskState, TransferState};
+use dynamo::maintenance::{Input, TaskState, TransferState, WORK_PER_SECOND_MIN};
 use sim::{
     plan::{Limits, Plan, Reaping},
     world::Simulation,
@@ -61,20 +61,66 @@ fn a_partition_is_at_work_from_the_first_query_to_the_last_write() {
     assert!(world.differences() == 0 && world.maintenance(0).partitions_at_work().is_empty());
 }
 
+/// About 500 small records per second.
+const BUSY: Option<u64> = Some(1_100_000);
+
+/// Lets time pass until a condition holds, and returns the seconds that it took.
+fn seconds_until(world: &mut Simulation, is_done: impl Fn(&Simulation) -> bool) -> u64 {
+    let seconds = (1..300).find(|_| {
+        world.pass(1_000);
+        is_done(world)
+    });
+    seconds.expect("it ends")
+}
+
 #[test]
-fn a_throttled_node_needs_longer_for_its_syncs_and_still_ends() {
-    let seconds = |permille| {
-        let mut world = in_sync(2_000);
-        world.put_at(&[0], 0..2_000, 0);
-        world.step_maintenance(0, Input::Share { permille });
+fn a_sync_yields_at_either_end_and_in_either_direction() {
+    let seconds = |busy: usize, source: usize, limit| {
+        let mut world = Simulation::scripted(Plan { replicas: 2, ..Plan::quiet((2, 2), 2, 3_000) });
+        world.put_at(&[source], 0..3_000, 0);
+        world.maintenance(busy).limiter().set_work_limit(limit);
         world.step_maintenance(0, SYNC);
-        (0..300).find(|_| {
-            world.pass(1_000);
-            world.differences() == 0
-        })
+        seconds_until(&mut world, |world| world.differences() == 0)
     };
-    let (full, least) = (seconds(1_000).expect("it ends"), seconds(1).expect("it ends"));
-    assert!(full <= 10 && least >= 3 * full.max(1) && least < 60, "{full} s at full speed, {least} s at the least");
+    for source in [0, 1] {
+        let [idle, here, there] = [(0, None), (0, BUSY), (1, BUSY)].map(|(busy, limit)| seconds(busy, source, limit));
+        assert!(idle == 1 && (5..=8).contains(&here) && (5..=8).contains(&there), "{idle}, {here} and {there} s");
+    }
+}
+
+#[test]
+fn several_receivers_share_the_limit_of_one_source() {
+    let mut world = Simulation::scripted(Plan::quiet((3, 3), 1, 4_000));
+    world.put_at(&[0], 0..4_000, 0);
+    world.maintenance(0).limiter().set_work_limit(BUSY);
+    (1..3).for_each(|node| world.step_maintenance(node, SYNC));
+    world.pass(2_000);
+    let before = world.maintenance(0).limiter().work_total();
+    world.pass(4_000);
+    let per_second = (world.maintenance(0).limiter().work_total() - before) / 4;
+    assert!((900_000..1_300_000).contains(&per_second), "{per_second}");
+    assert!(world.records(1) > 0 && world.records(2) > 0);
+}
+
+#[test]
+fn the_time_left_predicts_the_end_of_a_sync_and_of_a_move() {
+    for is_move in [false, true] {
+        let mut world = Simulation::scripted(Plan::quiet((4, 3), 3, 8_000));
+        world.put_at(if is_move { &[0, 1, 2] } else { &[0, 1] }, 0..8_000, 0);
+        let node = if is_move { 3 } else { 2 };
+        world.maintenance(node).limiter().set_work_limit(BUSY);
+        if is_move {
+            world.replace(0)
+        } else {
+            world.step_maintenance(node, SYNC)
+        }
+        world.pass(8_000);
+        let progress = world.maintenance(node).progress(world.tick(node));
+        let work = if is_move { progress.moves } else { progress.sync };
+        let predicted = work.records_left / work.records_per_second;
+        let actual = seconds_until(&mut world, |world| world.records(node) == 8_000);
+        assert!(progress.is_throttled && predicted.abs_diff(actual) <= actual / 2, "{actual} s after {progress:?}");
+    }
 }
 
 #[test]
@@ -158,8 +204,7 @@ fn five_mebibytes_move_in_good_time_although_clients_wait() {
     let mut world = Simulation::scripted(Plan::quiet((4, 3), 4, KEYS));
     world.put_at(&[0, 1, 2], 0..KEYS, 1 << 10);
     world.replace(0);
-    (0..3).for_each(|node| world.step_maintenance(node, Input::Share { permille: 0 }));
-    world.step_maintenance(3, Input::Share { permille: 0 });
+    (0..4).for_each(|node| world.maintenance(node).limiter().set_work_limit(Some(WORK_PER_SECOND_MIN)));
     let seconds = (0..300).find(|_| {
         world.pass(1_000);
         world.is_stable()

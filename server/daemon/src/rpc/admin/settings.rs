@@ -3,8 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use control::{ClusterState, Host, ring::custodians, upgrade};
-use dynamo::{custody::SETTING_FALLBACKS, operation::Failure, upgrade::Feature};
-use reports::settings::{self, SettingsAction, SettingsReport};
+use dynamo::{
+    custody::SETTING_FALLBACKS,
+    maintenance::{SETTING_MAX_RATE, max_rate},
+    operation::Failure,
+    upgrade::Feature,
+};
+use reports::settings::{self, MaxRate, SettingsAction, SettingsReport};
 use server::membership::unblocked;
 
 use super::Admin;
@@ -21,6 +26,8 @@ impl Admin {
             node.membership.regions.role().check_open()?;
             let (feature, value) = match change.name {
                 SETTING_FALLBACKS => (Feature::Custodians, change.encode()),
+                // It needs only the settings table, which came with reaping. Earlier releases pass the entry on.
+                SETTING_MAX_RATE => (Feature::Reaping, settings::show_rate(change.value)),
                 _ => (Feature::Reaping, settings::show(change.value)),
             };
             upgrade::require(&NodeHost::new(node), feature, false).await?;
@@ -50,6 +57,7 @@ impl Admin {
         Ok(SettingsReport {
             settings: settings::list(&settings),
             fallbacks: settings::fallbacks(&settings),
+            max_rate: Some(MaxRate { bytes_per_second: max_rate(&settings) }),
             in_effect,
             unconfirmed,
         })

@@ -1,0 +1,70 @@
+//! What streaming transfers, what it costs, and what it leaves to the comparison.
+
+use super::{Owners, address, record_by};
+use crate::bug::{Bug, assert_noticed};
+
+const KEYS: usize = 4_000;
+
+fn in_sync() -> Owners {
+    Owners { streams: true, ..Owners::in_sync(KEYS) }
+}
+
+#[test]
+fn an_empty_replica_is_filled_in_bounded_pages_without_a_request_per_key() {
+    assert_noticed(Bug::StreamBuffersRange, || {
+        let mut owners = in_sync();
+        owners.here.clear();
+        assert_eq!(owners.sync(|_| {}).pulled, KEYS as u64);
+        assert_eq!(owners.here, owners.there);
+        assert_eq!((owners.pages.iter().sum(), owners.keys_listed, owners.operations), (KEYS, 0, 0));
+        assert!(owners.pages.len() < 20 && owners.pages.iter().all(|records| *records <= 256), "{:?}", owners.pages);
+    });
+}
+
+#[test]
+fn each_record_goes_only_to_the_side_that_lacks_it_and_siblings_survive() {
+    let mut owners = in_sync();
+    for number in 0..KEYS {
+        let address = address(number);
+        match number % 5 {
+            0 => owners.here.remove(&address.store_key),
+            1 => owners.there.remove(&address.store_key),
+            2 => owners.here.insert(address.store_key, record_by(&address, &[1, 2])),
+            3 => owners.there.insert(address.store_key, record_by(&address, &[1, 2])),
+            _ => owners.here.insert(address.store_key, record_by(&address, &[2])),
+        };
+    }
+    let report = owners.sync(|_| {});
+    assert_eq!(owners.here, owners.there);
+    assert_eq!(owners.here[&address(4).store_key], record_by(&address(4), &[1, 2]));
+    assert_eq!((report.pulled, report.pushed, owners.operations, owners.keys_listed), (2_400, 2_400, 2_400, 0));
+}
+
+#[test]
+fn sparse_differences_in_most_leaves_cost_one_page() {
+    assert_noticed(Bug::StreamNeverStops, || {
+        let mut owners = in_sync();
+        for number in (0..KEYS).step_by(10) {
+            owners.here.remove(&address(number).store_key);
+        }
+        assert_eq!((owners.sync(|_| {}).pulled, owners.pages.len()), (400, 1));
+    });
+}
+
+#[test]
+fn the_comparison_finds_what_a_stream_missed() {
+    for refuses_ranges in [false, true] {
+        let mut owners = Owners { skipped: Some(address(7).store_key), refuses_ranges, ..in_sync() };
+        owners.here.clear();
+        owners.sync(|_| {});
+        assert_eq!(owners.here, owners.there);
+        assert_eq!(owners.operations, if refuses_ranges { 2 * KEYS } else { 2 });
+    }
+}
+
+#[test]
+fn records_that_are_being_reaped_are_not_streamed_back() {
+    let mut owners = in_sync();
+    owners.here.clear();
+    assert_eq!(owners.sync(|owners| owners.there.clear()).pulled, 0);
+}

@@ -1,0 +1,167 @@
+//! Paces tasks: after each round, a task pauses for as long as this node or a peer requires, and its next round shrinks
+//! or grows accordingly. Pauses fall between rounds, so they cause no timeouts.
+
+use alloc::{sync::Arc, vec::Vec};
+use core::mem;
+
+use super::{RateLimiter, WORK_PER_SECOND_MIN};
+use crate::{
+    bug::{Bug, is_on},
+    round::{Cost, RoundAnswer, RoundRequest, RoundSize},
+    tick::Tick,
+};
+
+/// The fixed rate of moves up to release 0.3.0.
+const LEGACY_WORK_PER_SECOND: u64 = 5 * WORK_PER_SECOND_MIN;
+
+/// Limits a peer's pause, which could otherwise stop a task for weeks.
+const PAUSE_MAX_MS: u64 = 60_000;
+
+/// How long a round is evidence of the current load.
+const RECENT_MS: u64 = 1_000;
+
+/// What a peer's reply says about its capacity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Backpressure {
+    /// Pause for this many milliseconds, which may be 0.
+    Pause(u64),
+    /// The peer runs release 0.3.0 or earlier, and cannot protect its clients.
+    Unknown,
+}
+
+#[derive(Debug)]
+pub(super) struct Pacer {
+    limiter: Arc<RateLimiter>,
+    legacy: RateLimiter,
+    /// The size with which new tasks start, and when it expires.
+    initial_size: (RoundSize, Tick),
+    throttled_until: Tick,
+}
+
+#[derive(Debug)]
+pub(super) struct TaskPace {
+    pub(super) size: RoundSize,
+    round: Round,
+}
+
+#[derive(Debug, Default)]
+struct Round {
+    cost: Cost,
+    is_answer_charged: Vec<bool>,
+    resume_at: Tick,
+    has_legacy_peer: bool,
+}
+
+impl Backpressure {
+    /// As `pacedMs` in a reply's header. Earlier releases send 0 there.
+    pub fn encode(self) -> u32 {
+        match self {
+            Self::Pause(pause_ms) => pause_ms.min(PAUSE_MAX_MS) as u32 + 1,
+            Self::Unknown => 0,
+        }
+    }
+
+    pub fn decode(paced_ms: u32) -> Self {
+        u64::from(paced_ms).checked_sub(1).map_or(Self::Unknown, |pause_ms| Self::Pause(pause_ms.min(PAUSE_MAX_MS)))
+    }
+}
+
+impl Pacer {
+    pub(super) fn new(limiter: Arc<RateLimiter>) -> Self {
+        let legacy = RateLimiter::default();
+        legacy.set_work_limit(Some(LEGACY_WORK_PER_SECOND));
+        Self { limiter, legacy, initial_size: (RoundSize::MIN, Tick(0)), throttled_until: Tick(0) }
+    }
+
+    pub(super) fn start_task(&self, now: Tick) -> TaskPace {
+        let (size, expires_at) = self.initial_size;
+        TaskPace { size: if now < expires_at { size } else { RoundSize::MIN }, round: Round::default() }
+    }
+
+    /// Charges a task's round. Returns its cost, and when the task may continue.
+    pub(super) fn end_round(&mut self, now: Tick, task: &mut TaskPace, answers: &[RoundAnswer]) -> (Cost, Tick) {
+        let round = mem::take(&mut task.round);
+        let charged = answers.iter().zip(round.is_answer_charged).filter(|(_, is_charged)| *is_charged);
+        let cost = round.cost + charged.map(|(answer, _)| answer.cost()).sum();
+        if cost == Cost::default() {
+            return (cost, now);
+        }
+        let legacy_ms = if round.has_legacy_peer { self.legacy.charge(now, cost) } else { 0 };
+        let resume_at = round.resume_at.max(now.after(self.limiter.charge(now, cost).max(legacy_ms)));
+        if resume_at > now {
+            self.throttled_until = self.throttled_until.max(resume_at.after(RECENT_MS));
+        }
+        task.size = task.size.adjusted(resume_at > now);
+        self.initial_size = (task.size, now.after(RECENT_MS));
+        (cost, resume_at)
+    }
+
+    pub(super) fn is_throttled(&self, now: Tick) -> bool {
+        now < self.throttled_until
+    }
+}
+
+impl TaskPace {
+    pub(super) fn start_round(&mut self, requests: &[RoundRequest]) {
+        self.round = Round {
+            cost: requests.iter().map(RoundRequest::cost).sum(),
+            is_answer_charged: requests.iter().map(RoundRequest::is_answer_charged).collect(),
+            ..Round::default()
+        };
+    }
+
+    pub(super) fn apply(&mut self, now: Tick, backpressure: Backpressure) {
+        match backpressure {
+            Backpressure::Pause(_) if is_on(Bug::ReceiverIgnoresBackpressure) => {}
+            Backpressure::Pause(pause_ms) => self.round.resume_at = self.round.resume_at.max(now.after(pause_ms)),
+            Backpressure::Unknown => self.round.has_legacy_peer = true,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::Arc, vec};
+
+    use bytes::Bytes;
+
+    use super::{Backpressure, PAUSE_MAX_MS, Pacer, RoundAnswer, RoundRequest, RoundSize, Tick};
+    use crate::{
+        bug::{Bug, assert_noticed},
+        ident::StoreKey,
+        layout::{NodeIndex, View},
+        peer::{MoveAnswer, MoveQuery, MoveRequest},
+    };
+
+    /// The records that an idle node fetches in a second with 1 ms round trips, and the size of its last round.
+    fn fetch(paced_ms: u32) -> (usize, RoundSize) {
+        let (mut pacer, mut now, mut fetched) = (Pacer::new(Arc::default()), Tick(0), 0);
+        let mut task = pacer.start_task(now);
+        let view = View { prefix: 0, bits: 0, lo: 1, hi: 1 };
+        while now < Tick(1_000) {
+            let question = MoveRequest { view, ask: MoveQuery::Range { after: None, bytes_max: 1 << 20 } };
+            task.start_round(&[RoundRequest::Move { to: NodeIndex(1), question }]);
+            let records = vec![(StoreKey([0; 32]), Bytes::from_static(&[0; 150])); task.size.records()];
+            fetched += records.len();
+            task.apply(now.after(1), Backpressure::decode(paced_ms));
+            let page = RoundAnswer::Move(MoveAnswer::Range { records, more: true });
+            (_, now) = pacer.end_round(now.after(1), &mut task, &[page]);
+        }
+        (fetched, task.size)
+    }
+
+    #[test]
+    fn an_idle_receiver_yields_to_a_busy_source() {
+        assert_eq!(fetch(Backpressure::Pause(0).encode()).1, RoundSize::MAX);
+        assert_noticed(Bug::ReceiverIgnoresBackpressure, || {
+            assert_eq!(fetch(Backpressure::Pause(9).encode()), (6_400, RoundSize::MIN));
+        });
+        assert_eq!(Backpressure::decode(u32::MAX), Backpressure::Pause(PAUSE_MAX_MS));
+    }
+
+    #[test]
+    fn a_source_of_an_earlier_release_is_read_at_that_releases_rate() {
+        let (fetched, _) = fetch(0);
+        assert!((35_000..38_000).contains(&fetched), "{fetched}");
+    }
+}

@@ -1,0 +1,105 @@
+//! The cluster-wide rate and remaining time of anti-entropy, hinted handoff and moves.
+
+use std::fmt;
+
+use dynamo::maintenance::{RepairProgress, Throughput};
+use serde_json::{Value, json};
+
+use crate::{client::NodeStatus, format};
+
+/// Each field is `None` unless that kind of work is making progress.
+#[derive(Debug)]
+pub struct Progress {
+    pub sync: Option<Estimate>,
+    pub hints: Option<Estimate>,
+    pub moves: Option<Estimate>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Estimate {
+    records_per_second: u64,
+    bytes_per_second: u64,
+    remaining_seconds: u64,
+    is_throttled: bool,
+}
+
+impl Progress {
+    pub fn of(nodes: &[NodeStatus]) -> Self {
+        let answers = nodes.iter().filter_map(|node| node.answer.as_ref().ok());
+        Self::combine(&answers.map(|answer| reports::progress::from_counters(&answer.counters)).collect::<Vec<_>>())
+    }
+
+    pub fn as_json(&self) -> Value {
+        let [sync, hints, moves] = [self.sync, self.hints, self.moves].map(|estimate| estimate.map(Estimate::as_json));
+        json!({"sync": sync, "hints": hints, "moves": moves})
+    }
+
+    fn combine(nodes: &[RepairProgress]) -> Self {
+        // A node that was down and its peers all work on the same differences.
+        let differences = nodes.iter().map(|node| node.sync.records_left).max().unwrap_or(0);
+        let shared =
+            |sum: Estimate| Estimate { remaining_seconds: differences.div_ceil(sum.records_per_second), ..sum };
+        Self {
+            sync: Estimate::sum(nodes, |node| node.sync).map(shared),
+            hints: Estimate::sum(nodes, |node| node.hints),
+            moves: Estimate::sum(nodes, |node| node.moves),
+        }
+    }
+}
+
+impl Estimate {
+    /// Adds up the rates of the active nodes, and takes the time of the slowest.
+    fn sum(nodes: &[RepairProgress], kind: fn(&RepairProgress) -> Throughput) -> Option<Self> {
+        let mut sum = Self::default();
+        for node in nodes {
+            let Throughput { records_per_second, bytes_per_second, records_left } = kind(node);
+            if records_per_second > 0 && records_left > 0 {
+                sum.records_per_second += records_per_second;
+                sum.bytes_per_second += bytes_per_second;
+                sum.remaining_seconds = sum.remaining_seconds.max(records_left.div_ceil(records_per_second));
+                sum.is_throttled |= node.is_throttled;
+            }
+        }
+        (sum.records_per_second > 0).then_some(sum)
+    }
+
+    fn as_json(self) -> Value {
+        json!({
+            "records_per_second": self.records_per_second,
+            "bytes_per_second": self.bytes_per_second,
+            "remaining_seconds": self.remaining_seconds,
+            "throttled": self.is_throttled,
+        })
+    }
+}
+
+impl fmt::Display for Estimate {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            formatter,
+            "{} records/s ({}/s{}), about {} left",
+            format::grouped(self.records_per_second),
+            reports::units::bytes(self.bytes_per_second),
+            if self.is_throttled { ", throttled" } else { "" },
+            format::duration(self.remaining_seconds)
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Progress, RepairProgress, Throughput};
+
+    #[test]
+    fn nodes_share_a_sync_and_the_slowest_one_ends_a_move() {
+        let node = |records_per_second| {
+            let work = Throughput { records_per_second, bytes_per_second: 1 << 20, records_left: 40_000 };
+            let progress = RepairProgress { sync: work, moves: work, is_throttled: true, ..RepairProgress::default() };
+            reports::progress::from_counters(&reports::progress::counters(progress))
+        };
+        let progress = Progress::combine(&[node(1_000), node(3_000), reports::progress::from_counters(&[])]);
+        assert_eq!(progress.sync.unwrap().to_string(), "4,000 records/s (2.0 MiB/s, throttled), about 10s left");
+        assert_eq!(progress.as_json()["moves"]["remaining_seconds"], 40);
+        assert!(progress.hints.is_none());
+    }
+}
