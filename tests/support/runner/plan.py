@@ -64,6 +64,7 @@ MANY_NODES = (
     "tests/e2e/faults/test_busy_counters.py",
     "tests/e2e/regions/",
     "tests/e2e/ring/test_large.py",
+    "tests/e2e/ring/test_size_benchmark.py",
     "tests/proof/soak/test_soak.py",
 )
 

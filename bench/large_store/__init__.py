@@ -1,0 +1,1 @@
+"""`bench/size cluster`: a cluster whose data exceeds its memory."""
