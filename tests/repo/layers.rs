@@ -175,6 +175,7 @@ const STORE_RANKS: &[(&str, u8)] = &[
     ("wal", 4),
     ("directory", 5),
     ("feed", 5),
+    ("expiry", 5),
     ("index", 5),
     ("merkle", 5),
     ("shard", 6),
@@ -191,19 +192,24 @@ const STORE_MODULES: &[(&str, &str)] = &[
     ("group_commit", "latency polling completion pipelines queue replies"),
     (
         "lmdb",
-        "schema stamps lock_file compression_state file_state mapping traits page header cursor pages audit carving \
-         dictionaries packing compression packing_writer guard space tables raw",
+        "schema stamps lock_file compression_state file_state mapping traits page header cursor pages prefetch audit \
+         free_list carving dictionaries packing compression packing_writer guard space tables raw",
     ),
-    ("wal", "record_cache overlay shared_tables read_view edit read_ahead abort_reason commit_log compaction"),
+    (
+        "wal",
+        "record_cache overlay shared_tables read_view edit read_ahead abort_reason checkpoint_policy commit_log \
+         recovery compaction",
+    ),
+    ("expiry", "entry index query"),
     ("index", "entries gaps jobs sorted ranking"),
     ("merkle", "forest change_log listing recount recovery"),
     (
         "shard",
-        "view_feed dead_index state bucket_sizes index_jobs index_updates rows writer adoption bucket_count indexing \
-         feed_upkeep idle_work writer_loop compaction",
+        "view_feed state bucket_sizes index_jobs index_updates rows writer adoption bucket_count indexing \
+         feed_upkeep expiry_upkeep idle_work writer_loop compaction",
     ),
     ("hints", "environment shared rows writer handle reading noting scrub compaction"),
-    ("scrub", "full incremental salvage"),
+    ("scrub", "full incremental progress salvage"),
     (
         "api",
         "open_snapshots compaction_schedule compactor store compression feed cluster_state disk_usage partitions sampling status tree_queries snapshot scan listing rankings sweep scrub",

@@ -50,16 +50,24 @@ bugs! {
     RepairSkipsRanking,
     /// A ranking keeps its expired members.
     RankExpired,
-    /// A sweep selects every record that the dead index nominates.
-    TrustDeadEntry,
-    /// The dead index evicts an entry without lowering its span's bound.
-    ForgetEvicted,
-    /// A span counts as walked although the page ended within it.
-    ForgetUnwalked,
-    /// A selected record loses its entry, although the audit may keep it.
-    ForgetSelected,
-    /// A scrub does not have the dead index rebuilt.
-    ScrubKeepsDeadIndex,
+    /// A sweep selects every record that the expiry index nominates.
+    TrustExpiryEntry,
+    /// A record keeps its entry when its TTL is shortened or it is deleted.
+    NewTtlKeepsExpiryEntry,
+    /// The expiry index is used although a release without it has written since.
+    ExpiryIndexSurvivesRollback,
+    /// The expiry index counts as complete although a full disk has kept an entry out.
+    FullDiskHidesTombstones,
+    /// A sweep's correction of an entry is applied although the record has changed.
+    LateExpiryCorrection,
+    /// A scrub restores no entry of the expiry index.
+    ScrubSkipsExpiryIndex,
+
+    [SCRUB]
+    /// A restart begins the scrub again.
+    ForgetScrubCursor,
+    /// The scrub skips partitions that were split since its pass began.
+    ScrubSkipsSplit,
 
     [FEED]
     /// The entries of a group are not part of its commit.
@@ -85,7 +93,27 @@ bugs! {
     /// A group reserves only what it would take if it were compressible.
     ReserveCompressedSize,
 
+    [RECOVERY]
+    /// Startup compares the rows in the overlay with the record count of the tables.
+    StartupIgnoresOverlay,
+    /// The record count is not checked after the replayed overlay's checkpoint either.
+    SkipDeferredCheck,
+    /// A scan, such as an offline dump, reads only the tables.
+    ScanIgnoresOverlay,
+    /// Replay keeps more in memory than a lowered limit allows.
+    ReplayIgnoresMemory,
+    /// Replay leaves its checkpoint for later although there is no space for it.
+    ReplayIgnoresSpace,
+    /// Space accounting omits the replayed overlay.
+    ForgetReplayedSize,
+    /// A replay in batches stores the journal position with each.
+    SpillAdvancesPosition,
+    /// The journal is replayed over a salvaged shard, and restores a part of its derived data.
+    ReplayAfterSalvage,
+
     [COMMIT_LOG]
+    /// The journal releases records that were replayed only into the overlay.
+    ReleaseReplayed,
     /// A group is acknowledged before its record is flushed.
     AcknowledgeBeforeFlush,
     /// Readers see a group before its record is flushed.

@@ -39,6 +39,7 @@ mod config;
 mod directory;
 mod disk;
 mod error;
+mod expiry;
 mod feed;
 mod format;
 mod group_commit;
@@ -82,7 +83,7 @@ pub use index::ranking::Ranked;
 pub use limits::{GROUP_BYTES_MAX, GROUP_WRITES_MAX, SCAN_BYTES_MAX, SCAN_RECORDS_MAX, SCAN_TIME_MAX};
 pub use lmdb::{raw::RawEngine, space::Pressure};
 pub use recent_writes::{RecentWrite, RecentWrites};
-pub use scrub::{full::ScrubReport, incremental::ScrubStep};
+pub use scrub::{full::ScrubReport, incremental::ScrubStep, progress::ScrubProgress};
 pub use shard::view_feed::ViewFeed;
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ mod adoption;
 mod bucket_count;
 pub(crate) mod bucket_sizes;
 mod compaction;
-pub(crate) mod dead_index;
+mod expiry_upkeep;
 mod feed_upkeep;
 mod idle_work;
 mod index_jobs;

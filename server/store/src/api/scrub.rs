@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
-use dynamo::{ident::StoreKey, peer::TreePath};
+use dynamo::{ident::StoreKey, peer::TreePath, replica::find_row};
 
 use super::{scan::ScanError, store::Store};
 use crate::{
+    bug::{self, Bug},
     format::partitioning::{first_key, last_key, shard_of},
     limits::SCAN_RECORDS_MAX,
     scrub::{
         full::{ScrubReport, audit, audit_dictionaries, verify_shard},
         incremental::ScrubStep,
+        progress::ScrubProgress,
     },
 };
 
@@ -45,9 +47,8 @@ impl Store {
     }
 
     /// Has the writers compare all indexes with the records, and correct them. They do so only in the time that
-    /// [`Self::continue_index_scrub`] gives them. The next sweeps rebuild the index of dead records.
+    /// [`Self::continue_index_scrub`] gives them. The expiry index is scrubbed with the partitions instead.
     pub fn scrub_indexes(&self) {
-        self.shards().for_each(|shard| shard.dead.reset());
         self.shards().for_each(|shard| shard.request(crate::index::jobs::Job::scrub()));
     }
 
@@ -57,8 +58,26 @@ impl Store {
         self.shards().filter(|shard| shard.continue_index_scrub(budget)).count() > 0
     }
 
+    pub fn scrub_progress(&self) -> &ScrubProgress {
+        &self.scrub_progress
+    }
+
+    /// Makes the current pass's next step in a partition, and saves the cursor. A pass must visit partitions in order.
+    /// Those before the cursor take one empty step.
+    pub fn continue_scrub(&self, prefix: u32, bits: u8) -> Result<ScrubStep, ScanError> {
+        let (cursor, end) = (self.scrub_progress.cursor(), last_key(prefix, bits));
+        if cursor.is_some_and(|cursor| cursor >= end) {
+            return Ok(ScrubStep::default());
+        }
+        let step = self.scrub_partition(prefix, bits, cursor.filter(|cursor| *cursor >= first_key(prefix, bits)))?;
+        if step.records() > 0 {
+            self.scrub_progress.advance(step.next.unwrap_or(end));
+        }
+        Ok(step)
+    }
+
     /// Verifies the next ranges of a partition after `after`, or from its beginning: about as many records as a chunk
-    /// of a scan.
+    /// of a scan. The partition only names a range of keys, so the store may have split it since.
     pub fn scrub_partition(&self, prefix: u32, bits: u8, after: Option<StoreKey>) -> Result<ScrubStep, ScanError> {
         let mut step = ScrubStep::default();
         let shards = self.identity().shards;
@@ -74,23 +93,29 @@ impl Store {
             Some(None) => return Ok(step),
         };
         loop {
-            let shard = self.shard(shard_of(&TreePath { prefix: at, bits: 64 }.first_key(), shards));
-            let Some((range, _)) = shard.forest().leaf((bits, prefix), at) else {
+            let key = TreePath { prefix: at, bits: 64 }.first_key();
+            let shard = self.shard(shard_of(&key, shards));
+            let forest = shard.forest();
+            let found = find_row(&key, bits, |bits, prefix| Some((bits, prefix, forest.leaf((bits, prefix), at)?.0)));
+            drop(forest);
+            let found = found.filter(|(own_bits, ..)| *own_bits == bits || !bug::is_on(Bug::ScrubSkipsSplit));
+            let Some((own_bits, own_prefix, leaf)) = found else {
                 // The node does not have this partition.
-                return Ok(step);
+                return Ok(ScrubStep { next: None, ..step });
             };
-            let partition = (bits, prefix);
-            shard.scrub(&range, partition, &mut step).map_err(|what| ScanError { after, what })?;
+            let partition = (own_bits, own_prefix);
+            let range = shard.scrub_from(leaf, partition, &mut step).map_err(|what| ScanError { after, what })?;
+            if range.last_key() >= last_key(own_prefix, own_bits) {
+                step.is_missing |= shard.contradicts_row(partition).map_err(|what| ScanError { after, what })?;
+            }
             step.next = Some(range.last_key()).filter(|last| *last < end);
-            let records = step.verified as usize + step.unreadable.len();
             match range.behind() {
-                Some(next) if step.next.is_some() && records < SCAN_RECORDS_MAX => at = next,
-                Some(_) | None if step.next.is_some() => return Ok(step),
-                Some(_) | None => {
-                    step.is_missing |= shard.contradicts_row(partition).map_err(|what| ScanError { after, what })?;
-                    return Ok(step);
-                }
+                Some(next) if step.next.is_some() && step.records() < SCAN_RECORDS_MAX as u64 => at = next,
+                Some(_) | None => return Ok(step),
             }
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -3,7 +3,7 @@
 mod bounds;
 mod bugs;
 mod damage;
-mod dead;
+mod expiry;
 mod feed;
 mod interruptions;
 mod model;
@@ -33,7 +33,7 @@ use super::entries::{Marker, Scope};
 use crate::{
     api::{listing::GroupWalk, store::Store},
     config::StoreConfig,
-    lmdb::schema::{FEEDS, TREES},
+    lmdb::schema::{EXPIRY, FEEDS, TREES},
     tests::{BITS, TEST_TIMEOUT, config, open, view},
 };
 
@@ -179,10 +179,12 @@ impl Fixture {
         self.settle();
     }
 
+    /// Those of the expiry index are included only if the prefix asks for them.
     fn entries(&self, prefix: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
         let (view, mut entries) = (self.store.shard(0).tables.view().unwrap(), Vec::new());
         let walked = view.walk(TREES, &[FEEDS], &mut |key, value| {
-            entries.extend(key.starts_with(prefix).then(|| (key.to_vec(), value.to_vec())));
+            let is_wanted = key.starts_with(prefix) && key.starts_with(&EXPIRY) == prefix.starts_with(&EXPIRY);
+            entries.extend(is_wanted.then(|| (key.to_vec(), value.to_vec())));
             ControlFlow::Continue(())
         });
         walked.unwrap();

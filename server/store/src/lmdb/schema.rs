@@ -8,6 +8,7 @@
 //! | shard | `changes` | position u64 big-endian | changes of the hash trees up to this position ([`crate::merkle::change_log`]) |
 //! | shard | `trees` | bits u8, prefix u64 big-endian | stored copy of a hash tree's node ([`dynamo::merkle`]) |
 //! | shard | `trees` | from `0x41` on | [logs](crate::feed) of changed keys |
+//! | shard | `trees` | from `0x41ff` on | the [expiry index](crate::expiry) |
 //! | shard | `trees` | from `0x80` on | [indexes](crate::index::entries) of groups and buckets |
 //! | shard | `stamps` | name | stamp: the shard's number and directory, where it was closed, the journal's position, the number of records in blocks, the bytes of each bucket, and [compression dictionaries](super::dictionaries) |
 //! | node | `stamps` | name | stamp: the node's identity, its layouts, and what else it stores of the cluster's state |
@@ -36,6 +37,9 @@ pub(crate) const INDEXES: u8 = FEEDS + 1;
 
 /// Those that begin with this byte, the first after the tree nodes, belong to the feed's logs.
 pub(crate) const FEEDS: u8 = 65;
+
+/// Those with this prefix belong to the expiry index. No log has such a name, so release 0.3.0 never reads them.
+pub(crate) const EXPIRY: [u8; 2] = [FEEDS, u8::MAX];
 
 /// The stamp of a shard with the position at which it was closed.
 pub(crate) const STAMP_CLOSED: &str = "closed";

@@ -7,18 +7,17 @@ use dynamo::{
     ident::StoreKey,
     merkle::{Change, MerkleTree},
     peer::TreePath,
-    record,
     replica::{PartitionRow, RecordOutline, RowError, Rows, SplitCounts},
 };
 
 use super::{
     bucket_sizes::{BucketSizes, StoredSize, UNKNOWN, bucket_stamp_name},
-    dead_index::{Due, DueChange},
     index_updates,
     state::{CommitEffects, Shard},
 };
 use crate::{
     error::StorageErrorKind,
+    expiry::index::ExpiryEdit,
     feed::{Appender, LogEdit},
     format::changeset::Changeset,
     index::entries::RecordChange,
@@ -81,8 +80,8 @@ pub(super) struct ShardRows<'e> {
     dropped: Vec<PartitionId>,
     /// The trees of new partitions.
     created: Vec<(PartitionId, MerkleTree)>,
-    /// The changes of records that are dead or will be.
-    dying: Vec<DueChange>,
+    /// Whoever changes records sets and commits this.
+    pub(super) expiry: Option<ExpiryEdit>,
     /// The changes that the indexes lack, and those that rankings will need.
     unindexed: Vec<RecordChange>,
     records: Vec<RecordChange>,
@@ -109,7 +108,7 @@ impl<'e> ShardRows<'e> {
             checkpoint: Checkpoint::default(),
             dropped: Vec::new(),
             created: Vec::new(),
-            dying: Vec::new(),
+            expiry: None,
             unindexed: Vec::new(),
             records: Vec::new(),
             sizes: BucketSizes::default(),
@@ -242,10 +241,8 @@ impl<'e> ShardRows<'e> {
         if let Some(feed) = &mut self.feed {
             feed.note(key, before.as_deref(), after.map(|after| &after[..]));
         }
-        // A plain put does not look for an entry to remove.
-        let due = after.and_then(|after| Due::of(after));
-        if due.is_some() || after.is_none() {
-            self.dying.push(DueChange { key: *key, before: before.as_deref().and_then(record::due_since), after: due });
+        if let Some(expiry) = &mut self.expiry {
+            expiry.replace(*key, before.as_deref(), after.map(|after| &after[..]));
         }
         if RecordChange::matters(before.as_ref(), after) {
             let is_long = before.as_ref().is_some_and(|before| before.len() > KEPT_BYTES_MAX);
@@ -260,8 +257,8 @@ impl<'e> ShardRows<'e> {
 
     /// What is to be committed to the tables, and what that changes for readers.
     pub(super) fn finish(self) -> (Changeset, CommitEffects) {
-        let Self { edit, changed: rows, changes, checkpoint, dropped, created, dying, records, .. } = self;
-        (edit.finish(), CommitEffects { rows, changes, checkpoint, dropped, created, dying, records })
+        let Self { edit, changed: rows, changes, checkpoint, dropped, created, records, .. } = self;
+        (edit.finish(), CommitEffects { rows, changes, checkpoint, dropped, created, records })
     }
 
     /// Calls `visit` for the records from one key to another, up to `most` of them.

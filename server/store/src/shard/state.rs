@@ -16,13 +16,12 @@ use dynamo::{
     replica::{PartitionRow, WriteOperation},
 };
 
-use super::{
-    dead_index::{DeadIndex, DueChange},
-    view_feed::ViewFeeds,
-};
+use super::view_feed::ViewFeeds;
 use crate::{
-    disk::health::SharedHealth,
+    bug::{self, Bug},
+    disk::health::{DAMAGE_MARKER, SharedHealth},
     error::{OpenError, PageError, StorageErrorKind},
+    expiry::index::ExpiryIndex,
     feed::FeedLogs,
     format::{
         changeset::Changeset,
@@ -43,6 +42,7 @@ use crate::{
     recent_writes::RecentWrites,
     wal::{
         overlay::Overlays,
+        read_view::ReadError,
         shared_tables::{SharedTables, has_failed},
     },
 };
@@ -53,16 +53,13 @@ const PUBLICATION_MAX: Duration = Duration::from_millis(100);
 /// How often a waiting thread checks for it.
 const PUBLICATION_POLL_INTERVAL: Duration = Duration::from_micros(100);
 
-/// The file beside a shard's tables that says that damage was found in them.
-const DAMAGE_MARKER: &str = "DAMAGED";
-
 pub(crate) struct Shard {
     pub(crate) number: u8,
     pub(crate) tables: Arc<SharedTables<Tables>>,
     pub(crate) queue: Queue<WriteOperation>,
     pub(crate) health: SharedHealth,
     pub(crate) gauges: Gauges,
-    pub(crate) dead: DeadIndex,
+    pub(crate) expiry: ExpiryIndex,
     pub(crate) indexes: Indexes,
     pub(crate) feed_logs: FeedLogs,
     pub(crate) rankings: Arc<Rankings>,
@@ -99,8 +96,6 @@ pub(crate) struct CommitEffects {
     pub(crate) dropped: Vec<PartitionId>,
     /// The trees of new partitions.
     pub(crate) created: Vec<(PartitionId, MerkleTree)>,
-    /// Entries for the [`DeadIndex`].
-    pub(crate) dying: Vec<DueChange>,
     /// The changes that rankings need.
     pub(crate) records: Vec<RecordChange>,
 }
@@ -139,7 +134,7 @@ impl Drop for CommitGuard<'_> {
 impl Shard {
     /// Reads the rows of a shard that was just opened, and restores its hash trees. An unreadable row means that an
     /// unknown part of the data is lost, so opening fails. If there are more or fewer records than the rows say, the
-    /// shard counts as damaged and is only read. So it does with `damage`, which has kept `unstored` out of the tables.
+    /// shard counts as damaged and is only read. So it does with `damage`. `unstored` becomes the overlay.
     pub(crate) fn new(
         number: u8,
         tables: Tables,
@@ -151,12 +146,14 @@ impl Shard {
     ) -> Result<Self, OpenError> {
         let health = SharedHealth::with_marker(tables.env.path().join(DAMAGE_MARKER));
         let tables = Arc::new(SharedTables::with(tables, Overlays::with_cache(cache_bytes)));
-        tables.overlays.add(unstored);
+        // Otherwise the writer compares the counts after its first checkpoint.
+        let can_count = unstored.is_empty() || bug::is_on(Bug::StartupIgnoresOverlay);
+        tables.overlays.restore(unstored);
         let (rows, found) = read_rows(&tables)?;
         let expected = rows.values().map(|row| row.records).sum::<u64>();
         if let Some(what) = damage {
             health.damaged(shard_name(number), what);
-        } else if expected != found {
+        } else if can_count && expected != found {
             health.damaged(
                 shard_name(number),
                 format!("the partition metadata counts {expected} records, but the table has {found}"),
@@ -166,6 +163,7 @@ impl Shard {
         if let Some(what) = damage {
             health.damaged(shard_name(number), what);
         }
+        let expiry = ExpiryIndex::open(&tables, forest.position());
         let feed_logs = FeedLogs::default();
         if let Err(error) = tables.view().map_err(Into::into).and_then(|view| feed_logs.load(&view)) {
             health.damaged(shard_name(number), error.to_string());
@@ -176,7 +174,7 @@ impl Shard {
             queue: Queue::default(),
             health,
             gauges: Gauges::default(),
-            dead: DeadIndex::new(cache_bytes),
+            expiry,
             indexes: Indexes::default(),
             feed_logs,
             rankings,
@@ -236,7 +234,6 @@ impl Shard {
 
     /// Shows readers what a commit has changed. To be called before the commit is acknowledged.
     pub(crate) fn publish(&self, committed: &CommitEffects) {
-        self.dead.update(&committed.dying);
         self.rankings.update(&committed.records);
         let is_news = !committed.dropped.is_empty() || {
             let known = self.views();
@@ -277,6 +274,11 @@ impl Shard {
         kind
     }
 
+    /// Records the error if it shows damage, and returns its description.
+    pub(crate) fn note_read_error(&self, error: &ReadError) -> String {
+        if error.kind() == StorageErrorKind::Damage { self.damaged(error.to_string()) } else { error.to_string() }
+    }
+
     /// Records damage, and returns its description.
     pub(crate) fn damaged(&self, what: impl Into<String>) -> String {
         let what = what.into();
@@ -301,7 +303,6 @@ fn read_rows(tables: &SharedTables<Tables>) -> Result<(PartitionRows, u64), Open
     let pages = tables.pages().map_err(OpenError::engine(path, "begin a transaction"))?;
     let by_page = |error: PageError| damaged(error.to_string());
     let mut rows = Ok(PartitionRows::default());
-    let entries = pages.entries(PARTITIONS).map_err(by_page)?;
     let visit = &mut |key: &[u8], row: &[u8]| {
         let Some((prefix, bits)) = parse_partition_key(key) else {
             rows = Err(damaged("a partition's row has a malformed key".to_owned()));
@@ -317,11 +318,8 @@ fn read_rows(tables: &SharedTables<Tables>) -> Result<(PartitionRows, u64), Open
         }
         ControlFlow::Continue(())
     };
-    pages.walk(PARTITIONS, None, visit).map_err(by_page)?;
+    pages.walk_all(PARTITIONS, visit).map_err(by_page)?;
     let rows = rows?;
-    if let Some(entries) = entries.filter(|entries| *entries != rows.len() as u64) {
-        return Err(damaged(format!("found {} partition rows, expected {entries}", rows.len())));
-    }
     let stored = tables.stored_pages().map_err(OpenError::engine(path, "begin a transaction"))?;
     let records = packing::records(&stored).map_err(by_page)?;
     Ok((rows, records))

@@ -31,6 +31,7 @@ use crate::{
     bug::{self, Bug},
     disk::ballast::Ballast,
     error,
+    expiry::index::ExpiryEdit,
     feed::Heads,
     format::{changeset::Changeset, partitioning::partition_id},
     group_commit::{polling::Polling, queue::Payload, replies::GroupReplies},
@@ -163,7 +164,7 @@ impl Writer {
         self.group_bytes = admitted.iter().map(|(_, operation)| operation.payload_bytes() as u64).sum();
         // A record can be in two logs. Each grows in one place, and has a head.
         let logs = (shard.feed_logs.heads().len() as u64).min(records + 1);
-        let need = SpaceNeeded {
+        let mut need = SpaceNeeded {
             writes: records * self.entries_per_write() as u64 + 2 * logs,
             bytes: self.group_bytes + checkpoint_bytes(admitted.len(), pressure),
             is_delete,
@@ -175,6 +176,7 @@ impl Writer {
 
         let mut rows = ShardRows::begin(&shard).map_err(AbortReason::by_engine)?;
         rows.count_up_to(self.counted.last());
+        rows.expiry = shard.expiry.edit().map(|edit| ExpiryEdit { may_grow: pressure < Pressure::Hard, ..edit });
         self.replica.set_writer_salt(shard.writer_salt.load(Ordering::Acquire));
         let mut batch = self.replica.begin();
         rows.prefetch(&admitted.iter().map(|(_, operation)| operation.store_key()).collect::<Vec<_>>());
@@ -191,13 +193,23 @@ impl Writer {
         }
         rows.update_indexes().map_err(aborted_by_rows)?;
         rows.append_changes(&shard.forest(), nodes_max(pressure)).map_err(|error| aborted_by_rows(error.into()))?;
-        let sizes = rows.take_sizes();
+        let (sizes, position) = (rows.take_sizes(), rows.position_after(&shard.forest()));
         if matches!(self.counted, CountProgress::All) {
-            let position = rows.position_after(&shard.forest());
             rows.put_bucket_sizes(&sizes, position).map_err(|error| aborted_by_rows(error.into()))?;
         }
         let logged = rows.take_logged(self.feed.run);
+        let expiry = rows.expiry.take();
         let (mut changes, committed) = rows.finish();
+        let expiry_header = expiry.as_ref().map(|edit| edit.header);
+        if let Some(edit) = expiry.filter(|_| !changes.is_empty()) {
+            // Only the old and new records tell how many entries change.
+            if !edit.changes.is_empty() {
+                need.writes += edit.changes.len() as u64;
+                let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
+                self.log.prepare_at_least(&mut self.space, &usage, &need, writes_min)?;
+            }
+            changes.extend(edit.finish(position));
+        }
         self.feed.appended_bytes += logged.changes.bytes() as u64;
         match bug::is_on(Bug::FeedEntryAfterCommit) {
             true => shard.tables.overlays.add(logged.changes),
@@ -209,6 +221,9 @@ impl Writer {
         replies.show_minted();
         commit_changes(changes, &shard, &mut self.log, &self.space)?;
         self.feed.publish(&shard, logged.heads);
+        if let Some(header) = expiry_header {
+            shard.expiry.publish(header);
+        }
         shard.publish(&committed);
         drop(committing);
         if !is_delete {

@@ -16,6 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     bucket_sizes::{BucketSizes, CountProgress},
+    expiry_upkeep::ExpiryUpkeep,
     state::{Shard, shard_name},
     writer::{FeedState, Writer},
 };
@@ -30,7 +31,7 @@ use crate::{
     },
     limits::{GROUP_BYTES_MAX, GROUP_WRITES_MAX},
     lmdb::space::{Pressure, Space},
-    wal::{abort_reason::AbortReason, commit_log::CommitLog},
+    wal::{abort_reason::AbortReason, commit_log::CommitLog, compaction::check_count},
 };
 
 /// Groups that take longer than this are made smaller, so that the first write of a group does not wait long for the
@@ -69,6 +70,7 @@ pub(crate) fn start(
     let space = Space::new(Arc::clone(&shard.tables.current().file), config.budget_bytes(count), count);
     let log = CommitLog::new(shard_name(shard.number), Arc::clone(&shard.tables), journal);
     let log = log.map(|log| log.with_memory(config.overlay_bytes_max / u64::from(count)));
+    let log = log.map(|log| log.with_deferred_check(check_count::<Shard>));
     shard.queue.limit_bytes(config.queue_bytes_max / usize::from(count));
     let log = log.map_err(OpenError::io(&path, "could not start the checkpoint thread"))?;
     let name = format!("store-{}", shard.number);
@@ -115,7 +117,7 @@ impl Writer {
         let shard = Arc::clone(&self.shard);
         self.note_inexact(shard.views().values());
         self.find_bucket_sizes();
-        let mut timeout = Duration::ZERO;
+        let (mut expiry, mut timeout) = (ExpiryUpkeep::new(), Duration::ZERO);
         loop {
             let writes = writes_max.min(self.fitting).min(GROUP_FLUSHES * shared_writes);
             let take = || shard.queue.take(GroupLimits { writes, bytes: GROUP_BYTES_MAX, shared_writes }, timeout);
@@ -142,7 +144,7 @@ impl Writer {
             } else if took < GROUP_TIME_MAX / 2 {
                 writes_max = (writes_max * 2).min(GROUP_WRITES_MAX);
             }
-            timeout = if self.do_idle_work() { Duration::ZERO } else { IDLE };
+            timeout = if self.do_idle_work() | expiry.step(&mut self) { Duration::ZERO } else { IDLE };
         }
         self.close();
     }

@@ -10,6 +10,7 @@ mod damage;
 #[path = "../../../../tests/support/src/disk.rs"]
 #[allow(dead_code, unreachable_pub, reason = "shared with the tests of other crates")]
 mod disk;
+mod expiry;
 mod failing;
 mod full;
 #[path = "../../../../tests/support/src/harness.rs"]

@@ -2,7 +2,7 @@
 
 use std::panic;
 
-use super::{damage, dead, interruptions, model, rankings};
+use super::{damage, expiry, interruptions, model, rankings};
 use crate::bug::{self, Bug, INDEXES};
 
 fn test_of(bug: Bug) -> fn() {
@@ -22,11 +22,12 @@ fn test_of(bug: Bug) -> fn() {
         Bug::KeepOldScore | Bug::ScoreOneSibling | Bug::RepairSkipsRanking | Bug::RankExpired => {
             rankings::a_warm_ranking_follows_adds_siblings_wrong_types_and_the_clock
         }
-        Bug::TrustDeadEntry => dead::a_stale_entry_is_read_once_and_does_not_select_its_renewed_key,
-        Bug::ForgetEvicted | Bug::ForgetUnwalked | Bug::ForgetSelected => {
-            dead::every_sweep_finds_all_dead_records_also_past_the_limit_of_entries
-        }
-        Bug::ScrubKeepsDeadIndex => dead::a_record_whose_entry_was_lost_is_found_after_a_scrub,
+        Bug::TrustExpiryEntry => expiry::a_stale_entry_is_read_once_and_does_not_select_its_renewed_key,
+        Bug::NewTtlKeepsExpiryEntry => expiry::a_sweep_reads_only_what_is_due_also_after_a_restart_or_a_crash,
+        Bug::ExpiryIndexSurvivesRollback => expiry::an_index_is_rebuilt_after_a_release_without_it_has_written,
+        Bug::FullDiskHidesTombstones => expiry::on_a_full_disk_a_delete_adds_no_entry_and_has_sweeps_walk_instead,
+        Bug::LateExpiryCorrection => expiry::a_correction_does_not_undo_a_later_write,
+        Bug::ScrubSkipsExpiryIndex => expiry::a_scrub_restores_lost_and_damaged_entries,
         other => panic!("{other:?} has no test"),
     }
 }

@@ -1,0 +1,188 @@
+//! The state of a shard's expiry index, and the changes that writes make to it.
+//!
+//! Every commit of records stores a header with the shard's position. Release 0.3.0 advances the position and ignores the
+//! header, so an index that it has outdated is recognized and rebuilt. A salvage discards the header with the entries.
+//!
+//! ```text
+//! key    EXPIRY
+//! value  a stamp: position u64 | merged_before u32 | the last covered store key, omitted if all are covered
+//! ```
+
+use std::{
+    iter,
+    sync::{Mutex, MutexGuard, PoisonError, atomic::AtomicU32},
+};
+
+use dynamo::ident::StoreKey;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::entry::{Entry, Location};
+use crate::{
+    bug::{self, Bug},
+    format::changeset::Changeset,
+    lmdb::{
+        schema::{EXPIRY, TREES},
+        stamps::{encode_stamp, stamp_content},
+        tables::Tables,
+    },
+    wal::{
+        read_view::{ReadError, View},
+        shared_tables::SharedTables,
+    },
+};
+
+/// Below and above the keys of all records.
+pub(crate) const NO_KEYS: StoreKey = StoreKey([0; 32]);
+pub(crate) const ALL_KEYS: StoreKey = StoreKey([u8::MAX; 32]);
+
+/// About 2 MiB. Further corrections are dropped, and a later sweep or scrub finds them again.
+const CORRECTIONS_MAX: usize = 16_384;
+
+const STAMP_NAME: &str = "expiry";
+
+/// What a shard's writer and its sweeps share.
+#[derive(Default)]
+pub(crate) struct ExpiryIndex {
+    /// `None` while there is no index, or an outdated one. Writes do not maintain it then.
+    header: Mutex<Option<Header>>,
+    corrections: Mutex<Vec<Correction>>,
+    /// Asks the writer to merge the slots before this one.
+    pub(crate) merge_before: AtomicU32,
+    /// The entries and the records that sweeps have read.
+    #[cfg(test)]
+    pub(crate) reads: Mutex<(usize, usize)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Header {
+    /// The records up to this key have their entries. Sweeps walk the others.
+    pub(crate) covered: StoreKey,
+    /// Entries of earlier slots may have moved to the overdue one.
+    pub(crate) merged_before: u32,
+}
+
+/// Replaces an entry, unless its record has changed since it was judged.
+pub(crate) struct Correction {
+    obsolete: Location,
+    entry: Option<Entry>,
+    record_hash: u64,
+}
+
+/// Changes of the index that are committed together.
+pub(crate) struct ExpiryEdit {
+    pub(crate) header: Header,
+    pub(crate) changes: Changeset,
+    /// False on a full disk, where a delete must not take more space than before.
+    pub(crate) may_grow: bool,
+}
+
+impl ExpiryIndex {
+    pub(crate) fn open(tables: &SharedTables<Tables>, position: u64) -> Self {
+        let header = tables.view().ok().and_then(|view| Header::decode(&view.get(TREES, &EXPIRY).ok()??, position));
+        Self { header: Mutex::new(header), ..Self::default() }
+    }
+
+    /// Call it before taking the view in which entries are read.
+    pub(crate) fn header(&self) -> Option<Header> {
+        *self.header.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// For the writer, after the commit and before its acknowledgment.
+    pub(crate) fn publish(&self, header: Header) {
+        *self.header.lock().unwrap_or_else(PoisonError::into_inner) = Some(header);
+    }
+
+    pub(crate) fn edit(&self) -> Option<ExpiryEdit> {
+        self.header().map(|header| ExpiryEdit { header, changes: Changeset::default(), may_grow: true })
+    }
+
+    /// Queues a correction for the writer. `record` is empty if there is none.
+    pub(crate) fn correct(&self, obsolete: Location, entry: Option<Entry>, record: &[u8]) {
+        let correction = Correction { obsolete, entry, record_hash: xxh3_64(record) };
+        let mut corrections = self.corrections();
+        if corrections.len() < CORRECTIONS_MAX {
+            corrections.push(correction);
+        }
+    }
+
+    pub(crate) fn corrections(&self) -> MutexGuard<'_, Vec<Correction>> {
+        self.corrections.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Header {
+    pub(crate) const EMPTY: Self = Self { covered: NO_KEYS, merged_before: 0 };
+
+    /// Where the entry of a record may be.
+    pub(crate) fn locations(self, Entry { location, .. }: Entry) -> impl Iterator<Item = Location> {
+        iter::once(location).chain((location.slot < self.merged_before).then(|| location.overdue()))
+    }
+
+    pub(crate) fn is_stored(self, view: &View<'_, Tables>, entry: Entry) -> Result<bool, ReadError> {
+        for location in self.locations(entry) {
+            if view.get(TREES, &location.encode())?.is_some_and(|value| *value == *entry.encode()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn encode(self, position: u64) -> Vec<u8> {
+        let covered = if self.covered == ALL_KEYS { &[][..] } else { &self.covered.0 };
+        encode_stamp(STAMP_NAME, &[&position.to_le_bytes()[..], &self.merged_before.to_le_bytes(), covered].concat())
+    }
+
+    /// `None` if it is damaged or outdated.
+    fn decode(stamp: &[u8], position: u64) -> Option<Self> {
+        let (stored_position, rest) = stamp_content(STAMP_NAME, stamp)?.split_first_chunk()?;
+        let (merged_before, covered) = rest.split_first_chunk()?;
+        let covered = if covered.is_empty() { ALL_KEYS } else { StoreKey(covered.try_into().ok()?) };
+        let is_current = *stored_position == position.to_le_bytes() || bug::is_on(Bug::ExpiryIndexSurvivesRollback);
+        is_current.then_some(Self { covered, merged_before: u32::from_le_bytes(*merged_before) })
+    }
+}
+
+impl Correction {
+    pub(crate) fn store_key(&self) -> StoreKey {
+        self.obsolete.store_key
+    }
+}
+
+impl ExpiryEdit {
+    /// Follows any change of a record, be it a client's write, a merge, a move or a removal.
+    pub(crate) fn replace(&mut self, store_key: StoreKey, before: Option<&[u8]>, after: Option<&[u8]>) {
+        let [before, after] = [before, after].map(|record| Entry::of(store_key, record?));
+        if bug::is_on(Bug::NewTtlKeepsExpiryEntry) && before.is_some() && after.is_some() {
+            return;
+        }
+        if let Some(before) = before {
+            self.header.locations(before).for_each(|location| self.delete(location));
+        }
+        match after {
+            Some(after) if self.may_grow || before.is_some() => self.put(after),
+            Some(_) if !bug::is_on(Bug::FullDiskHidesTombstones) => self.header.covered = NO_KEYS,
+            Some(_) | None => {}
+        }
+    }
+
+    pub(crate) fn correct(&mut self, correction: &Correction, record: &[u8]) {
+        if correction.record_hash == xxh3_64(record) || bug::is_on(Bug::LateExpiryCorrection) {
+            self.delete(correction.obsolete);
+            correction.entry.into_iter().for_each(|entry| self.put(entry));
+        }
+    }
+
+    pub(crate) fn put(&mut self, entry: Entry) {
+        self.changes.put(TREES, entry.location.encode(), Some(entry.encode()));
+    }
+
+    pub(crate) fn delete(&mut self, location: Location) {
+        self.changes.put(TREES, location.encode(), None);
+    }
+
+    /// Adds the header. `position` is the shard's after the commit.
+    pub(crate) fn finish(mut self, position: u64) -> Changeset {
+        self.changes.put(TREES, EXPIRY[..].into(), Some(self.header.encode(position).into()));
+        self.changes
+    }
+}

@@ -1,0 +1,229 @@
+//! Background work on the expiry index: discarding an outdated one, building it, merging a backlog, and correcting entries.
+//! The writer does it in short steps between its groups, so no write comes between a step's reads and its commit.
+
+use std::{
+    ops::ControlFlow,
+    sync::atomic::Ordering,
+    time::{Duration, Instant},
+};
+
+use dynamo::{ident::StoreKey, peer::TreePath, replica::SOFT_PERCENT};
+
+use super::{state::Shard, writer::Writer};
+use crate::{
+    bug::{self, Bug},
+    expiry::{
+        entry::{Entry, Kind, Location},
+        index::{ALL_KEYS, ExpiryEdit, Header, NO_KEYS},
+    },
+    format::changeset::Changeset,
+    index::jobs::{STEP_TIME, walk_briefly},
+    lmdb::{
+        schema::{EXPIRY, RECORDS, TREES},
+        space::{DELETES_AT_ONCE, SpaceNeeded},
+    },
+    wal::{abort_reason::AbortReason, read_view::ReadError},
+};
+
+/// Bounds the size of a commit.
+const STEP_ENTRIES_MAX: usize = 4_096;
+
+/// While writes arrive, a step is followed by a pause of this many times its length.
+const PAUSE_FACTOR: u32 = 4;
+
+/// A build pauses at this usage, so that it never makes a store refuse writes.
+const BUILD_PERCENT_MAX: u64 = SOFT_PERCENT - 5;
+
+/// A build that finds nothing to index stores its progress this often.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(super) struct ExpiryUpkeep {
+    /// Where the deletion of an outdated index continues.
+    discard_from: Vec<u8>,
+    /// Where the running merge continues, and the slot before which it, or the last one, ends.
+    merge_from: Option<Location>,
+    merge_before: u32,
+    /// The shard's position at the last step, and the end of the pause that applies if it has changed.
+    position: u64,
+    paused_until: Instant,
+    stored_at: Instant,
+}
+
+impl ExpiryUpkeep {
+    pub(super) fn new() -> Self {
+        let now = Instant::now();
+        Self {
+            discard_from: EXPIRY.to_vec(),
+            merge_from: None,
+            merge_before: 0,
+            position: 0,
+            paused_until: now,
+            stored_at: now,
+        }
+    }
+
+    /// Makes a step, if there is work. Returns whether there may be more.
+    pub(super) fn step(&mut self, writer: &mut Writer) -> bool {
+        let (began, position) = (Instant::now(), writer.shard.position());
+        let is_paused = position != self.position && began < self.paused_until;
+        if is_paused || !writer.shard.health.is_sound() || !writer.shard.indexes.is_enabled.load(Ordering::Acquire) {
+            return false;
+        }
+        let has_worked = self.try_step(writer).map_err(|aborted| writer.outcome_of(aborted)).unwrap_or(false);
+        (self.position, self.paused_until) = (position, began + began.elapsed() * (1 + PAUSE_FACTOR));
+        has_worked
+    }
+
+    fn try_step(&mut self, writer: &mut Writer) -> Result<bool, AbortReason> {
+        let shard = &*writer.shard;
+        let usage = shard.gauges.space().usage;
+        let entries_max = (usage.writes_max() / 2).clamp(DELETES_AT_ONCE, STEP_ENTRIES_MAX);
+        let Some(mut edit) = shard.expiry.edit() else { return self.discard(writer, entries_max).map(|()| true) };
+
+        let requested = shard.expiry.merge_before.load(Ordering::Relaxed);
+        if self.merge_from.is_none() && requested != self.merge_before {
+            (self.merge_from, self.merge_before) = (Some(first_of(Kind::ALL[0])), requested);
+        }
+        let mut stores_progress = false;
+        if !shard.expiry.corrections().is_empty() {
+            shard.apply_corrections(&mut edit, entries_max).map_err(aborted)?;
+        } else if let Some(from) = self.merge_from {
+            self.merge_from = shard.merge_slots(&mut edit, from, self.merge_before, entries_max).map_err(aborted)?;
+        } else if edit.header.covered < ALL_KEYS && usage.used_percent() < BUILD_PERCENT_MAX {
+            shard.build_expiry_index(&mut edit, entries_max).map_err(aborted)?;
+            let is_due = edit.header.covered == ALL_KEYS || self.stored_at.elapsed() >= PROGRESS_INTERVAL;
+            stores_progress = is_due && shard.position() > 0;
+        } else {
+            return Ok(false);
+        }
+
+        let header = edit.header;
+        if stores_progress || !edit.changes.is_empty() {
+            let changes = edit.finish(shard.position());
+            commit(writer, changes, false)?;
+            self.stored_at = Instant::now();
+        }
+        writer.shard.expiry.publish(header);
+        if stores_progress && header.covered == ALL_KEYS {
+            tracing::info!(shard = writer.shard.number, "built the expiry index");
+        }
+        Ok(true)
+    }
+
+    /// Deletes a part of an outdated index. Nothing else would delete the entries of records that are gone.
+    fn discard(&mut self, writer: &mut Writer, entries_max: usize) -> Result<(), AbortReason> {
+        let view = writer.shard.tables.view().map_err(AbortReason::by_engine)?;
+        let (mut changes, is_own) = (Changeset::default(), |key: &[u8]| key.starts_with(&EXPIRY));
+        let walked = walk_briefly(&view, TREES, &self.discard_from, is_own, entries_max, |key, _| {
+            changes.put(TREES, key.into(), None);
+            Ok(())
+        });
+        let next = walked.map_err(aborted)?;
+        drop(view);
+        if !changes.is_empty() {
+            commit(writer, changes, true)?;
+        }
+        match next {
+            Some(next) => self.discard_from = next,
+            None => writer.shard.expiry.publish(Header::EMPTY),
+        }
+        Ok(())
+    }
+}
+
+impl Shard {
+    /// Has the writer restore the missing and wrong entries of records that a scrub has just read.
+    pub(crate) fn scrub_expiry_index(&self, range: &TreePath) -> Result<(), ReadError> {
+        let Some(header) = self.expiry.header().filter(|_| !bug::is_on(Bug::ScrubSkipsExpiryIndex)) else {
+            return Ok(());
+        };
+        let (view, last, mut result) = (self.tables.view()?, range.last_key().min(header.covered), Ok(()));
+        view.walk(RECORDS, &range.first_key().0, &mut |key, record| {
+            if key > &last.0[..] {
+                return ControlFlow::Break(());
+            }
+            let Some(entry) = entry_of(key, record) else { return ControlFlow::Continue(()) };
+            match header.is_stored(&view, entry) {
+                Ok(true) => {}
+                Ok(false) => self.correct_expiry(entry.location.overdue(), Some(entry), record),
+                Err(error) => result = Err(error),
+            }
+            ControlFlow::Continue(())
+        })?;
+        result
+    }
+
+    pub(crate) fn correct_expiry(&self, obsolete: Location, entry: Option<Entry>, record: &[u8]) {
+        self.expiry.correct(obsolete, entry, record);
+        self.queue.wake();
+    }
+
+    fn apply_corrections(&self, edit: &mut ExpiryEdit, entries_max: usize) -> Result<(), ReadError> {
+        let (view, began) = (self.tables.view()?, Instant::now());
+        while edit.changes.len() < entries_max && began.elapsed() < STEP_TIME {
+            let Some(correction) = self.expiry.corrections().pop() else { break };
+            let record = view.get(RECORDS, &correction.store_key().0)?;
+            edit.correct(&correction, record.as_deref().unwrap_or_default());
+        }
+        Ok(())
+    }
+
+    /// Moves some entries to the overdue slot, and returns where to continue.
+    fn merge_slots(
+        &self,
+        edit: &mut ExpiryEdit,
+        from: Location,
+        before: u32,
+        entries_max: usize,
+    ) -> Result<Option<Location>, ReadError> {
+        let end = Location { slot: before, ..first_of(from.kind) }.encode();
+        let is_old = |key: &[u8]| key < &end[..];
+        let next = walk_briefly(&self.tables.view()?, TREES, &from.encode(), is_old, entries_max, |key, value| {
+            edit.changes.put(TREES, key.into(), None);
+            if let Some(location) = Location::decode(key) {
+                edit.put(Entry::decode(location.overdue(), value));
+                edit.header.merged_before = edit.header.merged_before.max(before);
+            }
+            Ok(())
+        })?;
+        let next_kind = Kind::ALL.into_iter().find(|kind| *kind > from.kind);
+        Ok(next.and_then(|key| Location::decode(&key)).or(next_kind.map(first_of)))
+    }
+
+    fn build_expiry_index(&self, edit: &mut ExpiryEdit, entries_max: usize) -> Result<(), ReadError> {
+        let (view, from) = (self.tables.view()?, edit.header.covered.successor());
+        let index = |key: &[u8], record: &[u8]| {
+            edit.header.covered = edit.header.covered.max(StoreKey(key.try_into().unwrap_or_default()));
+            if let Some(entry) = entry_of(key, record)
+                && !edit.header.is_stored(&view, entry)?
+            {
+                edit.put(entry);
+            }
+            Ok(())
+        };
+        if walk_briefly(&view, RECORDS, &from.0, |_| true, entries_max, index)?.is_none() {
+            edit.header.covered = ALL_KEYS;
+        }
+        Ok(())
+    }
+}
+
+fn commit(writer: &mut Writer, changes: Changeset, only_frees: bool) -> Result<(), AbortReason> {
+    let usage = writer.log.measure(&writer.space).map_err(AbortReason::by_engine)?;
+    writer.gauge(&usage);
+    let (writes, bytes) = (changes.len() as u64, changes.bytes() as u64);
+    writer.log.prepare(&mut writer.space, &usage, &SpaceNeeded { writes, bytes, is_delete: only_frees, only_frees })?;
+    writer.log.commit(changes).map_err(|error| writer.log.aborted(error, &writer.space))
+}
+
+fn entry_of(key: &[u8], record: &[u8]) -> Option<Entry> {
+    Entry::of(StoreKey(key.try_into().ok()?), record)
+}
+
+fn first_of(kind: Kind) -> Location {
+    Location { kind, slot: 0, store_key: NO_KEYS }
+}
+
+fn aborted(error: ReadError) -> AbortReason {
+    AbortReason::by(error.kind(), &error)
+}
