@@ -116,18 +116,23 @@ impl<D: Disk> Journal<D> {
         }
         let (mut segments, released) = Segments::open(disk, settings, from.0)?;
         let end = replay::replay(&segments, Seed::new(&settings.identity), from.0, visit)?;
-        released.into_iter().try_for_each(|number| segments.adopt(number))?;
-        Ok(Self::new(segments, settings, end))
+        released.into_iter().rev().try_for_each(|number| segments.adopt(number))?;
+        Ok(Self { released: from.0, ..Self::new(segments, settings, end) })
     }
 
     fn new(segments: Segments<D>, settings: &Settings, end: u64) -> Self {
         let (seed, segments_max) = (Seed::new(&settings.identity), settings.segments_max);
-        Self { segments, segments_max, seed, released: 0, flushed: end, end, stopped: None, buffer: Vec::new() }
+        Self { segments, segments_max, seed, released: end, flushed: end, end, stopped: None, buffer: Vec::new() }
     }
 
     /// The position behind the last record.
     pub fn end(&self) -> Position {
         Position(self.end)
+    }
+
+    /// Bytes of the records that are not released.
+    pub fn retained_bytes(&self) -> u64 {
+        self.end - self.released
     }
 
     /// Bytes that can be appended without allocating or recycling a segment. Each record takes up to 31 more than its length.
@@ -182,8 +187,10 @@ impl<D: Disk> Journal<D> {
         self.reserve(stored_bytes(record.len()))?;
         self.seed.encode(&mut self.buffer, self.end, record);
         let end = self.end + self.buffer.len() as u64;
-        // Up to the end of a page: the kernel would have to read the rest of it from the disk first.
-        self.buffer.resize((end.next_multiple_of(PAGE_BYTES) - self.end) as usize, 0);
+        // The first write to a page fills it, or the kernel would read the rest from the disk. Later ones find it cached.
+        if end > self.end.next_multiple_of(PAGE_BYTES) {
+            self.buffer.resize((end.next_multiple_of(PAGE_BYTES) - self.end) as usize, 0);
+        }
         let written = write(&self.segments, self.end, &self.buffer);
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER_BYTES_KEPT);

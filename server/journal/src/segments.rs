@@ -132,9 +132,15 @@ impl<D: Disk> Segments<D> {
         Ok(())
     }
 
-    /// Moves a file that was released before the journal was opened behind the others.
+    /// Takes over a file that was released before the journal was opened. A rename takes a flush, so the file keeps its
+    /// name if it directly precedes the others.
     pub(super) fn adopt(&mut self, released: u64) -> Result<(), JournalError> {
         let file = self.open_file(released)?;
+        if released + 1 == self.first {
+            self.first = released;
+            self.files.push_front(file);
+            return Ok(());
+        }
         self.rename_to_next(released).map_err(JournalError::io("rename a released segment"))?;
         self.files.push_back(file);
         Ok(())

@@ -11,6 +11,7 @@
 //! data/shard-0/DAMAGED damage was found in this shard, so a start verifies or salvages it ([`crate::scrub::salvage`])
 //! data/hints/          LMDB: hints for other nodes ([`crate::hints`])
 //! data/recent-writes   the log for watches, between a graceful stop and the next start ([`crate::recent_writes`])
+//! data/scrub           the scrub's cursor ([`crate::scrub::progress`])
 //! data/secrets         the daemon's copy of the cluster secrets, for a restart during their rotation
 //! data/*/journal/      what a shard or the hints have not brought into LMDB yet ([`crate::wal::commit_log`])
 //! ```
@@ -32,8 +33,10 @@ use std::{
     cell::Cell,
     fs, io,
     os::unix::fs::DirBuilderExt,
+    panic,
     path::{Path, PathBuf},
     sync::Arc,
+    thread,
 };
 
 use dynamo::{ident::NodeId, upgrade::ClusterVersion};
@@ -55,7 +58,8 @@ use crate::{
         traits::Journalled,
     },
     wal::{
-        commit_log::{self, RecoveredJournal},
+        commit_log,
+        recovery::{self, RecoveredJournal, ReplayLimits},
         shared_tables::{SharedTables, has_failed},
     },
 };
@@ -206,31 +210,57 @@ impl Directory {
         filesystem::sync_directory(&root)
     }
 
-    /// Opens all shards, and brings into their tables what only their journals have.
-    pub(crate) fn open_shards(&self, map_bytes: u64) -> Result<Vec<(Tables, RecoveredJournal)>, OpenError> {
-        let open = |shard| commit_log::with_space(map_bytes, |map_bytes| self.open_tables(shard, map_bytes));
-        let opened = (0..self.identity.shards).map(open).collect::<Result<Vec<_>, _>>()?;
+    /// Opens all shards, and replays their journals in parallel.
+    pub(crate) fn open_shards(&self, config: &StoreConfig) -> Result<Vec<(Tables, RecoveredJournal)>, OpenError> {
+        let shards = self.identity.shards;
+        let (map_bytes, overlay_bytes) = (config.map_bytes(shards), config.overlay_bytes_max / u64::from(shards));
+        let limits = ReplayLimits { overlay_bytes, file_bytes: map_bytes, shards };
+        let open = |shard| recovery::with_space(map_bytes, |map_bytes| self.open_tables(shard, map_bytes));
+        let opened = self.in_parallel(0..shards, open)?;
         if self.format == Format::WithoutBlocks {
             self.write_format()?;
         }
         let replay = |(shard, tables)| {
             let opened = Cell::new(Some(tables));
-            commit_log::with_space(map_bytes, |map_bytes| {
+            recovery::with_space(map_bytes, |map_bytes| {
                 let tables = opened.take().map_or_else(|| self.open_tables(shard, map_bytes), Ok)?;
-                let journal = self.open_journal(&tables, shard)?;
+                let journal = self.open_journal(&tables, shard, limits)?;
                 Ok((tables, journal))
             })
         };
-        (0..).zip(opened).map(replay).collect()
+        self.in_parallel((0..).zip(opened), replay)
     }
 
-    /// Opens the journal of a shard or of the hints, and brings into their tables what only the journal has.
-    pub(crate) fn open_journal(&self, tables: &impl Journalled, number: u8) -> Result<RecoveredJournal, OpenError> {
+    /// Opens the first shard on this thread, and each other one on its own.
+    fn in_parallel<S: Send, R: Send>(
+        &self,
+        mut shards: impl Iterator<Item = S>,
+        open: impl Fn(S) -> Result<R, OpenError> + Sync,
+    ) -> Result<Vec<R>, OpenError> {
+        let (first, open) = (shards.next(), &open);
+        thread::scope(|scope| {
+            let spawn =
+                |shard| thread::Builder::new().name("recovery".to_owned()).spawn_scoped(scope, move || open(shard));
+            let threads: io::Result<Vec<_>> = shards.map(spawn).collect();
+            let threads = threads.map_err(OpenError::io(&self.root, "could not start a recovery thread"))?;
+            let others =
+                threads.into_iter().map(|thread| thread.join().unwrap_or_else(|cause| panic::resume_unwind(cause)));
+            first.map(open).into_iter().chain(others).collect()
+        })
+    }
+
+    /// Opens and replays the journal of a shard or of the hints.
+    pub(crate) fn open_journal(
+        &self,
+        tables: &impl Journalled,
+        number: u8,
+        limits: ReplayLimits,
+    ) -> Result<RecoveredJournal, OpenError> {
         let identity = journal_identity(&self.identity, number);
         if self.format == Format::WithoutJournals {
             commit_log::create(tables, identity)?;
         }
-        commit_log::open(tables, identity)
+        recovery::open(tables, identity, limits)
     }
 
     /// To be called when all journals are open, before anything is written to them.

@@ -58,12 +58,12 @@ pub(crate) fn view(prefix: u32) -> View {
     View { prefix, bits: BITS, lo: 1, hi: 1 }
 }
 
-fn address(number: u64) -> Address {
+pub(crate) fn address(number: u64) -> Address {
     Address::new(Bytes::from_static(b"default"), Bytes::from(format!("inside {number}")))
 }
 
 /// Puts a value under each key, in batches, and waits until all are durable.
-fn put(store: &Store, numbers: std::ops::Range<u64>, at_once: usize) {
+pub(crate) fn put(store: &Store, numbers: std::ops::Range<u64>, at_once: usize) {
     let queue = CompletionQueue::new();
     for some in numbers.collect::<Vec<_>>().chunks(at_once) {
         let submissions = some.iter().map(|number| {
@@ -108,7 +108,7 @@ fn sum(store: &Store, prefix: u32) -> TreeAnswer {
 }
 
 /// What the trees must be, by the records alone.
-fn assert_trees(store: &Store, context: &str) {
+pub(crate) fn assert_trees(store: &Store, context: &str) {
     for prefix in 0..1 << BITS {
         let mut expected = TreeSum::default();
         let mut after = None;

@@ -2,6 +2,7 @@
 //! into the tables. Reads see the cache, the overlays and the tables as one.
 
 pub(crate) mod abort_reason;
+mod checkpoint_policy;
 pub(crate) mod commit_log;
 pub(crate) mod compaction;
 pub(crate) mod edit;
@@ -9,4 +10,5 @@ pub(crate) mod overlay;
 pub(crate) mod read_ahead;
 pub(crate) mod read_view;
 mod record_cache;
+pub(crate) mod recovery;
 pub(crate) mod shared_tables;

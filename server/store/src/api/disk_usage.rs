@@ -11,7 +11,7 @@ use crate::{
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskUsage {
-    /// Bytes of the pages in use.
+    /// Bytes of the pages in use, and of the writes that await a checkpoint.
     pub used_bytes: u64,
     /// Bytes that may be in use: the size limit, or what the disk has.
     pub capacity_bytes: u64,
@@ -46,6 +46,6 @@ fn usage_of(shard: &Shard, shards: u8) -> Option<DiskUsage> {
     // With a size limit, LMDB's map ends there.
     let budget = tables.env.info().map_size as u64;
     let space = Space::new(Arc::clone(&tables.file), Some(budget), shards);
-    let usage = space.measure(&*tables).ok()?;
+    let usage = space.measure(&*tables).ok()?.with_pending(shard.tables.overlays.bytes());
     Some(DiskUsage { used_bytes: usage.live_bytes, capacity_bytes: usage.capacity_bytes })
 }

@@ -31,11 +31,11 @@ use crate::{
     hints::handle::{Hints, create_hints},
     index::ranking::Rankings,
     recent_writes::RecentWrites,
-    scrub::{full::verify_if_marked, salvage},
+    scrub::{full::verify_if_marked, progress::ScrubProgress, salvage},
     shard::{state::Shard, view_feed::ViewFeeds, writer_loop},
     wal::{
-        commit_log::RecoveredJournal,
         compaction::{self, DataFile},
+        recovery::RecoveredJournal,
     },
 };
 
@@ -49,6 +49,7 @@ pub struct Store {
     pub(super) feeds: Arc<ViewFeeds>,
     pub(super) feed_changed: tokio::sync::watch::Sender<()>,
     recent: Arc<RecentWrites>,
+    pub(super) scrub_progress: ScrubProgress,
     /// See [`Self::resume_writers`].
     pub(super) has_resumed_writers: AtomicBool,
     /// Dropped last, so that the lock is held while anything still works in the directory.
@@ -91,12 +92,13 @@ impl Store {
             feeds,
             feed_changed: Default::default(),
             recent,
+            scrub_progress: ScrubProgress::load(&directory.data()),
             has_resumed_writers: AtomicBool::new(false),
             directory,
         };
         let rankings = Arc::new(Rankings::new(config.ranking_bytes_max));
         let cache_bytes = config.cache_bytes / u64::from(count);
-        for (number, (tables, recovered)) in (0..).zip(store.directory.open_shards(config.map_bytes(count))?) {
+        for (number, (tables, recovered)) in (0..).zip(store.directory.open_shards(config)?) {
             let RecoveredJournal { journal, damage, unstored } = recovered;
             journals.push(journal);
             store.shards.push(Arc::new(Shard::new(
@@ -110,9 +112,10 @@ impl Store {
             )?));
         }
         store.shards().for_each(verify_if_marked);
-        let salvaged =
-            store.shards().filter(|shard| may_salvage && shard.health.is_damaged() && salvage::salvage(shard));
-        let folders: Vec<PathBuf> = salvaged.map(|shard| shard.tables.current().env.path().to_owned()).collect();
+        let salvaged = store.shards().zip(&journals).filter(|(shard, journal)| {
+            may_salvage && shard.health.is_damaged() && salvage::salvage(shard, journal.end())
+        });
+        let folders: Vec<PathBuf> = salvaged.map(|(shard, _)| shard.tables.current().env.path().to_owned()).collect();
         if !folders.is_empty() {
             folders.iter().try_for_each(|folder| filesystem::sync_directory(folder))?;
             drop((journals, store, ballast));

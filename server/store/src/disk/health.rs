@@ -13,6 +13,9 @@ use std::{
 
 use super::filesystem;
 
+/// The file beside a shard's tables that says that damage was found in them.
+pub(crate) const DAMAGE_MARKER: &str = "DAMAGED";
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Health {
     /// No problem is known.

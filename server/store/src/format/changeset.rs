@@ -115,7 +115,7 @@ mod tests {
 
     fn replayed(before: &Changeset, record: &[u8], known: &[&'static str]) -> Option<Changeset> {
         let mut changes = before.clone();
-        changes.replay(record, known).map(|()| changes)
+        changes.replay(record, known, |_, _| None).map(|()| changes)
     }
 
     #[test]

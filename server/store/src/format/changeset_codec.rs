@@ -78,8 +78,14 @@ impl Changeset {
     }
 
     /// Adds the changes of the next record, for an environment with these tables. `None` if it is malformed or of
-    /// another format, which no crash explains; a part of it may have been added then.
-    pub(crate) fn replay(&mut self, record: &[u8], known: &[&'static str]) -> Option<()> {
+    /// another format, which no crash explains; a part of it may have been added then. `spilled` finds the values
+    /// that this replay has read but no longer holds.
+    pub(crate) fn replay(
+        &mut self,
+        record: &[u8],
+        known: &[&'static str],
+        spilled: impl Fn(&'static str, &[u8]) -> Option<Bytes>,
+    ) -> Option<()> {
         let mut rest = record.strip_prefix(&[FORMAT])?;
         while let Some(name_bytes) = rest.split_off_first() {
             let name = rest.split_off(..usize::from(*name_bytes))?;
@@ -89,7 +95,10 @@ impl Changeset {
                 let key = rest.split_off(..usize::from(key_bytes))?;
                 let changed = match length {
                     REMOVED => None,
-                    DELTA => Some(take_delta(&mut rest, self.get(table, key)?.as_ref()?)?),
+                    DELTA => match self.get(table, key) {
+                        Some(before) => Some(take_delta(&mut rest, before.as_ref()?)?),
+                        None => Some(take_delta(&mut rest, &spilled(table, key)?)?),
+                    },
                     length => Some(Bytes::copy_from_slice(rest.split_off(..length as usize)?)),
                 };
                 self.put(table, key.into(), changed);

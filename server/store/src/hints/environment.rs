@@ -22,8 +22,9 @@ use crate::{
     config::StoreIdentity,
     directory::{Directory, HINTS_NUMBER, journal_identity},
     disk::{filesystem, health::SharedHealth},
-    error::OpenError,
+    error::{OpenError, PageError},
     lmdb::{
+        cursor::Visit,
         guard,
         mapping::Mapping,
         pages::Pages,
@@ -32,7 +33,12 @@ use crate::{
         tables::{Environment, reopen},
         traits::{Journalled, Reopen},
     },
-    wal::commit_log::{self, RecoveredJournal},
+    wal::{
+        commit_log,
+        read_view::PagesView,
+        recovery::{self, RecoveredJournal, ReplayLimits},
+        shared_tables::SharedTables,
+    },
 };
 
 /// The name of the hints in the log.
@@ -59,7 +65,7 @@ pub(super) struct HintTables {
 
 /// The environment and what was read from it.
 pub(super) struct OpenHints {
-    pub(super) tables: HintTables,
+    pub(super) tables: SharedTables<HintTables>,
     pub(super) health: SharedHealth,
     pub(super) backlog: Vec<(NodeId, HintUsage)>,
     pub(super) aside: Vec<HintKey>,
@@ -127,28 +133,33 @@ pub(super) fn create(path: &Path, map_bytes: u64, identity: Option<&StoreIdentit
     tables(&environment, &path.join(DATA_FILE))
 }
 
-/// Opens the environment, brings into its tables what only the journal has, and reads the rows of all owners. An
+/// Opens the environment, replays its journal, and reads the rows of all owners. An
 /// unreadable row means that an unknown number of hints is lost, so opening fails. If the table has more or fewer hints
 /// than the rows say, the hints count as damaged and are only read.
-pub(super) fn open(directory: &Directory, map_bytes: u64) -> Result<(OpenHints, Journal), OpenError> {
-    // Damaged hints answer no read, and their owners sync: what the tables could not take stays in the journal.
-    let (tables, RecoveredJournal { journal, damage, .. }) = commit_log::with_space(map_bytes, |map_bytes| {
+pub(super) fn open(directory: &Directory, limits: ReplayLimits) -> Result<(OpenHints, Journal), OpenError> {
+    let (tables, recovered) = recovery::with_space(limits.file_bytes, |map_bytes| {
         let tables = open_tables(directory, map_bytes)?;
-        let journal = directory.open_journal(&tables, HINTS_NUMBER)?;
-        Ok((tables, journal))
+        let recovered = directory.open_journal(&tables, HINTS_NUMBER, limits)?;
+        Ok((tables, recovered))
     })?;
-    let (path, file) = (tables.env.path(), tables.env.path().join(DATA_FILE));
-    let pages = Pages::copied(&tables).map_err(OpenError::engine(path, "begin a transaction"))?;
+    let RecoveredJournal { journal, damage, unstored } = recovered;
+    let file = tables.env.path().join(DATA_FILE);
     let damaged = |detail: String| OpenError::Damaged { path: file.clone(), detail };
-    let backlog = usages(&pages).map_err(damaged)?;
+    let stored = Pages::copied(&tables).map_err(OpenError::engine(&file, "begin a transaction"))?.table(HINTS);
+    let hints = stored.map_err(|error| damaged(error.to_string()))?.entries;
+    // Otherwise the writer compares the counts after its first checkpoint.
+    let can_count = unstored.is_empty();
+    let tables = SharedTables::new(tables);
+    tables.overlays.restore(unstored);
+    let pages = tables.pages().map_err(OpenError::engine(&file, "begin a transaction"))?;
+    let backlog = read_usages(|visit| pages.walk_all(USAGES, visit)).map_err(damaged)?;
     let aside = set_aside(&pages).map_err(damaged)?;
-    let hints = pages.table(HINTS).map_err(|error| damaged(error.to_string()))?.entries;
     drop(pages);
     let health = SharedHealth::default();
     let expected: u64 = backlog.iter().map(|(_, usage)| usage.records).sum();
     if let Some(what) = damage {
         health.damaged(NAME, what);
-    } else if expected != hints {
+    } else if can_count && expected != hints {
         health.damaged(NAME, format!("the metadata counts {expected} hints, but the table has {hints}"));
     }
     Ok((OpenHints { tables, health, backlog, aside }, journal))
@@ -202,9 +213,14 @@ fn tables(environment: &Environment, path: &Path) -> Result<HintTables, OpenErro
     Ok(HintTables { env, hints, aside, usages, stamps: environment.stamps, file: Arc::new(file), mapping })
 }
 
-/// The rows of all owners that have hints.
+/// The rows of all owners that have hints, as of the last checkpoint.
 pub(super) fn usages(pages: &Pages<'_>) -> Result<Vec<(NodeId, HintUsage)>, String> {
     let tree = pages.table(USAGES).map_err(|error| error.to_string())?;
+    let rows = read_usages(|visit| pages.walk(&tree, None, visit).map(drop))?;
+    if rows.len() as u64 == tree.entries { Ok(rows) } else { Err(format!("{} rows of {}", rows.len(), tree.entries)) }
+}
+
+fn read_usages(walk: impl FnOnce(&mut Visit<'_>) -> Result<(), PageError>) -> Result<Vec<(NodeId, HintUsage)>, String> {
     let (mut rows, mut wrong) = (Vec::new(), None);
     let visit = &mut |key: &[u8], row: &[u8]| {
         let target = key.try_into().map(|key| NodeId(u128::from_be_bytes(key)));
@@ -215,27 +231,17 @@ pub(super) fn usages(pages: &Pages<'_>) -> Result<Vec<(NodeId, HintUsage)>, Stri
         }
         if wrong.is_none() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
-    pages.walk(&tree, None, visit).map_err(|error| error.to_string())?;
-    match wrong {
-        Some(wrong) => Err(wrong),
-        None if rows.len() as u64 != tree.entries => Err(format!("{} rows of {}", rows.len(), tree.entries)),
-        None => Ok(rows),
-    }
+    walk(visit).map_err(|error| error.to_string())?;
+    wrong.map_or(Ok(rows), Err)
 }
 
 /// The names of the hints that were set aside.
-fn set_aside(pages: &Pages<'_>) -> Result<Vec<HintKey>, String> {
-    let tree = pages.table(ASIDE).map_err(|error| error.to_string())?;
+fn set_aside(pages: &PagesView<'_>) -> Result<Vec<HintKey>, String> {
     let mut names = Vec::new();
     let visit = &mut |key: &[u8], _: &[u8]| {
-        names.extend(HintKey::decode(key));
+        names.push(HintKey::decode(key));
         ControlFlow::Continue(())
     };
-    pages.walk(&tree, None, visit).map_err(|error| error.to_string())?;
-    let found = names.len() as u64;
-    if found == tree.entries {
-        Ok(names)
-    } else {
-        Err(format!("{found} hints are quarantined, but the table counts {}", tree.entries))
-    }
+    pages.walk_all(ASIDE, visit).map_err(|error| error.to_string())?;
+    names.into_iter().collect::<Option<_>>().ok_or_else(|| "a quarantined hint has a malformed key".to_owned())
 }

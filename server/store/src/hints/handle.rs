@@ -30,7 +30,7 @@ use crate::{
     limits::{MAP_BYTES, mappable_bytes},
     lmdb::space::{LOW_PERCENT, Space},
     recent_writes::RecentWrites,
-    wal::commit_log::CommitLog,
+    wal::{commit_log::CommitLog, compaction::check_count, recovery::ReplayLimits},
 };
 
 /// An operation on hints, to be queued for their writer.
@@ -82,12 +82,13 @@ impl Hints {
         recent: Arc<RecentWrites>,
     ) -> Result<Self, OpenError> {
         let HintCapacity { bounds, file_bytes } = HintCapacity::of(config, &directory.root)?;
-        let (opened, journal) = environment::open(directory, file_bytes)?;
-        let path = opened.tables.env.path().to_owned();
-        let space = Space::new(Arc::clone(&opened.tables.file), Some(file_bytes), 1);
+        let overlay_bytes = config.overlay_bytes_max / 2;
+        let (opened, journal) = environment::open(directory, ReplayLimits { overlay_bytes, file_bytes, shards: 1 })?;
+        let path = opened.tables.current().env.path().to_owned();
+        let space = Space::new(Arc::clone(&opened.tables.current().file), Some(file_bytes), 1);
         let shared = Arc::new(SharedHints::new(opened, bounds, recent));
         let log = CommitLog::new(NAME.to_owned(), Arc::clone(&shared.tables), journal);
-        let log = log.map(|log| log.with_memory(config.overlay_bytes_max / 2));
+        let log = log.map(|log| log.with_memory(overlay_bytes).eager().with_deferred_check(check_count::<SharedHints>));
         shared.queue.limit_bytes(config.queue_bytes_max / 2);
         let log = log.map_err(OpenError::io(&path, "could not start the checkpoint thread"))?;
         let mut nonce = [0; 32];

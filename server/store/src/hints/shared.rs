@@ -61,7 +61,7 @@ impl SharedHints {
         let aside_count = aside.len() as u64;
         let aside = aside.into_iter().map(|key| key.store_key).collect();
         Self {
-            tables: Arc::new(SharedTables::new(tables)),
+            tables: Arc::new(tables),
             queue: Queue::default(),
             health,
             bounds,

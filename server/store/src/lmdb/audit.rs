@@ -51,6 +51,13 @@ pub(crate) fn is_truncated(file: &File, header: &Header, length: u64) -> bool {
     walked.is_err() || found != missing.end - missing.start
 }
 
+/// Parses an entry of the free list: a count, followed by that many page numbers.
+pub(super) fn page_numbers(list: &[u8]) -> Option<impl ExactSizeIterator<Item = u64>> {
+    let (count, numbers) = list.as_chunks::<8>().0.split_first()?;
+    let numbers = numbers.get(..usize::try_from(u64::from_ne_bytes(*count)).ok()?)?;
+    Some(numbers.iter().map(|number| u64::from_ne_bytes(*number)))
+}
+
 impl Pages<'_> {
     /// Fails if the table of tables or the stamps are damaged, which LMDB reads by itself when a file is opened.
     pub(crate) fn audit(&self) -> Result<Findings> {
@@ -61,6 +68,7 @@ impl Pages<'_> {
         let (roots, pages) = (&*self.roots, self.roots.pages);
         let claimed = vec![0; pages.div_ceil(64) as usize];
         let mut audit = Audit { claimed, pages, suspects: Vec::new(), pages_read_max, damage: None };
+        self.prefetch(roots.free, None);
         let listed = self.free_pages(|number| {
             audit.claim(number..number.saturating_add(1));
         });
@@ -78,16 +86,12 @@ impl Pages<'_> {
 
     /// Visits the numbers of all free pages.
     pub(super) fn free_pages(&self, mut visit: impl FnMut(u64)) -> Result<()> {
-        let is_whole = self.walk(&self.roots.free, None, &mut |transaction, list| {
-            // A count, followed by that many page numbers.
-            let mut numbers = list.as_chunks::<8>().0.iter().map(|number| u64::from_ne_bytes(*number));
-            match numbers.next() {
-                Some(count) if transaction.len() == 8 && count <= numbers.len() as u64 => {
-                    numbers.take(count as usize).for_each(&mut visit);
-                    ControlFlow::Continue(())
-                }
-                Some(_) | None => ControlFlow::Break(()),
+        let is_whole = self.walk(&self.roots.free, None, &mut |transaction, list| match page_numbers(list) {
+            Some(numbers) if transaction.len() == 8 => {
+                numbers.for_each(&mut visit);
+                ControlFlow::Continue(())
             }
+            Some(_) | None => ControlFlow::Break(()),
         })?;
         if is_whole { Ok(()) } else { Err(PageError::Content("the list of free pages is malformed")) }
     }
@@ -123,6 +127,9 @@ impl Audit {
         let count = page.count;
         cursor.path.push((page, 0));
         cursor.check_page(level)?;
+        if level + 1 < levels {
+            cursor.reader.prefetch_below(&cursor.path[level].0, count)?;
+        }
         for at in 0..count {
             cursor.move_to(at);
             let page = &cursor.path[level].0;

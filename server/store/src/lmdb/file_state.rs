@@ -1,7 +1,7 @@
 //! What is known about an open LMDB file: the roots of its trees, and the damage found when it was opened.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock,
         atomic::{AtomicBool, Ordering},
@@ -24,8 +24,7 @@ pub(crate) struct FileState {
     pub(crate) findings: Findings,
     /// Those of the last commit. They are read once, right after it.
     pub(super) roots: RwLock<Option<Arc<Roots>>>,
-    /// The number of the last commit, and a checksum of LMDB's own data as it left them.
-    pub(super) seal: Mutex<Option<(u64, u64)>>,
+    pub(super) seal: Mutex<Option<Seal>>,
     /// Whether a compacted copy has taken the file's place. Open snapshots may still read the file.
     pub(crate) is_replaced: AtomicBool,
     /// Whether the file is a copy that is being filled, mostly in key order. No client waits for its transactions.
@@ -33,6 +32,24 @@ pub(crate) struct FileState {
     pub(crate) compression: CompressionState,
     /// While the file is being compacted, the changes that the copy lacks.
     changed: Mutex<Option<ChangedKeys>>,
+}
+
+/// LMDB's own data as the last commit left them.
+#[derive(Debug)]
+pub(super) struct Seal {
+    pub(super) transaction: u64,
+    /// Covers the headers and the table of tables.
+    pub(super) checksum: u64,
+    pub(super) free: FreeList,
+}
+
+/// A summary of the free list.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct FreeList {
+    /// The checksum of each entry, by its key.
+    pub(super) checksums: BTreeMap<u64, u64>,
+    /// A bit for each page, set if it is free: 32 MiB for a terabyte.
+    pub(super) bitmap: Vec<u64>,
 }
 
 /// Where the trees of one transaction begin.

@@ -1,7 +1,7 @@
 //! The checks before a write transaction. LMDB would crash on a damaged page, or copy it into one that looks sound. So
 //! the pages that it is about to use are checked first: those on the way to each key, their siblings where it may
-//! rebalance them, and its own data (the headers, the table of tables and the free list), which must be as the last
-//! commit left them.
+//! rebalance them, and its own data (the headers, the table of tables and the usable part of the free list), which
+//! must be as the last commit left them.
 
 use std::{ops::ControlFlow, sync::PoisonError};
 
@@ -10,13 +10,27 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
     cursor::Cursor,
+    file_state::{FreeList, Seal},
+    free_list::PageDemand,
     packing,
-    page::Result,
+    page::{NODE_HEAD_BYTES, PAGE_HEAD_BYTES, Result},
     pages::{Pages, read_header},
     schema::{BLOCKS, RECORDS},
     traits::Journalled,
 };
 use crate::error::PageError;
+
+/// The pages that a commit copies in the table of tables and at both ends of the free list.
+const COMMIT_PAGES: u64 = 32;
+
+/// A transaction that has passed the checks.
+#[must_use]
+pub(crate) struct CheckedWrite<'t> {
+    /// The commit before it. LMDB keeps those pages during the transaction anyway.
+    before: Pages<'t>,
+    /// The first entry of the free list that it can't use.
+    boundary: Option<u64>,
+}
 
 /// The pages that were checked for one transaction.
 #[derive(Default)]
@@ -24,26 +38,37 @@ struct CheckedPages {
     pages: FxHashSet<u64>,
     /// Those whose siblings were checked, too.
     with_siblings: FxHashSet<u64>,
+    /// The pages of old values, other than the first of each.
+    overflow_pages: u64,
 }
 
 /// Checks what a transaction will use that makes these changes: each is a table, a key, and the length of the new value
 /// unless the key is deleted.
-pub(crate) fn check_before_write<'c, T: Journalled>(
-    tables: &T,
+pub(crate) fn check_before_write<'t, 'c, T: Journalled>(
+    tables: &'t T,
     changes: impl Iterator<Item = (&'static str, &'c [u8], Option<usize>)>,
-) -> heed::Result<()> {
+) -> heed::Result<CheckedWrite<'t>> {
     let state = &*tables.mapping().state;
     if let Some(damage) = &state.findings.damage {
         return Err(damage.clone().into());
     }
     let (pages, mut checked) = (Pages::mapped(tables)?, CheckedPages::default());
-    let found = checksum(&pages)?;
-    let sealed = *state.seal.lock().unwrap_or_else(PoisonError::into_inner);
-    if sealed.is_some_and(|(transaction, sealed)| transaction == pages.transaction() && sealed != found) {
-        let what = "a header, the table catalog or the free page list has changed since the last commit";
-        return Err(PageError::Content(what).into());
+    let mut seal = state.seal.lock().unwrap_or_else(PoisonError::into_inner);
+    let seal = match &mut *seal {
+        Some(seal) if seal.transaction == pages.transaction() => seal,
+        outdated => outdated.insert(read_seal(&pages)?),
+    };
+    if seal.checksum != checksum(&pages)? {
+        return Err(PageError::Content("a header or the table catalog has changed since the last commit").into());
     }
+    let (page_bytes, mut written_bytes, mut adjacent) = (tables.mapping().page_bytes, 0, 0);
     for (table, key, length) in changes {
+        if let Some(length) = length {
+            written_bytes += NODE_HEAD_BYTES + key.len() + length;
+            if PAGE_HEAD_BYTES + length > page_bytes {
+                adjacent += (PAGE_HEAD_BYTES + length).div_ceil(page_bytes) as u64;
+            }
+        }
         let cursor = pages.seek(table, key)?;
         checked.path(&cursor)?;
         if cursor.key()? == Some(key) {
@@ -60,15 +85,42 @@ pub(crate) fn check_before_write<'c, T: Journalled>(
         }
     }
     // A damaged page number may lead to an old copy, which LMDB would free a second time.
-    let mut stale = None;
-    pages.free_pages(|number| stale = stale.or(checked.pages.contains(&number).then_some(number)))?;
-    stale.map_or(Ok(()), |page| Err(PageError::Page { page, what: "it is both used and free" }.into()))
+    if let Some(&page) = checked.pages.iter().find(|page| seal.free.contains(**page)) {
+        return Err(PageError::Page { page, what: "it is both used and free" }.into());
+    }
+    // Each page may be copied with a sibling, each copy may split, and new pages may be only a quarter full.
+    let copied = 2 * checked.pages.len() as u64 + COMMIT_PAGES;
+    let allocated = 2 * copied + 4 * written_bytes.div_ceil(page_bytes) as u64;
+    let demand = PageDemand { allocated, adjacent, freed: copied + checked.overflow_pages };
+    let mut boundary = None;
+    if let Some((key, cursor)) = seal.free.check(&pages, demand)? {
+        // Deleting the entries before it may rebalance its pages.
+        checked.siblings(&cursor)?;
+        boundary = Some(key);
+    }
+    Ok(CheckedWrite { before: pages, boundary })
 }
 
-/// Remembers LMDB's own data after a commit, or after opening. If they can't be read, the next check fails as well.
+impl CheckedWrite<'_> {
+    /// Remembers LMDB's own data after the commit. If they can't be read, the next check fails as well.
+    pub(crate) fn committed<T: Journalled>(self, tables: &T) {
+        let mut seal = tables.mapping().state.seal.lock().unwrap_or_else(PoisonError::into_inner);
+        *seal = seal.take().and_then(|Seal { mut free, .. }| {
+            let after = Pages::mapped(tables).ok()?;
+            free.update(&self.before, &after, self.boundary).ok()?;
+            Some(Seal { transaction: after.transaction(), checksum: checksum(&after).ok()?, free })
+        });
+    }
+}
+
+/// Remembers LMDB's own data after opening. If they can't be read, the next check fails as well.
 pub(crate) fn seal<T: Journalled>(tables: &T) {
-    let sealed = Pages::mapped(tables).ok().and_then(|pages| Some((pages.transaction(), checksum(&pages).ok()?)));
+    let sealed = Pages::mapped(tables).ok().and_then(|pages| read_seal(&pages).ok());
     *tables.mapping().state.seal.lock().unwrap_or_else(PoisonError::into_inner) = sealed;
+}
+
+fn read_seal(pages: &Pages<'_>) -> Result<Seal> {
+    Ok(Seal { transaction: pages.transaction(), checksum: checksum(pages)?, free: FreeList::read(pages)? })
 }
 
 fn checksum(pages: &Pages<'_>) -> Result<u64> {
@@ -77,18 +129,11 @@ fn checksum(pages: &Pages<'_>) -> Result<u64> {
     for page in [0, 1] {
         add(&read_header(reader.file, page, reader.page_bytes)?);
     }
-    for tree in [pages.roots.main, pages.roots.free] {
-        Cursor::seek(reader, tree, &[])?.for_each(|cursor| {
-            add(cursor.key()?.unwrap_or_default());
-            add(&cursor.value()?);
-            if let Some((leaf, at)) = cursor.entry()
-                && let Some(overflow) = leaf.overflow(&leaf.node(at)?)?
-            {
-                add(&reader.freed_with(overflow.start)?.end.to_le_bytes());
-            }
-            Ok(ControlFlow::Continue(()))
-        })?;
-    }
+    pages.walk(&pages.roots.main, None, &mut |name, tree| {
+        add(name);
+        add(tree);
+        ControlFlow::Continue(())
+    })?;
     Ok(sum)
 }
 
@@ -124,6 +169,7 @@ impl CheckedPages {
                 return Err(PageError::Page { page: needed.start, what: "it overlaps the pages of other values" });
             }
             self.pages.extend(needed.end..freed.end);
+            self.overflow_pages += needed.end - needed.start - 1;
         }
         // Only deleting rebalances pages, and a value that shrinks may be deleted first.
         if length.is_none_or(|length| length < node.value_bytes) { self.siblings(cursor) } else { Ok(()) }

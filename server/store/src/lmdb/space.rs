@@ -55,6 +55,9 @@ pub(crate) const GROUP_BYTES_MIN: u64 = 16 * NODE_BYTES as u64;
 /// A store that is this full is low on space, which leaves time to act before [`SOFT_PERCENT`].
 pub(crate) const LOW_PERCENT: u64 = 75;
 
+/// From this usage on, freed space must show promptly, because caches and logs may shrink until it does.
+const SHORT_PERCENT: u64 = 50;
+
 /// How long a refused group is reported unless space is freed: longer than clients and hint delivery wait to retry.
 const REFUSAL_REPORTED_FOR: Duration = Duration::from_secs(30);
 
@@ -288,7 +291,7 @@ impl Space {
             return false;
         }
         self.worst_bytes = worst;
-        if self.disk().available_bytes / u64::from(self.shards) >= HEADROOM_BYTES + HEADROOM_FACTOR * worst {
+        if self.has_headroom(worst) {
             self.backing = Backing::Disk;
             return true;
         }
@@ -304,6 +307,23 @@ impl Space {
             Promise::Reused | Promise::Copied => Backing::Disk,
         };
         is_had
+    }
+
+    /// Like [`Self::is_certain`], for the changes that were replayed at startup. Long values must also fit without free
+    /// pages, which may be scattered: once the store serves, its map can't grow.
+    pub(crate) fn reserve_replayed(&mut self, tables: &impl Journalled, writes: u64, bytes: u64) -> bool {
+        let need = SpaceNeeded { writes, bytes, is_delete: false, only_frees: false };
+        self.measure(tables)
+            .is_ok_and(|usage| usage.end_bytes + 2 * bytes <= usage.map_bytes && self.is_certain(&usage, &need))
+    }
+
+    /// Whether the store is filling up, or the disk is so full that pending changes must reserve theirs.
+    pub(crate) fn is_short(&self, usage: &SpaceUsage, pending: &SpaceNeeded) -> bool {
+        usage.used_percent() >= SHORT_PERCENT || !self.has_headroom(usage.checkpoint_bytes(pending))
+    }
+
+    fn has_headroom(&self, worst_bytes: u64) -> bool {
+        self.disk().available_bytes / u64::from(self.shards) >= HEADROOM_BYTES + HEADROOM_FACTOR * worst_bytes
     }
 
     /// Whether a full disk explains the failed commit of the group that was prepared last. This holds only if LMDB has

@@ -233,6 +233,6 @@ fn note(
 }
 
 /// The prefix of length `bits` of an id that is given by its first 64 bits.
-fn prefix_of(at: u64, bits: u8) -> u32 {
+pub(super) fn prefix_of(at: u64, bits: u8) -> u32 {
     at.checked_shr(64 - u32::from(bits)).map_or(0, |prefix| prefix as u32)
 }

@@ -2,7 +2,10 @@
 //! changes that the log holds since. A tree is rebuilt from the records if the copies or the log can't be used, or if
 //! the result contradicts the partition's row. The shard takes no writes meanwhile.
 
-use std::{collections::HashMap, ops::ControlFlow};
+use std::{
+    collections::{BTreeSet, HashMap},
+    ops::ControlFlow,
+};
 
 use dynamo::{
     ident::StoreKey,
@@ -13,7 +16,7 @@ use dynamo::{
 
 use super::{
     change_log,
-    forest::Forest,
+    forest::{Forest, prefix_of},
     listing::{ListingLimits, list},
 };
 use crate::{
@@ -85,14 +88,17 @@ pub(crate) fn closed_at(tables: &SharedTables<Tables>) -> Result<Option<u64>, Op
 fn restore(pages: &PagesView<'_>, rows: &PartitionRows) -> (HashMap<(u8, u32), MerkleTree>, Result<(), String>) {
     let mut trees: HashMap<(u8, u32), MerkleTree> =
         rows.keys().map(|partition| (*partition, MerkleTree::new(partition.1, partition.0))).collect();
+    let partition_bits: BTreeSet<u8> = rows.keys().map(|(bits, _)| *bits).collect();
     let mut unusable = 0_u64;
+    pages.prefetch(TREES, &[FEEDS]);
     let walked = pages.walk(TREES, None, &mut |key, node| {
         if key >= &[FEEDS][..] {
             return ControlFlow::Break(());
         }
         let restored = parse_node_key(key).map(|range| {
-            let mut owners = trees.values_mut().filter(|tree| tree.path().covers(&range));
-            owners.next().map_or(Ok(()), |tree| tree.restore(&range, node))
+            let mut covering = partition_bits.range(..=range.bits).map(|bits| (*bits, prefix_of(range.prefix, *bits)));
+            let owner = covering.find(|partition| trees.contains_key(partition));
+            owner.and_then(|partition| trees.get_mut(&partition)).map_or(Ok(()), |tree| tree.restore(&range, node))
         });
         unusable += u64::from(!matches!(restored, Some(Ok(()))));
         ControlFlow::Continue(())
@@ -107,14 +113,12 @@ fn restore(pages: &PagesView<'_>, rows: &PartitionRows) -> (HashMap<(u8, u32), M
 
 /// Applies the log. Returns whether all entries could be read; fails if entries may be missing.
 fn read_log(pages: &PagesView<'_>, forest: &mut Forest) -> Result<bool, String> {
-    let expected = pages.entries(CHANGES).map_err(|error| error.to_string())?;
-    let (mut entries, mut last, mut is_read) = (0_u64, 0, true);
-    let walked = pages.walk(CHANGES, None, &mut |key, entry| {
+    let (mut last, mut is_read) = (0, true);
+    let walked = pages.walk_all(CHANGES, &mut |key, entry| {
         let Some(position) = change_log::position_of(key) else {
             is_read = false;
             return ControlFlow::Continue(());
         };
-        entries += 1;
         match change_log::decode(position, entry) {
             Some(changes) if last == 0 || last + changes.len() as u64 == position => {
                 let first = position + 1 - changes.len() as u64;
@@ -126,9 +130,6 @@ fn read_log(pages: &PagesView<'_>, forest: &mut Forest) -> Result<bool, String> 
         ControlFlow::Continue(())
     });
     walked.map_err(|error| format!("the change log: {error}"))?;
-    if let Some(expected) = expected.filter(|expected| *expected != entries) {
-        return Err(format!("the change log has {entries} entries, and there should be {expected}"));
-    }
     if !is_read {
         tracing::warn!("the change log is damaged; rebuilding all hash trees from the records");
         forest.skip_to(last);

@@ -10,6 +10,7 @@ use std::{error::Error, fs, io, ops::ControlFlow, path::Path};
 
 use bytes::Bytes;
 use dynamo::{ident::StoreKey, record};
+use journal::Position;
 
 use super::full::verify_partition;
 use crate::{
@@ -55,10 +56,10 @@ struct Batches<'t> {
 
 /// Tries to repair a damaged shard whose writer has not started. Returns whether its file was replaced: then the shard
 /// must be opened again.
-pub(crate) fn salvage(shard: &Shard) -> bool {
+pub(crate) fn salvage(shard: &Shard, journal_end: Position) -> bool {
     let folder = shard.tables.current().env.path().join(FOLDER);
     tracing::warn!(shard = shard.number, "salvaging the records of a damaged shard; this reads its whole file");
-    let replaced = copy(shard, &folder).and_then(|()| {
+    let replaced = copy(shard, &folder, journal_end).and_then(|()| {
         fs::rename(folder.join(DATA_FILE), shard.tables.current().env.path().join(DATA_FILE))?;
         Ok(())
     });
@@ -76,7 +77,7 @@ pub(crate) fn salvage(shard: &Shard) -> bool {
     replaced.is_ok()
 }
 
-fn copy(shard: &Shard, folder: &Path) -> Result<(), Box<dyn Error>> {
+fn copy(shard: &Shard, folder: &Path, journal_end: Position) -> Result<(), Box<dyn Error>> {
     match fs::remove_dir_all(folder) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
         Ok(()) | Err(_) => {}
@@ -107,6 +108,10 @@ fn copy(shard: &Shard, folder: &Path) -> Result<(), Box<dyn Error>> {
     }
     batches.flush();
     batches.written?;
+    // The copy includes the overlay. Replaying it would restore fragments of the indexes and logs that were left out.
+    if !bug::is_on(Bug::ReplayAfterSalvage) {
+        commit_log::store_part(&new, std::iter::empty(), Some(journal_end))?;
+    }
     let copied = Pages::of(&new.env, &new.file)?;
     let is_exact = shard.views().keys().all(|(bits, prefix)| {
         let report = verify_partition(&copied, *prefix, *bits);

@@ -2,7 +2,7 @@
 //! tables (a checkpoint).
 //!
 //! The stamp `journal` of the tables has the position up to which they contain the journal. Each checkpoint writes it
-//! in its last transaction, so a start replays what is missing, however often it is interrupted.
+//! in its last transaction, so startup replays what is missing ([`super::recovery`]), however often it is interrupted.
 //!
 //! A group goes into the journal only if its changes will certainly find space in the tables, together with all that
 //! are not there yet. Otherwise the overlay is emptied, and the group is committed to the tables at once, where a full
@@ -19,11 +19,17 @@ use std::{
 use dynamo::ident::StoreKey;
 use journal::{Disk, Folder, Journal, JournalError, Position, Settings};
 
-use super::{abort_reason::AbortReason, overlay::Overlay, read_ahead, shared_tables::SharedTables};
+use super::{
+    abort_reason::AbortReason,
+    checkpoint_policy::{JOURNAL_BYTES_MAX, OverlayMax, OverlaySize},
+    overlay::Overlay,
+    read_ahead,
+    shared_tables::SharedTables,
+};
 use crate::{
     bug::{self, Bug},
     disk::filesystem,
-    error::{OpenError, StorageErrorKind},
+    error::OpenError,
     format::{
         changeset::Changeset,
         key::{Key, NewValue},
@@ -32,18 +38,19 @@ use crate::{
         compression::{self, StoredChange},
         guard,
         packing_writer::{RecordChanges, put},
+        pages::Pages,
         schema::{RECORDS, STAMP_IN_BLOCKS, STAMPS},
         space::{GROUP_BYTES_MIN, NoSpace, Space, SpaceNeeded, SpaceUsage},
-        stamps::{encode_stamp, stamp},
+        stamps::encode_stamp,
         traits::Journalled,
     },
 };
 
 /// The folder of the journal, beside the tables' file.
-const FOLDER: &str = "journal";
+pub(super) const FOLDER: &str = "journal";
 
 /// The position up to which the tables contain the journal.
-const STAMP_JOURNAL: &str = "journal";
+pub(super) const STAMP_JOURNAL: &str = "journal";
 
 /// Creating a segment delays one group by some milliseconds, and takes this space also in a small store.
 const SEGMENT_BYTES: u64 = 2 << 20;
@@ -61,30 +68,9 @@ const JOURNAL_IDLE: Duration = Duration::from_secs(60);
 /// Segments that are deleted between two groups, which takes some milliseconds.
 const SEGMENTS_AT_ONCE: usize = 8;
 
-/// A checkpoint begins when the keys and values of the active overlay take an eighth of what the cache may, with which
-/// it shares its records, but within these limits. The more it has, the fewer pages it writes for each write.
-const OVERLAYS_IN_CACHE: u64 = 8;
-const OVERLAY_BYTES_MIN: u64 = 32 << 20;
-const OVERLAY_BYTES_MAX: u64 = 256 << 20;
-
-/// When a few keys are overwritten repeatedly, a checkpoint begins at this ratio of journal size to overlay size.
-const JOURNAL_TO_OVERLAY_RATIO: u64 = 4;
-
-/// A checkpoint begins at the latest when the active overlay takes this much of the journal: a start replays twice that
-/// in a few seconds.
-const JOURNAL_BYTES_MAX: u64 = 256 << 20;
-
-/// On a small disk an overlay takes at most the disk's size divided by this, because the journal holds up to three
-/// overlays.
-const OVERLAYS_ON_DISK: u64 = 64;
-
-/// On a small disk an overlay has at most one entry per this many bytes of disk: each can cost a checkpoint three
-/// pages, so that it needs at most a tenth of the disk.
-const DISK_BYTES_PER_ENTRY: u64 = 128 << 10;
-
 /// How many entries a checkpoint brings into the tables with one transaction. The journal's flushes wait for that of a
 /// transaction, and the next ones use the pages that it has freed.
-const PART_ENTRIES: usize = if cfg!(test) { 2 } else { 4_096 };
+pub(super) const PART_ENTRIES: usize = if cfg!(test) { 2 } else { 4_096 };
 
 /// The same while clients wait for single writes, whose flushes should not wait long.
 const SHARED_PART_ENTRIES: usize = if cfg!(test) { 2 } else { 64 };
@@ -94,17 +80,12 @@ const SHARED_PART_ENTRIES: usize = if cfg!(test) { 2 } else { 64 };
 const SHARED_PAUSE_FACTOR: u32 = 4;
 const SHARED_PAUSE_MAX: Duration = Duration::from_millis(10);
 
-/// More than replaying a full journal can take.
-const REPLAY_BYTES: u64 = 4 << 30;
+/// How long to wait after a checkpoint that found no space.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// When a checkpoint normally begins after a write, so that a start has little to replay, and how long to wait
-/// after one that found no space.
-const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
-
-/// An overlay with this many entries waits longer, so that in a large store more of them share a page. A still longer
-/// wait would slow down shutdown and recovery too much.
-const BULK_ENTRIES: u64 = 65_536;
-const BULK_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(15);
+/// How long a shutdown waits for its checkpoint: less than service managers wait before they kill the process. The tiny
+/// transactions of unit tests take longer.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 600 } else { 10 });
 
 /// How often a writer that is ahead of a checkpoint polls its progress.
 const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -133,41 +114,22 @@ pub(crate) struct CommitLog<T, D: Disk = Folder> {
     is_direct: bool,
     /// When the journal last needed more than it keeps when it is idle.
     heavy_at: Instant,
+    /// Whether every checkpoint is urgent.
+    is_eager: bool,
+    /// As of the last group.
+    is_short_of_space: bool,
+    /// Runs after the checkpoint of the replayed overlay.
+    deferred_check: Option<TablesCheck>,
 }
 
-/// A journal that was opened.
-pub(crate) struct RecoveredJournal<D: Disk = Folder> {
-    pub(crate) journal: Journal<D>,
-    /// Why the tables can't be written, if they are damaged.
-    pub(crate) damage: Option<String>,
-    /// What the journal has and the tables could not take because of that. It belongs into the overlay.
-    pub(crate) unstored: Changeset,
-}
+/// Compares the tables with each other, and describes their damage.
+type TablesCheck = fn(&Pages<'_>) -> Result<(), String>;
 
 /// When to begin a checkpoint again after one that found no space: after a while, or as soon as the disk has more.
 #[derive(Clone, Copy, Debug)]
 struct Retry {
     at: Instant,
     available_bytes: u64,
-}
-
-/// The most that an overlay should hold.
-#[derive(Clone, Copy, Debug)]
-struct OverlayMax {
-    entries: u64,
-    bytes: u64,
-    journal_bytes: u64,
-}
-
-/// What an overlay holds.
-#[derive(Clone, Copy, Debug, Default)]
-struct OverlaySize {
-    entries: u64,
-    /// The length of their keys and values.
-    bytes: u64,
-    /// What the journal has for them, where an entry stands as often as it was changed.
-    journal_bytes: u64,
-    since: Option<Instant>,
 }
 
 /// The thread that brings frozen overlays into the tables.
@@ -186,6 +148,8 @@ pub(crate) enum CommitError {
     Journal(#[from] JournalError),
     #[error("the checkpoint thread has exited")]
     Ended,
+    #[error("{0}")]
+    Inconsistent(String),
 }
 
 /// Creates the journal of an environment that has none. One that an interrupted attempt has left holds no record, and
@@ -202,76 +166,13 @@ pub(crate) fn create<T: Journalled>(tables: &T, identity: [u8; 16]) -> Result<()
     store(tables, &Changeset::default(), journal.end()).map_err(OpenError::engine(&path, "store the position"))
 }
 
-/// Opens an environment with its journal. Where the size limit leaves no space for what the journal holds, because it
-/// was lowered for example, the environment gets more this time.
-pub(crate) fn with_space<T>(map_bytes: u64, open: impl Fn(u64) -> Result<T, OpenError>) -> Result<T, OpenError> {
-    match open(map_bytes) {
-        Err(OpenError::Engine { source: heed::Error::Mdb(heed::MdbError::MapFull), .. }) => {
-            open(map_bytes + REPLAY_BYTES)
-        }
-        result => result,
-    }
-}
-
-/// Opens the journal of an environment, and brings into the tables what only the journal has. A damaged journal has
-/// lost an unknown set of writes, so the environment can't be opened then.
-pub(crate) fn open<T: Journalled>(tables: &T, identity: [u8; 16]) -> Result<RecoveredJournal, OpenError> {
-    let path = tables.env().path().join(FOLDER);
-    open_with(tables, |from, visit| Journal::open(&path, &settings(identity), from, visit))
-}
-
-/// The same with any disk: `open_journal` opens the journal from a position on.
-fn open_with<T: Journalled, D: Disk>(
-    tables: &T,
-    open_journal: impl FnOnce(Position, &mut dyn FnMut(Position, &[u8])) -> Result<Journal<D>, JournalError>,
-) -> Result<RecoveredJournal<D>, OpenError> {
-    let path = tables.env().path().join(FOLDER);
-    let transaction = tables.env().read_txn().map_err(OpenError::engine(&path, "begin a transaction"))?;
-    let damaged = |detail: &str| OpenError::Damaged { path: path.clone(), detail: detail.to_owned() };
-    let stored = <[u8; 8]>::try_from(stamp(&path, &tables.table(STAMPS), &transaction, STAMP_JOURNAL)?);
-    let from = stored.map_err(|_| damaged("the checkpoint position is malformed"))?;
-    let from = Position(u64::from_le_bytes(from));
-    drop(transaction);
-    let mut missing = Some(Changeset::default());
-    let visit = &mut |_, record: &[u8]| {
-        if missing.as_mut().and_then(|missing| missing.replay(record, T::TABLES)).is_none() {
-            missing = None;
-        }
-    };
-    let mut journal = open_journal(from, visit).map_err(OpenError::journal)?;
-    let missing = missing.ok_or_else(|| damaged("cannot decode a record, although its checksum is valid"))?;
-    if !missing.is_empty() {
-        tracing::info!(path = %path.display(), entries = missing.len(), "replaying the journal");
-        // The tables have had space for all of it, unless the file system copies what is overwritten and was filled by
-        // others.
-        match store_replayed(tables, &missing, journal.end()) {
-            Err(error) if StorageErrorKind::of(&error) == StorageErrorKind::Damage => {
-                return Ok(RecoveredJournal { journal, damage: Some(error.to_string()), unstored: missing });
-            }
-            replayed => replayed.map_err(OpenError::of_write(&path, tables.file(), "replay the journal"))?,
-        }
-        journal.release(journal.end());
-    }
-    let damage = tables.mapping().state.findings.damage.as_ref().map(ToString::to_string);
-    Ok(RecoveredJournal { journal, damage, unstored: Changeset::default() })
-}
-
-fn settings(identity: [u8; 16]) -> Settings {
+pub(super) fn settings(identity: [u8; 16]) -> Settings {
     Settings { identity, segment_bytes: SEGMENT_BYTES, segments_max: SEGMENTS_MAX }
 }
 
 /// Brings changes into the tables, which contain the journal up to `end` then.
 fn store<T: Journalled>(tables: &T, changes: &Changeset, end: Position) -> heed::Result<()> {
     store_part(tables, changes.entries(), Some(end))
-}
-
-/// The same before there are readers, in several transactions: one alone would leave as many free pages as it changes.
-fn store_replayed<T: Journalled>(tables: &T, changes: &Changeset, end: Position) -> heed::Result<()> {
-    let mut entries = changes.entries();
-    for _ in 1..changes.len().div_ceil(PART_ENTRIES) {
-        store_part(tables, entries.by_ref().take(PART_ENTRIES), None)?;
-    }
-    store_part(tables, entries, Some(end))
 }
 
 /// The same in several transactions, which a crash may divide: the journal has everything until the last one. In
@@ -283,6 +184,9 @@ fn store_in_parts<T: Journalled>(tables: &SharedTables<T>, changes: &Changeset, 
             #[cfg(test)]
             if tables.parts_until_failure.load(Ordering::Relaxed) <= number {
                 return Err(io::Error::other("the test ends it here").into());
+            }
+            if tables.is_closed.load(Ordering::Relaxed) {
+                return Err(io::Error::from(io::ErrorKind::Interrupted).into());
             }
             let (is_shared, began) = (tables.is_shared.load(Ordering::Relaxed), Instant::now());
             let length = if is_shared { SHARED_PART_ENTRIES } else { PART_ENTRIES };
@@ -318,7 +222,7 @@ pub(crate) fn store_part<'c, T: Journalled>(
     compression::compress(tables, &mut stored)?;
     let changes = stored.iter().map(|(name, key, changed)| (*name, &key[..], changed.as_deref().map(<[u8]>::len)));
     let stamps = [STAMP_IN_BLOCKS, STAMP_JOURNAL].map(|name| (STAMPS, name.as_bytes(), None));
-    guard::check_before_write(tables, changes.chain(stamps))?;
+    let checked = guard::check_before_write(tables, changes.chain(stamps))?;
     let mut transaction = tables.env().write_txn()?;
     let mut records = RecordChanges::default();
     for (name, key, changed) in &stored {
@@ -337,14 +241,15 @@ pub(crate) fn store_part<'c, T: Journalled>(
     let position = end.map(|_| (STAMPS, Key::from(STAMP_JOURNAL.as_bytes())));
     let changed = entries.iter().map(|&(name, key, _)| (name, key.clone()));
     tables.mapping().state.note_changes(changed.chain(position));
-    guard::seal(tables);
+    checked.committed(tables);
     Ok(())
 }
 
 impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
+    /// The overlay must hold what was replayed from the journal.
     pub(crate) fn new(part: String, tables: Arc<SharedTables<T>>, journal: Journal<D>) -> io::Result<Self> {
         let checkpointer = Checkpointer::start(&part, Arc::clone(&tables))?;
-        Ok(Self {
+        let mut log = Self {
             part,
             tables,
             journal,
@@ -357,12 +262,36 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
             retry: None,
             is_direct: false,
             heavy_at: Instant::now(),
-        })
+            is_eager: false,
+            is_short_of_space: false,
+            deferred_check: None,
+        };
+        if !bug::is_on(Bug::ForgetReplayedSize) {
+            log.measure_active();
+        }
+        if log.active.entries > 0 {
+            log.active.note_write(log.journal.retained_bytes(), Instant::now());
+            log.tables.begin_recovery();
+        }
+        Ok(log)
+    }
+
+    /// Runs a startup check once the tables are consistent, if they lack replayed changes now.
+    pub(crate) fn with_deferred_check(mut self, check: TablesCheck) -> Self {
+        self.deferred_check = (self.tables.is_recovering() && !bug::is_on(Bug::SkipDeferredCheck)).then_some(check);
+        self
+    }
+
+    /// Checkpoints within seconds. This suits a queue, whose readers must skip the entries that the overlay removes.
+    pub(crate) fn eager(mut self) -> Self {
+        self.is_eager = true;
+        self
     }
 
     /// Keeps the active overlay within this much memory.
     pub(crate) fn with_memory(mut self, bytes: u64) -> Self {
         self.memory_bytes = bytes;
+        self.overlay_max = OverlayMax::of(u64::MAX, self.tables.overlays.cache_bytes_max()).within(bytes);
         self
     }
 
@@ -397,6 +326,7 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
         let bytes = if bug::is_on(Bug::ReserveCompressedSize) { need.bytes / 8 } else { need.bytes };
         let group = SpaceNeeded { bytes: bytes + need.writes * WRITE_OVERHEAD_BYTES, ..*need };
         let pending = self.with_pending(&group);
+        self.is_short_of_space = space.is_short(usage, &pending);
         let is_waiting = self.is_waiting();
         let is_overfull = is_waiting && self.overlay_max.share(self.active) >= 2.0;
         if !is_overfull && space.is_certain(usage, &pending) {
@@ -465,11 +395,11 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
             let record = self.tables.overlays.encode(&changes);
             match self.append(&record, &changes) {
                 Ok(_) => {
-                    self.active.journal_bytes += record.len() as u64;
+                    self.active.note_write(record.len() as u64, Instant::now());
+                    self.active.removals += changes.table(RECORDS).filter(|(_, value)| value.is_none()).count() as u64;
                     if self.active.journal_bytes + self.frozen.journal_bytes > IDLE_JOURNAL_BYTES {
                         self.heavy_at = Instant::now();
                     }
-                    self.active.since.get_or_insert_with(Instant::now);
                     self.tables.overlays.add(changes);
                     self.measure_active();
                     return Ok(());
@@ -520,10 +450,14 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
         }
         // Under heavy load there would be no moment between two checkpoints for a pause.
         let is_waiting = self.is_waiting() || self.tables.pause().is_some();
-        if !is_waiting && self.overlay_max.is_due(self.active, Instant::now()) {
+        if !is_waiting && self.overlay_max.is_due(self.active, self.is_urgent(), Instant::now()) {
             self.begin_checkpoint();
         }
         if self.heavy_at.elapsed() >= JOURNAL_IDLE { self.shrink(SEGMENTS_AT_ONCE) } else { Ok(()) }
+    }
+
+    fn is_urgent(&self) -> bool {
+        self.is_eager || self.is_short_of_space || self.retry.is_some() || self.tables.is_recovering()
     }
 
     /// Begins a checkpoint early if it would write at most so many entries. Returns whether none is left waiting.
@@ -561,25 +495,44 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
         store_part(&*tables, std::iter::empty(), None).map_err(|error| self.aborted(error.into(), space))
     }
 
-    /// The same when no more is written, so that the journal can shrink, too.
+    /// The same when no more is written, so that the journal can shrink, too. A checkpoint that takes too long is
+    /// canceled, and the next startup replays its changes.
     pub(crate) fn close(&mut self, space: &Space) -> Result<(), AbortReason> {
-        self.store_all(space).and_then(|()| self.shrink(SEGMENTS_MAX))
+        self.close_within(space, CLOSE_TIMEOUT)
+    }
+
+    fn close_within(&mut self, space: &Space, timeout: Duration) -> Result<(), AbortReason> {
+        if self.empty_overlays_within(timeout).map_err(|error| self.aborted(error, space))? {
+            return self.store_all(space).and_then(|()| self.shrink(SEGMENTS_MAX));
+        }
+        self.tables.is_closed.store(true, Ordering::Relaxed);
+        tracing::info!(part = %self.part, "canceled a long checkpoint to shut down; its writes are safe in the journal");
+        Ok(())
     }
 
     /// What a failed commit means.
     pub(crate) fn aborted(&self, error: CommitError, space: &Space) -> AbortReason {
         match error {
             CommitError::Engine(error) => AbortReason::by_commit(error, &self.part, &self.tables, space),
+            CommitError::Inconsistent(what) => AbortReason::DamagedCommit(what),
             CommitError::Journal(_) | CommitError::Ended => AbortReason::Commit(error.to_string()),
         }
     }
 
     fn empty_overlays(&mut self) -> Result<(), CommitError> {
+        self.empty_overlays_within(Duration::MAX).map(drop)
+    }
+
+    /// Returns false if a checkpoint is still running after the timeout.
+    fn empty_overlays_within(&mut self, timeout: Duration) -> Result<bool, CommitError> {
         // All writes wait for it, so small steps would help none.
         self.tables.is_shared.store(false, Ordering::Relaxed);
-        self.end_checkpoint(Duration::MAX)?;
+        let began = Instant::now();
+        if !self.end_checkpoint(timeout)? {
+            return Ok(false);
+        }
         self.begin_checkpoint();
-        self.end_checkpoint(Duration::MAX).map(drop)
+        self.end_checkpoint(timeout.saturating_sub(began.elapsed()))
     }
 
     /// Freezes the active overlay and has it brought into the tables, unless it is empty.
@@ -604,6 +557,9 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
             Ok(Ok(())) => {
                 (self.running, self.frozen, self.retry) = (None, OverlaySize::default(), None);
                 self.journal.release(end);
+                if let Some(check) = self.deferred_check.take() {
+                    check(&self.tables.stored_pages()?).map_err(CommitError::Inconsistent)?;
+                }
                 return Ok(true);
             }
             Ok(Err(error)) => error.into(),
@@ -615,7 +571,7 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
         self.active = OverlaySize { journal_bytes: frozen.journal_bytes + self.active.journal_bytes, ..frozen };
         self.measure_active();
         let available_bytes = filesystem::available_bytes(self.tables.current().file());
-        (self.running, self.retry) = (None, Some(Retry { at: Instant::now() + CHECKPOINT_INTERVAL, available_bytes }));
+        (self.running, self.retry) = (None, Some(Retry { at: Instant::now() + RETRY_INTERVAL, available_bytes }));
         Err(error)
     }
 
@@ -630,36 +586,6 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
             Instant::now() < retry.at
                 && filesystem::available_bytes(self.tables.current().file()) <= retry.available_bytes
         })
-    }
-}
-
-impl OverlayMax {
-    fn of(capacity_bytes: u64, cache_bytes: u64) -> Self {
-        let on_disk = capacity_bytes / OVERLAYS_ON_DISK;
-        Self {
-            entries: capacity_bytes / DISK_BYTES_PER_ENTRY,
-            bytes: (cache_bytes / OVERLAYS_IN_CACHE).clamp(OVERLAY_BYTES_MIN, OVERLAY_BYTES_MAX).min(on_disk),
-            journal_bytes: JOURNAL_BYTES_MAX.min(on_disk),
-        }
-    }
-
-    fn within(self, memory_bytes: u64) -> Self {
-        /// What a short entry takes with its index and allocations.
-        const ENTRY_BYTES: u64 = 256;
-        Self { entries: self.entries.min(memory_bytes / ENTRY_BYTES), bytes: self.bytes.min(memory_bytes), ..self }
-    }
-
-    /// Whether an overlay is old or full enough for a checkpoint.
-    fn is_due(self, held: OverlaySize, now: Instant) -> bool {
-        let interval = if held.entries < BULK_ENTRIES { CHECKPOINT_INTERVAL } else { BULK_CHECKPOINT_INTERVAL };
-        held.since.is_some_and(|since| now >= since + interval) || self.share(held) >= 1.0
-    }
-
-    /// How full an overlay is; a checkpoint is due at 1.
-    fn share(self, held: OverlaySize) -> f64 {
-        let journal_bytes = (JOURNAL_TO_OVERLAY_RATIO * held.bytes).max(OVERLAY_BYTES_MIN).min(self.journal_bytes);
-        let parts = [(held.entries, self.entries), (held.bytes, self.bytes), (held.journal_bytes, journal_bytes)];
-        parts.into_iter().map(|(held, most)| held as f64 / most.max(1) as f64).fold(0.0, f64::max)
     }
 }
 

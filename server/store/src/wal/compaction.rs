@@ -102,7 +102,7 @@ pub(crate) trait Compactable: Send + Sync {
 pub(crate) trait DataFile: Send + Sync {
     fn label(&self) -> String;
 
-    /// `None` if it is damaged or has failed.
+    /// `None` if it is damaged, has failed, or lacks the changes that were replayed at startup.
     fn size(&self) -> Option<FileSize>;
 
     /// Brings all committed writes into the file.
@@ -143,6 +143,19 @@ struct Compaction<'c, C: Compactable> {
     sum: u128,
 }
 
+/// Compares the number of records or hints in a file with its metadata, without reading them.
+pub(crate) fn check_count<C: Compactable>(pages: &Pages<'_>) -> Result<(), String> {
+    let (expected, _) = C::expected(pages)?;
+    let found = match C::VERIFIED {
+        RECORDS => packing::records(pages),
+        table => pages.table(table).map(|tree| tree.entries),
+    };
+    match found.map_err(|error| error.to_string())? {
+        found if found == expected => Ok(()),
+        found => Err(format!("the metadata counts {expected} {}, but the table has {found}", C::VERIFIED)),
+    }
+}
+
 /// Deletes the copies that a crash has left in a store.
 pub(crate) fn remove_unfinished(data: &Path) {
     let folders = fs::read_dir(data).into_iter().flatten().flatten().map(|entry| entry.path().join(FOLDER));
@@ -163,7 +176,9 @@ impl<C: Compactable> DataFile for C {
     }
 
     fn size(&self) -> Option<FileSize> {
-        size_of_file(&*self.tables().current()).ok().filter(|_| self.health().is_sound())
+        size_of_file(&*self.tables().current())
+            .ok()
+            .filter(|_| self.health().is_sound() && !self.tables().is_recovering())
     }
 
     fn checkpoint(&self) {

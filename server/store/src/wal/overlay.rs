@@ -132,6 +132,17 @@ impl Overlays {
         });
     }
 
+    /// Installs the changes that were replayed at startup, before anything is read or written.
+    pub(crate) fn restore(&self, replayed: Changeset) {
+        self.layers().active.write(|active| *active = replayed);
+    }
+
+    /// The length of the keys and values that await a checkpoint.
+    pub(crate) fn bytes(&self) -> u64 {
+        let Layers { active, frozen } = self.layers();
+        frozen.iter().chain([&active]).map(|overlay| overlay.read(Changeset::bytes) as u64).sum()
+    }
+
     /// Freezes the active overlay and begins a new one. There must be no frozen one.
     pub(crate) fn freeze(&self) -> Arc<Overlay> {
         let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);

@@ -243,13 +243,33 @@ impl PagesView<'_> {
         visit: &mut Visit<'_>,
     ) -> Result<bool, PageError> {
         let walk = |visit: &mut Visit<'_>| packing::walk(&self.pages, table, from, visit);
+        if table == RECORDS && bug::is_on(Bug::ScanIgnoresOverlay) {
+            return walk(visit);
+        }
         merge(|from| self.layers.next(table, from), from, walk, visit)
     }
 
-    /// How many entries a walk over a whole table must visit; `None` if the overlays change that table.
-    pub(crate) fn entries(&self, table: &'static str) -> Result<Option<u64>, PageError> {
-        let stored = self.pages.table(table)?.entries;
-        Ok(self.layers.next(table, Bound::Unbounded).is_none().then_some(stored))
+    /// Visits all entries of a table until `visit` stops. Fails if the file has more or fewer than it has counted.
+    pub(crate) fn walk_all(&self, table: &'static str, visit: &mut Visit<'_>) -> Result<(), PageError> {
+        let (tree, mut found) = (self.pages.table(table)?, 0);
+        self.pages.prefetch(tree, None);
+        let walk = |visit: &mut Visit<'_>| {
+            self.pages.walk(&tree, None, &mut |key, value| {
+                found += 1;
+                visit(key, value)
+            })
+        };
+        if merge(|from| self.layers.next(table, from), None, walk, visit)? && found != tree.entries {
+            return Err(PageError::Content("a table has more or fewer entries than it should"));
+        }
+        Ok(())
+    }
+
+    /// Prefetches the entries of a table before the key `end`.
+    pub(crate) fn prefetch(&self, table: &'static str, end: &[u8]) {
+        if let Ok(tree) = self.pages.table(table) {
+            self.pages.prefetch(tree, Some(end));
+        }
     }
 }
 

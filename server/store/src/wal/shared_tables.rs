@@ -10,7 +10,7 @@ use std::{
     io,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock,
-        atomic::{AtomicBool, AtomicU64},
+        atomic::{AtomicBool, AtomicU64, Ordering},
         mpsc,
     },
 };
@@ -29,6 +29,10 @@ pub(crate) struct SharedTables<T> {
     pub(crate) overlays: Overlays,
     /// Whether the tables have only a part of what a checkpoint was to bring.
     is_partial: RwLock<bool>,
+    /// Whether the overlay that was replayed at startup still awaits its checkpoint.
+    is_recovering: AtomicBool,
+    /// Cancels the running checkpoint.
+    pub(super) is_closed: AtomicBool,
     /// Clients wait for single writes beside others that write a lot. A checkpoint takes small steps then.
     pub(crate) is_shared: AtomicBool,
     /// How many entries the running checkpoint has not stored yet.
@@ -59,6 +63,8 @@ impl<T: Reopen> SharedTables<T> {
             pause: Mutex::new(None),
             overlays,
             is_partial: RwLock::new(false),
+            is_recovering: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
             is_shared: AtomicBool::new(false),
             entries_left: AtomicU64::new(0),
             #[cfg(test)]
@@ -89,7 +95,19 @@ impl<T: Reopen> SharedTables<T> {
     /// Changes the tables with several transactions. Meanwhile [`SharedTables::while_whole`] waits. `change` sets
     /// whether more have to follow.
     pub(crate) fn change_in_parts(&self, change: impl FnOnce(&mut bool) -> heed::Result<()>) -> heed::Result<()> {
-        change(&mut self.is_partial.write().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.is_partial.write().unwrap_or_else(PoisonError::into_inner))?;
+        self.is_recovering.store(false, Ordering::Release);
+        Ok(())
+    }
+
+    /// Marks the tables as partial until the next checkpoint, because a crash may have interrupted the last one.
+    pub(super) fn begin_recovery(&self) {
+        *self.is_partial.write().unwrap_or_else(PoisonError::into_inner) = true;
+        self.is_recovering.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.is_recovering.load(Ordering::Acquire)
     }
 
     /// Begins to read the tables alone, without the overlays: they are as a checkpoint has left them. Fails while there

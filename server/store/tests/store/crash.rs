@@ -12,8 +12,9 @@ use dynamo::{random::Random, replica::ReplicaReply};
 use store::{Completion, Progress, StoreConfig, Submission};
 
 use crate::{
+    disk::{Disk, cut_power},
     process::{Guarded, command, read_until, role, said, say},
-    support::{Worker, config, open, put, trees_agree, values},
+    support::{Worker, config, is_stored, open, put, trees_agree, values},
 };
 
 const CYCLES: u64 = 12;
@@ -24,15 +25,58 @@ const IN_FLIGHT: usize = 96;
 
 #[test]
 fn what_was_acknowledged_survives_kill_9() {
+    kill_repeatedly("crash::what_was_acknowledged_survives_kill_9", frequent, 1);
+}
+
+/// Only a check ends with a checkpoint, so most processes add to a journal that they have replayed.
+#[test]
+fn a_journal_that_spans_several_kills_loses_nothing() {
+    kill_repeatedly("crash::a_journal_that_spans_several_kills_loses_nothing", config, 4);
+}
+
+#[test]
+fn a_long_journal_survives_power_failures_and_a_lowered_memory_limit() {
+    let directory = tempfile::tempdir().unwrap();
+    // A sparse image, large enough that checkpoints wait.
+    let Some(mut disk) = Disk::mount(directory.path(), 4_096) else {
+        crate::harness::skip("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
+        return;
+    };
+    let config = StoreConfig { shards: Some(2), ..config(&disk.path().join("node")) };
+    let (mut store, mut expected) = (open(&config), BTreeMap::new());
+    for (round, overlay_bytes_max) in (0..).zip([u64::MAX, u64::MAX, 1 << 20, u64::MAX]) {
+        // Half of the keys are overwritten, which the journal stores as deltas.
+        let keys = round * KEYS / 2..round * KEYS / 2 + KEYS;
+        let value = [vec![7; 9_000], vec![round as u8]].concat();
+        let puts = keys.clone().map(|key| put(&name(key), value.clone()));
+        assert!(Worker::new(&store).run(puts.collect()).iter().all(is_stored));
+        expected.extend(keys.map(|key| (key, value.clone())));
+        if !cut_power([&disk]) {
+            return crate::harness::skip("cutting the power of a file system needs python3");
+        }
+        drop(store);
+        disk.remount();
+        store = open(&StoreConfig { overlay_bytes_max, ..config.clone() });
+        assert!(store.was_unclean());
+        for (key, value) in &expected {
+            assert!(values(&store, &name(*key)).unwrap() == [value.clone()], "round {round}, key {key}");
+        }
+        trees_agree(&store, &format!("round {round}"));
+    }
+    let report = store.verify();
+    assert!(report.is_sound() && report.sound == expected.len() as u64, "{report:?}");
+}
+
+fn kill_repeatedly(test: &str, configure: fn(&Path) -> StoreConfig, kills_per_check: u64) {
     if let Some((_, directory)) = role() {
-        return write_until_killed(&directory);
+        return write_until_killed(&configure(&directory));
     }
     let directory = tempfile::tempdir().unwrap();
     let mut numbers = Random::new(2);
     let (mut acknowledged, mut dots, mut total) = (BTreeMap::new(), BTreeSet::new(), 0);
     let mut submitted: BTreeMap<u64, u64> = BTreeMap::new();
     for cycle in 0..CYCLES {
-        let spawned = command("crash::what_was_acknowledged_survives_kill_9", "write", directory.path()).spawn();
+        let spawned = command(test, "write", directory.path()).spawn();
         let mut child = Guarded(spawned.unwrap());
         let mut lines = said(&mut child.0);
         let before = total;
@@ -54,7 +98,9 @@ fn what_was_acknowledged_survives_kill_9() {
             }
         }
         let is_written = total > before;
-        check(directory.path(), (cycle, is_written), &acknowledged, &submitted);
+        if (cycle + 1) % kills_per_check == 0 {
+            check(directory.path(), (cycle, is_written), &acknowledged, &submitted);
+        }
     }
     println!("{CYCLES} kills, {total} acknowledged writes, all of them found");
     assert!(total > 10 * CYCLES, "only {total} writes were acknowledged: the kills came too early to mean anything");
@@ -102,8 +148,8 @@ fn length(key: u64) -> usize {
 }
 
 /// The child: each key counts its writes up, one at a time; whatever is sent is said before, whatever is acknowledged after.
-fn write_until_killed(directory: &Path) {
-    let store = open(&frequent(directory));
+fn write_until_killed(config: &StoreConfig) {
+    let store = open(config);
     say("open");
     let mut worker = Worker::new(&store);
     let mut numbers = Random::new(u64::from(std::process::id()));

@@ -52,6 +52,19 @@ fn prepared(open: fn(&StoreConfig) -> Store) -> tempfile::TempDir {
     directory
 }
 
+/// The same after a crash: the tables have outdated values for a fifth of the keys, and the journal has the right ones.
+fn crashed() -> tempfile::TempDir {
+    let (directory, image) = (prepared(open), tempfile::tempdir().unwrap());
+    let store = open(&StoreConfig { max_bytes: None, ..uncached(directory.path()) });
+    let outdated = (0..KEYS / 5).map(|number| put(&name(number), content(KEYS + number)));
+    assert!(Worker::new(&store).run(outdated.collect()).iter().all(is_stored));
+    drop(store);
+    let store = open(&StoreConfig { max_bytes: None, ..uncached(directory.path()) });
+    assert_eq!(write(&store, 0..KEYS / 5).len(), KEYS / 5);
+    copy_directory(directory.path(), image.path());
+    image
+}
+
 /// How many keys can't be read. All others must be right.
 fn unreadable(store: &Store, numbers: &[usize], case: &str) -> usize {
     let is_unreadable = |number: &&usize| match values(store, &name(**number)) {
@@ -120,6 +133,24 @@ fn damage_in_any_kind_of_page_is_never_taken_for_absence() {
 fn no_kind_of_damage_in_any_kind_of_page_is_taken_for_absence() {
     check_every(1, open);
     check_every(1, open_compressed);
+}
+
+fn check_after_crash(step: usize) {
+    let original = crashed();
+    for (kind, harm) in Kind::OF_SHARD.into_iter().flat_map(|kind| Harm::ALL.map(|harm| (kind, harm))).step_by(step) {
+        check(original.path(), kind, harm, false);
+    }
+}
+
+#[test]
+fn damage_below_a_replayed_journal_gives_no_absent_or_outdated_value() {
+    check_after_crash(7);
+}
+
+#[test]
+#[ignore = "long"]
+fn no_kind_of_damage_below_a_replayed_journal_gives_an_absent_or_outdated_value() {
+    check_after_crash(1);
 }
 
 #[test]

@@ -44,13 +44,14 @@ use crate::{
     tests::{BITS, TEST_TIMEOUT, config, view},
     wal::{
         commit_log::{self, CommitLog},
+        recovery::{self, ReplayLimits},
         shared_tables::SharedTables,
     },
 };
 
 #[path = "../../../../../tests/support/src/pages.rs"]
 #[allow(dead_code, unreachable_pub, reason = "shared with the tests of other crates")]
-mod pages;
+pub(crate) mod pages;
 
 /// A checkpoint takes a transaction for every two.
 const KEYS: u64 = 60;
@@ -331,7 +332,7 @@ fn incompressible_values_are_acknowledged_only_if_their_checkpoint_fits() {
     let tables = Tables::create(directory.path(), LIMIT_BYTES).unwrap();
     select(&tables);
     commit_log::create(&tables, [1; 16]).unwrap();
-    let journal = commit_log::open(&tables, [1; 16]).unwrap().journal;
+    let journal = recovery::open(&tables, [1; 16], ReplayLimits::NONE).unwrap().journal;
     let mut space = Space::new(Arc::clone(&tables.file), Some(LIMIT_BYTES), 1);
     let mut log = CommitLog::new("test".to_owned(), Arc::new(SharedTables::new(tables)), journal).unwrap();
     let values = [noise(1_500_000)];

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use dynamo::{ident::StoreKey, random::Random};
 use journal::{Journal, Settings};
 
-use super::{CommitLog, open_with, store};
+use super::{CommitLog, store};
 use crate::{
     bug::{self, COMMIT_LOG},
     format::changeset::Changeset,
@@ -25,7 +25,13 @@ use crate::{
         schema::RECORDS,
         tables::Tables,
     },
-    wal::{edit::Edit, overlay::Overlays, read_view::View, shared_tables::SharedTables},
+    wal::{
+        edit::Edit,
+        overlay::Overlays,
+        read_view::View,
+        recovery::{RecoveredJournal, ReplayLimits, open_with},
+        shared_tables::SharedTables,
+    },
 };
 
 #[path = "../../../../journal/tests/journal/disk.rs"]
@@ -67,13 +73,15 @@ struct Schedule<'d> {
 
 impl Engine {
     /// Starts as after a crash.
-    fn open(directory: &Path, disk: &SimulatedDisk, cache_bytes: u64) -> Result<Self, String> {
+    fn open(directory: &Path, disk: &SimulatedDisk, cache_bytes: u64, overlay_bytes: u64) -> Result<Self, String> {
         disk.restart();
         let tables = Tables::open(directory, MAP_BYTES).map_err(|error| error.to_string())?;
         let open = |from, visit: &mut dyn FnMut(_, &[u8])| Journal::open_on(disk.clone(), &SETTINGS, from, visit);
-        let journal = open_with(&tables, open).map_err(|error| error.to_string())?.journal;
+        let recovered = open_with(&tables, ReplayLimits { overlay_bytes, ..ReplayLimits::NONE }, open);
+        let RecoveredJournal { journal, unstored, .. } = recovered.map_err(|error| error.to_string())?;
         select(&tables);
         let tables = Arc::new(SharedTables::with(tables, Overlays::with_cache(cache_bytes)));
+        tables.overlays.restore(unstored);
         let log = CommitLog::new("test".to_owned(), Arc::clone(&tables), journal).map_err(|error| error.to_string())?;
         Ok(Self { tables, log: Rc::new(RefCell::new(log)) })
     }
@@ -115,7 +123,7 @@ impl Schedule<'_> {
         let journal = Journal::create_on(self.disk.clone(), &SETTINGS, Default::default()).unwrap();
         store(&tables, &Changeset::default(), journal.end()).unwrap();
         drop((tables, journal));
-        let mut engine = Engine::open(self.directory, &self.disk, self.cache_bytes)?;
+        let mut engine = Engine::open(self.directory, &self.disk, self.cache_bytes, u64::MAX)?;
         for _ in 0..STEPS {
             let is_running = engine.log.borrow().running.is_some();
             let is_going_on = match self.random.below(100) {
@@ -161,7 +169,9 @@ impl Schedule<'_> {
                 continue;
             }
             drop(engine);
-            engine = Engine::open(self.directory, &self.disk, self.cache_bytes)?;
+            // Some restarts have too little memory for the journal.
+            let overlay_bytes = *self.random.choose(&[u64::MAX, u64::MAX, 500]);
+            engine = Engine::open(self.directory, &self.disk, self.cache_bytes, overlay_bytes)?;
             let (found, unsure) = (engine.found()?, self.unsure.take());
             if found != self.model && unsure.as_ref() != Some(&found) {
                 return Err(format!("after a start: {found:?}, and not {:?}", self.model));

@@ -17,8 +17,7 @@ use journal::{Journal, Position};
 use proptest::prelude::{Just, ProptestConfig, Strategy, any, prop_oneof, proptest};
 
 use super::{
-    BULK_ENTRIES, CommitLog, FOLDER, IDLE_JOURNAL_BYTES, JOURNAL_BYTES_MAX, JOURNAL_IDLE, OverlayMax, OverlaySize,
-    SEGMENT_BYTES, STAMP_JOURNAL, create, open, settings, store,
+    CommitLog, FOLDER, IDLE_JOURNAL_BYTES, JOURNAL_IDLE, SEGMENT_BYTES, STAMP_JOURNAL, create, settings, store,
 };
 use crate::{
     error::OpenError,
@@ -29,7 +28,12 @@ use crate::{
         stamps::put_stamp,
         tables::Tables,
     },
-    wal::{edit::Edit, overlay::Overlay, shared_tables::SharedTables},
+    wal::{
+        edit::Edit,
+        overlay::Overlay,
+        recovery::{self, RecoveredJournal, ReplayLimits},
+        shared_tables::SharedTables,
+    },
 };
 
 const IDENTITY: [u8; 16] = [5; 16];
@@ -41,6 +45,11 @@ fn created(directory: &Path) -> Tables {
     let tables = Tables::create(directory, MAP_BYTES).unwrap();
     create(&tables, IDENTITY).unwrap();
     tables
+}
+
+/// Replays the journal into the tables, as a startup without memory for an overlay does.
+fn open(tables: &Tables, identity: [u8; 16]) -> Result<RecoveredJournal, OpenError> {
+    recovery::open(tables, identity, ReplayLimits { overlay_bytes: 0, ..ReplayLimits::NONE })
 }
 
 fn group(entries: &[(&[u8], Option<&[u8]>)]) -> Changeset {
@@ -248,7 +257,7 @@ fn checkpoints_empty_the_journal_while_groups_go_on_and_a_start_finds_all() {
     let Ok(tables) = Arc::try_unwrap(tables) else { panic!("a thread still has the tables") };
     let tables = tables.current();
     assert_ne!(stored(&tables), model);
-    drop(open(&*tables, IDENTITY).unwrap());
+    drop(open(&tables, IDENTITY).unwrap());
     assert_eq!(stored(&tables), model);
 }
 
@@ -321,20 +330,32 @@ fn an_idle_journal_gives_back_the_segments_of_heavy_writes() {
     log.commit(group(&[(b"last", Some(b"one"))])).unwrap();
     let tables = log.tables.current();
     drop(log);
-    drop(open(&*tables, IDENTITY).unwrap());
+    drop(open(&tables, IDENTITY).unwrap());
     assert_eq!(stored(&tables).len(), 22);
 }
 
 #[test]
-fn bulk_writes_postpone_a_checkpoint_only_within_the_limits_of_time_memory_and_journal() {
-    let (began, memory_bytes) = (Instant::now(), 128 << 20);
-    let limits = OverlayMax::of(u64::MAX, u64::MAX).within(memory_bytes);
-    let is_due = |held, ms| limits.is_due(held, began + Duration::from_millis(ms));
-    let bulk = OverlaySize { entries: BULK_ENTRIES, bytes: 100 << 20, journal_bytes: 100 << 20, since: Some(began) };
-    let few = OverlaySize { entries: BULK_ENTRIES - 1, ..bulk };
-    assert!(!is_due(few, 4_999) && is_due(few, 5_000));
-    assert!(!is_due(bulk, 14_999) && is_due(bulk, 15_000));
-    assert!(is_due(OverlaySize { bytes: memory_bytes, ..bulk }, 0));
-    assert!(is_due(OverlaySize { entries: limits.entries, ..bulk }, 0));
-    assert!(is_due(OverlaySize { journal_bytes: JOURNAL_BYTES_MAX, ..bulk }, 0));
+fn a_shutdown_cancels_a_long_checkpoint_and_loses_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut log, space) = large(directory.path());
+    let tables = log.tables.current();
+    (0..10).for_each(|key| log.commit(group(&[(&[key], Some(b"v"))])).unwrap());
+    let blocking = tables.env.write_txn().unwrap();
+    assert!(log.close_within(&space, Duration::from_millis(10)).is_ok());
+    drop(blocking);
+    drop(log);
+    assert!(stored(&tables).len() <= super::PART_ENTRIES);
+    assert_eq!(recovery::open(&*tables, IDENTITY, ReplayLimits::NONE).unwrap().unstored.len(), 10);
+}
+
+#[test]
+fn checkpoints_are_urgent_in_a_nearly_full_store() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut log, _) = large(directory.path());
+    log.commit(group(&[(b"long", Some(&vec![1; 7 << 20]))])).unwrap();
+    assert!(!log.is_urgent());
+    let mut space = Space::new(Arc::clone(&log.tables.current().file), Some(9 << 20), 1);
+    let usage = log.measure(&space).unwrap();
+    let need = SpaceNeeded { writes: 1, bytes: 0, is_delete: true, only_frees: true };
+    assert!(log.prepare(&mut space, &usage, &need).is_ok() && log.is_urgent());
 }

@@ -1,0 +1,201 @@
+//! Replays a journal at startup. The result normally becomes the overlay, so the store serves without waiting for a
+//! checkpoint. It is written to the tables first only if it exceeds the memory limit, if space for its checkpoint can't
+//! be reserved, or if the tables must be verified.
+
+use std::{path::Path, sync::Arc};
+
+use journal::{Disk, Folder, Journal, JournalError, Position};
+
+use super::{
+    checkpoint_policy::ENTRY_BYTES,
+    commit_log::{FOLDER, PART_ENTRIES, STAMP_JOURNAL, settings, store_part},
+    read_view::{Value, View},
+};
+use crate::{
+    bug::{self, Bug},
+    disk::health::DAMAGE_MARKER,
+    error::{OpenError, StorageErrorKind},
+    format::changeset::Changeset,
+    lmdb::{schema::STAMPS, space::Space, stamps::stamp, traits::Journalled},
+};
+
+/// More than storing a full journal can take.
+const REPLAY_BYTES: u64 = 4 << 30;
+
+/// A crash leaves up to two overlays, and each may exceed its limit by one group.
+const REPLAYED_OVERLAYS_MAX: u64 = 3;
+
+/// Called with the end and the content of each record.
+type RecordVisitor<'v> = dyn FnMut(Position, &[u8]) -> Result<(), OpenError> + 'v;
+
+/// A journal that was opened.
+pub(crate) struct RecoveredJournal<D: Disk = Folder> {
+    pub(crate) journal: Journal<D>,
+    /// Why the tables can't be written, if they are damaged.
+    pub(crate) damage: Option<String>,
+    /// The initial overlay. The tables may have any part of it, so they are consistent only if it is empty.
+    pub(crate) unstored: Changeset,
+}
+
+/// The resources of one environment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReplayLimits {
+    /// The memory limit of one overlay.
+    pub(crate) overlay_bytes: u64,
+    /// The size limit of the data file.
+    pub(crate) file_bytes: u64,
+    /// How many environments share the free disk space.
+    pub(crate) shards: u8,
+}
+
+/// Opens an environment with its journal. Where the size limit leaves no space for what the journal holds, because it
+/// was lowered for example, the environment gets more this time.
+pub(crate) fn with_space<T>(map_bytes: u64, open: impl Fn(u64) -> Result<T, OpenError>) -> Result<T, OpenError> {
+    match open(map_bytes) {
+        Err(OpenError::Engine { source: heed::Error::Mdb(heed::MdbError::MapFull), .. }) => {
+            open(map_bytes + REPLAY_BYTES)
+        }
+        result => result,
+    }
+}
+
+/// Opens and replays the journal of an environment. A damaged journal has lost an unknown set of writes, so the
+/// environment can't be opened then.
+pub(crate) fn open<T: Journalled>(
+    tables: &T,
+    identity: [u8; 16],
+    limits: ReplayLimits,
+) -> Result<RecoveredJournal, OpenError> {
+    let path = tables.env().path().join(FOLDER);
+    open_with(tables, limits, |from, visit| Journal::open(&path, &settings(identity), from, visit))
+}
+
+/// The same with any disk: `open_journal` opens the journal from a position on.
+pub(super) fn open_with<T: Journalled, D: Disk>(
+    tables: &T,
+    limits: ReplayLimits,
+    open_journal: impl Fn(Position, &mut dyn FnMut(Position, &[u8])) -> Result<Journal<D>, JournalError>,
+) -> Result<RecoveredJournal<D>, OpenError> {
+    let path = &tables.env().path().join(FOLDER);
+    let from = checkpoint_position(tables, path)?;
+    let read = |visit: &mut RecordVisitor<'_>| {
+        let mut visited = Ok(());
+        let opened = open_journal(from, &mut |end, record| {
+            if visited.is_ok() {
+                visited = visit(end, record);
+            }
+        });
+        let journal = opened.map_err(OpenError::journal)?;
+        visited.map(|()| journal)
+    };
+    let damage = tables.mapping().state.findings.damage.as_ref().map(ToString::to_string);
+    let mut replay = Replay { tables, path, limits, changes: Changeset::default(), damage, has_spilled: false };
+    let mut journal = read(&mut |_, record| if replay.exceeds_memory() { Ok(()) } else { replay.add(record) })?;
+    if replay.exceeds_memory() {
+        // This takes a second pass, because records are known to be complete and durable only after the first.
+        tracing::info!(path = %path.display(), "the journal exceeds the memory limit; replaying it in batches");
+        drop(journal);
+        replay.changes = Changeset::default();
+        journal = read(&mut |end, record| replay.add_and_spill(end, record))?;
+    }
+    if journal.end() > from {
+        let in_background = replay.can_defer();
+        tracing::info!(path = %path.display(), bytes = journal.retained_bytes(), in_background, "replaying the journal");
+        if !in_background {
+            replay.store(Some(journal.end()))?;
+        }
+        if !in_background && replay.damage.is_none() || bug::is_on(Bug::ReleaseReplayed) {
+            journal.release(journal.end());
+        }
+    }
+    Ok(RecoveredJournal { journal, damage: replay.damage, unstored: replay.changes })
+}
+
+fn checkpoint_position(tables: &impl Journalled, path: &Path) -> Result<Position, OpenError> {
+    let transaction = tables.env().read_txn().map_err(OpenError::engine(path, "begin a transaction"))?;
+    let stored = <[u8; 8]>::try_from(stamp(path, &tables.table(STAMPS), &transaction, STAMP_JOURNAL)?);
+    let stored = stored.map_err(|_| damaged(path, "the checkpoint position is malformed"))?;
+    Ok(Position(u64::from_le_bytes(stored)))
+}
+
+fn damaged(path: &Path, detail: &str) -> OpenError {
+    OpenError::Damaged { path: path.to_owned(), detail: detail.to_owned() }
+}
+
+struct Replay<'r, T> {
+    tables: &'r T,
+    path: &'r Path,
+    limits: ReplayLimits,
+    changes: Changeset,
+    damage: Option<String>,
+    /// Whether earlier changes were moved to the tables to free memory.
+    has_spilled: bool,
+}
+
+impl<T: Journalled> Replay<'_, T> {
+    fn add(&mut self, record: &[u8]) -> Result<(), OpenError> {
+        let spilled = |table, key: &[u8]| {
+            let view = self.has_spilled.then(|| View::without_overlays(self.tables))?.ok()?;
+            view.get(table, key).ok()?.map(Value::into_bytes)
+        };
+        let added = self.changes.replay(record, T::TABLES, spilled);
+        added.ok_or_else(|| damaged(self.path, "cannot decode a record, although its checksum is valid"))
+    }
+
+    fn add_and_spill(&mut self, end: Position, record: &[u8]) -> Result<(), OpenError> {
+        self.add(record)?;
+        if self.exceeds_memory() {
+            self.has_spilled = true;
+            // The position must not advance: later deltas refer to these records, so an interrupted replay starts over.
+            self.store(bug::is_on(Bug::SpillAdvancesPosition).then_some(end))?;
+        }
+        Ok(())
+    }
+
+    fn exceeds_memory(&self) -> bool {
+        let bytes = (self.changes.bytes() as u64).max(self.changes.len() as u64 * ENTRY_BYTES);
+        bytes > self.limits.overlay_bytes.saturating_mul(REPLAYED_OVERLAYS_MAX) && !bug::is_on(Bug::ReplayIgnoresMemory)
+    }
+
+    /// Whether the checkpoint can run in the background. Reserves its space if so.
+    fn can_defer(&self) -> bool {
+        if self.has_spilled || self.tables.env().path().join(DAMAGE_MARKER).exists() {
+            return false;
+        }
+        let mut space = Space::new(Arc::clone(self.tables.file()), Some(self.limits.file_bytes), self.limits.shards);
+        space.reserve_replayed(self.tables, self.changes.len() as u64, self.changes.bytes() as u64)
+            || bug::is_on(Bug::ReplayIgnoresSpace)
+    }
+
+    /// Moves the changes to the tables. If those are damaged, the changes stay in memory for reads and for the salvage.
+    fn store(&mut self, end: Option<Position>) -> Result<(), OpenError> {
+        if self.damage.is_some() {
+            return Ok(());
+        }
+        match store_in_batches(self.tables, &self.changes, end) {
+            Ok(()) => self.changes = Changeset::default(),
+            Err(error) if StorageErrorKind::of(&error) == StorageErrorKind::Damage => {
+                self.damage = Some(error.to_string());
+            }
+            Err(error) => return Err(OpenError::of_write(self.path, self.tables.file(), "replay the journal")(error)),
+        }
+        Ok(())
+    }
+}
+
+/// A single transaction would leave as many free pages as it changes.
+fn store_in_batches(tables: &impl Journalled, changes: &Changeset, end: Option<Position>) -> heed::Result<()> {
+    let mut entries = changes.entries();
+    for _ in 1..changes.len().div_ceil(PART_ENTRIES) {
+        store_part(tables, entries.by_ref().take(PART_ENTRIES), None)?;
+    }
+    store_part(tables, entries, end)
+}
+
+#[cfg(test)]
+impl ReplayLimits {
+    pub(crate) const NONE: Self = Self { overlay_bytes: u64::MAX, file_bytes: u64::MAX, shards: 1 };
+}
+
+#[cfg(test)]
+mod tests;
