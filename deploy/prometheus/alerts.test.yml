@@ -390,6 +390,24 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuorateUnreadableRecords", instance="n2"}', value: 1 }
 
+  # n1 is a little late, and n3 scrubs only on request.
+  - name: an overdue scrub
+    interval: 1m
+    input_series:
+      - { series: 'quorate_scrub_age_seconds{job="quorate", instance="n1"}', values: '700000+60x30' }
+      - { series: 'quorate_scrub_period_seconds{job="quorate", instance="n1"}', values: '604800x30' }
+      - { series: 'quorate_scrub_age_seconds{job="quorate", instance="n2"}', values: '1209601+60x30' }
+      - { series: 'quorate_scrub_period_seconds{job="quorate", instance="n2"}', values: '604800x30' }
+      - { series: 'quorate_scrub_age_seconds{job="quorate", instance="n3"}', values: '9000000+60x30' }
+      - { series: 'quorate_scrub_period_seconds{job="quorate", instance="n3"}', values: '0x30' }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 14m
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="QuorateScrubOld", instance="n2"}', value: 1 }
+
   # n1 is receiving one large partition, and n3 is stalled.
   - name: a stalled rebalance
     interval: 1m

@@ -306,6 +306,18 @@ groups:
             docs/guides/repair.md for how to discard them. If their number grows, this machine's disk or memory is
             failing.
 
+      - alert: QuorateScrubOld
+        expr: quorate_scrub_age_seconds > 2 * (quorate_scrub_period_seconds > 0)
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has not completed a scrub for {{ $value | humanizeDuration }}"
+          description: Damage to records that are rarely read may go unnoticed. The node is overloaded, or was down.
+          action: >-
+            Run `quorate repair run --scrub --node NAME --wait`. If the alert returns, see docs/guides/repair.md for
+            the causes.
+
       - alert: QuorateMovesStandStill
         expr: |
           quorate_moving_partitions{direction="in"} > 0

@@ -389,6 +389,21 @@ fn about_maintenance(node: &NodeParts, hints: &HintStatus) -> Vec<Metric> {
             repairs.unreadable as f64,
         ),
         Metric::gauge(
+            "quorate_scrub_age_seconds",
+            "Time since the scrub's last full pass ended, or since its first pass began",
+            node.store.scrub_progress().age().as_secs_f64(),
+        ),
+        Metric::gauge(
+            "quorate_scrub_period_seconds",
+            "Configured duration of a scrub pass; 0 if the scrub runs only on request",
+            f64::from(node.config.background.scrub_every_hours) * 3_600.0,
+        ),
+        Metric::gauge(
+            "quorate_scrub_progress_ratio",
+            "Share of the key space that the current scrub pass has covered",
+            node.store.scrub_progress().ratio(),
+        ),
+        Metric::gauge(
             "quorate_maintenance_speed_ratio",
             "Relative speed of maintenance: 1, or less while it is throttled by slow client requests",
             f64::from(repairs.throttle),

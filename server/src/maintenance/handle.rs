@@ -16,7 +16,7 @@ use dynamo::{
 use schema::convert::RepairRun;
 use tokio::sync::{Notify, oneshot};
 
-use super::scrub::ScrubProgress;
+use super::scrub::ScrubStatus;
 
 /// Peers, each with the time up to which this node needs its writes.
 type Behind = Vec<(NodeIndex, Tick)>;
@@ -55,7 +55,7 @@ pub(super) struct Inbox {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct StatusSnapshot {
     pub(super) status: MaintenanceStatus,
-    pub(super) scrub: ScrubProgress,
+    pub(super) scrub: ScrubStatus,
     pub(super) traffic: Traffic,
     pub(super) progress: RepairProgress,
     /// How far the speed is below full, in thousandths.

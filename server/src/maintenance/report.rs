@@ -5,9 +5,9 @@ use dynamo::{
     tick::Tick,
 };
 use schema::convert::{HintBacklog, RepairStatus, RepairTask};
-use store::Store;
+use store::{ScrubProgress, Store};
 
-use super::{MaintenanceHandle, scrub::ScrubProgress};
+use super::{MaintenanceHandle, scrub::ScrubStatus};
 use crate::membership::RingSnapshot;
 
 impl MaintenanceHandle {
@@ -22,7 +22,7 @@ impl MaintenanceHandle {
             tasks: vec![
                 task("exchange", &status.exchange, now),
                 hints,
-                scrub_task(&scrub, now),
+                scrub_task(&scrub, store.scrub_progress()),
                 task("rebuild", &status.rebuild, now),
             ],
             hints: kept,
@@ -45,7 +45,7 @@ fn task(name: &str, progress: &TaskProgress, now: Tick) -> RepairTask {
     }
 }
 
-fn scrub_task(scrub: &ScrubProgress, now: Tick) -> RepairTask {
+fn scrub_task(scrub: &ScrubStatus, progress: &ScrubProgress) -> RepairTask {
     RepairTask {
         name: "scrub".to_owned(),
         state: word(if scrub.is_running { TaskState::Running } else { TaskState::Idle }).to_owned(),
@@ -54,7 +54,7 @@ fn scrub_task(scrub: &ScrubProgress, now: Tick) -> RepairTask {
         // A scrub only finds damage; rebuild and sync repair it.
         repaired: 0,
         failed: scrub.failed,
-        last_milliseconds_ago: scrub.ended_at.map(|ended_at| now.since(ended_at)),
+        last_milliseconds_ago: progress.has_completed().then(|| progress.age().as_millis() as u64),
     }
 }
 

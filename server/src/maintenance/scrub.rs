@@ -2,7 +2,8 @@
 //! section 4.7, covers only replicas that differ). Damaged records are rebuilt. Where records are missing, the store has taken that shard
 //! out of service, and the others go on.
 //!
-//! A regular scrub is spread over its whole period, in small steps; a requested one runs as fast as the throttle allows.
+//! A regular scrub is spread over its whole period, in small steps; a requested one runs as fast as the throttle allows. Both
+//! resume after a restart ([`store::ScrubProgress`]).
 
 use std::{
     rc::Rc,
@@ -10,7 +11,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use dynamo::{ident::StoreKey, maintenance::Input, tick::Tick};
+use dynamo::maintenance::Input;
+use store::Store;
 use tokio::time::sleep;
 
 use super::Driver;
@@ -27,9 +29,9 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// How long the writers check indexes between two pauses.
 const INDEX_STEP: Duration = Duration::from_millis(5);
 
-/// The progress of the scrub.
+/// What `repair status` shows of the scrub.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ScrubProgress {
+pub(super) struct ScrubStatus {
     /// Whether a requested scrub is running.
     pub(super) is_running: bool,
     /// Partitions that this run, or the last one, has verified.
@@ -37,8 +39,6 @@ pub(super) struct ScrubProgress {
     pub(super) total: u64,
     /// Partitions that could not be read completely, since the start.
     pub(super) failed: u64,
-    /// When the last run ended.
-    pub(super) ended_at: Option<Tick>,
 }
 
 /// The speed of a run.
@@ -54,14 +54,21 @@ enum Speed {
 pub(super) async fn keep(driver: Rc<Driver>) {
     let hours = u64::from(driver.node.config.background.scrub_every_hours);
     let period = (hours > 0).then(|| Duration::from_secs(3_600 * hours));
+    driver.node.membership.clock.settled().await;
+    with_store(&driver, |store| store.scrub_progress().start()).await;
     let (mut is_wanted, mut forgotten) = (false, 0);
     loop {
-        let speed = match (is_wanted, period) {
+        if is_wanted {
+            driver.node.maintenance.show(|seen| (seen.scrub.is_running, seen.scrub.done) = (true, 0));
+            with_store(&driver, |store| store.scrub_progress().request()).await;
+        }
+        let speed = match (driver.node.store.scrub_progress().is_requested(), period) {
             (true, _) => Speed::Full,
             (false, Some(period)) => Speed::Within(period),
             (false, None) => {
                 driver.scrub_wanted.notified().await;
-                Speed::Full
+                is_wanted = true;
+                continue;
             }
         };
         // A request during a regular run starts a fast one from the beginning, because the operator wants to know about all records.
@@ -78,12 +85,15 @@ pub(super) async fn keep(driver: Rc<Driver>) {
     }
 }
 
-/// Verifies all records; `false` if another run was requested meanwhile.
+/// Finishes the current pass; `false` if another run was requested meanwhile.
 async fn run(driver: &Rc<Driver>, speed: Speed) -> bool {
     let node = &driver.node;
-    let partitions: Vec<u32> = node.membership.ring_snapshot().owned_partitions().collect();
+    let (bits, partitions): (u8, Vec<u32>) = {
+        let known = node.membership.ring_snapshot();
+        (known.layout().partition_bits, known.owned_partitions().collect())
+    };
     let total = partitions.len() as u64;
-    let show = |change: &dyn Fn(&mut ScrubProgress)| node.maintenance.show(|seen| change(&mut seen.scrub));
+    let show = |change: &dyn Fn(&mut ScrubStatus)| node.maintenance.show(|seen| change(&mut seen.scrub));
     // A regular run takes a week, so `status` shows it only when it has ended.
     let is_shown = speed == Speed::Full;
     if is_shown {
@@ -91,7 +101,7 @@ async fn run(driver: &Rc<Driver>, speed: Speed) -> bool {
     }
     let mut is_undisturbed = true;
     for partition in partitions {
-        is_undisturbed &= verify(driver, partition, speed).await;
+        is_undisturbed &= verify(driver, partition, bits, speed).await;
         if !is_undisturbed && speed != Speed::Full {
             return false;
         }
@@ -100,18 +110,21 @@ async fn run(driver: &Rc<Driver>, speed: Speed) -> bool {
         }
     }
     if let Speed::Within(period) = speed
-        && node.store.status().records() == 0
+        && node.store.scrub_progress().cursor().is_none()
     {
-        // An empty store takes no time, so the pause is made here.
-        is_undisturbed &= !pause(driver, period.min(PAUSE_MAX)).await;
+        // A pass without records takes no time, so the pause is made here.
+        if pause(driver, period.min(PAUSE_MAX)).await {
+            return false;
+        }
     }
     audit_pages(driver).await;
     if !verify_indexes(driver).await {
         return false;
     }
     verify_hints(driver).await;
-    let now = node.clock.now();
-    show(&|scrub| *scrub = ScrubProgress { is_running: false, done: total, total, ended_at: Some(now), ..*scrub });
+    show(&|scrub| (scrub.done, scrub.total) = (total, total));
+    with_store(driver, |store| store.scrub_progress().complete()).await;
+    show(&|scrub| scrub.is_running = false);
     is_undisturbed
 }
 
@@ -154,19 +167,17 @@ async fn verify_hints(driver: &Rc<Driver>) {
 }
 
 /// Verifies the records of one partition; `false` if another run was requested meanwhile.
-async fn verify(driver: &Rc<Driver>, partition: u32, speed: Speed) -> bool {
+async fn verify(driver: &Rc<Driver>, partition: u32, bits: u8, speed: Speed) -> bool {
     let node = &driver.node;
-    let bits = node.membership.layout().partition_bits;
-    let mut cursor: Option<StoreKey> = None;
     let mut is_undisturbed = true;
     loop {
         let began = Instant::now();
-        let step = match node.store.scrub_partition(partition, bits, cursor) {
+        let step = match with_store(driver, move |store| store.continue_scrub(partition, bits)).await {
             Ok(step) => step,
             Err(error) => {
                 tracing::warn!(partition, %error, "the scrub could not read a partition completely");
                 node.maintenance.show(|seen| seen.scrub.failed += 1);
-                driver.tell([Input::Missing { partition }]);
+                driver.tell(missing(driver, partition, bits));
                 return is_undisturbed;
             }
         };
@@ -186,19 +197,29 @@ async fn verify(driver: &Rc<Driver>, partition: u32, speed: Speed) -> bool {
                 "records are missing, so this shard is now read-only; restart the node, and replace it if the shard \
                  is still damaged"
             );
-            inputs.push(Input::Missing { partition });
+            inputs.extend(missing(driver, partition, bits));
         }
         driver.tell(inputs);
-        let looked_at = step.verified + step.unreadable.len() as u64;
-        is_undisturbed &= !pause(driver, rest(driver, speed, took, looked_at)).await;
+        is_undisturbed &= !pause(driver, rest(driver, speed, took, step.records())).await;
         if !is_undisturbed && speed != Speed::Full {
             return false;
         }
-        match step.next {
-            Some(next) => cursor = Some(next),
-            None => return is_undisturbed,
+        if step.next.is_none() {
+            return is_undisturbed;
         }
     }
+}
+
+/// Reports missing records in a partition, or in all its parts if it was split during the pass.
+fn missing(driver: &Driver, partition: u32, bits: u8) -> impl Iterator<Item = Input> {
+    let splits = driver.node.membership.layout().partition_bits.saturating_sub(bits);
+    (partition << splits..(partition + 1) << splits).map(|partition| Input::Missing { partition })
+}
+
+/// Runs `work` on another thread, so that repairs and moves do not wait for the scrub's disk reads.
+async fn with_store<T: Send + 'static>(driver: &Driver, work: impl FnOnce(&Store) -> T + Send + 'static) -> T {
+    let store = Arc::clone(&driver.node.store);
+    tokio::task::spawn_blocking(move || work(&store)).await.expect("a step of the scrub panicked")
 }
 
 /// The pause after a step.
@@ -212,19 +233,18 @@ fn rest(driver: &Driver, speed: Speed, took: Duration, records: u64) -> Duration
         Speed::Within(period) => {
             let all = driver.node.store.status().records().max(records).max(1);
             let even = period.mul_f64(records as f64 / all as f64);
-            even.max(of_share).min(PAUSE_MAX)
+            even.saturating_sub(took).max(of_share).min(PAUSE_MAX)
         }
     }
 }
 
 /// Pauses; `true` if a scrub was requested meanwhile, which ends the pause.
 async fn pause(driver: &Driver, duration: Duration) -> bool {
-    if duration.is_zero() {
-        tokio::task::yield_now().await;
-        return false;
-    }
     tokio::select! {
-        () = sleep(duration) => false,
+        biased;
         () = driver.scrub_wanted.notified() => true,
+        // Even a sleep of no time waits for the timer's next millisecond.
+        () = std::future::ready(()), if duration.is_zero() => false,
+        () = sleep(duration) => false,
     }
 }

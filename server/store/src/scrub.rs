@@ -3,4 +3,5 @@
 
 pub(crate) mod full;
 pub(crate) mod incremental;
+pub(crate) mod progress;
 pub(crate) mod salvage;

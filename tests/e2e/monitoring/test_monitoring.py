@@ -61,6 +61,7 @@ WITHOUT_A_CAUSE = {
     "QuorateRegionLagging": "it needs regions; tests/e2e/regions checks its metric",
     "QuorateRegionSyncOld": "it needs regions; tests/e2e/regions checks its metric",
     "QuorateClockOffset": "it needs a wrong clock; tests/e2e/faults/test_clocks.py checks its metric",
+    "QuorateScrubOld": "it takes hours; tests/e2e/faults/test_scrub.py checks its metrics",
     "QuoratePanics": "it needs a bug, and none is known",
 }
 

@@ -108,6 +108,9 @@ impl Store {
             if range.last_key() >= last_key(own_prefix, own_bits) {
                 step.is_missing |= shard.contradicts_row(partition).map_err(|what| ScanError { after, what })?;
             }
+            shard
+                .scrub_expiry_index(&range)
+                .map_err(|error| ScanError { after, what: shard.note_read_error(&error) })?;
             step.next = Some(range.last_key()).filter(|last| *last < end);
             match range.behind() {
                 Some(next) if step.next.is_some() && step.records() < SCAN_RECORDS_MAX as u64 => at = next,

@@ -4,7 +4,7 @@
 
 use dynamo::{
     ident::StoreKey,
-    merkle::term,
+    merkle::{FANOUT, term},
     peer::{TreePath, TreeSum},
 };
 
@@ -21,6 +21,10 @@ const ATTEMPTS_MAX: u32 = 8;
 
 /// The most keys of a range that are compared with the tree. Longer ranges are about to be divided.
 const RANGE_KEYS_MAX: usize = 64 * SCAN_RECORDS_MAX;
+
+/// Adjacent leaves are read together while they have at most this many keys. A leaf that was just divided leaves 256
+/// with four keys each, and searching for each of those would read the same pages many times.
+const MERGED_KEYS_MAX: u64 = 256;
 
 /// The result of one step.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,7 +51,45 @@ impl Shard {
                 .is_ok_and(|listing| listing.keys.is_empty())
     }
 
-    pub(crate) fn scrub(&self, range: &TreePath, partition: (u8, u32), step: &mut ScrubStep) -> Result<(), String> {
+    /// Verifies a leaf of the tree, and perhaps some that follow it. Returns the range that they cover.
+    pub(crate) fn scrub_from(
+        &self,
+        leaf: TreePath,
+        partition: (u8, u32),
+        step: &mut ScrubStep,
+    ) -> Result<TreePath, String> {
+        // Anything but a perfect match is judged leaf by leaf.
+        if let Some((range, expected)) = self.merged_leaves(leaf, partition)
+            && let Ok(listing) = list_all(&self.tables, &range, RANGE_KEYS_MAX)
+            && listing.unreadable().next().is_none()
+            && agrees(&listing, expected)
+        {
+            step.add(&listing);
+            return Ok(range);
+        }
+        self.scrub(&leaf, partition, step).map(|()| leaf)
+    }
+
+    /// The widest range of several small leaves that begins with this one, and its sum.
+    fn merged_leaves(&self, first: TreePath, partition: (u8, u32)) -> Option<(TreePath, TreeSum)> {
+        let forest = self.forest();
+        let (mut merged, mut total, mut next) = (None, TreeSum::default(), Some(first.prefix));
+        let wider = (partition.0..first.bits).rev().map(|bits| TreePath::around(&first.first_key(), bits));
+        for range in wider.take(FANOUT.ilog2() as usize).take_while(|range| range.prefix == first.prefix) {
+            while next != range.behind() {
+                let (leaf, sum) = forest.leaf(partition, next?)?;
+                total = TreeSum { count: total.count + sum.count, sum: total.sum.wrapping_add(sum.sum) };
+                if total.count > MERGED_KEYS_MAX || leaf.bits != first.bits {
+                    return merged;
+                }
+                next = leaf.behind();
+            }
+            merged = Some((range, total));
+        }
+        merged
+    }
+
+    fn scrub(&self, range: &TreePath, partition: (u8, u32), step: &mut ScrubStep) -> Result<(), String> {
         let mut is_doubted = false;
         for _ in 0..ATTEMPTS_MAX {
             let before = self.expected(range, partition);
@@ -84,7 +126,12 @@ impl Shard {
     pub(crate) fn contradicts_row(&self, partition: (u8, u32)) -> Result<bool, String> {
         for _ in 0..ATTEMPTS_MAX {
             let before = self.forest().total(partition);
-            let row = read_row(&self.tables, partition).map_err(|what| self.damaged(what))?;
+            let row = match read_row(&self.tables, partition) {
+                Ok(row) => row,
+                // A split removes the row, and then the tree.
+                Err(_) if !self.wait_published() || self.forest().total(partition).is_none() => return Ok(false),
+                Err(what) => return Err(self.damaged(what)),
+            };
             let Some(total) = before.filter(|total| total.count != row.records) else { return Ok(false) };
             if self.wait_published() && before == self.forest().total(partition) {
                 self.lost(partition, format!("counted {} records, but the metadata has {}", total.count, row.records));
@@ -118,6 +165,11 @@ fn agrees(listing: &Listing, expected: TreeSum) -> bool {
 }
 
 impl ScrubStep {
+    /// The records that it has read, sound or not.
+    pub fn records(&self) -> u64 {
+        self.verified + self.unreadable.len() as u64
+    }
+
     fn add(&mut self, listing: &Listing) {
         let before = self.unreadable.len();
         self.unreadable.extend(listing.unreadable());

@@ -92,18 +92,32 @@ fn rebuild(key: &str, record: Option<Bytes>) -> WriteOperation {
     WriteOperation::Rebuild { view: view_of(&store_key), store_key, record, ballot_base: 0 }
 }
 
+/// The read calls of this thread so far.
+fn reads() -> Option<u64> {
+    let counters = std::fs::read_to_string("/proc/thread-self/io").ok()?;
+    counters.lines().find_map(|line| line.strip_prefix("syscr: ")?.parse().ok())
+}
+
 #[test]
 fn an_empty_partition_is_scrubbed_with_a_few_reads() {
-    let reads = || {
-        let counters = std::fs::read_to_string("/proc/thread-self/io").ok()?;
-        counters.lines().find_map(|line| line.strip_prefix("syscr: ")?.parse::<u64>().ok())
-    };
     let directory = tempfile::tempdir().unwrap();
     let store = open(&one_shard(directory.path()));
     let Some(before) = reads() else { return crate::harness::skip("the kernel does not count a thread's reads") };
     assert_eq!(scrub(&store), ScrubStep::default());
     let per_partition = (reads().unwrap() - before) >> BITS;
     assert!(per_partition < 32, "{per_partition} reads for each empty partition");
+}
+
+#[test]
+fn small_leaves_are_scrubbed_with_fewer_reads_than_records() {
+    const RECORDS: u64 = 5_000;
+    let directory = tempfile::tempdir().unwrap();
+    fill(&mut Worker::new(&open(&one_shard(directory.path()))), 0..RECORDS);
+    let store = open(&one_shard(directory.path()));
+    let Some(before) = reads() else { return crate::harness::skip("the kernel does not count a thread's reads") };
+    assert_eq!(scrub(&store).verified, RECORDS);
+    let count = reads().unwrap() - before;
+    assert!(count < RECORDS, "{count} reads");
 }
 
 #[test]

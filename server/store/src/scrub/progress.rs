@@ -1,0 +1,167 @@
+//! The scrub's cursor and the age of its last pass, which survive restarts in the file `data/scrub`.
+//!
+//! Losing the file only repeats work, so it is never flushed, and no error in it stops anything. It is overwritten in
+//! place, which needs no free space. Earlier releases ignore it.
+
+use std::{
+    fs::File,
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use dynamo::{ident::StoreKey, tick::Tick};
+
+use crate::{
+    bug::{self, Bug},
+    lmdb::stamps::{encode_stamp, stamp_content},
+    wall_clock::{tick, wall_ms},
+};
+
+const FILE: &str = "scrub";
+
+/// Only one scrub may change it at a time. Changes can block on the disk; reads never do.
+#[derive(Debug)]
+pub struct ScrubProgress {
+    path: PathBuf,
+    state: Mutex<State>,
+    is_save_failing: AtomicBool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct State {
+    /// The current pass has verified the records up to here. Unlike a partition number, a key survives a split.
+    cursor: Option<StoreKey>,
+    is_requested: bool,
+    has_completed: bool,
+    /// Counts from the end of the last pass, or from the start of the first.
+    age: Option<Age>,
+}
+
+/// Elapsed time across restarts. The wall clock covers downtime, and uptime is a lower bound in case it is wrong.
+#[derive(Clone, Copy, Debug)]
+struct Age {
+    since_wall_ms: u64,
+    /// The uptime of earlier processes; `None` if the age began in this one.
+    earlier_uptime_ms: Option<u64>,
+    since_tick: Tick,
+}
+
+impl ScrubProgress {
+    pub(crate) fn load(data: &Path) -> Self {
+        let path = data.join(FILE);
+        let mut bytes = State::default().encode();
+        let read = File::open(&path).and_then(|file| file.read_exact_at(&mut bytes, 0));
+        let state = read.ok().and_then(|()| State::decode(&bytes));
+        if state.is_none() && path.exists() {
+            tracing::info!(path = %path.display(), "the scrub's cursor is invalid; starting a new pass");
+        }
+        Self { path, state: Mutex::new(state.unwrap_or_default()), is_save_failing: AtomicBool::new(false) }
+    }
+
+    /// The share of the key space that the current pass has covered.
+    pub fn ratio(&self) -> f64 {
+        self.cursor().map_or(0.0, |cursor| cursor.first_bits() as f64 / u64::MAX as f64)
+    }
+
+    /// The time since the last pass ended, or since the first one began.
+    pub fn age(&self) -> Duration {
+        Duration::from_millis(self.state().age.map_or(0, |age| age.elapsed_ms(tick(), wall_ms())))
+    }
+
+    /// Whether any pass has ended.
+    pub fn has_completed(&self) -> bool {
+        self.state().has_completed
+    }
+
+    /// Whether the current pass was requested, rather than scheduled.
+    pub fn is_requested(&self) -> bool {
+        self.state().is_requested
+    }
+
+    /// The key after which the current pass continues; `None` until it has met a record.
+    pub fn cursor(&self) -> Option<StoreKey> {
+        self.state().cursor
+    }
+
+    /// Starts the age if this is the first pass, and creates the file while the disk has space for it.
+    pub fn start(&self) {
+        self.update(|_| {});
+    }
+
+    /// Replaces the current pass with a requested one.
+    pub fn request(&self) {
+        self.update(|state| (state.cursor, state.is_requested) = (None, true));
+    }
+
+    /// Ends the current pass.
+    pub fn complete(&self) {
+        self.update(|state| *state = State { has_completed: true, ..State::default() });
+    }
+
+    pub(crate) fn advance(&self, cursor: StoreKey) {
+        self.update(|state| state.cursor = Some(cursor));
+    }
+
+    fn update(&self, change: impl FnOnce(&mut State)) {
+        let bytes = {
+            let mut state = self.state();
+            change(&mut state);
+            state.age.get_or_insert(Age { since_wall_ms: wall_ms(), earlier_uptime_ms: None, since_tick: tick() });
+            state.encode()
+        };
+        let file = File::options().write(true).create(true).truncate(false).open(&self.path);
+        let saved = file.and_then(|file| file.write_all_at(&bytes, 0));
+        let was_failing = self.is_save_failing.swap(saved.is_err(), Ordering::Relaxed);
+        if let Err(error) = saved
+            && !was_failing
+        {
+            tracing::warn!(%error, "could not save the scrub's cursor; after a restart, the scrub will repeat work");
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    /// A stamp of `cursor | wall time u64 | uptime u64 | has a cursor u8 | is requested u8 | has completed u8`.
+    fn encode(&self) -> Vec<u8> {
+        let (since_wall_ms, uptime_ms) = self.age.map_or((0, 0), |age| (age.since_wall_ms, age.uptime_ms(tick())));
+        let cursor = self.cursor.map_or([0; 32], |cursor| cursor.0);
+        let flags = [self.cursor.is_some(), self.is_requested, self.has_completed].map(u8::from);
+        encode_stamp(FILE, &[&cursor[..], &since_wall_ms.to_le_bytes(), &uptime_ms.to_le_bytes(), &flags].concat())
+    }
+
+    fn decode(stamp: &[u8]) -> Option<Self> {
+        let (cursor, rest) = stamp_content(FILE, stamp)?.split_first_chunk()?;
+        let (since_wall_ms, rest) = rest.split_first_chunk()?;
+        let (uptime_ms, rest) = rest.split_first_chunk()?;
+        let [has_cursor, is_requested, has_completed] = rest.first_chunk::<3>()?.map(|flag| flag != 0);
+        let age = Age {
+            since_wall_ms: u64::from_le_bytes(*since_wall_ms),
+            earlier_uptime_ms: Some(u64::from_le_bytes(*uptime_ms)),
+            since_tick: tick(),
+        };
+        let cursor = (has_cursor && !bug::is_on(Bug::ForgetScrubCursor)).then_some(StoreKey(*cursor));
+        Some(Self { cursor, is_requested, has_completed, age: Some(age) })
+    }
+}
+
+impl Age {
+    fn uptime_ms(self, now: Tick) -> u64 {
+        self.earlier_uptime_ms.unwrap_or(0).saturating_add(now.since(self.since_tick))
+    }
+
+    fn elapsed_ms(self, now: Tick, wall_ms: u64) -> u64 {
+        match self.earlier_uptime_ms {
+            None => self.uptime_ms(now),
+            Some(_) => self.uptime_ms(now).max(wall_ms.saturating_sub(self.since_wall_ms)),
+        }
+    }
+}
