@@ -60,8 +60,8 @@ pub struct Exchange {
     /// Ranges still to be compared, the next one last.
     ranges: Vec<Range>,
     differing: Vec<StoreKey>,
-    /// Ranges still to be streamed, and where in each to start.
-    streams: Vec<(TreePath, u64)>,
+    /// Ranges still to be streamed, and where their differing children start.
+    streams: Vec<(TreePath, Vec<u64>)>,
     stream_threshold: u64,
     /// Whether it has waited before its first stream, for bulk writes or reaping to reach both replicas.
     may_stream: bool,
@@ -185,9 +185,10 @@ impl Exchange {
     pub(crate) fn uncovered(&self) -> u64 {
         let asked = if let Phase::Comparing(asked) = &self.phase { &asked[..] } else { &[] };
         let streaming = if let Phase::Streaming(stream) = &self.phase { stream.width_left() } else { 0 };
-        let ranges = self.ranges.iter().chain(asked).filter(|range| !range.is_streamed).map(|range| range.path);
-        let paths = ranges.chain(self.streams.iter().map(|(path, _)| *path));
-        let width = paths.map(|path| path.last_key().first_bits() - path.prefix).fold(streaming, u64::saturating_add);
+        let width_of = |path: TreePath| path.last_key().first_bits() - path.prefix;
+        let left = |range: &Range| range.left_by_stream.unwrap_or_else(|| width_of(range.path));
+        let waiting = self.streams.iter().map(|(path, _)| width_of(*path));
+        let width = self.ranges.iter().chain(asked).map(left).chain(waiting).fold(streaming, u64::saturating_add);
         width / ((u64::MAX >> self.view.bits) / WHOLE_PARTITION)
     }
 
@@ -262,7 +263,7 @@ impl Exchange {
     fn streamed(&mut self, mut stream: Box<Stream>, answers: Vec<RoundAnswer>) -> TaskStep {
         let next = stream.next(answers, self.size, &mut self.report);
         if next == TaskStep::End(TaskResult::Complete) {
-            self.ranges.push(Range { is_streamed: true, ..Range::children(stream.path()) });
+            self.ranges.push(Range { left_by_stream: Some(stream.width_left()), ..Range::children(stream.path()) });
             return self.compare();
         }
         self.phase = Phase::Streaming(stream);
@@ -270,8 +271,8 @@ impl Exchange {
     }
 
     fn compare(&mut self) -> TaskStep {
-        if let Some((path, from)) = self.streams.pop() {
-            return self.streamed(Box::new(Stream::new(self.view, self.peer, path, from)), Vec::new());
+        if let Some((path, starts)) = self.streams.pop() {
+            return self.streamed(Box::new(Stream::new(self.view, self.peer, path, starts)), Vec::new());
         }
         if self.ranges.is_empty() {
             let Some(own) = self.floor_clock.take() else { return TaskStep::End(TaskResult::Complete) };

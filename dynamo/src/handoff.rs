@@ -30,10 +30,14 @@ const PAGE_RECORDS_MAX: usize = ROUND_ASKS_MAX / (REPLICAS_MAX as usize + 1);
 /// A page with larger hints has fewer of them.
 const PAGE_BYTES_PER_RECORD: u32 = 2 << 10;
 
+/// An audit waits for all running tasks, so a long delivery is split into tasks of this many pages.
+const PAGES_MAX: u32 = 32;
+
 #[derive(Debug)]
 pub struct Handoff {
     target: NodeId,
     after: Option<HintKey>,
+    pages: u32,
     size: RoundSize,
     phase: Phase,
     report: HandoffReport,
@@ -72,7 +76,14 @@ struct Sent {
 
 impl Handoff {
     pub fn new(target: NodeId) -> Self {
-        Self { target, after: None, size: RoundSize::MIN, phase: Phase::Idle, report: HandoffReport::default() }
+        Self {
+            target,
+            after: None,
+            pages: 0,
+            size: RoundSize::MIN,
+            phase: Phase::Idle,
+            report: HandoffReport::default(),
+        }
     }
 
     pub fn target(&self) -> NodeId {
@@ -81,6 +92,11 @@ impl Handoff {
 
     pub fn report(&self) -> HandoffReport {
         self.report
+    }
+
+    /// The task that takes over the cursor and the report, if this one ended at its page limit.
+    pub(crate) fn successor(&self) -> Option<Self> {
+        (self.pages > PAGES_MAX).then(|| Self { after: self.after, report: self.report, ..Self::new(self.target) })
     }
 
     /// Continues after a round with its answers in order, or starts with none.
@@ -98,6 +114,10 @@ impl Handoff {
     }
 
     fn scan(&mut self) -> TaskStep {
+        self.pages += 1;
+        if self.pages > PAGES_MAX {
+            return TaskStep::End(TaskResult::Complete);
+        }
         self.phase = Phase::Scanning;
         let (target, after) = (self.target, self.after);
         let records_max = self.size.records().min(PAGE_RECORDS_MAX) as u32;
@@ -213,11 +233,11 @@ mod tests {
 
     use bytes::Bytes;
 
-    use super::{Handoff, RoundSize};
+    use super::{Handoff, PAGES_MAX, RoundSize};
     use crate::{
         bug::{Bug, assert_noticed},
         hint::{HintKey, HintOperation},
-        ident::NodeId,
+        ident::{NodeId, StoreKey},
         layout::{MemberState, NodeIndex, round_robin::one_partition, spans::Span},
         local_partitions::LocalPartitions,
         operation::Address,
@@ -288,5 +308,18 @@ mod tests {
         assert_eq!(next, TaskStep::End(TaskResult::Failed));
         let (_, next) = deliver(NodeId(4), &[stored(), stored(), stored()]);
         assert!(deletes_the_hint(&next), "{next:?}");
+    }
+
+    #[test]
+    fn a_long_delivery_continues_from_its_cursor_in_a_new_task() {
+        let cursor = Some(HintKey { target: NodeId(2), bits: 0, prefix: 0, store_key: StoreKey([7; 32]) });
+        let mut handoff = Handoff { after: cursor, ..Handoff::new(NodeId(2)) };
+        for _ in 0..PAGES_MAX {
+            assert!(matches!(handoff.go_on(), TaskStep::Ask(_)));
+            assert!(handoff.successor().is_none());
+        }
+        assert_eq!(handoff.go_on(), TaskStep::End(TaskResult::Complete));
+        let TaskStep::Ask(asks) = handoff.successor().unwrap().scan() else { panic!("nothing is read") };
+        assert!(matches!(asks[..], [RoundRequest::HintScan { after, .. }] if after == cursor));
     }
 }

@@ -547,7 +547,8 @@ impl MaintenanceScheduler {
 
     fn begin(&mut self, task: Task) {
         let number = self.number();
-        self.work.insert(number, RunningTask::new(task, self.pacer.start_task(self.now)));
+        let pace = self.pacer.start_task(self.now, task.is_urgent());
+        self.work.insert(number, RunningTask::new(task, pace));
         self.ready.push_back(number);
     }
 
@@ -597,6 +598,9 @@ impl MaintenanceScheduler {
             }
             Task::Exchange(exchange) => self.exchange_ended(now, &exchange, end),
             Task::Handoff(handoff) => {
+                if let Some(successor) = handoff.successor() {
+                    return self.begin(Task::Handoff(successor));
+                }
                 let report = handoff.report();
                 self.hints.advance(now, report.delivered);
                 self.hints.failed += report.refused + report.failed;

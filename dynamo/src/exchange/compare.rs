@@ -27,7 +27,8 @@ pub(super) struct Range {
     pub(super) path: TreePath,
     pub(super) ask: TreeQuery,
     /// It has just been streamed, and is compared to find what the stream missed.
-    pub(super) is_streamed: bool,
+    /// The value is the width that the stream did not reach.
+    pub(super) left_by_stream: Option<u64>,
 }
 
 pub(super) struct Comparison<'e> {
@@ -35,8 +36,8 @@ pub(super) struct Comparison<'e> {
     pub(super) differing: &'e mut Vec<StoreKey>,
     /// Whether ranges with equal sums are compared by their keys too.
     pub(super) verifies: bool,
-    /// Ranges to stream, each with the first 64 bits of its first child that differs.
-    pub(super) streams: &'e mut Vec<(TreePath, u64)>,
+    /// Ranges to stream, each with the first 64 bits of its children that differ.
+    pub(super) streams: &'e mut Vec<(TreePath, Vec<u64>)>,
     /// A range is streamed only if it has more known differences than this.
     pub(super) stream_threshold: u64,
 }
@@ -47,11 +48,11 @@ pub(super) struct NoComparison;
 
 impl Range {
     pub(super) fn whole(view: &View) -> Self {
-        Self { path: TreePath::of_partition(view.prefix, view.bits), ask: TreeQuery::Sum, is_streamed: false }
+        Self { path: TreePath::of_partition(view.prefix, view.bits), ask: TreeQuery::Sum, left_by_stream: None }
     }
 
     pub(super) fn children(path: TreePath) -> Self {
-        Self { path, ask: TreeQuery::Children, is_streamed: false }
+        Self { path, ask: TreeQuery::Children, left_by_stream: None }
     }
 
     /// The approximate size of its answer, in keys.
@@ -71,7 +72,7 @@ impl Range {
         } else {
             TreeQuery::Children
         };
-        Self { path, ask, is_streamed: false }
+        Self { path, ask, left_by_stream: None }
     }
 }
 
@@ -107,17 +108,22 @@ impl Comparison<'_> {
     }
 
     fn children(&mut self, view: &View, range: Range, here: &[TreeSum], there: &[TreeSum]) {
-        let streams = !range.is_streamed && self.may_mostly_differ(here, there);
+        let streams = range.left_by_stream.is_none() && self.may_mostly_differ(here, there);
         // Sums below a leaf would be computed by reading all its records, so it is listed instead.
         let listed_max = if is_on(Bug::LeafListedTwice) { KEYS_FEW } else { LEAF_KEYS_MAX.into() };
+        let mut starts = Vec::new();
         let parts = (0..=u8::MAX).filter_map(|part| range.path.child(part));
         for (path, (here, there)) in parts.zip(here.iter().zip(there)) {
             if self.descends(*here, *there) && !is_skipped(view, path.prefix) {
                 if streams {
-                    return self.streams.push((range.path, path.prefix));
+                    starts.push(path.prefix);
+                } else {
+                    self.ranges.push(Range::closer(path, here.count.max(there.count), listed_max));
                 }
-                self.ranges.push(Range::closer(path, here.count.max(there.count), listed_max));
             }
+        }
+        if !starts.is_empty() {
+            self.streams.push((range.path, starts));
         }
     }
 
@@ -197,7 +203,7 @@ mod tests {
             streams: &mut Vec::new(),
             stream_threshold: u64::MAX,
         };
-        comparison.compare(&VIEW, Range { path, ask, is_streamed: false }, here, there)?;
+        comparison.compare(&VIEW, Range { path, ask, left_by_stream: None }, here, there)?;
         Ok((ranges, differing))
     }
 

@@ -30,6 +30,9 @@ const RECORDS_PER_DIFFERENCE_MAX: i64 = 4;
 const CREDIT_INITIAL: i64 = 16;
 const CREDIT_MAX: i64 = 512;
 
+/// One failed sample is not enough to give up: an interrupted stream leaves a child whose first records are equal.
+const FAILED_SAMPLES_MAX: u32 = 3;
+
 #[derive(Debug)]
 pub(super) struct Stream {
     view: View,
@@ -41,8 +44,12 @@ pub(super) struct Stream {
     there: Page,
     /// The requests of the current round.
     pending: Vec<Request>,
-    /// Rises with differences and falls with equal records. The stream stops below zero.
+    /// Rises with differences and falls with equal records. A sample fails below zero.
     credit: i64,
+    /// Since the credit was last at its maximum.
+    failed_samples: u32,
+    /// The first 64 bits of each child that differs, in ascending order.
+    starts: Vec<u64>,
     is_finished: bool,
 }
 
@@ -63,19 +70,21 @@ enum Request {
 }
 
 impl Stream {
-    /// Streams the identifiers of `path` whose first 64 bits are at least `from`.
-    pub(super) fn new(view: View, peer: NodeIndex, path: TreePath, from: u64) -> Self {
+    /// Streams the identifiers of `path` from the first of its differing children, which begin at `starts`.
+    pub(super) fn new(view: View, peer: NodeIndex, path: TreePath, starts: Vec<u64>) -> Self {
+        let from = starts.first().copied().unwrap_or(path.prefix);
         let page = || Page { records: VecDeque::new(), more: true, sizer: PageSizer::new() };
-        let before = (from > view.first_key().first_bits()).then(|| TreePath { prefix: from - 1, bits: 64 });
         Self {
             view,
             peer,
             path,
-            cursor: before.map(|path| path.last_key()),
+            cursor: (from > view.first_key().first_bits()).then(|| key_before(from)),
             here: page(),
             there: page(),
             pending: Vec::new(),
             credit: CREDIT_INITIAL,
+            failed_samples: 0,
+            starts,
             is_finished: false,
         }
     }
@@ -141,7 +150,10 @@ impl Stream {
             return None;
         }
         let next = pages.iter().filter_map(|page| Some(page.records.front()?.0)).min();
-        self.is_finished = next.is_none();
+        if next.is_none() {
+            self.is_finished = true;
+            self.cursor = Some(self.path.last_key());
+        }
         next
     }
 
@@ -153,8 +165,12 @@ impl Stream {
         }
         let earned = if here.is_some() || there.is_some() { RECORDS_PER_DIFFERENCE_MAX } else { 0 };
         self.credit = (self.credit + earned - 1).min(CREDIT_MAX);
-        self.is_finished = self.credit < 0 && !is_on(Bug::StreamNeverStops);
         self.cursor = Some(store_key);
+        if self.credit == CREDIT_MAX {
+            self.failed_samples = 0;
+        } else if self.credit < 0 && !is_on(Bug::StreamNeverStops) {
+            self.skip_child(store_key);
+        }
         let (view, kind) = (self.view, MergeKind::Repair);
         if let Some(record) = there {
             let operation = WriteOperation::Merge { view, store_key, record, kind };
@@ -163,6 +179,21 @@ impl Stream {
         if let Some(record) = here.filter(|_| !is_on(Bug::ExchangeOnlyPulls)) {
             let operation = ReplicaRequest { view, store_key, action: ReplicaAction::Merge { record, kind } };
             round.push((Request::Push, RoundRequest::Peer { to: self.peer, operation }));
+        }
+    }
+
+    /// After a sample has failed at this key, continues with the next child that differs, or gives up.
+    fn skip_child(&mut self, store_key: StoreKey) {
+        self.failed_samples += 1;
+        let next = self.starts.iter().copied().find(|start| *start > store_key.first_bits());
+        let Some(start) = next.filter(|_| self.failed_samples < FAILED_SAMPLES_MAX) else {
+            self.is_finished = true;
+            return;
+        };
+        self.cursor = Some(key_before(start));
+        self.credit = CREDIT_INITIAL;
+        for page in [&mut self.here, &mut self.there] {
+            page.records.retain(|(key, _)| key.first_bits() >= start);
         }
     }
 
@@ -200,6 +231,11 @@ impl Page {
         self.records.front().filter(|(first, _)| *first == store_key)?;
         self.records.pop_front().map(|(_, record)| record)
     }
+}
+
+/// The last key whose first 64 bits are below `prefix`, which must not be 0.
+fn key_before(prefix: u64) -> StoreKey {
+    TreePath { prefix: prefix - 1, bits: 64 }.last_key()
 }
 
 /// Whether to push our record of a key, and whether to pull theirs. A record with a strictly older context is not sent.

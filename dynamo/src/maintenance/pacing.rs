@@ -17,6 +17,10 @@ const LEGACY_WORK_PER_SECOND: u64 = 5 * WORK_PER_SECOND_MIN;
 /// Limits a peer's pause, which could otherwise stop a task for weeks.
 const PAUSE_MAX_MS: u64 = 60_000;
 
+/// Urgent tasks skip three quarters of each pause, up to this much, and so get up to four turns for each turn of a sync.
+/// Their work is charged in full, so the total rate stays the same.
+const URGENT_LEAD_MAX_MS: u64 = 250;
+
 /// How long a round is evidence of the current load.
 const RECENT_MS: u64 = 1_000;
 
@@ -41,6 +45,7 @@ pub(super) struct Pacer {
 #[derive(Debug)]
 pub(super) struct TaskPace {
     pub(super) size: RoundSize,
+    is_urgent: bool,
     round: Round,
 }
 
@@ -73,9 +78,9 @@ impl Pacer {
         Self { limiter, legacy, initial_size: (RoundSize::MIN, Tick(0)), throttled_until: Tick(0) }
     }
 
-    pub(super) fn start_task(&self, now: Tick) -> TaskPace {
+    pub(super) fn start_task(&self, now: Tick, is_urgent: bool) -> TaskPace {
         let (size, expires_at) = self.initial_size;
-        TaskPace { size: if now < expires_at { size } else { RoundSize::MIN }, round: Round::default() }
+        TaskPace { size: if now < expires_at { size } else { RoundSize::MIN }, is_urgent, round: Round::default() }
     }
 
     /// Charges a task's round. Returns its cost, and when the task may continue.
@@ -87,7 +92,9 @@ impl Pacer {
             return (cost, now);
         }
         let legacy_ms = if round.has_legacy_peer { self.legacy.charge(now, cost) } else { 0 };
-        let resume_at = round.resume_at.max(now.after(self.limiter.charge(now, cost).max(legacy_ms)));
+        let pause_ms = self.limiter.charge_own(now, cost).max(round.resume_at.0.saturating_sub(now.0));
+        let lead_ms = if task.is_urgent { (pause_ms * 3 / 4).min(URGENT_LEAD_MAX_MS) } else { 0 };
+        let resume_at = now.after((pause_ms - lead_ms).max(legacy_ms));
         if resume_at > now {
             self.throttled_until = self.throttled_until.max(resume_at.after(RECENT_MS));
         }
@@ -125,7 +132,7 @@ mod tests {
 
     use bytes::Bytes;
 
-    use super::{Backpressure, PAUSE_MAX_MS, Pacer, RoundAnswer, RoundRequest, RoundSize, Tick};
+    use super::{Backpressure, Cost, PAUSE_MAX_MS, Pacer, RoundAnswer, RoundRequest, RoundSize, Tick};
     use crate::{
         bug::{Bug, assert_noticed},
         ident::StoreKey,
@@ -136,7 +143,7 @@ mod tests {
     /// The records that an idle node fetches in a second with 1 ms round trips, and the size of its last round.
     fn fetch(paced_ms: u32) -> (usize, RoundSize) {
         let (mut pacer, mut now, mut fetched) = (Pacer::new(Arc::default()), Tick(0), 0);
-        let mut task = pacer.start_task(now);
+        let mut task = pacer.start_task(now, false);
         let view = View { prefix: 0, bits: 0, lo: 1, hi: 1 };
         while now < Tick(1_000) {
             let question = MoveRequest { view, ask: MoveQuery::Range { after: None, bytes_max: 1 << 20 } };
@@ -163,5 +170,21 @@ mod tests {
     fn a_source_of_an_earlier_release_is_read_at_that_releases_rate() {
         let (fetched, _) = fetch(0);
         assert!((35_000..38_000).contains(&fetched), "{fetched}");
+    }
+
+    #[test]
+    fn urgent_tasks_get_most_of_an_unchanged_limit() {
+        let mut pacer = Pacer::new(Arc::default());
+        pacer.limiter.set_work_limit(Some(100_000));
+        let mut tasks = [false, true].map(|is_urgent| (pacer.start_task(Tick(0), is_urgent), Tick(0), 0_u32));
+        for now in (0..10_000).map(Tick) {
+            for (task, resume_at, rounds) in tasks.iter_mut().filter(|(_, resume_at, _)| *resume_at <= now) {
+                task.round.cost = Cost { work: 1_000, bytes: 0 };
+                *resume_at = pacer.end_round(now, task, &[]).1;
+                *rounds += 1;
+            }
+        }
+        let [sync, urgent] = tasks.map(|(_, _, rounds)| rounds);
+        assert!(urgent > 2 * sync && (990..1_020).contains(&(sync + urgent)), "{sync} and {urgent}");
     }
 }

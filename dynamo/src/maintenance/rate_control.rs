@@ -12,12 +12,18 @@ const WORK_PER_SECOND_MAX: u64 = 256 * WORK_PER_SECOND_MIN;
 /// Less work than this does not affect latency.
 const WORK_PER_SECOND_QUIET: u64 = WORK_PER_SECOND_MIN / 32;
 
-/// The baseline is the median of this many samples, so that a checkpoint or a burst does not move it.
+/// The baseline is the 80th percentile of this many samples: it ignores a rare burst, but covers regular ones.
 const BASELINE_SAMPLES: usize = 21;
 
-/// After this many slow samples in a row at the lowest limit, the workload is assumed to have changed, and further ones
-/// count toward the baseline.
-const SLOW_SAMPLES_MAX: u32 = 40;
+/// At the lowest limit, a slow sample adds this to a score and a good one subtracts 1. The score thus rises if more than
+/// a fifth are slow, which is also when the limit cannot recover.
+const SLOW_WEIGHT: u32 = 4;
+
+/// Above this score, the workload is assumed to have changed, and samples at the lowest limit count toward the baseline.
+const SLOW_SCORE_MAX: u32 = 40 * SLOW_WEIGHT;
+
+/// After this many consecutive samples below half the baseline, further ones count toward it.
+const FAST_SAMPLES_MAX: u32 = 20;
 
 /// A smaller increase in latency is scheduling noise.
 const NOISE_US: u64 = 250;
@@ -27,13 +33,14 @@ pub struct RateController {
     target_us: u64,
     limit: u64,
     baseline_us: VecDeque<u64>,
-    slow_samples: u32,
+    slow_score: u32,
+    fast_samples: u32,
 }
 
 impl RateController {
     /// A p99 above `target_us` is too slow regardless of the baseline.
     pub fn new(target_us: u64) -> Self {
-        Self { target_us, limit: WORK_PER_SECOND_MAX, baseline_us: VecDeque::new(), slow_samples: 0 }
+        Self { target_us, limit: WORK_PER_SECOND_MAX, baseline_us: VecDeque::new(), slow_score: 0, fast_samples: 0 }
     }
 
     /// Takes the p99 of an interval, or `None` if there were no clients, and the rate of work in it. Returns the new limit.
@@ -57,22 +64,34 @@ impl RateController {
             return WORK_PER_SECOND_MIN;
         };
         let is_slow = p99_us > (baseline_us + (baseline_us / 2).max(NOISE_US)).min(self.target_us);
-        self.slow_samples = if is_slow && is_lowest { self.slow_samples.saturating_add(1) } else { 0 };
-        // Repair does not speed requests up, so a much faster sample also means that the baseline is outdated.
-        if self.slow_samples > SLOW_SAMPLES_MAX || p99_us < baseline_us / 2 {
+        if is_lowest && is_slow {
+            self.slow_score = self.slow_score.min(SLOW_SCORE_MAX) + SLOW_WEIGHT;
+        } else if is_lowest || self.limit > 4 * WORK_PER_SECOND_MIN {
+            self.slow_score = self.slow_score.saturating_sub(1);
+        }
+        self.fast_samples = if p99_us < baseline_us / 2 { self.fast_samples.saturating_add(1) } else { 0 };
+        if (is_lowest && self.slow_score > SLOW_SCORE_MAX) || self.fast_samples > FAST_SAMPLES_MAX {
             self.sample(p99_us);
         }
-        if is_slow { self.limit.min(work_per_second) / 2 } else { self.limit + self.limit / 5 }
+        if is_slow {
+            self.limit.min(work_per_second) / 2
+        } else {
+            // A good sample says nothing about rates far above the actual one.
+            (self.limit + self.limit / 5).min(work_per_second.saturating_mul(2))
+        }
     }
 
     /// `None` until there are enough samples to outvote an outlier.
     fn baseline_us(&self) -> Option<u64> {
         let mut sorted: Vec<u64> = self.baseline_us.iter().copied().collect();
         sorted.sort_unstable();
-        (sorted.len() >= 3).then(|| sorted[sorted.len() / 2])
+        (sorted.len() >= 3).then(|| sorted[(sorted.len() - 1) * 4 / 5])
     }
 
     fn sample(&mut self, p99_us: u64) {
+        if p99_us > self.target_us {
+            return;
+        }
         if self.baseline_us.len() == BASELINE_SAMPLES {
             self.baseline_us.pop_front();
         }
@@ -125,5 +144,28 @@ mod tests {
         let mut controller = RateController::new(50_000);
         assert!(repair(&mut controller, 60_000)[1..].iter().all(|(work, _)| *work == MIN));
         assert_eq!([(); 3].map(|()| controller.adjust(None, MIN)), [Some(8 * MIN), Some(64 * MIN), None]);
+    }
+
+    #[test]
+    fn regular_fast_or_slow_samples_do_not_pin_the_limit() {
+        for pattern in [[4_000, 4_000, 1_000], [4_000, 4_000, 12_000]] {
+            let mut controller = RateController::new(50_000);
+            for (at, p99_us) in pattern.into_iter().cycle().take(600).enumerate() {
+                controller.adjust(Some(p99_us), if at < 21 { 0 } else { controller.limit.min(10 * MIN) });
+            }
+            assert_eq!(controller.limit, 20 * MIN, "twice the rate in use, with {pattern:?}");
+        }
+    }
+
+    #[test]
+    fn good_samples_in_between_do_not_prevent_a_new_baseline() {
+        let mut controller = RateController::new(50_000);
+        for _ in 0..21 {
+            controller.adjust(Some(2_000), 0);
+        }
+        for p99_us in [8_000, 8_000, 8_000, 2_000].into_iter().cycle().take(200) {
+            controller.adjust(Some(p99_us), controller.limit);
+        }
+        assert_eq!(controller.baseline_us(), Some(8_000));
     }
 }

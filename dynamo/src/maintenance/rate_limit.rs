@@ -20,6 +20,9 @@ const BURST_MS: u64 = 10;
 /// The longest wait for the work of other tasks. Releases up to 0.3.0 do not pause, and must not starve those that do.
 const DEBT_MAX_MS: u64 = 5_000;
 
+/// A node's own tasks get at least one part in this many of the limit, whatever its peers use.
+const OWN_SHARE_DIVISOR: u64 = 4;
+
 /// Shared by the threads of a node. It has no limit by default.
 #[derive(Debug, Default)]
 pub struct RateLimiter {
@@ -28,6 +31,8 @@ pub struct RateLimiter {
     /// 0 for no limit.
     bytes_per_second: AtomicU64,
     paid_at_us: AtomicU64,
+    /// When the work of this node's own tasks is paid for. Only the scheduler's thread uses it.
+    own_paid_at_us: AtomicU64,
     work_total: AtomicU64,
 }
 
@@ -54,9 +59,31 @@ impl RateLimiter {
 
     /// Charges finished work, and returns how many milliseconds its task must pause.
     pub fn charge(&self, now: Tick, cost: Cost) -> u64 {
-        self.work_total.fetch_add(cost.work, Relaxed);
+        pause_ms(self.add_debt(now, cost))
+    }
+
+    /// Like [`Self::charge`] for this node's own tasks, which keep their share even if a peer never pauses.
+    pub(super) fn charge_own(&self, now: Tick, cost: Cost) -> u64 {
+        let now_us = now.0 * 1_000;
+        let own_us = self.own_paid_at_us.load(Relaxed).saturating_sub(now_us) + self.cost_us(cost) * OWN_SHARE_DIVISOR;
+        let debt_us = self.add_debt(now, cost);
+        if debt_us == 0 {
+            return 0;
+        }
+        let debt_us = debt_us.min(own_us);
+        self.own_paid_at_us.store(now_us + debt_us, Relaxed);
+        pause_ms(debt_us)
+    }
+
+    fn cost_us(&self, cost: Cost) -> u64 {
         let time_us = |amount: u64, rate: &AtomicU64| (amount * 1_000_000).checked_div(rate.load(Relaxed)).unwrap_or(0);
-        let cost_us = time_us(cost.work, &self.work_per_second).max(time_us(cost.bytes, &self.bytes_per_second));
+        time_us(cost.work, &self.work_per_second).max(time_us(cost.bytes, &self.bytes_per_second))
+    }
+
+    /// Returns the microseconds until this work is paid for.
+    fn add_debt(&self, now: Tick, cost: Cost) -> u64 {
+        self.work_total.fetch_add(cost.work, Relaxed);
+        let cost_us = self.cost_us(cost);
         if cost_us == 0 {
             return 0;
         }
@@ -64,8 +91,12 @@ impl RateLimiter {
         let debt_max_us = if is_on(Bug::RateLimitPerReceiver) { 0 } else { DEBT_MAX_MS * 1_000 };
         let add = |paid_at_us: u64| paid_at_us.clamp(now_us, now_us + debt_max_us) + cost_us;
         let (Ok(before) | Err(before)) = self.paid_at_us.fetch_update(Relaxed, Relaxed, |before| Some(add(before)));
-        ((add(before) - now_us) / 1_000).saturating_sub(BURST_MS)
+        add(before) - now_us
     }
+}
+
+fn pause_ms(debt_us: u64) -> u64 {
+    (debt_us / 1_000).saturating_sub(BURST_MS)
 }
 
 #[cfg(test)]
@@ -115,5 +146,19 @@ mod tests {
         let longest = (0..1_000).map(|_| limiter.charge(Tick(0), ROUND)).max();
         assert_eq!(longest, Some(DEBT_MAX_MS + 100 - BURST_MS));
         assert_eq!(limiter.charge(Tick(0), Cost::default()), 0, "control messages never wait");
+    }
+
+    #[test]
+    fn own_tasks_keep_a_quarter_of_the_limit_beside_a_peer_that_never_pauses() {
+        let limiter = limiter(Some(200_000), None);
+        let (mut resume_at, mut rounds) = (0, 0);
+        for now in 0..10_000 {
+            limiter.charge(Tick(now), ROUND);
+            if resume_at <= now {
+                resume_at = now + limiter.charge_own(Tick(now), ROUND);
+                rounds += 1;
+            }
+        }
+        assert!((245..255).contains(&rounds), "{rounds}");
     }
 }

@@ -50,6 +50,13 @@ enum Waits {
     For { round: u64, answers: Vec<Option<RoundAnswer>>, missing: usize, deadline: Tick },
 }
 
+impl Task {
+    /// Whether it restores copies that are known to be missing. Syncs only look for unknown differences.
+    pub(super) fn is_urgent(&self) -> bool {
+        matches!(self, Self::Handoff(_) | Self::Rebuild(_) | Self::Move(_))
+    }
+}
+
 impl RunningTask {
     pub(super) fn new(task: Task, pace: TaskPace) -> Self {
         Self { task, pace, waits: Waits::Ready(Vec::new()) }

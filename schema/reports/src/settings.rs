@@ -148,9 +148,20 @@ pub fn show_rate(bytes_per_second: Option<u64>) -> String {
     bytes_per_second.map_or_else(|| show(None), |rate| format!("{}/s", bytes(rate)))
 }
 
+/// Parses bytes per second, rounded to a whole number. Accepts the rates that [`show_rate`] prints.
 pub fn parse_rate(text: &str) -> Result<u64, &'static str> {
-    let bytes = with_unit(text.strip_suffix("/s").unwrap_or(text), &BYTES, 1.0);
-    bytes.and_then(|bytes| bytes.try_into().ok()).ok_or("expected a rate such as 50MB/s, or `off`")
+    const EXPECTED: &str = "expected a rate such as 50MB/s, or `off`";
+    let text = text.trim();
+    let amount = text.strip_suffix("/s").or_else(|| text.strip_suffix("/S")).unwrap_or(text).trim_end();
+    let (number, unit) = amount.split_at(amount.find(char::is_alphabetic).unwrap_or(amount.len()));
+    let is_bits = unit.starts_with(char::is_uppercase) && unit.ends_with('b');
+    if is_bits || unit.contains("bit") || unit.ends_with("bps") {
+        return Err("expected bytes per second, not bits: for 100Mb/s, write 12.5MB/s");
+    }
+    let factor = with_unit(&format!("1{unit}"), &BYTES, 1.0).ok_or(EXPECTED)?;
+    let number: f64 = number.trim_end().replace('_', "").parse().ok().ok_or(EXPECTED)?;
+    let rate = (number * factor as f64).round();
+    (0.0..i64::MAX as f64).contains(&rate).then_some(rate as u64).ok_or(EXPECTED)
 }
 
 pub fn list(settings: &Settings) -> Vec<Setting> {
@@ -250,7 +261,7 @@ impl Change {
 
 #[cfg(test)]
 mod tests {
-    use super::{AFTER_MS_DEFAULT, DURATION_MS_MAX, SETTING_AFTER, SettingsAction};
+    use super::{AFTER_MS_DEFAULT, DURATION_MS_MAX, SETTING_AFTER, SettingsAction, parse_rate, show_rate};
 
     #[test]
     fn values_outside_the_bounds_are_refused() {
@@ -269,5 +280,20 @@ mod tests {
         let accepts = |bytes_per_second| SettingsAction::SetMaxRate { bytes_per_second }.change().is_ok();
         assert_eq!([None, Some(1_000_000), Some(999_999)].map(accepts), [true, true, false]);
         assert!(SettingsAction::Reset { name: "reap".to_owned() }.change().is_err());
+    }
+
+    #[test]
+    fn rates_may_have_fractions_but_are_never_bits() {
+        assert_eq!(parse_rate(&show_rate(Some(50_000_000))), Ok(50_017_075));
+        assert_eq!(parse_rate("1.2GiB/s"), Ok(1_288_490_189));
+        for text in ["50MB/S", "50mb", "50_000_000"] {
+            assert_eq!(parse_rate(text), Ok(50_000_000), "{text}");
+        }
+        for text in ["100Mb/s", "1Gbit/s", "100Mbps"] {
+            assert!(parse_rate(text).unwrap_err().contains("not bits"), "{text}");
+        }
+        for text in ["", "MB", "-5MB", "inf", "5MB/h", "99999999TB"] {
+            assert!(parse_rate(text).is_err(), "{text}");
+        }
     }
 }

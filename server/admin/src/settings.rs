@@ -17,11 +17,15 @@ pub async fn apply(connection: &ClusterConnection, action: &SettingsAction) -> R
         SettingsAction::Reset { name } => name == SETTING_MAX_RATE,
         SettingsAction::List | SettingsAction::Set { .. } | SettingsAction::SetFallbacks { .. } => false,
     };
-    let report = if is_max_rate {
+    let mut report: Result<SettingsReport, _> = if is_max_rate {
         connection.ask_supporting(COUNTER_THROTTLED, ask).await
     } else {
         connection.ask_for_feature(ask).await
     };
+    // Releases up to 0.3.0 leave out the ceiling, although newer nodes may be applying one.
+    if *action == SettingsAction::List && report.as_ref().is_ok_and(|report| report.max_rate.is_none()) {
+        report = connection.ask_supporting(COUNTER_THROTTLED, ask).await.or(report);
+    }
     report.map_err(|failed| match AdminError::from(failed) {
         error if error.kind == ErrorKind::MaybeApplied => error.next("run the command again"),
         error => error,

@@ -20,7 +20,8 @@ use super::{
 /// How often the rate limit is adjusted, if there are enough calls for a p99.
 const SAMPLE_MIN: Duration = Duration::from_millis(250);
 
-/// A sample ends after this long even with few calls. With fewer than [`SPARSE_CALLS_MIN`], the node counts as idle.
+/// A sample ends after this long even with few calls. With fewer than [`SPARSE_CALLS_MIN`], the node counts as idle,
+/// unless one of them exceeded the target: clients may be sending little because they are waiting.
 const SAMPLE_MAX: Duration = Duration::from_secs(1);
 const SPARSE_CALLS_MIN: u64 = 5;
 
@@ -69,14 +70,20 @@ impl Throttle {
 /// Adjusts the rate limit of repair and moves, and publishes their progress, forever.
 pub(super) async fn control_rate(driver: Rc<Driver>) {
     let (node, limiter) = (&driver.node, &driver.node.maintenance.limiter);
-    let mut controller = RateController::new(u64::from(node.config.background.target_ms) * 1_000);
+    let target = Duration::from_millis(u64::from(node.config.background.target_ms));
+    let mut controller = RateController::new(target.as_micros() as u64);
     let (mut began, mut calls_before, mut work_before) = (Instant::now(), Counted::of(node.client_latencies.iter()), 0);
     loop {
         limiter.set_ceiling(max_rate(&node.membership.state().settings.get()));
         driver.publish_progress();
         tokio::time::sleep(SAMPLE_MIN).await;
         let (elapsed, calls, work) = (began.elapsed(), Counted::of(node.client_latencies.iter()), limiter.work_total());
-        let p99 = calls.p99_since(&calls_before, if elapsed < SAMPLE_MAX { CALLS_MIN } else { SPARSE_CALLS_MIN });
+        let p99_of = |calls_min| calls.p99_since(&calls_before, calls_min);
+        let p99 = if elapsed < SAMPLE_MAX {
+            p99_of(CALLS_MIN)
+        } else {
+            p99_of(SPARSE_CALLS_MIN).or_else(|| p99_of(1).filter(|slowest| *slowest > target))
+        };
         if p99.is_some() || elapsed >= SAMPLE_MAX {
             let work_per_second = ((work - work_before) as f64 / elapsed.as_secs_f64()) as u64;
             limiter.set_work_limit(controller.adjust(p99.map(|p99| p99.as_micros() as u64), work_per_second));

@@ -1,7 +1,12 @@
 //! What streaming transfers, what it costs, and what it leaves to the comparison.
 
-use super::{Owners, address, record_by};
-use crate::bug::{Bug, assert_noticed};
+use std::vec::Vec;
+
+use super::{Exchange, Owners, PEER, RoundSize, TaskStep, Tick, VIEW, address, record_by};
+use crate::{
+    bug::{Bug, assert_noticed},
+    exchange::WHOLE_PARTITION,
+};
 
 const KEYS: usize = 4_000;
 
@@ -41,14 +46,40 @@ fn each_record_goes_only_to_the_side_that_lacks_it_and_siblings_survive() {
 }
 
 #[test]
-fn sparse_differences_in_most_leaves_cost_one_page() {
+fn sparse_differences_in_most_leaves_cost_three_samples() {
     assert_noticed(Bug::StreamNeverStops, || {
         let mut owners = in_sync();
         for number in (0..KEYS).step_by(10) {
             owners.here.remove(&address(number).store_key);
         }
-        assert_eq!((owners.sync(|_| {}).pulled, owners.pages.len()), (400, 1));
+        assert_eq!(owners.sync(|_| {}).pulled, 400);
+        assert!(owners.pages.len() <= 3, "{:?}", owners.pages);
     });
+}
+
+#[test]
+fn a_stream_resumes_after_a_partly_repaired_child() {
+    let mut owners = Owners { streams: true, ..Owners::in_sync(3 * KEYS) };
+    let last_of_child = *owners.here.keys().rfind(|key| key.0[0] == 0).unwrap();
+    owners.here.retain(|key, _| *key < last_of_child);
+    owners.sync(|_| {});
+    assert_eq!(owners.here, owners.there);
+    assert_eq!(owners.operations, 2, "only the skipped record is repaired by key");
+}
+
+#[test]
+fn an_abandoned_stream_does_not_count_as_progress() {
+    let mut owners = Owners { refuses_ranges: true, ..in_sync() };
+    owners.here.clear();
+    let (mut exchange, mut answers) = (Exchange::new(VIEW, PEER, 0).streaming(64), Vec::new());
+    while owners.keys_listed == 0 {
+        answers = match exchange.next(Tick(0), answers, RoundSize::MIN) {
+            TaskStep::Ask(asks) => asks.into_iter().map(|ask| owners.answer(ask)).collect(),
+            TaskStep::Wait(_) => Vec::new(),
+            TaskStep::End(end) => panic!("{end:?}"),
+        };
+        assert!(exchange.uncovered() > WHOLE_PARTITION / 2);
+    }
 }
 
 #[test]

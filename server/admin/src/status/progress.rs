@@ -35,12 +35,8 @@ impl Progress {
     }
 
     fn combine(nodes: &[RepairProgress]) -> Self {
-        // A node that was down and its peers all work on the same differences.
-        let differences = nodes.iter().map(|node| node.sync.records_left).max().unwrap_or(0);
-        let shared =
-            |sum: Estimate| Estimate { remaining_seconds: differences.div_ceil(sum.records_per_second), ..sum };
         Self {
-            sync: Estimate::sum(nodes, |node| node.sync).map(shared),
+            sync: Estimate::sum(nodes, |node| node.sync),
             hints: Estimate::sum(nodes, |node| node.hints),
             moves: Estimate::sum(nodes, |node| node.moves),
         }
@@ -91,14 +87,14 @@ mod tests {
     use super::{Progress, RepairProgress, Throughput};
 
     #[test]
-    fn nodes_share_a_sync_and_the_slowest_one_ends_a_move() {
+    fn rates_add_up_and_the_slowest_node_determines_the_time_left() {
         let node = |records_per_second| {
             let work = Throughput { records_per_second, bytes_per_second: 1 << 20, records_left: 40_000 };
             let progress = RepairProgress { sync: work, moves: work, is_throttled: true, ..RepairProgress::default() };
             reports::progress::from_counters(&reports::progress::counters(progress))
         };
         let progress = Progress::combine(&[node(1_000), node(3_000), reports::progress::from_counters(&[])]);
-        assert_eq!(progress.sync.unwrap().to_string(), "4,000 records/s (2.0 MiB/s, throttled), about 10s left");
+        assert_eq!(progress.sync.unwrap().to_string(), "4,000 records/s (2.0 MiB/s, throttled), about 40s left");
         assert_eq!(progress.as_json()["moves"]["remaining_seconds"], 40);
         assert!(progress.hints.is_none());
     }
