@@ -63,7 +63,7 @@ impl RateLimiter {
     }
 
     /// Like [`Self::charge`] for this node's own tasks, which keep their share even if a peer never pauses.
-    pub(super) fn charge_own(&self, now: Tick, cost: Cost) -> u64 {
+    pub fn charge_own(&self, now: Tick, cost: Cost) -> u64 {
         let now_us = now.0 * 1_000;
         let own_us = self.own_paid_at_us.load(Relaxed).saturating_sub(now_us) + self.cost_us(cost) * OWN_SHARE_DIVISOR;
         let debt_us = self.add_debt(now, cost);

@@ -23,7 +23,7 @@ const KEY_BYTES: u64 = 64;
 pub struct Cost {
     /// The load on a node, in bytes plus a fixed amount per record.
     pub work: u64,
-    /// Bytes of records that cross the network.
+    /// Bytes of records that cross the network, or that are read to list their keys.
     pub bytes: u64,
 }
 
@@ -50,14 +50,17 @@ impl Cost {
     }
 
     pub fn of_reply(reply: &ReplicaReply) -> Self {
-        let bytes = reply.record_bytes() as u64;
+        Self::of_bytes(reply.record_bytes() as u64)
+    }
+
+    pub fn of_bytes(bytes: u64) -> Self {
         Self { work: bytes, bytes }
     }
 
     pub fn of_tree(answer: &TreeAnswer) -> Self {
         match answer {
             TreeAnswer::Children(children) => Self::work(children.len() as u64 * SUM_BYTES),
-            // Each key is read as well as sent.
+            // Only the node that read the records knows their size, and charges that separately.
             TreeAnswer::Keys { keys, .. } => Self::work(RECORD_WORK + keys.len() as u64 * 2 * KEY_BYTES),
             TreeAnswer::Sum(_) | TreeAnswer::Stale(_) | TreeAnswer::Failed(_) => Self::default(),
         }

@@ -16,7 +16,7 @@ use dynamo::{
     layout::NodeIndex,
     maintenance::{Backpressure, Effect, Input, MaintenanceConfig, MaintenanceScheduler},
     peer::MoveAnswer,
-    round::{RoundAnswer, RoundRequest},
+    round::{Cost, RoundAnswer, RoundRequest},
     tick::Tick,
 };
 use store::{Completion, CompletionQueue, Progress, Submission};
@@ -326,7 +326,11 @@ impl Driver {
                 answers.push((call, RoundAnswer::NotSent));
             }
             RoundRequest::LocalTree { question } => {
-                answers.push((call, RoundAnswer::Tree(node.store.answer_tree_question(&question))))
+                let mut bytes_read = 0;
+                answers.push((call, RoundAnswer::Tree(node.store.answer_tree_metered(&question, &mut bytes_read))));
+                let now = node.clock.now();
+                let pause_ms = node.maintenance.limiter.charge_own(now, Cost::of_bytes(bytes_read));
+                state.scheduler.backpressure(now, call, Backpressure::Pause(pause_ms));
             }
             RoundRequest::LocalRange { view, after, bytes_max } => {
                 answers.push((call, RoundAnswer::Move(node.store.read_range(&view, after, bytes_max))));

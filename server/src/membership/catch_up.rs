@@ -39,8 +39,8 @@ pub(crate) fn needs_catch_up(node: &Membership, operation: &ReplicaRequest, resu
 }
 
 /// Answers a question about a Merkle tree, after catching up with its view if necessary.
-pub(crate) async fn tree(node: &Arc<Membership>, question: &TreeRequest) -> TreeAnswer {
-    let answer = read_tree(node, *question).await;
+pub(crate) async fn tree(node: &Arc<Membership>, question: &TreeRequest, bytes_read: &mut u64) -> TreeAnswer {
+    let answer = read_tree(node, *question, bytes_read).await;
     let TreeAnswer::Failed(failure) = &answer else { return answer };
     let is_behind =
         failure.code == ErrorCode::StaleView && is_refused_as_behind(node, &question.view, &question.path.first_key());
@@ -48,7 +48,7 @@ pub(crate) async fn tree(node: &Arc<Membership>, question: &TreeRequest) -> Tree
         return answer;
     }
     match adopt_view(node, question.view).await {
-        Ok(_) => read_tree(node, *question).await,
+        Ok(_) => read_tree(node, *question, bytes_read).await,
         Err(failure) => TreeAnswer::Failed(failure),
     }
 }
@@ -129,11 +129,18 @@ pub async fn catch_up(node: &Arc<Membership>, view: &View) -> Result<(), Failure
     }
 }
 
-async fn read_tree(node: &Arc<Membership>, question: TreeRequest) -> TreeAnswer {
+async fn read_tree(node: &Arc<Membership>, question: TreeRequest, bytes_read: &mut u64) -> TreeAnswer {
     if matches!(question.ask, TreeQuery::Keys(most) if most > INLINE_KEYS_MAX) {
-        bulk_read(node, move |store| store.answer_tree_question(&question)).await.unwrap_or_else(TreeAnswer::Failed)
+        let read = move |store: &Store| {
+            let mut bytes = 0;
+            let answer = store.answer_tree_metered(&question, &mut bytes);
+            (answer, bytes)
+        };
+        let (answer, bytes) = bulk_read(node, read).await.unwrap_or_else(|failure| (TreeAnswer::Failed(failure), 0));
+        *bytes_read += bytes;
+        answer
     } else {
-        node.store.answer_tree_question(&question)
+        node.store.answer_tree_metered(&question, bytes_read)
     }
 }
 

@@ -225,13 +225,13 @@ impl Peer {
     }
 
     /// Answers questions one by one, and lets other tasks run in between.
-    async fn answer(&self, questions: Vec<Result<TreeRequest, Failure>>) -> Vec<TreeAnswer> {
+    async fn answer(&self, questions: Vec<Result<TreeRequest, Failure>>, bytes_read: &mut u64) -> Vec<TreeAnswer> {
         let (mut answers, mut keys, mut began) = (Vec::with_capacity(questions.len()), 0, Instant::now());
         for question in questions {
             let answer = match question {
                 Err(failure) => TreeAnswer::Failed(failure),
                 Ok(_) if keys >= TREE_KEYS_MAX => TreeAnswer::Failed(left_behind()),
-                Ok(question) => catch_up::tree(&self.driver.node.membership, &question).await,
+                Ok(question) => catch_up::tree(&self.driver.node.membership, &question, bytes_read).await,
             };
             keys += tree_answer_keys(&answer);
             answers.push(if keys > TREE_KEYS_MAX { TreeAnswer::Failed(left_behind()) } else { answer });
@@ -417,12 +417,13 @@ impl peer::Server for Peer {
         let arrival = Arrival::now(&self.driver);
         let questions = self.questions(&arrival, params.get()?.get_request()?);
         drop(params);
+        let mut bytes_read = 0;
         let answers = match questions {
-            Ok((questions, _admitted)) => Ok(self.answer(questions).await),
+            Ok((questions, _admitted)) => Ok(self.answer(questions, &mut bytes_read).await),
             Err(failure) => Err(failure),
         };
         let mut reply = wire.get().init_reply();
-        let cost = answers.iter().flatten().map(Cost::of_tree).sum();
+        let cost = Cost::of_bytes(bytes_read) + answers.iter().flatten().map(Cost::of_tree).sum();
         self.paced_header(&arrival, cost).encode(reply.reborrow().init_header());
         let positions = self.driver.node.store.positions();
         encode_positions(reply.reborrow().init_positions(list_length(positions.len())), &positions);

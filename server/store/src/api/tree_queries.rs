@@ -22,6 +22,11 @@ impl Store {
     /// Answers a question. It reads the data first and compares views afterwards. Records are read only for ranges
     /// below the nodes in memory, and then only a few.
     pub fn answer_tree_question(&self, question: &TreeRequest) -> TreeAnswer {
+        self.answer_tree_metered(question, &mut 0)
+    }
+
+    /// Like [`Self::answer_tree_question`], and adds the size of the records that it reads to `bytes_read`.
+    pub fn answer_tree_metered(&self, question: &TreeRequest, bytes_read: &mut u64) -> TreeAnswer {
         let shards = self.identity().shards;
         let [first, last] = [question.path.first_key(), question.path.last_key()].map(|key| shard_of(&key, shards));
         if first != last {
@@ -30,7 +35,7 @@ impl Store {
             return TreeAnswer::Failed(Failure::new(ErrorCode::Unsupported, message));
         }
         let shard = self.shard(first);
-        let answer = answer(shard, question);
+        let answer = answer(shard, question, bytes_read);
         let views = shard.views();
         match merkle::check(row_of(&views, &question.path.first_key(), question.view.bits), question) {
             Ok(()) => answer,
@@ -65,7 +70,7 @@ impl Store {
     }
 }
 
-fn answer(shard: &Shard, question: &TreeRequest) -> TreeAnswer {
+fn answer(shard: &Shard, question: &TreeRequest, bytes_read: &mut u64) -> TreeAnswer {
     let TreeRequest { view, path, ask } = question;
     if !shard.health.is_sound() {
         let message = "this part of the node's store is damaged or has failed; compare with other owners";
@@ -84,6 +89,7 @@ fn answer(shard: &Shard, question: &TreeRequest) -> TreeAnswer {
     };
     match list_all(&shard.tables, path, most) {
         Ok(listing) => {
+            *bytes_read += listing.bytes;
             let keys =
                 listing.keys.into_iter().map(|(key, digest)| (key, digest.unwrap_or(merkle::UNREADABLE))).collect();
             merkle::answer_of(path, *ask, merkle::Listing { keys, more: listing.next.is_some() })

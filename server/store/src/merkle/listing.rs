@@ -29,6 +29,8 @@ pub(crate) struct Listing {
     pub(crate) is_misplaced: bool,
     /// The number of records without a live version, if they were to be counted.
     pub(crate) deleted: u64,
+    /// The size of the records that were read.
+    pub(crate) bytes: u64,
 }
 
 /// How much of a range is listed at once.
@@ -89,6 +91,7 @@ pub(crate) fn list_all(tables: &SharedTables<Tables>, range: &TreePath, keys_max
         let listing = list(tables, first, range.last_key(), ListingLimits::keys(room))?;
         all.keys.extend(listing.keys);
         all.next = listing.next;
+        all.bytes += listing.bytes;
         all.is_misplaced |= listing.is_misplaced;
     }
     Ok(all)
@@ -113,6 +116,7 @@ impl Listing {
         let claimed = record::claimed_key(record);
         let is_misplaced = claimed.is_some_and(|claimed| claimed != key && record::verify(&claimed, record).is_ok());
         self.is_misplaced |= is_misplaced;
+        self.bytes += record.len() as u64;
         self.keys.push((key, digest.ok().filter(|_| !is_misplaced)));
     }
 }
