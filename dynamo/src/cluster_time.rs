@@ -207,8 +207,9 @@ impl ClusterTime {
         if let Some((_, received)) = seconded {
             self.discard_samples(received.after(1), origin);
         } else if !confirms && previous.is_none_or(|previous| !agree(origin, previous.origin)) {
-            // A peer whose clock keeps changing must not void the others' replies again and again.
-            if self.doubted_since.is_none() || previous.is_none_or(|it| agree(it.origin, self.base.origin)) {
+            // A peer that agreed until now starts a new wait. One whose clock keeps changing must not do so again and again.
+            self.doubted_since.take_if(|_| previous.is_some_and(|it| agree(it.origin, self.base.origin)));
+            if self.doubted_since.is_none() || previous.is_none() {
                 self.doubt(now.tick);
             }
         }

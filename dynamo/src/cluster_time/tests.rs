@@ -141,6 +141,17 @@ fn a_step_after_a_suspension_does_not_restore_the_old_samples() {
 }
 
 #[test]
+fn a_suspension_during_a_wait_starts_a_new_one() {
+    let mut node = Node::healthy(2);
+    node.time.suspect(node.now.tick);
+    node.pass(WAIT_MS - 100);
+    node.true_ms += HOUR as u64;
+    node.ping(1, 0);
+    node.pass(200);
+    assert_eq!(node.error(), None);
+}
+
+#[test]
 fn the_time_follows_when_most_clocks_step() {
     let mut node = Node::healthy(2);
     node.set_clock(HOUR);
