@@ -116,6 +116,9 @@ async fn run(driver: &Rc<Driver>, speed: Speed) -> bool {
         if pause(driver, period.min(PAUSE_MAX)).await {
             return false;
         }
+        if node.store.status().records() > 0 {
+            with_store(driver, |store| store.scrub_progress().note_gap()).await;
+        }
     }
     audit_pages(driver).await;
     if !verify_indexes(driver).await {

@@ -69,7 +69,11 @@ impl Store {
         if cursor.is_some_and(|cursor| cursor >= end) {
             return Ok(ScrubStep::default());
         }
-        let step = self.scrub_partition(prefix, bits, cursor.filter(|cursor| *cursor >= first_key(prefix, bits)))?;
+        let step = self.scrub_partition(prefix, bits, cursor.filter(|cursor| *cursor >= first_key(prefix, bits)));
+        let step = step.inspect_err(|_| self.scrub_progress.note_gap())?;
+        if !step.unreadable.is_empty() {
+            self.scrub_progress.note_damage();
+        }
         if step.records() > 0 {
             self.scrub_progress.advance(step.next.unwrap_or(end));
         }

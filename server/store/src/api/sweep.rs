@@ -144,7 +144,8 @@ impl Scan<'_> {
 
     fn request_upkeep(&self, page: &DuePage) {
         self.shard.indexes.skipped.fetch_add(page.deleted / SKIP_DISCOUNT, Ordering::Relaxed);
-        if page.has_backlog {
+        // Under pressure, records are due that ordinary sweeps would have to skip in the merged slot.
+        if page.has_backlog && !matches!(self.filter.scope, Scope::Pressure { .. }) {
             self.shard.expiry.merge_before.store(slot_of(self.filter.horizon.expired), Ordering::Relaxed);
             self.shard.queue.wake();
         }

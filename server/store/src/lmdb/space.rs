@@ -58,6 +58,9 @@ pub(crate) const LOW_PERCENT: u64 = 75;
 /// From this usage on, freed space must show promptly, because caches and logs may shrink until it does.
 const SHORT_PERCENT: u64 = 50;
 
+/// With this much to spare, what one checkpoint frees hardly changes the usage.
+const AMPLE_BYTES: u64 = 16 << 30;
+
 /// How long a refused group is reported unless space is freed: longer than clients and hint delivery wait to retry.
 const REFUSAL_REPORTED_FOR: Duration = Duration::from_secs(30);
 
@@ -319,7 +322,8 @@ impl Space {
 
     /// Whether the store is filling up, or the disk is so full that pending changes must reserve theirs.
     pub(crate) fn is_short(&self, usage: &SpaceUsage, pending: &SpaceNeeded) -> bool {
-        usage.used_percent() >= SHORT_PERCENT || !self.has_headroom(usage.checkpoint_bytes(pending))
+        let is_filling = usage.used_percent() >= SHORT_PERCENT && usage.spare_bytes() < AMPLE_BYTES;
+        is_filling || usage.used_percent() >= LOW_PERCENT || !self.has_headroom(usage.checkpoint_bytes(pending))
     }
 
     fn has_headroom(&self, worst_bytes: u64) -> bool {

@@ -38,6 +38,10 @@ struct State {
     cursor: Option<StoreKey>,
     is_requested: bool,
     has_completed: bool,
+    /// The current pass has skipped records, so it will not count as a full one.
+    has_gaps: bool,
+    /// It has found damaged records. A restart forgets to rebuild them, and so turns this into a gap.
+    has_damage: bool,
     /// Counts from the end of the last pass, or from the start of the first.
     age: Option<Age>,
 }
@@ -95,12 +99,22 @@ impl ScrubProgress {
 
     /// Replaces the current pass with a requested one.
     pub fn request(&self) {
-        self.update(|state| (state.cursor, state.is_requested) = (None, true));
+        self.update(|state| *state = State { is_requested: true, ..state.restarted() });
     }
 
     /// Ends the current pass.
     pub fn complete(&self) {
-        self.update(|state| *state = State { has_completed: true, ..State::default() });
+        self.update(|state| {
+            *state = if state.has_gaps { state.restarted() } else { State { has_completed: true, ..State::default() } };
+        });
+    }
+
+    pub fn note_gap(&self) {
+        self.update(|state| state.has_gaps = true);
+    }
+
+    pub(crate) fn note_damage(&self) {
+        self.update(|state| state.has_damage = true);
     }
 
     pub(crate) fn advance(&self, cursor: StoreKey) {
@@ -130,11 +144,16 @@ impl ScrubProgress {
 }
 
 impl State {
-    /// A stamp of `cursor | wall time u64 | uptime u64 | has a cursor u8 | is requested u8 | has completed u8`.
+    fn restarted(self) -> Self {
+        Self { has_completed: self.has_completed, age: self.age, ..Self::default() }
+    }
+
+    /// A stamp of `cursor | wall time u64 | uptime u64 | has a cursor, is requested, has completed, has gaps: u8 each`.
     fn encode(&self) -> Vec<u8> {
         let (since_wall_ms, uptime_ms) = self.age.map_or((0, 0), |age| (age.since_wall_ms, age.uptime_ms(tick())));
         let cursor = self.cursor.map_or([0; 32], |cursor| cursor.0);
-        let flags = [self.cursor.is_some(), self.is_requested, self.has_completed].map(u8::from);
+        let flags = [self.cursor.is_some(), self.is_requested, self.has_completed, self.has_gaps || self.has_damage]
+            .map(u8::from);
         encode_stamp(FILE, &[&cursor[..], &since_wall_ms.to_le_bytes(), &uptime_ms.to_le_bytes(), &flags].concat())
     }
 
@@ -142,14 +161,14 @@ impl State {
         let (cursor, rest) = stamp_content(FILE, stamp)?.split_first_chunk()?;
         let (since_wall_ms, rest) = rest.split_first_chunk()?;
         let (uptime_ms, rest) = rest.split_first_chunk()?;
-        let [has_cursor, is_requested, has_completed] = rest.first_chunk::<3>()?.map(|flag| flag != 0);
+        let [has_cursor, is_requested, has_completed, has_gaps] = rest.first_chunk::<4>()?.map(|flag| flag != 0);
         let age = Age {
             since_wall_ms: u64::from_le_bytes(*since_wall_ms),
             earlier_uptime_ms: Some(u64::from_le_bytes(*uptime_ms)),
             since_tick: tick(),
         };
         let cursor = (has_cursor && !bug::is_on(Bug::ForgetScrubCursor)).then_some(StoreKey(*cursor));
-        Some(Self { cursor, is_requested, has_completed, age: Some(age) })
+        Some(Self { cursor, is_requested, has_completed, has_gaps, has_damage: false, age: Some(age) })
     }
 }
 
@@ -163,5 +182,24 @@ impl Age {
             None => self.uptime_ms(now),
             Some(_) => self.uptime_ms(now).max(wall_ms.saturating_sub(self.since_wall_ms)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ScrubProgress;
+
+    #[test]
+    fn a_pass_is_not_full_if_it_skipped_records_or_a_restart_forgot_its_findings() {
+        let directory = tempfile::tempdir().unwrap();
+        ScrubProgress::load(directory.path()).note_damage();
+        let progress = ScrubProgress::load(directory.path());
+        progress.complete();
+        progress.note_gap();
+        progress.complete();
+        assert!(!progress.has_completed());
+        progress.note_damage();
+        progress.complete();
+        assert!(progress.has_completed());
     }
 }

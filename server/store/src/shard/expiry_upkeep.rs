@@ -32,7 +32,7 @@ const STEP_ENTRIES_MAX: usize = 4_096;
 const PAUSE_FACTOR: u32 = 4;
 
 /// A build pauses at this usage, so that it never makes a store refuse writes.
-const BUILD_PERCENT_MAX: u64 = SOFT_PERCENT - 5;
+const BUILD_PERCENT_MAX: u64 = SOFT_PERCENT - 2;
 
 /// A build that finds nothing to index stores its progress this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

@@ -17,7 +17,7 @@ use dynamo::{
     hlc,
     merkle::NODE_BYTES,
     record::{self, Record},
-    replica::{DELETIONS_MAX, MoveOperation, PartitionRow, Replica, ReplicaReply, WriteOperation},
+    replica::{DELETIONS_MAX, MoveOperation, PartitionRow, Replica, ReplicaReply, SOFT_PERCENT, WriteOperation},
     version::Content,
 };
 use tokio::sync::watch;
@@ -45,6 +45,9 @@ use crate::{
         commit_log::CommitLog,
     },
 };
+
+/// From this usage on, or once a group has not fitted into a full store, deletes add no entries to the expiry index.
+const EXPIRY_PERCENT_MAX: u64 = 98;
 
 pub(super) struct Writer {
     pub(super) shard: Arc<Shard>,
@@ -176,7 +179,9 @@ impl Writer {
 
         let mut rows = ShardRows::begin(&shard).map_err(AbortReason::by_engine)?;
         rows.count_up_to(self.counted.last());
-        rows.expiry = shard.expiry.edit().map(|edit| ExpiryEdit { may_grow: pressure < Pressure::Hard, ..edit });
+        let percent_max = if least == Pressure::Free { EXPIRY_PERCENT_MAX } else { SOFT_PERCENT };
+        let may_grow = usage.used_percent() < percent_max;
+        rows.expiry = shard.expiry.edit().map(|edit| ExpiryEdit { may_grow, ..edit });
         self.replica.set_writer_salt(shard.writer_salt.load(Ordering::Acquire));
         let mut batch = self.replica.begin();
         rows.prefetch(&admitted.iter().map(|(_, operation)| operation.store_key()).collect::<Vec<_>>());
