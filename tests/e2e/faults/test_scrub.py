@@ -18,7 +18,7 @@ KEYS = 4
 
 @pytest.fixture
 def node() -> Iterator[Node]:
-    with Cluster(1) as cluster:
+    with Cluster(1, {"background.scrub_every_hours": 0}) as cluster:
         for number in range(KEYS):
             run(cluster.nodes[0], "kv", "put", f"key-{number}", "value")
         yield cluster.nodes[0]
@@ -51,19 +51,19 @@ def progress_after(node: Node, before: float) -> float:
 
 @pytest.mark.parametrize("end", [Node.stop, Node.kill])
 def test_a_node_that_keeps_restarting_completes_a_pass(node: Node, end) -> None:
+    del node.settings["background.scrub_every_hours"]
     positions = [0.0]
     while last_pass_ms_ago(node) is None:
         assert len(positions) <= KEYS + 1, positions
         end(node)
         restart(node)
         positions.append(progress_after(node, positions[-1]))
+    assert node.metric("scrub_period_seconds") == 7 * DAY
     assert len(positions) > 2
     assert positions[:-1] == sorted(positions[:-1])
 
 
 def test_the_age_includes_downtime_and_recovers_from_a_wrong_clock(node: Node, tmp_path: Path) -> None:
-    assert node.metric("scrub_period_seconds") == 7 * DAY
-    node.settings["background.scrub_every_hours"] = 0
     node.clock = FakeClock(tmp_path)
 
     def age_in_days(offset: float) -> float:

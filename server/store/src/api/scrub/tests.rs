@@ -60,6 +60,7 @@ fn a_pass_verifies_each_record_once_across_a_split_and_a_restart() {
     split(&store);
     assert_eq!(store.shard(0).contradicts_row((BITS, 19)), Ok(false), "a step that a split overtakes finds no damage");
     verified += scrub(&store, 20..40, BITS);
+    assert!(verified > RECORDS / 2, "split partitions were skipped");
     let store = reopen(&directory, store);
     verified += scrub(&store, 0..2 * PARTITIONS, BITS + 1);
     assert_eq!(verified, RECORDS);
