@@ -50,7 +50,7 @@ fn a_sync_waits_for_owners_that_are_away() {
 #[test]
 fn a_partition_is_at_work_from_the_first_query_to_the_last_write() {
     let mut world = in_sync(10);
-    world.put_at(&[1], [3], 0);
+    world.put_at(&[1, 2], [3], 0);
     let partition = world.partition(3);
     world.step_maintenance(0, SYNC);
     assert!(world.maintenance(0).partitions_at_work().contains(&partition));
@@ -76,15 +76,15 @@ fn seconds_until(world: &mut Simulation, is_done: impl Fn(&Simulation) -> bool) 
 #[test]
 fn a_sync_yields_at_either_end_and_in_either_direction() {
     let seconds = |busy: usize, source: usize, limit| {
-        let mut world = Simulation::scripted(Plan { replicas: 2, ..Plan::quiet((2, 2), 2, 3_000) });
-        world.put_at(&[source], 0..3_000, 0);
+        let mut world = Simulation::scripted(Plan { replicas: 2, ..Plan::quiet((2, 2), 1, 1_200) });
+        world.put_at(&[source], 0..1_200, 0);
         world.maintenance(busy).limiter().set_work_limit(limit);
         world.step_maintenance(0, SYNC);
         seconds_until(&mut world, |world| world.differences() == 0)
     };
     for source in [0, 1] {
         let [idle, here, there] = [(0, None), (0, BUSY), (1, BUSY)].map(|(busy, limit)| seconds(busy, source, limit));
-        assert!(idle == 1 && (5..=8).contains(&here) && (5..=8).contains(&there), "{idle}, {here} and {there} s");
+        assert!(idle == 1 && (3..=4).contains(&here) && (3..=4).contains(&there), "{idle}, {here} and {there} s");
     }
 }
 
@@ -105,20 +105,20 @@ fn several_receivers_share_the_limit_of_one_source() {
 #[test]
 fn the_time_left_predicts_the_end_of_a_sync_and_of_a_move() {
     for is_move in [false, true] {
-        let mut world = Simulation::scripted(Plan::quiet((4, 3), 3, 8_000));
-        world.put_at(if is_move { &[0, 1, 2] } else { &[0, 1] }, 0..8_000, 0);
+        let mut world = Simulation::scripted(Plan::quiet((4, 3), 3, 4_000));
+        world.put_at(if is_move { &[0, 1, 2] } else { &[0, 1] }, 0..4_000, 0);
         let node = if is_move { 3 } else { 2 };
-        world.maintenance(node).limiter().set_work_limit(BUSY);
         if is_move {
             world.replace(0)
         } else {
             world.step_maintenance(node, SYNC)
         }
-        world.pass(8_000);
+        world.maintenance(node).limiter().set_work_limit(BUSY);
+        world.pass(4_000);
         let progress = world.maintenance(node).progress(world.tick(node));
         let work = if is_move { progress.moves } else { progress.sync };
         let predicted = work.records_left / work.records_per_second;
-        let actual = seconds_until(&mut world, |world| world.records(node) == 8_000);
+        let actual = seconds_until(&mut world, |world| world.records(node) == 4_000);
         assert!(progress.is_throttled && predicted.abs_diff(actual) <= actual / 2, "{actual} s after {progress:?}");
     }
 }
