@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     lock_queue::LockQueue,
-    proposal::{Change, Decision, Round},
+    proposal::{Change, Decision, Mutation, Round},
 };
 use crate::{
     bug::{self, Bug},
@@ -171,7 +171,11 @@ impl Registers {
             });
             match decision {
                 Some(decision) => {
-                    queued.is_in_doubt |= matches!(decision, Decision::Applied { .. });
+                    // A touch is answered like a read, but it has changed the proposal.
+                    let is_touch =
+                        queued.change.as_ref().is_some_and(|change| matches!(change.mutation, Mutation::Touch));
+                    queued.is_in_doubt |=
+                        matches!(decision, Decision::Applied { .. }) || is_touch && !bug::is_on(Bug::TouchHidesDoubt);
                     decisions.push((*place, decision));
                 }
                 None if deferred == DEFERRED_MAX => break,
@@ -241,12 +245,14 @@ impl Registers {
 mod tests {
     use bytes::Bytes;
 
-    use super::{LEAD_BYTES_MAX, Lead, Registers};
+    use super::{Change, LEAD_BYTES_MAX, Lead, Mutation, Registers, Round};
     use crate::{
         bug::{Bug, assert_noticed},
-        ident::StoreKey,
+        coordinator::proposal::Rules,
+        ident::{OpId, StoreKey},
         layout::View,
-        version::register::Ballot,
+        tick::Tick,
+        version::{Object, register::Ballot},
     };
 
     const KEY: StoreKey = StoreKey([1; 32]);
@@ -257,10 +263,21 @@ mod tests {
     }
 
     #[test]
+    fn a_proposed_touch_is_in_doubt_and_a_read_is_not() {
+        assert_noticed(Bug::TouchHidesDoubt, || {
+            let mut registers = Registers::default();
+            let touch = Change { mutation: Mutation::Touch, op_id: OpId::NONE, seen_clock: 0, expires: 1 };
+            let places = [Some(touch), None].map(|change| registers.join(KEY, 0, change, 0, Tick(10)));
+            let rules = Rules { wall_ms: 0, may_open_lanes: true, may_mark_locks: true, lanes_max: 1, is_chosen: true };
+            registers.fill(KEY, &mut Round::new(&Object::new(), Ballot::default().next(1), rules), Tick(0));
+            assert_eq!(places.map(|place| registers.leave(KEY, place)), [true, false]);
+        });
+    }
+
+    #[test]
     fn one_operation_has_the_turn_and_the_latest_deadline_gets_it_next() {
         let mut registers = Registers::default();
-        let [first, second, third] =
-            [10, 2_000, 15].map(|deadline| registers.join(KEY, 0, None, 0, crate::tick::Tick(deadline)));
+        let [first, second, third] = [10, 2_000, 15].map(|deadline| registers.join(KEY, 0, None, 0, Tick(deadline)));
         let turns = |registers: &mut Registers| {
             core::iter::from_fn(|| registers.next_notice()).map(|(place, _)| place).collect::<std::vec::Vec<_>>()
         };
