@@ -67,6 +67,8 @@ pub struct Journal<D: Disk = Folder> {
     /// Everything before this position is durable.
     flushed: u64,
     end: u64,
+    /// Whether the last segment was just filled with zeros, so that its pages are cached.
+    is_segment_new: bool,
     /// The error after which no record is taken.
     stopped: Option<String>,
     /// What is written next. Empty between two appends.
@@ -122,7 +124,17 @@ impl<D: Disk> Journal<D> {
 
     fn new(segments: Segments<D>, settings: &Settings, end: u64) -> Self {
         let (seed, segments_max) = (Seed::new(&settings.identity), settings.segments_max);
-        Self { segments, segments_max, seed, released: end, flushed: end, end, stopped: None, buffer: Vec::new() }
+        Self {
+            segments,
+            segments_max,
+            seed,
+            released: end,
+            flushed: end,
+            end,
+            is_segment_new: false,
+            stopped: None,
+            buffer: Vec::new(),
+        }
     }
 
     /// The position behind the last record.
@@ -146,13 +158,18 @@ impl<D: Disk> Journal<D> {
         self.check()?;
         // The next head always lies in a file, so that a missing last file is noticed: the log would go on in it.
         let end = self.end.saturating_add(bytes).saturating_add(HEAD_BYTES);
+        let is_extended = end > self.segments.end();
         let recycled = self.segments.recycle(self.released, end);
         recycled.map_err(|error| self.stop(JournalError::unsure("rename a released segment")(error)))?;
         let lacking = self.segments.lacking(end);
         if lacking > self.segments_max.saturating_sub(self.segments.count()) {
             return Err(JournalError::Full { segments_max: self.segments_max });
         }
-        (0..lacking).try_for_each(|_| self.segments.grow())
+        (0..lacking).try_for_each(|_| self.segments.grow())?;
+        if is_extended {
+            self.is_segment_new = lacking > 0;
+        }
+        Ok(())
     }
 
     /// Deletes one unused segment, if so many bytes are free without it. Returns whether it did.
@@ -187,8 +204,8 @@ impl<D: Disk> Journal<D> {
         self.reserve(stored_bytes(record.len()))?;
         self.seed.encode(&mut self.buffer, self.end, record);
         let end = self.end + self.buffer.len() as u64;
-        // The first write to a page fills it, or the kernel would read the rest from the disk. Later ones find it cached.
-        if end > self.end.next_multiple_of(PAGE_BYTES) {
+        // The first write to a recycled page fills it, or the kernel might have to read the rest from the disk.
+        if !self.is_segment_new && end > self.end.next_multiple_of(PAGE_BYTES) {
             self.buffer.resize((end.next_multiple_of(PAGE_BYTES) - self.end) as usize, 0);
         }
         let written = write(&self.segments, self.end, &self.buffer);

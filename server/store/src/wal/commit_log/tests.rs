@@ -47,9 +47,13 @@ fn created(directory: &Path) -> Tables {
     tables
 }
 
-/// Replays the journal into the tables, as a startup without memory for an overlay does.
+/// Replays the journal, and checkpoints the result.
 fn open(tables: &Tables, identity: [u8; 16]) -> Result<RecoveredJournal, OpenError> {
-    recovery::open(tables, identity, ReplayLimits { overlay_bytes: 0, ..ReplayLimits::NONE })
+    let recovered = recovery::open(tables, identity, ReplayLimits::NONE)?;
+    if !recovered.unstored.is_empty() {
+        store(tables, &recovered.unstored, recovered.journal.end()).unwrap();
+    }
+    Ok(recovered)
 }
 
 fn group(entries: &[(&[u8], Option<&[u8]>)]) -> Changeset {
