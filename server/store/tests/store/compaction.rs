@@ -157,11 +157,11 @@ fn a_copy_that_is_larger_than_its_file_is_discarded() {
     let directory = tempfile::tempdir().unwrap();
     let config = one_shard(directory.path());
     let (store, mut random) = (open(&config), Random::new(1));
+    store.prepare(dynamo::upgrade::ClusterVersion::FENCES).unwrap();
     let noise = |number| put(&name(number), (0..1_400).map(|_| random.next_u64() as u8).collect::<Vec<_>>());
     assert!(Worker::new(&store).run((0..KEPT).map(noise).collect()).iter().all(is_stored));
     compact_all(&store);
     // This adds a dictionary to the copy, and saves next to nothing.
-    store.prepare(dynamo::upgrade::ClusterVersion::FENCES).unwrap();
     store.set_compressed_buckets(["default".to_owned()].into());
     let length = || fs::metadata(data_file(&config)).unwrap().len();
     let (before, freed_bytes) = (length(), compact_all(&store));
