@@ -487,8 +487,13 @@ fn a_new_watch_does_not_end_on_the_late_copy_of_an_older_sibling() {
 
 #[test]
 fn a_delayed_removal_revives_nothing_from_a_rejected_directory() {
-    let run = sound(Options { is_extended: true, ..options() }.recorded_plan(18_050_188));
-    assert!(run.figures.struck.contains_key(&Fault::Restore));
+    // Whether a directory can be replaced depends on timing. Every run must be sound, and one must get that far.
+    let restores = |factor: u32| {
+        let mut plan = Options { is_extended: true, ..options() }.recorded_plan(18_050_188);
+        plan.faults.set(Fault::Restore, factor * plan.faults.rate(Fault::Restore));
+        sound(plan).figures.struck.contains_key(&Fault::Restore)
+    };
+    assert!((1..=16).any(restores));
 }
 
 fn lagging(seed: u64) -> Plan {
