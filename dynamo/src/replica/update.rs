@@ -32,10 +32,6 @@ use crate::{
 /// No update grows a state beyond this, since each one rewrites and replicates all of it.
 pub const STATE_BYTES_MAX: u64 = 1 << 20;
 
-/// An update grows a state by up to about this multiple of its own size, plus the bytes of a mark and a writer.
-const GROWTH_FACTOR: u64 = 4;
-const GROWTH_BYTES: u64 = 128;
-
 /// Where the dots of an update come from.
 pub(crate) struct Minter<'m> {
     pub(crate) actors: &'m mut Actors,
@@ -124,7 +120,6 @@ pub(super) fn mint(
         return Ok(Minting::New { object, minted });
     }
     let bytes_max = STATE_BYTES_MAX.min(limits.value_bytes_max);
-    let largest_bytes = object.live().map(|version| version.content.len()).max().unwrap_or(0);
     let dot = minter.actors.mint(minter.partition);
     let Updated { content, expires, kept, retained } = if terms.is_touch {
         let mut touched = joined.touch(now, write.expires, terms.has_notes);
@@ -140,13 +135,18 @@ pub(super) fn mint(
         let is_reborn =
             !bug::is_on(Bug::WriterNotReborn) && (minter.writer.is_some() || !bug::is_on(Bug::FallbackKeepsWriter));
         let birth = if is_reborn { inner.seq } else { 1 };
-        let UpdateTerms { is_retry, has_notes, mut retention, .. } = terms;
-        // Other clients' marks give way to content. The watermark keeps that safe.
-        if largest_bytes + GROWTH_FACTOR * write.content.len() + GROWTH_BYTES > bytes_max {
-            retention.bounds.attempts_max = retention.bounds.attempts_max.min(retention.bounds.marks);
+        let UpdateTerms { is_retry, has_notes, retention, .. } = terms;
+        let mut attempt =
+            Attempt { dot: inner, birth, operation: write.op_id, is_retry, has_notes, clock, now, retention };
+        let updated = joined.update(&update, &attempt, now, write.expires)?;
+        if update.only_removes() || check_size(&update, &updated.content, &object, bytes_max).is_ok() {
+            updated
+        } else {
+            // Marks give way to content only as a last resort: another owner may hold a retry that one would cancel.
+            let bounds = &mut attempt.retention.bounds;
+            bounds.attempts_max = bounds.attempts_max.min(bounds.marks);
+            Joined::of(&object, now).update(&update, &attempt, now, write.expires)?
         }
-        let attempt = Attempt { dot: inner, birth, operation: write.op_id, is_retry, has_notes, clock, now, retention };
-        joined.update(&update, &attempt, now, write.expires)?
     };
     if !update.only_removes() {
         check_size(&update, &content, &object, bytes_max)?;
