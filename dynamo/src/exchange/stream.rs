@@ -40,6 +40,8 @@ pub(super) struct Stream {
     path: TreePath,
     /// All keys up to this one have been compared.
     cursor: Option<StoreKey>,
+    /// The merges of all keys up to this one have been answered.
+    merged: Option<StoreKey>,
     here: Page,
     there: Page,
     /// The requests of the current round.
@@ -79,6 +81,7 @@ impl Stream {
             peer,
             path,
             cursor: (from > view.first_key().first_bits()).then(|| key_before(from)),
+            merged: None,
             here: page(),
             there: page(),
             pending: Vec::new(),
@@ -93,9 +96,9 @@ impl Stream {
         self.path
     }
 
-    /// The width of the part that has not been compared, in 64-bit identifier prefixes.
+    /// The width of the part that has not been merged, in 64-bit identifier prefixes.
     pub(super) fn width_left(&self) -> u64 {
-        self.path.last_key().first_bits() - self.cursor.as_ref().map_or(self.path.prefix, StoreKey::first_bits)
+        self.path.last_key().first_bits() - self.merged.as_ref().map_or(self.path.prefix, StoreKey::first_bits)
     }
 
     /// Continues after a round with its answers, or starts with none.
@@ -107,12 +110,16 @@ impl Stream {
                 return TaskStep::End(TaskResult::Failed);
             }
         }
+        self.merged = self.cursor;
         let mut round = Vec::new();
         // A key adds up to two merges, and two reads follow.
         while round.len() + 4 <= ROUND_ASKS_MAX
             && let Some(store_key) = self.next_key()
         {
             self.compare(store_key, &mut round);
+        }
+        if round.is_empty() {
+            self.merged = self.cursor;
         }
         if !self.is_finished {
             self.read(size, &mut round);
