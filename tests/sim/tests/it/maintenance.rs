@@ -106,6 +106,8 @@ fn several_receivers_share_the_limit_of_one_source() {
 fn the_time_left_predicts_the_end_of_a_sync_and_of_a_move() {
     for is_move in [false, true] {
         let mut world = Simulation::scripted(Plan::quiet((4, 3), 3, 4_000));
+        // The syncs of the empty ring at startup must have left the estimate's window.
+        world.pass(8_000);
         world.put_at(if is_move { &[0, 1, 2] } else { &[0, 1] }, 0..4_000, 0);
         let node = if is_move { 3 } else { 2 };
         if is_move {
