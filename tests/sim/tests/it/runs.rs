@@ -490,7 +490,7 @@ fn a_delayed_removal_revives_nothing_from_a_rejected_directory() {
     // Whether a directory can be replaced depends on timing. Every run must be sound, and one must get that far.
     let restores = |factor: u32| {
         let mut plan = Options { is_extended: true, ..options() }.recorded_plan(18_050_188);
-        plan.faults.set(Fault::Restore, factor * plan.faults.rate(Fault::Restore));
+        plan.faults.set(Fault::Restore, plan.faults.rate(Fault::Restore) / factor);
         sound(plan).figures.struck.contains_key(&Fault::Restore)
     };
     assert!((1..=16).any(restores));
