@@ -185,6 +185,19 @@ impl Attempt {
 }
 
 impl State {
+    /// The size that counts toward the limit: as clients get it, but with no more attempts than a quiet key has. The
+    /// others must neither be evicted to make room, nor block the updates that let them settle.
+    pub(crate) fn limited_bytes(&self, bounds: Bounds) -> u64 {
+        let (mut shown, mut retries) = (self.for_clients(), 0);
+        shown.marks.truncate(bounds.marks);
+        shown.entries.dedup_by(|entry, previous| {
+            let is_retry = matches!(entry.item, Item::Pending { .. }) && entry.field == previous.field;
+            retries += usize::from(is_retry);
+            is_retry && retries > bounds.retries
+        });
+        shown.encode().len() as u64
+    }
+
     /// Refuses a retry that this state does not recognize, if it may have forgotten an earlier attempt or has no room for
     /// this one. Clients up to 0.3.0 do not say when they began, and are never refused.
     pub(super) fn admit_retry(&self, attempt: &Attempt, is_full: bool) -> Result<(), Failure> {

@@ -17,7 +17,7 @@ use crate::{
     bug::{self, Bug},
     crdt::{
         State,
-        retention::Retained,
+        retention::{Bounds, Retained},
         siblings::{Joined, Updated},
         update::{Attempt, Update},
     },
@@ -120,6 +120,7 @@ pub(super) fn mint(
         return Ok(Minting::New { object, minted });
     }
     let bytes_max = STATE_BYTES_MAX.min(limits.value_bytes_max);
+    let bounds = terms.retention.bounds;
     let dot = minter.actors.mint(minter.partition);
     let Updated { content, expires, kept, retained } = if terms.is_touch {
         let mut touched = joined.touch(now, write.expires, terms.has_notes);
@@ -136,20 +137,11 @@ pub(super) fn mint(
             !bug::is_on(Bug::WriterNotReborn) && (minter.writer.is_some() || !bug::is_on(Bug::FallbackKeepsWriter));
         let birth = if is_reborn { inner.seq } else { 1 };
         let UpdateTerms { is_retry, has_notes, retention, .. } = terms;
-        let mut attempt =
-            Attempt { dot: inner, birth, operation: write.op_id, is_retry, has_notes, clock, now, retention };
-        let updated = joined.update(&update, &attempt, now, write.expires)?;
-        if update.only_removes() || check_size(&update, &updated.content, &object, bytes_max).is_ok() {
-            updated
-        } else {
-            // Marks give way to content only as a last resort: another owner may hold a retry that one would cancel.
-            let bounds = &mut attempt.retention.bounds;
-            bounds.attempts_max = bounds.attempts_max.min(bounds.marks);
-            Joined::of(&object, now).update(&update, &attempt, now, write.expires)?
-        }
+        let attempt = Attempt { dot: inner, birth, operation: write.op_id, is_retry, has_notes, clock, now, retention };
+        joined.update(&update, &attempt, now, write.expires)?
     };
     if !update.only_removes() {
-        check_size(&update, &content, &object, bytes_max)?;
+        check_size(&update, &content, &object, bytes_max, bounds)?;
     }
     object.overwrite(&object.seen_except(&kept), clock, None);
     object.versions = kept;
@@ -174,14 +166,19 @@ pub(super) fn mint(
     Ok(Minting::New { object, minted })
 }
 
-/// The limit applies to a state as clients get it. What only joins need may take more, so that removals make room.
-fn check_size(update: &Update, content: &Content, before: &Object, bytes_max: u64) -> Result<(), Failure> {
+/// The limit applies to [`State::limited_bytes`]. What only joins need may take more, so that removals make room.
+fn check_size(
+    update: &Update,
+    content: &Content,
+    before: &Object,
+    bytes_max: u64,
+    bounds: Bounds,
+) -> Result<(), Failure> {
     if content.len() <= bytes_max {
         return Ok(());
     }
-    let shown = |content: &Content| {
-        content.bytes().and_then(State::decode).map_or(0, |state| state.for_clients().encode().len() as u64)
-    };
+    let shown =
+        |content: &Content| content.bytes().and_then(State::decode).map_or(0, |state| state.limited_bytes(bounds));
     let (kind, bytes) = (update.kind, shown(content));
     let message = if bytes > bytes_max && before.live().all(|version| shown(&version.content) < bytes) {
         format!(

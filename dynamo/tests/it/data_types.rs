@@ -7,9 +7,10 @@ use dynamo::{
         update::{Change, Update},
     },
     hlc::clock_of,
+    ident::OpId,
     layout::ConflictRule::{self, LastWriterWins, Siblings, Strong},
     operation::{Address, value_hash},
-    replica::{MintBasis, UpdateTerms, Write, WriteOperation},
+    replica::{Limits, MintBasis, Nonce, Replica, UpdateTerms, Write, WriteOperation},
     version::{Content, Object, SIBLINGS_MAX},
 };
 
@@ -139,4 +140,21 @@ fn concurrent_increments_survive_a_change_of_the_conflict_rule() {
         a.mint(mint(&address, expiring.clone()));
     }
     assert_eq!(total(&a.object(&address), Siblings, 2_000), 507);
+}
+
+#[test]
+fn a_retry_counts_once_although_many_clients_take_the_state_past_its_size_limit() {
+    let (address, mut a, mut b) = key_and_two_nodes();
+    a.replica = Replica::new(Nonce([7; 32]), Limits::new(6_000));
+    let attempt = |client, is_retry| {
+        let update = Some(Box::new(UpdateTerms { is_retry, has_notes: true, ..UpdateTerms::default() }));
+        let bytes = Update { kind: Kind::Counter, changes: vec![Change::Increment(Bytes::new(), 1)] }.encode();
+        mint(&address, Write { update, op_id: OpId { client, sequence: 2 }, ..write(content(bytes), MintBasis::Local) })
+    };
+    b.mint(attempt(1, true));
+    for client in 1..=1_000 {
+        a.mint(attempt(client, client % 2 == 0));
+    }
+    assert!(a.object(&address).versions[0].content.len() > 12_000);
+    assert_eq!(total(&merged(a.object(&address), &b.object(&address)), Siblings, 2_000), 1_000);
 }
