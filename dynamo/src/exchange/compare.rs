@@ -1,6 +1,6 @@
 //! Compares two Merkle trees: from a range that differs to its child ranges, and finally to keys.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 
 use crate::{
     bug::{Bug, is_on},
@@ -153,14 +153,20 @@ impl Comparison<'_> {
         };
         // A peer may return any key.
         let of_range = |key: &StoreKey| range.path.contains(key) && end.is_none_or(|end| *key <= end);
-        let others: BTreeMap<&StoreKey, u128> = there.iter().map(|(key, digest)| (key, *digest)).collect();
-        let mine: BTreeMap<&StoreKey, u128> = here.iter().map(|(key, digest)| (key, *digest)).collect();
-        // Two unreadable records are not equal.
-        let is_equal = |key: &&StoreKey, digest: &u128| *digest != UNREADABLE && others.get(*key) == Some(digest);
-        let changed = mine.iter().filter(|(key, digest)| !is_equal(key, digest)).map(|(key, _)| **key);
-        let unknown = others.keys().filter(|key| !mine.contains_key(*key)).map(|key| **key);
+        let (mut changed, mut unknown, mut others) = (Vec::new(), Vec::new(), there.iter().peekable());
+        for (key, digest) in here {
+            while let Some((other, _)) = others.next_if(|(other, _)| other < key) {
+                unknown.push(*other);
+            }
+            let theirs = others.next_if(|(other, _)| other == key).map(|(_, digest)| digest);
+            // Two unreadable records are not equal.
+            if *digest == UNREADABLE || theirs != Some(digest) {
+                changed.push(*key);
+            }
+        }
+        unknown.extend(others.map(|(key, _)| *key));
         let is_compared = |key: &StoreKey| of_range(key) && !is_skipped(view, key.first_bits());
-        self.differing.extend(changed.chain(unknown).filter(is_compared));
+        self.differing.extend(changed.into_iter().chain(unknown).filter(is_compared));
     }
 }
 
