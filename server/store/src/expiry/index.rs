@@ -36,7 +36,7 @@ pub(crate) const NO_KEYS: StoreKey = StoreKey([0; 32]);
 pub(crate) const ALL_KEYS: StoreKey = StoreKey([u8::MAX; 32]);
 
 /// About 2 MiB. Further corrections are dropped, and a later sweep or scrub finds them again.
-const CORRECTIONS_MAX: usize = 16_384;
+pub(crate) const CORRECTIONS_MAX: usize = 16_384;
 
 const STAMP_NAME: &str = "expiry";
 
@@ -168,7 +168,13 @@ impl ExpiryEdit {
     pub(crate) fn correct(&mut self, correction: &Correction, record: &[u8]) {
         if correction.record_hash == xxh3_64(record) || bug::is_on(Bug::LateExpiryCorrection) {
             self.delete(correction.obsolete);
-            correction.entry.into_iter().for_each(|entry| self.put(entry));
+            let Some(entry) = correction.entry else { return };
+            // A sweep may have judged it by the header from before a merge, which must not be undone.
+            let is_in_place = self.header.locations(entry).any(|location| location == correction.obsolete);
+            if is_in_place {
+                self.delete(entry.location);
+            }
+            self.put(if is_in_place { Entry { location: correction.obsolete, ..entry } } else { entry });
         }
     }
 

@@ -1,6 +1,6 @@
 //! The expiry index: what sweeps find, and how much they read.
 
-use std::{mem, ops::Range};
+use std::{mem, ops::Range, sync::atomic::Ordering};
 
 use dynamo::{
     ident::StoreKey,
@@ -14,7 +14,7 @@ use super::{Fixture, item, keys, value, wait_until};
 use crate::{
     expiry::{
         entry::{Entry, Location, OVERDUE},
-        index::{ALL_KEYS, Header},
+        index::{ALL_KEYS, CORRECTIONS_MAX, Header},
         query::SLOTS_MAX,
     },
     lmdb::schema::{EXPIRY, RECORDS},
@@ -157,6 +157,11 @@ fn a_backlog_of_many_slots_and_pages_is_found_whole_and_merged() {
         assert_eq!(node.sweep(Purpose::Remove).0, items(0..count));
         is_merged
     });
+    // As a sweep does that has taken the header before the merge, and its view after it.
+    let entry = Entry::of(item(0).store_key, &node.record(0)).unwrap();
+    node.store.shard(0).correct_expiry(entry.location.overdue(), Some(entry), &node.record(0));
+    let node = node.built();
+    assert!(node.locations().iter().all(|location| location.slot == OVERDUE));
     let node = Fixture { now_ms: 100_000, ..node.crashed() };
     assert_eq!(node.sweep(Purpose::Remove), (vec![], 0), "entries keep their times");
     node.put((0..count).map(item), 0);
@@ -273,4 +278,22 @@ fn a_counter_with_concurrent_versions_is_read_again_only_when_it_changes_or_expi
     assert_eq!(node.sweep(Purpose::Remove), (vec![], 1));
     node.now_ms += 1_000;
     assert_eq!(node.built().sweep(Purpose::Remove), (items(1..2), 1));
+}
+
+#[test]
+fn a_later_sweep_repeats_the_corrections_that_a_full_queue_has_dropped() {
+    let mut node = Fixture::new().built();
+    node.put([item(0)], 1_000);
+    node.bypass_index(|| node.put([item(0)], 0));
+    node.now_ms += 1_000;
+    let (index, location) = (&node.store.shard(0).expiry, node.locations()[0]);
+    node.store.shard(0).indexes.is_enabled.store(false, Ordering::Release);
+    node.checkpoint();
+    (0..CORRECTIONS_MAX).for_each(|_| index.correct(location, None, b"an earlier record"));
+    assert_eq!(node.sweep(Purpose::Remove), (vec![], 1));
+    assert_eq!(index.corrections().len(), CORRECTIONS_MAX);
+    node.store.shard(0).indexes.is_enabled.store(true, Ordering::Release);
+    let node = node.built();
+    assert_eq!(node.sweep(Purpose::Remove), (vec![], 1));
+    assert_eq!(node.built().locations(), []);
 }
