@@ -2,7 +2,7 @@
 //!
 //! Records get positions that only grow, and lie in segments: files that are allocated once and used again after their
 //! records are released. The caller keeps the position from which it needs records, and names it when it opens the
-//! journal; the journal has no other state than its records.
+//! journal; the journal has no other state than its records and an optional end marker.
 //!
 //! Its rules, and the modules that keep them:
 //! * what a segment held before it was recycled is never read as new (`record`, `segments`);
@@ -29,7 +29,7 @@ pub use error::JournalError;
 pub use record::RECORD_BYTES_MAX;
 
 use error::FileError;
-use record::{ALIGNMENT, HEAD_BYTES, Seed, stored_bytes};
+use record::{ALIGNMENT, HEAD_BYTES, NO_HEAD, Seed, stored_bytes};
 use segments::{PAGE_BYTES, Segments};
 
 /// With fewer, releasing records would never free a whole segment while another one is written.
@@ -67,6 +67,8 @@ pub struct Journal<D: Disk = Folder> {
     /// Everything before this position is durable.
     flushed: u64,
     end: u64,
+    /// Whether there is an end marker at `end`.
+    is_end_marked: bool,
     /// Whether the last segment was just filled with zeros, so that its pages are cached.
     is_segment_new: bool,
     /// The error after which no record is taken.
@@ -119,7 +121,7 @@ impl<D: Disk> Journal<D> {
         let (mut segments, released) = Segments::open(disk, settings, from.0)?;
         let end = replay::replay(&segments, Seed::new(&settings.identity), from.0, visit)?;
         released.into_iter().rev().try_for_each(|number| segments.adopt(number))?;
-        Ok(Self { released: from.0, ..Self::new(segments, settings, end) })
+        Ok(Self { released: from.0, is_end_marked: end.is_marked, ..Self::new(segments, settings, end.position) })
     }
 
     fn new(segments: Segments<D>, settings: &Settings, end: u64) -> Self {
@@ -131,6 +133,7 @@ impl<D: Disk> Journal<D> {
             released: end,
             flushed: end,
             end,
+            is_end_marked: false,
             is_segment_new: false,
             stopped: None,
             buffer: Vec::new(),
@@ -202,6 +205,7 @@ impl<D: Disk> Journal<D> {
         }
         self.flush()?;
         self.reserve(stored_bytes(record.len()))?;
+        self.erase_end_marker()?;
         self.seed.encode(&mut self.buffer, self.end, record);
         let end = self.end + self.buffer.len() as u64;
         // The first write to a recycled page fills it, or the kernel might have to read the rest from the disk.
@@ -231,6 +235,28 @@ impl<D: Disk> Journal<D> {
     /// Their segments are recycled when they are needed: each takes a flush, and all at once would hold up the writer.
     pub fn release(&mut self, up_to: Position) {
         self.released = self.released.max(up_to.0.min(self.flushed));
+    }
+
+    /// Flushes the last record and marks the end of the log, so that the next open need not search the unused space for
+    /// records. To be called at a clean shutdown. The next append erases the marker, which costs one more flush.
+    pub fn mark_end(&mut self) -> Result<(), JournalError> {
+        self.flush()?;
+        if !self.is_end_marked {
+            let written = self.segments.write_durably(self.end, &self.seed.end_marker(self.end));
+            written.map_err(|error| self.stop(JournalError::unsure("write the end marker")(error)))?;
+            self.is_end_marked = true;
+        }
+        Ok(())
+    }
+
+    /// Overwriting the marker with a record is not enough: if the disk lost that write, the marker would hide the damage.
+    fn erase_end_marker(&mut self) -> Result<(), JournalError> {
+        if self.is_end_marked {
+            let erased = self.segments.write_durably(self.end, &NO_HEAD);
+            erased.map_err(|error| self.stop(JournalError::unsure("erase the end marker")(error)))?;
+            self.is_end_marked = false;
+        }
+        Ok(())
     }
 
     fn check(&self) -> Result<(), JournalError> {

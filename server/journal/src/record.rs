@@ -10,10 +10,18 @@
 //! All numbers are little-endian. The checksums are XXH3 with a seed that is the journal's own. As the position is part
 //! of the first one, what a recycled segment held before is no record at the positions that the segment has now, and a
 //! value that a client has stored can't pretend to be one.
+//!
+//! An end marker takes the place of the next head after a clean shutdown: a tag, eight zeros, and the checksum of the tag
+//! and the position. The zeros make it invalid as a head, so releases up to 0.3.0 erase it like a torn one.
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 pub(super) const HEAD_BYTES: u64 = 24;
+
+/// What erases a torn head or an end marker.
+pub(super) const NO_HEAD: [u8; HEAD_BYTES as usize] = [0; HEAD_BYTES as usize];
+
+const END_TAG: &[u8; 8] = b"log ends";
 
 /// Where records begin: a search for the next one need not try every byte.
 pub(super) const ALIGNMENT: u64 = 8;
@@ -71,6 +79,14 @@ impl Seed {
         })
     }
 
+    /// The marker of a log that ends at this position.
+    pub(super) fn end_marker(self, position: u64) -> [u8; HEAD_BYTES as usize] {
+        let mut marker = NO_HEAD;
+        marker[..8].copy_from_slice(END_TAG);
+        marker[16..].copy_from_slice(&self.checksum(position, END_TAG).to_le_bytes());
+        marker
+    }
+
     fn checksum(self, position: u64, numbers: &[u8]) -> u64 {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&position.to_le_bytes());
@@ -109,6 +125,15 @@ mod tests {
         assert!(!found.has_content(b"contenT"));
         assert_eq!(seed.decode(4_104, head), None, "another position");
         assert_eq!(Seed::new(&[8; 16]).decode(4_096, head), None, "another journal");
+    }
+
+    #[test]
+    fn an_end_marker_is_not_a_head_and_is_bound_to_its_journal_and_position() {
+        let seed = Seed::new(&SEED);
+        let marker = seed.end_marker(64);
+        assert_eq!(seed.decode(64, &marker), None);
+        assert_ne!(marker, seed.end_marker(72));
+        assert_ne!(marker, Seed::new(&[8; 16]).end_marker(64));
     }
 
     #[test]

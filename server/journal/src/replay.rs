@@ -2,7 +2,7 @@
 //!
 //! A crash may have lost any part of the last record, and kept other parts. So the first record that can't be read is where
 //! the log ends, unless another one follows it: then it had been flushed, and is damaged. Damage in the last record looks
-//! like a crash.
+//! like a crash. If the log ends at an end marker, nothing follows, and the rest of the segments is not searched.
 
 use std::ops::Range;
 
@@ -10,12 +10,21 @@ use super::{
     Position,
     disk::Disk,
     error::JournalError,
-    record::{ALIGNMENT, HEAD_BYTES, Head, Seed},
+    record::{ALIGNMENT, HEAD_BYTES, Head, NO_HEAD, Seed},
     segments::Segments,
 };
 
 /// Enough for the disk to read ahead, and little memory.
 const READ_BYTES: usize = 1 << 20;
+
+/// Reads start at this size and double, because a clean shutdown usually leaves nothing to replay.
+const FIRST_READ_BYTES: usize = 128 << 10;
+
+/// Where a replayed log ends.
+pub(super) struct LogEnd {
+    pub(super) position: u64,
+    pub(super) is_marked: bool,
+}
 
 /// Calls `visit` with all records from a position on, makes them durable, and returns the position behind them. Nothing
 /// is left behind it that could be read as a record later.
@@ -24,7 +33,7 @@ pub(super) fn replay<D: Disk>(
     seed: Seed,
     from: u64,
     mut visit: impl FnMut(Position, &[u8]),
-) -> Result<u64, JournalError> {
+) -> Result<LogEnd, JournalError> {
     let mut reader = Reader { segments, start: from, bytes: Vec::new() };
     let mut last = from..from;
     while let Some(head) = reader.head(seed, last.end)? {
@@ -40,9 +49,13 @@ pub(super) fn replay<D: Disk>(
         visit(Position(next), content);
         last = last.end..next;
     }
-    check_nothing_follows(&mut reader, seed, last.end)?;
-    make_durable(&mut reader, &last)?;
-    Ok(last.end)
+    // The marker stays until the next append, so that a startup that is refused later has changed nothing.
+    let is_marked = reader.read(last.end, HEAD_BYTES as usize)? == seed.end_marker(last.end);
+    if !is_marked {
+        check_nothing_follows(&mut reader, seed, last.end)?;
+        make_durable(&mut reader, &last)?;
+    }
+    Ok(LogEnd { position: last.end, is_marked })
 }
 
 fn check_nothing_follows<D: Disk>(reader: &mut Reader<'_, D>, seed: Seed, end: u64) -> Result<(), JournalError> {
@@ -57,7 +70,6 @@ fn check_nothing_follows<D: Disk>(reader: &mut Reader<'_, D>, seed: Seed, end: u
 /// Writes the last record again: after a failed flush the kernel shows it, but would not write it any more. Erases what
 /// there is of a head behind it: with the other half of a head that the next crash tears, it would be whole.
 fn make_durable<D: Disk>(reader: &mut Reader<'_, D>, last: &Range<u64>) -> Result<(), JournalError> {
-    const NO_HEAD: [u8; HEAD_BYTES as usize] = [0; HEAD_BYTES as usize];
     let (segments, mut written) = (reader.segments, last.clone());
     for position in last.clone().step_by(READ_BYTES) {
         let length = usize::try_from(last.end - position).map_or(READ_BYTES, |left| left.min(READ_BYTES));
@@ -93,7 +105,8 @@ impl<D: Disk> Reader<'_, D> {
         let is_held = position >= self.start && position + length as u64 <= self.start + self.bytes.len() as u64;
         if !is_held {
             let left = usize::try_from(self.segments.end() - position).unwrap_or(usize::MAX);
-            self.bytes.resize(length.max(READ_BYTES).min(left), 0);
+            let ahead = (2 * self.bytes.len()).clamp(FIRST_READ_BYTES, READ_BYTES);
+            self.bytes.resize(length.max(ahead).min(left), 0);
             self.start = position;
             self.segments.read(position, &mut self.bytes).map_err(JournalError::io("read records"))?;
         }

@@ -37,6 +37,13 @@ struct State {
     /// The power fails during the last of so many operations, and is out when none is left.
     operations_left: Option<u64>,
     is_flush_failing: bool,
+    traffic: Traffic,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Traffic {
+    pub(crate) read_bytes: usize,
+    pub(crate) writes: usize,
 }
 
 #[derive(Debug)]
@@ -56,12 +63,18 @@ impl SimulatedDisk {
             files_max,
             operations_left: None,
             is_flush_failing: false,
+            traffic: Traffic::default(),
         })))
     }
 
     /// Lets the power fail during the last of so many operations from now on.
     pub(crate) fn fail_power_in(&self, operations: u64) {
         self.0.borrow_mut().operations_left = Some(operations);
+    }
+
+    /// The reads and writes since the last call.
+    pub(crate) fn take_traffic(&self) -> Traffic {
+        std::mem::take(&mut self.0.borrow_mut().traffic)
     }
 
     pub(crate) fn is_out(&self) -> bool {
@@ -171,7 +184,8 @@ impl DiskFile for SimulatedFile {
     }
 
     fn read(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        let (state, _) = self.disk.begin()?;
+        let (mut state, _) = self.disk.begin()?;
+        state.traffic.read_bytes += into.len();
         let part = offset as usize..offset as usize + into.len();
         into.copy_from_slice(&state.contents[self.number].shown[part]);
         Ok(())
@@ -180,6 +194,7 @@ impl DiskFile for SimulatedFile {
     /// Also writes some sectors to the disk at once, as the kernel may at any time.
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let (mut state, is_last) = self.disk.begin()?;
+        state.traffic.writes += 1;
         let State { random, contents, .. } = &mut *state;
         let (content, offset) = (&mut contents[self.number], offset as usize);
         content.shown[offset..offset + bytes.len()].copy_from_slice(bytes);

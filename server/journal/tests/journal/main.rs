@@ -1,5 +1,6 @@
 //! What a journal promises, on a simulated disk that loses power and in real folders.
 
 mod disk;
+mod end_marker;
 mod folder;
 mod power_cuts;

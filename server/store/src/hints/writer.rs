@@ -85,6 +85,9 @@ impl HintWriter {
             self.log.pause_if_requested(&mut self.space);
         }
         self.store_all();
+        if shared.health.is_sound() {
+            self.log.mark_end();
+        }
     }
 
     /// Brings everything into the tables. If that fails, the journal keeps it.

@@ -498,7 +498,16 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
     /// The same when no more is written, so that the journal can shrink, too. A checkpoint that takes too long is
     /// canceled, and the next startup replays its changes.
     pub(crate) fn close(&mut self, space: &Space) -> Result<(), AbortReason> {
-        self.close_within(space, CLOSE_TIMEOUT)
+        self.close_within(space, CLOSE_TIMEOUT)?;
+        self.mark_end();
+        Ok(())
+    }
+
+    /// Marks the end of the journal after the last write. A failure only makes the next startup read more.
+    pub(crate) fn mark_end(&mut self) {
+        if let Err(error) = self.journal.mark_end() {
+            tracing::warn!(part = %self.part, %error, "could not mark the end of the journal");
+        }
     }
 
     fn close_within(&mut self, space: &Space, timeout: Duration) -> Result<(), AbortReason> {

@@ -71,6 +71,19 @@ fn a_store_serves_before_any_transaction_however_often_its_checkpoint_is_interru
 }
 
 #[test]
+fn a_shutdown_marks_the_journals_of_shards_and_hints_unless_they_have_failed() {
+    let (directory, store) = written();
+    let is_marked = |part: &str| {
+        let journal = directory.path().join("data").join(part).join(FOLDER);
+        fs::read(journal.join("segment-0000000000000000")).unwrap().chunks(8).any(|word| word == b"log ends")
+    };
+    crash(store, 0);
+    assert!(!is_marked("shard-0"));
+    drop(tests::open(directory.path()));
+    assert!(is_marked("shard-0") && is_marked("hints"));
+}
+
+#[test]
 fn a_wrong_record_count_is_found_after_the_first_checkpoint() {
     let (directory, store) = written();
     replace_stored(&store, &address(3).store_key, None);
