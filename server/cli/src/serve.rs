@@ -120,17 +120,16 @@ impl Serve {
         };
         allocator::fit_memory_limit();
         let _logging = log::start(&config.log);
-        notes.iter().for_each(|note| tracing::warn!("{note}"));
-        if let Some(warning) = crate::unoptimized_warning() {
-            tracing::warn!("{warning}");
-        }
+        notes.extend(crate::unoptimized_warning().map(str::to_owned));
         raise_file_limit(config.admission.connections_max);
         if until_stdin_closes && let Err(error) = end_when_stdin_closes() {
             tracing::error!("cannot monitor standard input: {error}");
             return ExitCode::from(EXIT_FAILED);
         }
         let manager = ServiceManager::starting();
-        match daemon::run(config, |node| HttpServer::start(node.clone()).map(|http| (manager.ready(node), http))) {
+        match daemon::run(config, &notes, |node| {
+            HttpServer::start(node.clone()).map(|http| (manager.ready(node), http))
+        }) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
                 // With logging disabled, print the error to standard error.

@@ -32,8 +32,10 @@ pub struct RunningNode {
 
 /// Runs a node until SIGTERM, SIGINT or SIGHUP, then drains it. A second signal stops it immediately. `frontend` starts
 /// another server, such as HTTP, whose guard is dropped after the drain. It is called again if the node rejoins.
+/// `warnings` are logged once signals are handled.
 pub fn run<B>(
     mut config: Config,
+    warnings: &[String],
     mut frontend: impl FnMut(NodeView) -> Result<B, ServeError>,
 ) -> Result<(), ServeError> {
     // The first runtime opens six descriptors, and Tokio panics if it can't open the pair for signals.
@@ -44,6 +46,7 @@ pub fn run<B>(
         let _context = runtime.enter();
         TerminationSignals::listen().map_err(ServeError::System)?
     };
+    warnings.iter().for_each(|warning| tracing::warn!(target: "cli::serve", "{warning}"));
     while run_once(config.clone(), &runtime, &mut signals, &mut frontend)? == Ending::Rejoin {
         Store::discard(&config.data)?;
         // These were meant for its first start.
