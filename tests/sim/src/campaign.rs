@@ -93,12 +93,14 @@ pub struct Campaign {
     pub jobs: usize,
     /// Whether all keys were in a strong bucket.
     pub is_strong: bool,
+    pub is_extended: bool,
 }
 
 pub fn run(seeds: Range<u64>, options: &Options) -> Campaign {
     let started = Instant::now();
     let next = AtomicU64::new(seeds.start);
-    let campaign = Mutex::new(Campaign { jobs: options.jobs, is_strong: options.is_strong, ..Campaign::default() });
+    let &Options { jobs, is_strong, is_extended, .. } = options;
+    let campaign = Mutex::new(Campaign { jobs, is_strong, is_extended, ..Campaign::default() });
     thread::scope(|scope| {
         for _ in 0..options.jobs {
             scope.spawn(|| {
@@ -154,6 +156,8 @@ impl Campaign {
         let is_possible = |name: &str| {
             !RARE_BRANCHES.contains(&name)
                 && (!self.is_strong || PLAIN_BRANCHES.split(' ').all(|plain| plain != name))
+                // In that mode all keys hold numbers, whose operations only the client's engine retries.
+                && (name != "asked_again" || !(self.is_strong && self.is_extended))
                 && (self.is_strong || !name.starts_with("strong_"))
                 && (self.total.sometimes.region_joins > 0) == name.starts_with("region_")
                 // Plans with the autopilot get no tiny bounds for pins.
