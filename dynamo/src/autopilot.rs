@@ -31,7 +31,7 @@ use crate::{
     departures::{Departure, Departures},
     ident::NodeId,
     layout::{Layout, Member, MemberState},
-    planner::{Plan, PlanError, plan_after},
+    planner::{AUTO_SPLIT_BYTES_MAX, Plan, PlanError, plan_after},
     rebalance_progress::RebalanceProgress,
     ring::Ring,
     settings::Settings,
@@ -64,7 +64,7 @@ pub struct Autopilot {
 pub struct Options {
     /// Timers restart after a longer gap between rounds, because nodes may have come and gone unobserved.
     pub round_gap_ms_max: u64,
-    /// Whether the planner may split partitions as the ring grows.
+    /// Whether the planner may split partitions as the ring grows, while no store exceeds [`AUTO_SPLIT_BYTES_MAX`].
     pub splits_partitions: bool,
 }
 
@@ -348,7 +348,8 @@ impl Autopilot {
             staged.stage(change.clone(), staged.next_stamp(seen.wall_ms, seen.me)).map_err(PlanError::Staging)?;
         }
         let mut desired = staged.desired(seen.layout(), seen.progress).map_err(PlanError::Staging)?;
-        if !self.options.splits_partitions {
+        let has_large_store = seen.reports.values().any(|report| report.used_bytes > AUTO_SPLIT_BYTES_MAX);
+        if has_large_store || !self.options.splits_partitions {
             desired.partition_bits = Some(seen.layout().partition_bits);
         }
         plan_after(Some(seen.ring.into()), &desired)

@@ -54,6 +54,10 @@ pub const PARTITION_BITS_MIN_CHOSEN: u8 = 8;
 /// client has to fetch the larger layout; therefore large steps, taken seldom.
 pub const SLOTS_PER_NODE_MIN: u64 = 78;
 
+/// The largest store whose partitions are split without an operator's request. A split stalls writes on all nodes at
+/// once while each reads its store, which takes about ten seconds at this size and 100 MB/s.
+pub const AUTO_SPLIT_BYTES_MAX: u64 = 1 << 30;
+
 /// The wanted state of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Desired {
@@ -135,6 +139,11 @@ pub fn plan_after(past: Option<RingHistory<'_>>, desired: &Desired) -> Result<Pl
     let bereft = past.map_or_else(QuorumLoss::default, |past| QuorumLoss::new(&past, &desired.progress, &layout));
     let summary = Summary::new(&layout, &targets, &inherited, &bereft, old.is_none());
     Ok(Plan { layout, summary })
+}
+
+/// The partition bits that a layout's number of nodes calls for, never fewer than it has.
+pub fn recommended_partition_bits(layout: &Layout) -> u8 {
+    choose_partition_bits(Some(layout), &Zones::new(&layout.members), layout.replicas)
 }
 
 fn check_succession(old: &Layout, desired: &Desired) -> Result<(), PlanError> {

@@ -6,13 +6,16 @@ use dynamo::{
     ident::NodeId,
     layout::{Layout, Member, MemberState},
     operation::{ErrorCode, Failure},
-    planner::{Balance, Plan, PlanError, UnavailablePartitions, plan_hash, plan_staged, unavailable},
+    planner::{
+        AUTO_SPLIT_BYTES_MAX, Balance, Plan, PlanError, UnavailablePartitions, plan_hash, plan_staged,
+        recommended_partition_bits, unavailable,
+    },
     rebalance_progress::RebalanceProgress,
     ring::Ring,
     staging::{Change, StagingError},
     upgrade::ClusterVersion,
 };
-use reports::{tolerance, upgrade::STRONG_BUCKET_WARNING};
+use reports::{tolerance, units, upgrade::STRONG_BUCKET_WARNING};
 use schema::convert::{LoadRange, PlanNode, PlanReport, StagedPlan};
 
 use super::{
@@ -70,9 +73,15 @@ pub(super) async fn plan_with(
     if let Some(id) = rejoining {
         return Err(PlanError::Staging(StagingError::NodeRemoved(id)));
     }
-    let (ring, survey, splits) = (Arc::clone(ring), survey.clone(), host.tuning().splits_partitions);
+    let splits = host.tuning().splits_partitions && large_store_bytes(survey).is_none();
+    let (ring, survey) = (Arc::clone(ring), survey.clone());
     // With the earlier layouts, the partitions of an undone change go back to the nodes they came from.
     host.offload(move |_| plan_staged((&ring).into(), &survey.staged, &progress(&survey, ring.newest()), splits)).await
+}
+
+/// The size of the fullest store, if it is too large for an automatic split.
+fn large_store_bytes(survey: &MemberReports) -> Option<u64> {
+    survey.answers.iter().map(|(_, answer)| answer.used_bytes).max().filter(|bytes| *bytes > AUTO_SPLIT_BYTES_MAX)
 }
 
 /// The error for a commit when there is no plan.
@@ -208,7 +217,25 @@ fn warnings(old: &Layout, survey: &MemberReports, layout: &Layout, unreachable: 
             member.addresses.join(" and ")
         )
     }));
+    warnings.extend(split_warning(old, survey, layout));
     warnings
+}
+
+/// Warns if a plan splits the partitions of large stores, or leaves out a split because of them.
+fn split_warning(old: &Layout, survey: &MemberReports, layout: &Layout) -> Option<String> {
+    let size = units::bytes(large_store_bytes(survey)?);
+    let cost = format!("stalls writes on all nodes while each reads its whole store (up to {size})");
+    let (before, after) = (old.partitions(), layout.partitions());
+    if after > before {
+        return Some(format!("splitting {before} partitions into {after} {cost}"));
+    }
+    let recommended = 1_u32 << recommended_partition_bits(layout);
+    (recommended > after).then(|| {
+        format!(
+            "the ring keeps {after} partitions, so data is spread less evenly, because a split {cost}; to split \
+             anyway, run `quorate ring stage partitions {recommended}`"
+        )
+    })
 }
 
 fn extremes(balance: Balance) -> LoadRange {
@@ -220,12 +247,14 @@ mod tests {
     use dynamo::{
         departures::{Departure, Departures},
         ident::NodeId,
-        layout::{Layout, MemberState},
-        staging::StagedChanges,
+        layout::{Layout, Member, MemberState},
+        planner::{AUTO_SPLIT_BYTES_MAX, Desired, plan, plan_staged},
+        rebalance_progress::RebalanceProgress,
+        staging::{Change, StagedChanges},
     };
     use schema::convert::StageReply;
 
-    use super::{MemberReports, warnings};
+    use super::{MemberReports, large_store_bytes, warnings};
 
     /// A ring of the nodes n0 to n3.
     fn ring() -> Layout {
@@ -240,6 +269,37 @@ mod tests {
             departures,
             clocks: Default::default(),
         }
+    }
+
+    /// The partition count and the warnings after `changes` to a ring of nine nodes, of which one stores `used_bytes`.
+    fn change_nine_nodes(used_bytes: u64, changes: &[Change]) -> (u32, String) {
+        let old = plan(None, &Desired::of((0..9).map(Member::numbered).collect())).unwrap().layout;
+        let ids: Vec<NodeId> = old.members.iter().map(|member| member.id).collect();
+        let mut survey = reports(&ids, &[], Departures::default());
+        survey.answers[0].1.used_bytes = 1;
+        survey.answers[4].1.used_bytes = used_bytes;
+        for change in changes {
+            survey.staged.stage(change.clone(), survey.staged.next_stamp(1, ids[0])).unwrap();
+        }
+        let may_split = large_store_bytes(&survey).is_none();
+        let new = plan_staged((&old).into(), &survey.staged, &RebalanceProgress::Complete, may_split).unwrap().layout;
+        (new.partitions(), warnings(&old, &survey, &new, &[]).join("; "))
+    }
+
+    #[test]
+    fn large_stores_are_split_only_on_request_and_the_plan_warns_either_way() {
+        let (small, large) = (AUTO_SPLIT_BYTES_MAX, AUTO_SPLIT_BYTES_MAX + 1);
+        let join = || Change::Join(Member::numbered(9));
+        assert_eq!(change_nine_nodes(small, &[join()]), (1024, String::new()));
+        assert_eq!(change_nine_nodes(large, &[Change::Leave(Member::numbered(8).id)]), (256, String::new()));
+
+        let (partitions, warning) = change_nine_nodes(large, &[join()]);
+        assert_eq!(partitions, 256);
+        assert!(warning.ends_with("`quorate ring stage partitions 1024`"), "{warning}");
+
+        let (partitions, warning) = change_nine_nodes(large, &[join(), Change::PartitionBits(10)]);
+        assert_eq!(partitions, 1024);
+        assert!(warning.starts_with("splitting 256 partitions into 1024 stalls writes"), "{warning}");
     }
 
     #[test]

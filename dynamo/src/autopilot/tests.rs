@@ -12,7 +12,7 @@ use crate::{
     departures::{Departure, Departures},
     ident::NodeId,
     layout::{Layout, Member, MemberState, NodeIndex},
-    planner::{Desired, plan, plan_change},
+    planner::{AUTO_SPLIT_BYTES_MAX, Desired, plan, plan_change},
     rebalance_progress::{RebalanceProgress, RebalanceReport, ReportedProgress},
     ring::Ring,
     settings::Settings,
@@ -198,6 +198,17 @@ fn the_first_acceptor_that_answers_leads_if_it_has_a_majority_and_the_newest_lay
     cluster.expect(&[(0, "behind")]);
     cluster.down(2);
     cluster.expect(&[(0, "no_majority")]);
+}
+
+#[test]
+fn a_join_splits_partitions_only_while_every_store_is_small() {
+    for (used_bytes, partitions) in [(AUTO_SPLIT_BYTES_MAX, 1024), (AUTO_SPLIT_BYTES_MAX + 1, 256)] {
+        let mut cluster = Cluster::new(9);
+        cluster.up(4).used_bytes = used_bytes;
+        cluster.start(9);
+        cluster.expect_admission("join");
+        assert_eq!((cluster.active().len(), cluster.ring.newest().partitions()), (10, partitions));
+    }
 }
 
 #[test]
