@@ -70,6 +70,8 @@ def restart(turn: Turn) -> Figures:
 
 
 def gets(turn: Turn) -> Figures:
+    # Fills the cache, whatever the phase before has left in it.
+    turn.reads().result()
     yield from _throughput(turn.reads())
 
 
@@ -173,7 +175,7 @@ def expire(cluster: Cluster, count: int, spread_seconds: float) -> Figures:
     """Loads keys that expire over this time, and measures reaping them. Reaping must be off, and is off afterward."""
     parts, node = 20, cluster.members[0]
     # The loader skips keys that have expired, so this allows for a slow load.
-    before, first = node.records(), time.time() + 2 + count / 5_000
+    before, first = node.records(), time.time() + 5 + count / 5_000
     buckets = (records.generate(f"ttl-{n}", count // parts, first + spread_seconds * n / parts) for n in range(parts))
     records.load(cluster, (lines for bucket in buckets for lines in bucket), records.Digest())
     loaded = node.records() - before

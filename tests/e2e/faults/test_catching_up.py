@@ -32,9 +32,9 @@ def check_progress_under_the_ceiling(ring: Region, kind: str, label: str, began:
     assert progress["records_per_second"] > 0
     assert progress["remaining_seconds"] > 0
     wait_for(lambda: f"\n{label}: " in ring.run("status", code=None))
-    # A slow machine only loosens this bound. Each task's first round is paid for afterward.
+    # Each task's first round is paid for afterward, and the limiter allows five seconds of debt.
     received = ring.nodes[-1].metric("store_records") * VALUE_BYTES
-    assert received <= CEILING * (time.monotonic() - began + 3)
+    assert received <= CEILING * (time.monotonic() - began + 8)
     assert ask(ring, "settings reset repair.max_rate")["max_rate"] == {"bytes_per_second": None}
 
 
