@@ -43,10 +43,18 @@ pub(super) struct ExpiryUpkeep {
     /// Where the running merge continues, and the slot before which it, or the last one, ends.
     merge_from: Option<Location>,
     merge_before: u32,
-    /// The shard's position at the last step, and the end of the pause that applies if it has changed.
+    /// The shard's position at the last step. The busy pause applies if it has changed, and the idle one otherwise.
     position: u64,
-    paused_until: Instant,
+    busy_pause_end: Instant,
+    idle_pause_end: Instant,
     stored_at: Instant,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Build,
+    /// Discards, corrects or merges entries.
+    Cleanup,
 }
 
 impl ExpiryUpkeep {
@@ -57,44 +65,56 @@ impl ExpiryUpkeep {
             merge_from: None,
             merge_before: 0,
             position: 0,
-            paused_until: now,
+            busy_pause_end: now,
+            idle_pause_end: now,
             stored_at: now,
         }
     }
 
-    /// Makes a step, if there is work. Returns whether there may be more.
-    pub(super) fn step(&mut self, writer: &mut Writer) -> bool {
-        let (began, position) = (Instant::now(), writer.shard.position());
-        let is_paused = position != self.position && began < self.paused_until;
-        if is_paused || !writer.shard.health.is_sound() || !writer.shard.indexes.is_enabled.load(Ordering::Acquire) {
-            return false;
+    /// Makes a step, if one is due. Returns the time until the next, or `None` if there is no work.
+    pub(super) fn step(&mut self, writer: &mut Writer) -> Option<Duration> {
+        if !writer.shard.health.is_sound() || !writer.shard.indexes.is_enabled.load(Ordering::Acquire) {
+            return None;
         }
-        let has_worked = self.try_step(writer).map_err(|aborted| writer.outcome_of(aborted)).unwrap_or(false);
-        (self.position, self.paused_until) = (position, began + began.elapsed() * (1 + PAUSE_FACTOR));
-        has_worked
+        let (began, position) = (Instant::now(), writer.shard.position());
+        let paused_until = if position == self.position { self.idle_pause_end } else { self.busy_pause_end };
+        if began < paused_until {
+            return Some(paused_until - began);
+        }
+        let step = self.try_step(writer).map_err(|aborted| writer.outcome_of(aborted)).unwrap_or(None);
+        let took = began.elapsed();
+        // A build competes for the disk with reads, which the writer does not see.
+        let idle_pause = if step == Some(Step::Build) { took } else { Duration::ZERO };
+        self.position = position;
+        self.idle_pause_end = began + took + idle_pause;
+        self.busy_pause_end = began + took + took * PAUSE_FACTOR;
+        step.map(|_| idle_pause)
     }
 
-    fn try_step(&mut self, writer: &mut Writer) -> Result<bool, AbortReason> {
+    fn try_step(&mut self, writer: &mut Writer) -> Result<Option<Step>, AbortReason> {
         let shard = &*writer.shard;
         let usage = shard.gauges.space().usage;
         let entries_max = (usage.writes_max() / 2).clamp(DELETES_AT_ONCE, STEP_ENTRIES_MAX);
-        let Some(mut edit) = shard.expiry.edit() else { return self.discard(writer, entries_max).map(|()| true) };
+        let Some(mut edit) = shard.expiry.edit() else {
+            return self.discard(writer, entries_max).map(|()| Some(Step::Cleanup));
+        };
 
         let requested = shard.expiry.merge_before.load(Ordering::Relaxed);
         if self.merge_from.is_none() && requested != self.merge_before {
             (self.merge_from, self.merge_before) = (Some(first_of(Kind::ALL[0])), requested);
         }
-        let mut stores_progress = false;
+        let (mut step, mut stores_progress) = (Step::Cleanup, false);
         if !shard.expiry.corrections().is_empty() {
             shard.apply_corrections(&mut edit, entries_max).map_err(aborted)?;
         } else if let Some(from) = self.merge_from {
             self.merge_from = shard.merge_slots(&mut edit, from, self.merge_before, entries_max).map_err(aborted)?;
         } else if edit.header.covered < ALL_KEYS && usage.used_percent() < BUILD_PERCENT_MAX {
             shard.build_expiry_index(&mut edit, entries_max).map_err(aborted)?;
+            step = Step::Build;
             let is_due = edit.header.covered == ALL_KEYS || self.stored_at.elapsed() >= PROGRESS_INTERVAL;
             stores_progress = is_due && shard.position() > 0;
         } else {
-            return Ok(false);
+            return Ok(None);
         }
 
         let header = edit.header;
@@ -107,7 +127,7 @@ impl ExpiryUpkeep {
         if stores_progress && header.covered == ALL_KEYS {
             tracing::info!(shard = writer.shard.number, "built the expiry index");
         }
-        Ok(true)
+        Ok(Some(step))
     }
 
     /// Deletes a part of an outdated index. Nothing else would delete the entries of records that are gone.

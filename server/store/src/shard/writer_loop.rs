@@ -144,7 +144,8 @@ impl Writer {
             } else if took < GROUP_TIME_MAX / 2 {
                 writes_max = (writes_max * 2).min(GROUP_WRITES_MAX);
             }
-            timeout = if self.do_idle_work() | expiry.step(&mut self) { Duration::ZERO } else { IDLE };
+            let idle_timeout = if self.do_idle_work() { Duration::ZERO } else { IDLE };
+            timeout = expiry.step(&mut self).map_or(idle_timeout, |pause| pause.min(idle_timeout));
         }
         self.close();
     }
