@@ -2,6 +2,7 @@
 //! The writer does it in short steps between its groups, so no write comes between a step's reads and its commit.
 
 use std::{
+    cell::Cell,
     ops::ControlFlow,
     sync::atomic::Ordering,
     time::{Duration, Instant},
@@ -31,7 +32,7 @@ const STEP_ENTRIES_MAX: usize = 4_096;
 /// While writes arrive, a step is followed by a pause of this many times its length.
 const PAUSE_FACTOR: u32 = 4;
 
-/// A build pauses at this usage, so that it never makes a store refuse writes.
+/// From this usage on, a build adds no entries, so that it never makes a store refuse writes.
 const BUILD_PERCENT_MAX: u64 = SOFT_PERCENT - 2;
 
 /// A build that finds nothing to index stores its progress this often.
@@ -108,11 +109,15 @@ impl ExpiryUpkeep {
             shard.apply_corrections(&mut edit, entries_max).map_err(aborted)?;
         } else if let Some(from) = self.merge_from {
             self.merge_from = shard.merge_slots(&mut edit, from, self.merge_before, entries_max).map_err(aborted)?;
-        } else if edit.header.covered < ALL_KEYS && usage.used_percent() < BUILD_PERCENT_MAX {
-            shard.build_expiry_index(&mut edit, entries_max).map_err(aborted)?;
+        } else if edit.header.covered < ALL_KEYS {
+            edit.may_grow = usage.used_percent() < BUILD_PERCENT_MAX;
+            if !shard.build_expiry_index(&mut edit, entries_max).map_err(aborted)? {
+                return Ok(None);
+            }
             step = Step::Build;
             let is_due = edit.header.covered == ALL_KEYS || self.stored_at.elapsed() >= PROGRESS_INTERVAL;
-            stores_progress = is_due && shard.position() > 0;
+            // A full store might refuse the commit. Its next write or delete stores the progress instead.
+            stores_progress = is_due && edit.may_grow && shard.position() > 0;
         } else {
             return Ok(None);
         }
@@ -124,7 +129,7 @@ impl ExpiryUpkeep {
             self.stored_at = Instant::now();
         }
         writer.shard.expiry.publish(header);
-        if stores_progress && header.covered == ALL_KEYS {
+        if step == Step::Build && header.covered == ALL_KEYS && writer.shard.position() > 0 {
             tracing::info!(shard = writer.shard.number, "built the expiry index");
         }
         Ok(Some(step))
@@ -210,21 +215,28 @@ impl Shard {
         Ok(next.and_then(|key| Location::decode(&key)).or(next_kind.map(first_of)))
     }
 
-    fn build_expiry_index(&self, edit: &mut ExpiryEdit, entries_max: usize) -> Result<(), ReadError> {
-        let (view, from) = (self.tables.view()?, edit.header.covered.successor());
+    /// Covers some more records. If the index may not grow, it stops before the first whose entry is missing. Returns
+    /// whether it has advanced.
+    fn build_expiry_index(&self, edit: &mut ExpiryEdit, entries_max: usize) -> Result<bool, ReadError> {
+        let (view, before, is_blocked) = (self.tables.view()?, edit.header.covered, Cell::new(false));
         let index = |key: &[u8], record: &[u8]| {
-            edit.header.covered = edit.header.covered.max(StoreKey(key.try_into().unwrap_or_default()));
             if let Some(entry) = entry_of(key, record)
                 && !edit.header.is_stored(&view, entry)?
             {
+                if !edit.may_grow {
+                    is_blocked.set(true);
+                    return Ok(());
+                }
                 edit.put(entry);
             }
+            edit.header.covered = edit.header.covered.max(StoreKey(key.try_into().unwrap_or_default()));
             Ok(())
         };
-        if walk_briefly(&view, RECORDS, &from.0, |_| true, entries_max, index)?.is_none() {
+        let next = walk_briefly(&view, RECORDS, &before.successor().0, |_| !is_blocked.get(), entries_max, index)?;
+        if next.is_none() && !is_blocked.get() {
             edit.header.covered = ALL_KEYS;
         }
-        Ok(())
+        Ok(edit.header.covered > before)
     }
 }
 

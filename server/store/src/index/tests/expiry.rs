@@ -12,13 +12,15 @@ use dynamo::{
 
 use super::{Fixture, item, keys, value, wait_until};
 use crate::{
+    api::store::Store,
+    config::StoreConfig,
     expiry::{
         entry::{Entry, Location, OVERDUE},
         index::{ALL_KEYS, CORRECTIONS_MAX, Header},
         query::SLOTS_MAX,
     },
     lmdb::schema::{EXPIRY, RECORDS},
-    tests::{BITS, view},
+    tests::{BITS, config, view},
 };
 
 const DAY_MS: u64 = 86_400_000;
@@ -64,6 +66,28 @@ impl Fixture {
     fn record(&self, number: u64) -> Vec<u8> {
         let view = self.store.shard(0).tables.view().unwrap();
         view.get(RECORDS, &item(number).store_key.0).unwrap().unwrap().to_vec()
+    }
+
+    /// Adds 16 MiB without TTLs, and restarts with a size limit of which `percent` and a half are used.
+    fn filled_to(self, percent: u64) -> Self {
+        let usage = |store: &Store| {
+            // The writer measures after it has answered the first.
+            (0..2).for_each(|_| store.shard(0).queue.wait_for_checkpoint());
+            store.shard(0).gauges.space().usage
+        };
+        for first in (0..32).step_by(8) {
+            self.write(keys("default", first..first + 8).map(|key| self.mint(key, value(vec![0_u8; 512 << 10]), 0)));
+        }
+        let Self { store, directory, now_ms } = self.reopen(usize::MAX);
+        let max_bytes = Some(usage(&store).live_bytes * 200 / (2 * percent + 1));
+        drop(store);
+        let store = Store::open(&StoreConfig { max_bytes, ..config(directory.path()) }).unwrap();
+        assert_eq!(usage(&store).used_percent(), percent);
+        Self { store, directory, now_ms }
+    }
+
+    fn covered(&self) -> Option<StoreKey> {
+        self.store.shard(0).expiry.header().map(|header| header.covered)
     }
 
     /// Writes as a release without the index does.
@@ -261,6 +285,38 @@ pub(super) fn on_a_full_disk_a_delete_adds_no_entry_and_has_sweeps_walk_instead(
     edit.may_grow = false;
     edit.replace(store_key, None, Some(&tombstone));
     assert!(edit.changes.is_empty() && edit.header.covered < store_key);
+}
+
+#[test]
+fn from_83_percent_a_build_stops_only_at_a_missing_entry() {
+    let last = (0..10).map(item).max_by_key(|address| address.store_key).unwrap();
+    let upgraded = |percent| {
+        let node = Fixture::unprepared();
+        node.put((0..10).map(item), 0);
+        node.put([last.clone()], 1_000);
+        Fixture { now_ms: DAY_MS, ..node.filled_to(percent).prepare() }
+    };
+    assert_eq!(upgraded(82).built().locations().len(), 1);
+
+    let (node, previous) = (upgraded(83), Some(items(0..10)[8]));
+    node.store.shard(0).queue.wake();
+    wait_until("the build reaches the expired record", || node.covered() >= previous);
+    assert_eq!(node.sweep(Purpose::Remove).0, [last.store_key]);
+    assert_eq!((node.covered(), node.locations()), (previous, vec![]));
+    node.put([last], 0);
+    assert_eq!(node.built().sweep(Purpose::Remove), (vec![], 0));
+}
+
+#[test]
+fn from_98_percent_a_tombstone_has_no_entry_and_is_still_found() {
+    for (percent, entries) in [(97, 1), (98, 0)] {
+        let node = Fixture::new().built();
+        node.put([item(0)], 0);
+        let mut node = node.filled_to(percent);
+        node.delete([item(0)]);
+        node.now_ms += 1_000;
+        assert_eq!((node.sweep(Purpose::Remove).0, node.locations().len()), (items(0..1), entries), "{percent}%");
+    }
 }
 
 #[test]
