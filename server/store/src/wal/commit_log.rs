@@ -70,15 +70,20 @@ const SEGMENTS_AT_ONCE: usize = 8;
 
 /// How many entries a checkpoint brings into the tables with one transaction. The journal's flushes wait for that of a
 /// transaction, and the next ones use the pages that it has freed.
-pub(super) const PART_ENTRIES: usize = if cfg!(test) { 2 } else { 4_096 };
+const PART_ENTRIES: usize = 4_096;
 
 /// The same while clients wait for single writes, whose flushes should not wait long.
-const SHARED_PART_ENTRIES: usize = if cfg!(test) { 2 } else { 64 };
+const SHARED_PART_ENTRIES: usize = 64;
 
 /// After such a transaction the checkpoint pauses for this multiple of its duration, up to a limit, because writes may
 /// start to wait for it.
 const SHARED_PAUSE_FACTOR: u32 = 4;
 const SHARED_PAUSE_MAX: Duration = Duration::from_millis(10);
+
+/// Unit tests split changesets up to this size into tiny parts, to interrupt them anywhere. Larger ones would take too
+/// many flushes.
+const TEST_SPLIT_ENTRIES_MAX: usize = 256;
+const TEST_PART_ENTRIES: usize = 2;
 
 /// How long to wait after a checkpoint that found no space.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -92,6 +97,12 @@ const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// What a write stores besides its key and value: a record's head, its key in the table, and parts of the hash trees.
 const WRITE_OVERHEAD_BYTES: u64 = 512;
+
+#[cfg(test)]
+thread_local! {
+    /// Whether the logs that this thread opens checkpoint only on request.
+    pub(super) static MANUAL_CHECKPOINTS: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
 
 /// The journal and the checkpoints of one environment. Belongs to its writer.
 pub(crate) struct CommitLog<T, D: Disk = Folder> {
@@ -116,6 +127,8 @@ pub(crate) struct CommitLog<T, D: Disk = Folder> {
     heavy_at: Instant,
     /// Whether every checkpoint is urgent.
     is_eager: bool,
+    #[cfg(test)]
+    is_manual: bool,
     /// As of the last group.
     is_short_of_space: bool,
     /// Runs after the checkpoint of the replayed overlay.
@@ -189,7 +202,7 @@ fn store_in_parts<T: Journalled>(tables: &SharedTables<T>, changes: &Changeset, 
                 return Err(io::Error::from(io::ErrorKind::Interrupted).into());
             }
             let (is_shared, began) = (tables.is_shared.load(Ordering::Relaxed), Instant::now());
-            let length = if is_shared { SHARED_PART_ENTRIES } else { PART_ENTRIES };
+            let length = part_entries(changes, is_shared);
             left = left.saturating_sub(length);
             let has_position = if bug::is_on(Bug::PositionWithFirstPart) { number == 0 } else { left == 0 };
             store_part(&*tables.current(), entries.by_ref().take(length), has_position.then_some(end))?;
@@ -204,6 +217,17 @@ fn store_in_parts<T: Journalled>(tables: &SharedTables<T>, changes: &Changeset, 
         }
         Ok(())
     })
+}
+
+/// How many of the changes share a transaction.
+pub(super) fn part_entries(changes: &Changeset, is_shared: bool) -> usize {
+    if cfg!(test) && changes.len() <= TEST_SPLIT_ENTRIES_MAX {
+        TEST_PART_ENTRIES
+    } else if is_shared {
+        SHARED_PART_ENTRIES
+    } else {
+        PART_ENTRIES
+    }
 }
 
 /// Brings entries into the tables with one transaction, and with them the journal's position `end`.
@@ -263,6 +287,8 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
             is_direct: false,
             heavy_at: Instant::now(),
             is_eager: false,
+            #[cfg(test)]
+            is_manual: MANUAL_CHECKPOINTS.get(),
             is_short_of_space: false,
             deferred_check: None,
         };
@@ -450,6 +476,8 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
         }
         // Under heavy load there would be no moment between two checkpoints for a pause.
         let is_waiting = self.is_waiting() || self.tables.pause().is_some();
+        #[cfg(test)]
+        let is_waiting = is_waiting || self.is_manual;
         if !is_waiting && self.overlay_max.is_due(self.active, self.is_urgent(), Instant::now()) {
             self.begin_checkpoint();
         }

@@ -8,7 +8,7 @@ use journal::{Disk, Folder, Journal, JournalError, Position};
 
 use super::{
     checkpoint_policy::ENTRY_BYTES,
-    commit_log::{FOLDER, PART_ENTRIES, STAMP_JOURNAL, settings, store_part},
+    commit_log::{FOLDER, STAMP_JOURNAL, part_entries, settings, store_part},
     read_view::{Value, View},
 };
 use crate::{
@@ -185,9 +185,9 @@ impl<T: Journalled> Replay<'_, T> {
 
 /// A single transaction would leave as many free pages as it changes.
 fn store_in_batches(tables: &impl Journalled, changes: &Changeset, end: Option<Position>) -> heed::Result<()> {
-    let mut entries = changes.entries();
-    for _ in 1..changes.len().div_ceil(PART_ENTRIES) {
-        store_part(tables, entries.by_ref().take(PART_ENTRIES), None)?;
+    let (mut entries, length) = (changes.entries(), part_entries(changes, false));
+    for _ in 1..changes.len().div_ceil(length) {
+        store_part(tables, entries.by_ref().take(length), None)?;
     }
     store_part(tables, entries, end)
 }

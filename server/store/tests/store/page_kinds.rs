@@ -1,7 +1,7 @@
 //! Every kind of damage in every kind of page, while the store is closed and while it is open: no key is absent, no record is
 //! wrong, the process lives, and a restart repairs the shard unless records were destroyed.
 
-use std::path::Path;
+use std::{fs, path::Path};
 
 use dynamo::{random::Random, replica::ReplicaReply};
 use store::{Health, OpenError, Store, StoreConfig};
@@ -59,9 +59,13 @@ fn crashed() -> tempfile::TempDir {
     let outdated = (0..KEYS / 5).map(|number| put(&name(number), content(KEYS + number)));
     assert!(Worker::new(&store).run(outdated.collect()).iter().all(is_stored));
     drop(store);
+    // Read while the store is closed, because a timed checkpoint may change the file before or during the copy.
+    let file = "data/shard-0/data.mdb";
+    let tables = fs::read(directory.path().join(file)).unwrap();
     let store = open(&StoreConfig { max_bytes: None, ..uncached(directory.path()) });
     assert_eq!(write(&store, 0..KEYS / 5).len(), KEYS / 5);
     copy_directory(directory.path(), image.path());
+    fs::write(image.path().join(file), tables).unwrap();
     image
 }
 

@@ -348,7 +348,7 @@ fn a_shutdown_cancels_a_long_checkpoint_and_loses_nothing() {
     assert!(log.close_within(&space, Duration::from_millis(10)).is_ok());
     drop(blocking);
     drop(log);
-    assert!(stored(&tables).len() <= super::PART_ENTRIES);
+    assert!(stored(&tables).len() <= super::TEST_PART_ENTRIES);
     assert_eq!(recovery::open(&*tables, IDENTITY, ReplayLimits::NONE).unwrap().unstored.len(), 10);
 }
 

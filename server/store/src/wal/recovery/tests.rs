@@ -20,7 +20,7 @@ use crate::{
     lmdb::{compression::tests::pages, pages::Pages, schema::RECORDS, space::Space, tables::Tables},
     tests::{self, address, assert_trees, put, replace_stored},
     wal::{
-        commit_log::{self, CommitLog},
+        commit_log::{self, CommitLog, MANUAL_CHECKPOINTS},
         read_view::View,
         shared_tables::SharedTables,
     },
@@ -31,10 +31,18 @@ const KEYS: u8 = 12;
 const VALUE_BYTES: usize = 4_000;
 const OVERLAY_BYTES: u64 = KEYS as u64 * (1 + VALUE_BYTES as u64);
 
+/// Opens a store without timed checkpoints, which would empty its journal if the test stalled.
+fn open_store(directory: &Path) -> Store {
+    MANUAL_CHECKPOINTS.set(true);
+    let store = tests::open(directory);
+    MANUAL_CHECKPOINTS.set(false);
+    store
+}
+
 /// A store with 40 keys in its tables, and 20 overwrites and 20 new keys in its journal.
 fn written() -> (TempDir, Store) {
     let directory = tempfile::tempdir().unwrap();
-    let store = tests::open(directory.path());
+    let store = open_store(directory.path());
     put(&store, 0..40, 40);
     store.shard(0).queue.wait_for_checkpoint();
     put(&store, 20..60, 40);
@@ -59,7 +67,7 @@ fn a_store_serves_before_any_transaction_however_often_its_checkpoint_is_interru
     for (keys, transactions) in (60..).zip([0, 1, 8, 28]) {
         let expected = last_transaction(&store) + transactions;
         crash(store, transactions);
-        store = tests::open(directory.path());
+        store = open_store(directory.path());
         assert_eq!(last_transaction(&store), expected);
         assert!(store.status().is_sound() && store.was_unclean());
         assert_eq!(store.status().records(), keys);
@@ -79,7 +87,7 @@ fn a_shutdown_marks_the_journals_of_shards_and_hints_unless_they_have_failed() {
     };
     crash(store, 0);
     assert!(!is_marked("shard-0"));
-    drop(tests::open(directory.path()));
+    drop(open_store(directory.path()));
     assert!(is_marked("shard-0") && is_marked("hints"));
 }
 
@@ -88,7 +96,7 @@ fn a_wrong_record_count_is_found_after_the_first_checkpoint() {
     let (directory, store) = written();
     replace_stored(&store, &address(3).store_key, None);
     crash(store, 0);
-    let store = tests::open(directory.path());
+    let store = open_store(directory.path());
     store.shard(0).queue.wait_for_checkpoint();
     assert!(matches!(&store.status().shards[0].health, Health::Damaged(what) if what.contains("counts 60 records")));
 }
@@ -99,7 +107,7 @@ fn a_shard_with_a_damage_marker_is_verified_only_after_its_checkpoint() {
     crash(store, 8);
     let marker = directory.path().join("data/shard-0").join(DAMAGE_MARKER);
     fs::write(&marker, "earlier").unwrap();
-    let store = tests::open(directory.path());
+    let store = open_store(directory.path());
     assert!(store.status().is_sound() && !store.shard(0).tables.is_recovering() && !marker.exists());
 }
 
@@ -108,7 +116,7 @@ fn a_salvage_includes_the_journal_and_does_not_replay_it_again() {
     let (directory, store) = written();
     crash(store, 8);
     pages::damage(&directory.path().join("data/shard-0/data.mdb"), pages::Kind::FreeList, pages::Harm::Zeros);
-    let store = tests::open(directory.path());
+    let store = open_store(directory.path());
     assert!(store.status().is_sound() && !store.shard(0).tables.is_recovering());
     assert_eq!(store.verify().sound, 60);
 }
