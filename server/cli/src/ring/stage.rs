@@ -125,7 +125,7 @@ enum StageCommand {
         #[command(flatten)]
         cluster: Cluster,
     },
-    /// Increase the number of partitions. No data moves.
+    /// Increase the number of partitions. No data moves, but writes stall while each node reads its store.
     Partitions {
         /// New number of partitions, which must be a power of two.
         #[arg(value_parser = partition_bits, value_name = "COUNT")]
