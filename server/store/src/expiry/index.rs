@@ -168,13 +168,13 @@ impl ExpiryEdit {
     pub(crate) fn correct(&mut self, correction: &Correction, record: &[u8]) {
         if correction.record_hash == xxh3_64(record) || bug::is_on(Bug::LateExpiryCorrection) {
             self.delete(correction.obsolete);
-            let Some(entry) = correction.entry else { return };
+            let Some(mut entry) = correction.entry else { return };
             // A sweep may have judged it by the header from before a merge, which must not be undone.
-            let is_in_place = self.header.locations(entry).any(|location| location == correction.obsolete);
-            if is_in_place {
+            if self.header.locations(entry).any(|location| location == correction.obsolete) {
                 self.delete(entry.location);
+                entry.location = correction.obsolete;
             }
-            self.put(if is_in_place { Entry { location: correction.obsolete, ..entry } } else { entry });
+            self.put(entry);
         }
     }
 
