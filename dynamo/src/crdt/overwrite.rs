@@ -3,12 +3,14 @@
 
 use alloc::{string::ToString, vec::Vec};
 
+use bytes::Bytes;
+
 use super::{
     Content, Dot, Entry, Item, Kind, State, Writer,
     update::{Attempt, Change, Update},
 };
 use crate::{
-    operation::Failure,
+    operation::{Failure, value_hash},
     version::{self, CausalContext, Version},
 };
 
@@ -32,6 +34,23 @@ impl State {
             joined.join(&state);
             joined
         })
+    }
+
+    /// A new state with the value of an encoded one, but without its history. For loading a copy that remembered attempts
+    /// have taken past the size limit. The writer is derived from the bytes, so that two attempts do not add up.
+    pub fn compacted(bytes: &Bytes) -> Option<Bytes> {
+        let state = Self::decode(bytes)?;
+        let dot = Dot { writer: Writer { id: value_hash(bytes) as u64, birth: 1 }, seq: 1 };
+        let entries = state.fields().map(|(field, content)| {
+            let item = match content {
+                Content::Member => Item::Member,
+                Content::Number(total) => Item::Share { since: dot.seq, total },
+                Content::Json(value) => Item::Register { clock: 0, value },
+            };
+            Entry { field: field.clone(), dot, item }
+        });
+        let seen = [(dot.writer, dot.seq)].into();
+        Some(Self { seen, entries: entries.collect(), ttl: state.ttl, ..Self::default() }.encode().into())
     }
 
     /// Clears this state for a write of `content`.

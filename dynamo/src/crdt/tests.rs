@@ -72,6 +72,8 @@ impl Replica {
         assert!(self.has_notes || state.encode().starts_with(&MAGIC));
         let shown = Bytes::from(state.for_clients().encode());
         assert!(shown.starts_with(&MAGIC));
+        let compacted = State::decode(&State::compacted(&shown).unwrap()).unwrap();
+        assert_eq!(compacted.value(update.kind), state.value(update.kind));
         assert_eq!(State::decode(&shown).map(|shown| shown.value(update.kind)), Some(state.value(update.kind)));
         Ok(())
     }

@@ -8,9 +8,10 @@ use std::{
 
 use bytes::Bytes;
 use dynamo::{
+    crdt::State,
     ident::{OpId, StoreKey, items_name},
     layout::ConflictRule,
-    operation::{Address, Sibling},
+    operation::{Address, Sibling, value_hash},
     record::{self, Record},
     replica::OBJECT_BYTES_MAX,
     version::{Actor, Dot, Object, SIBLINGS_MAX, Version},
@@ -58,6 +59,8 @@ pub(crate) struct Source<'a> {
     pub(crate) skips_damaged: bool,
     /// Whether locks are left out, because nobody would release them.
     pub(crate) skips_locks: bool,
+    /// The target's limit. Longer counters, sets and maps are written without their history.
+    pub(crate) value_bytes_max: u64,
     /// What was skipped so far.
     pub(crate) damage: RefCell<BTreeSet<Damage>>,
 }
@@ -116,6 +119,7 @@ impl<'a> Source<'a> {
             now,
             skips_damaged: false,
             skips_locks: false,
+            value_bytes_max: u64::MAX,
             damage: RefCell::default(),
         }
     }
@@ -204,7 +208,13 @@ impl<'a> Source<'a> {
         if rule == ConflictRule::Strong {
             object = object.into_register();
         }
-        object.siblings(rule, self.now)
+        let mut siblings = object.siblings(rule, self.now);
+        for sibling in siblings.iter_mut().filter(|sibling| sibling.value.len() as u64 > self.value_bytes_max) {
+            if let Some(value) = State::compacted(&sibling.value) {
+                *sibling = Sibling { hash: value_hash(&value), value_bytes: value.len() as u32, value, ..*sibling };
+            }
+        }
+        siblings
     }
 
     /// Stores the records of all but the `first` ranges on all of their owners, in a cluster that has no others.

@@ -99,7 +99,12 @@ pub async fn restore(
         None => Manifest::find(repository, options.id.as_deref().or(status.importing.as_deref())).await?,
     };
     let source = Source::new(repository, manifest, &options.selection, observer, clock_now());
-    let source = Source { skips_damaged: options.skips_damaged, skips_locks: options.is_only_missing, ..source };
+    let source = Source {
+        skips_damaged: options.skips_damaged,
+        skips_locks: options.is_only_missing,
+        value_bytes_max: status.value_bytes_max,
+        ..source
+    };
     let restore = Restore { connection, source, options };
     let restored =
         if restore.is_whole() { restore.whole().await? } else { restore.live(status, list, confirm).await? };

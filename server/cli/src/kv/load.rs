@@ -9,7 +9,7 @@ use std::{
 
 use clap::Args;
 use daemon::signals::TerminationSignals;
-use dynamo::{layout::ConflictRule, operation::Consistency};
+use dynamo::{crdt::State, layout::ConflictRule, operation::Consistency};
 use import::{Line, Position, Record};
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -448,10 +448,17 @@ impl Writer<'_> {
         let consistency = self.consistency.in_bucket(key.bucket.as_bytes(), &self.connection.layout());
         let mut context = if blind { None } else { self.connection.present_versions(key, consistency).await? };
         for (value, ttl) in unexpired_values(record) {
-            let bytes = value.bytes.clone();
-            match value.expires_unix_ms.filter(|_| self.has_exact_expiry).map(Duration::from_millis) {
-                Some(time) => self.connection.put_until(key, bytes, context, consistency, UNIX_EPOCH + time).await?,
-                None => self.connection.put(key, bytes, context, consistency, ttl).await?,
+            let expires = value.expires_unix_ms.filter(|_| self.has_exact_expiry).map(Duration::from_millis);
+            let put = async |bytes, context| match expires {
+                Some(time) => self.connection.put_until(key, bytes, context, consistency, UNIX_EPOCH + time).await,
+                None => self.connection.put(key, bytes, context, consistency, ttl).await,
+            };
+            match put(value.bytes.clone(), context.clone()).await {
+                // A busy counter, set or map may fit without its history. Siblings need theirs, or they would add up.
+                Err(error @ Error::TooLarge(_)) if record.values.len() == 1 => {
+                    put(State::compacted(&value.bytes).ok_or(error)?, context).await?
+                }
+                stored => stored?,
             };
             context = Some(Context::EMPTY);
         }
