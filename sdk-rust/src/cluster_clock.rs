@@ -11,19 +11,41 @@ const TOLERANCE: Duration = Duration::from_secs(2);
 
 /// Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub struct ClusterClock(Arc<Mutex<Option<(Instant, Duration)>>>);
+pub struct ClusterClock(Arc<Mutex<Option<Sample>>>);
+
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    received: Instant,
+    time: Duration,
+    is_system_clock_wrong: bool,
+}
+
+impl Sample {
+    fn now(self) -> Duration {
+        self.time + self.received.elapsed()
+    }
+}
 
 impl ClusterClock {
     /// The time since 1970.
     pub fn now(&self) -> Duration {
-        let reported = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        reported.map_or_else(system_time, |(received, time)| time + received.elapsed())
+        self.sample().filter(|sample| sample.is_system_clock_wrong).map_or_else(system_time, Sample::now)
+    }
+
+    /// The same, but ignores a backward step of the system clock. For decisions that may be early, but not late.
+    pub(crate) fn latest(&self) -> Duration {
+        self.now().max(self.sample().map_or(Duration::ZERO, Sample::now))
     }
 
     /// A node has reported this time in a handshake that began at `sent`.
     pub(crate) fn note(&self, sent: Instant, time: Duration) {
-        let is_wrong = system_time().abs_diff(time) > TOLERANCE + sent.elapsed();
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = is_wrong.then(|| (Instant::now(), time));
+        let is_system_clock_wrong = system_time().abs_diff(time) > TOLERANCE + sent.elapsed();
+        let sample = Sample { received: Instant::now(), time, is_system_clock_wrong };
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(sample);
+    }
+
+    fn sample(&self) -> Option<Sample> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -58,7 +58,7 @@ pub(crate) fn touch(ttl: Duration) -> Action {
 /// Renews what a read has found, if that is due. It runs on an I/O thread.
 async fn renew(mut lookup: Lookup, handle: Arc<Handle>, defaults: Defaults, address: Address, ttl: Duration) -> Lookup {
     let Lookup::Found(found) = &mut lookup else { return lookup };
-    let now = SystemTime::UNIX_EPOCH + handle.shared.config.clock.now();
+    let now = SystemTime::UNIX_EPOCH + handle.shared.config.clock.latest();
     let left = found.expires_at().map(|end| end.duration_since(now).unwrap_or_default());
     if left.is_none_or(|left| left > ttl / 2) {
         return lookup;

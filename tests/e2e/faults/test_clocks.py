@@ -385,3 +385,24 @@ for _ in range(1_000):
 """
     run(-YEAR, sys.executable, "-c", program)
     wait_for(lambda: bucket.get("login").expires_at > before)
+
+
+def test_a_client_whose_clock_steps_back_still_renews(ring):
+    clock, bucket = FakeClock(ring.cluster.folder), ring.db.bucket("lww", level="all")
+    bucket.put("login", "ada", ttl=TTL_SECONDS)
+    before = bucket.get("login").expires_at
+    program = f"""
+import quorate, sys
+bucket = quorate.connect({ring.cluster.endpoints!r}, timeout=30).bucket("lww", level="all")
+print([bucket.get_value(str(key)) for key in range(50)], flush=True)
+input()
+bucket.get("login", renew={YEAR})
+sys.stdin.read()
+"""
+    environment = os.environ | {"LD_PRELOAD": clock.library}
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
+    with subprocess.Popen([sys.executable, "-c", program], env=environment, **pipes) as client:
+        assert client.stdout.readline()
+        clock.offset = -YEAR
+        client.stdin.write(b"\n")
+        wait_for(lambda: bucket.get("login").expires_at > before)
