@@ -28,6 +28,10 @@ pub async fn apply(connection: &ClusterConnection, action: &SettingsAction) -> R
     }
     report.map_err(|failed| match AdminError::from(failed) {
         error if error.kind == ErrorKind::MaybeApplied => error.next("run the command again"),
+        error if is_max_rate && error.message.contains("unknown variant") => {
+            let message = format!("{SETTING_MAX_RATE} needs release 0.4.0 or later; nothing was changed");
+            AdminError { message, ..error }.next("upgrade the nodes first")
+        }
         error => error,
     })
 }
