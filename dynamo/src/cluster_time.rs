@@ -61,6 +61,8 @@ pub struct ClusterTime {
     peers: BTreeSet<NodeId>,
     /// A sample outlasts its connection, so a partition does not expose the node to its own clock.
     samples: BTreeMap<NodeId, Sample>,
+    /// The origins of discarded samples, until their peers reply again.
+    discarded: BTreeMap<NodeId, i64>,
     unreachable: BTreeSet<NodeId>,
     /// Since when the time awaits confirmation. Earlier samples may be from before the monotonic clock stopped.
     doubted_since: Option<Tick>,
@@ -114,6 +116,7 @@ impl ClusterTime {
             system_origin: now.origin(),
             peers: peers.into_iter().collect(),
             samples: BTreeMap::new(),
+            discarded: BTreeMap::new(),
             unreachable: BTreeSet::new(),
             doubted_since: Some(now.tick),
             dissent: None,
@@ -171,6 +174,7 @@ impl ClusterTime {
     pub fn set_peers(&mut self, peers: impl IntoIterator<Item = NodeId>) {
         self.peers = peers.into_iter().collect();
         self.samples.retain(|peer, _| self.peers.contains(peer));
+        self.discarded.retain(|peer, _| self.peers.contains(peer));
         self.unreachable.retain(|peer| self.peers.contains(peer));
         self.take_median();
     }
@@ -198,6 +202,8 @@ impl ClusterTime {
         let origin_at = |tick| Reading { tick, system_ms: peer_ms }.origin();
         let origin = self.base.origin.min(origin_at(sent)).max(origin_at(now.tick));
         let previous = self.samples.insert(peer, Sample { origin, sent });
+        // If a discarded sample counted as new when it returns, the end of each wait could start the next.
+        let last_origin = self.discarded.remove(&peer).or(previous.map(|sample| sample.origin));
         let confirms = agree(origin, self.base.origin);
         let dissent = mem::replace(&mut self.dissent, (!confirms).then_some((peer, now.tick)));
         let seconded = dissent.filter(|(other, _)| {
@@ -206,7 +212,7 @@ impl ClusterTime {
         });
         if let Some((_, received)) = seconded {
             self.discard_samples(received.after(1), origin);
-        } else if !confirms && previous.is_none_or(|previous| !agree(origin, previous.origin)) {
+        } else if !confirms && last_origin.is_none_or(|last| !agree(origin, last)) {
             // A peer that agreed until now starts a new wait. One whose clock keeps changing must not do so again and again.
             self.doubted_since.take_if(|_| previous.is_some_and(|it| agree(it.origin, self.base.origin)));
             if self.doubted_since.is_none() || previous.is_none() {
@@ -240,7 +246,13 @@ impl ClusterTime {
     /// Discards the samples that were requested before `since`, unless they agree with `origin`.
     fn discard_samples(&mut self, since: Tick, origin: i64) {
         self.valid_since = since;
-        self.samples.retain(|_, sample| sample.sent >= since || agree(sample.origin, origin));
+        self.samples.retain(|peer, sample| {
+            let is_valid = sample.sent >= since || agree(sample.origin, origin);
+            if !is_valid {
+                self.discarded.insert(*peer, sample.origin);
+            }
+            is_valid
+        });
     }
 
     fn doubt(&mut self, now: Tick) {

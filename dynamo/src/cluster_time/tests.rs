@@ -210,3 +210,16 @@ fn a_suspicion_costs_one_round_trip_a_second() {
     node.time.suspect(node.now.tick);
     assert_eq!(node.error(), Some(0));
 }
+
+#[test]
+fn the_wait_ends_although_no_two_clocks_agree() {
+    let mut node = Node::start(4, 0);
+    // The handshakes cause one round of pings, which causes no other.
+    for (error, pings) in [(None, VOTERS_MAX), (Some(0), 0)] {
+        for (peer, offset) in [(1, HOUR), (2, -HOUR), (3, 2 * HOUR), (4, -2 * HOUR)] {
+            node.time.sample(node.now, NodeId(peer), node.now.tick, node.true_ms.saturating_add_signed(offset));
+        }
+        node.pass(1);
+        assert_eq!((node.error(), node.time.take_pings(node.now.tick)), (error, pings));
+    }
+}

@@ -672,3 +672,9 @@ fn a_hint_outlasts_the_forced_removal_of_all_owners_during_its_delivery() {
 fn the_final_checks_wait_for_a_removal_that_is_forwarded_twice() {
     sound(Options { has_regions: true, ..options() }.recorded_plan(77_021_454));
 }
+
+#[test]
+fn a_node_that_restarts_among_drifting_clocks_serves_watches() {
+    let plan = Options { is_strong: true, is_extended: true, ..options() }.recorded_plan(95_518);
+    sound(plan.with_expires().with_cluster_time());
+}
