@@ -377,8 +377,7 @@ impl World {
         let (now, id) = (self.now(), identity(node));
         self.trace.line(self.now_us, || format!("c{client} dialled n{node}"));
         if is_up && self.network.is_whole(self.plan.nodes + client, node) {
-            // A real handshake would wait until the node knows the time.
-            let wall_ms = if self.knows_time(node) { self.reported_ms(node) } else { 0 };
+            let wall_ms = self.handshake_ms(node);
             self.clients[client].machine.connected(now, id, &NODE_LIMITS, wall_ms);
         } else {
             self.clients[client].machine.unreachable(now, id);

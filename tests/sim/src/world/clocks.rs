@@ -125,9 +125,15 @@ impl World {
         waits.is_none() && !self.is_in_window(node)
     }
 
-    /// The time in a reply to a client; 0 for none.
+    /// The time in a reply to a client. It is never 0, which would make the client send writes without limits.
     pub(super) fn reported_ms(&self, node: usize) -> u64 {
-        if self.is_in_window(node) { 0 } else { self.nodes[node].wall_ms(self.now_us) }
+        if self.is_in_window(node) { self.excused_time_ms(node) } else { self.nodes[node].wall_ms(self.now_us) }
+    }
+
+    /// The time in a handshake with a client. A real handshake waits until a faulty clock has been corrected.
+    pub(super) fn handshake_ms(&self, node: usize) -> u64 {
+        let awaits_correction = self.plan.faulty_clock() == Some(node) && !self.knows_time(node);
+        if awaits_correction { self.excused_time_ms(node) } else { self.reported_ms(node) }
     }
 
     /// Compares a time in a message with this node's.

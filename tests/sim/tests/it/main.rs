@@ -2,6 +2,7 @@
 
 mod clocks;
 mod exemptions;
+mod handshakes;
 mod lock_out;
 mod maintenance;
 mod membership;

@@ -1,0 +1,12 @@
+//! A client limits its writes even if it connects while the node is still confirming its time.
+
+use sim::{options::Options, runs};
+
+#[test]
+fn a_late_attempt_on_a_new_connection_does_not_restore_a_reaped_addition() {
+    let options = Options::parse(["--extended".to_owned()].into_iter()).expect("the option is valid");
+    for seed in [95_602, 95_645] {
+        let run = runs::run(options.plan(seed), false);
+        assert!(run.violation.is_none(), "seed {seed}: {:?}", run.violation);
+    }
+}
