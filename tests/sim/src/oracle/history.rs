@@ -71,6 +71,8 @@ struct Write {
     is_forgotten: bool,
     /// The application has submitted it again after a failure.
     is_repeated: bool,
+    /// Before its acknowledgment, its value was minted again under another operation id, which `mints` does not count.
+    is_rewritten: bool,
     /// A record has remembered it as overwritten. Tracked only while it can be minted as if it were new.
     is_spent: bool,
     /// It was minted after that, as a repeat or as a forgotten retry. Neither names its earlier attempts, so such a
@@ -153,6 +155,7 @@ impl History {
             op_id: *op_id,
             is_pinned: None,
             is_forgotten: false,
+            is_rewritten: false,
             is_spent: false,
             is_revived: false,
             was_last_twin: false,
@@ -178,9 +181,10 @@ impl History {
     }
 
     /// A value was minted. To keep its calls in order, a client may write it again under another operation id.
-    pub fn minted_value(&mut self, value: &Bytes, now_us: u64) {
+    pub fn minted_value(&mut self, op_id: &OpId, value: &Bytes, now_us: u64) {
         let write = self.by_value.get(value).map(|at| &mut self.writes[*at]);
         if let Some(write) = write.filter(|write| write.acknowledged.is_none()) {
+            write.is_rewritten |= write.op_id != *op_id;
             write.last_minted_us = now_us;
         }
     }
@@ -380,12 +384,12 @@ impl History {
             if !is_replaced {
                 continue;
             }
+            let overlaps = old.acknowledged.is_none_or(|call| call.ended_us >= new.began_us);
             excused = match old.lacks_fence() {
+                exemption if old.is_rewritten && overlaps => exemption.or(Some(Exemption::AppliedTwice)),
                 _ if old.mints < 2 => None,
                 Some(Exemption::ReleasedClient) if has_read && self.remembers(old) => None,
-                None if old.acknowledged.is_some_and(|call| call.ended_us >= new.began_us) => {
-                    Some(Exemption::AppliedTwice)
-                }
+                None if overlaps => Some(Exemption::AppliedTwice),
                 None if !has_read => Some(Exemption::FenceNotSeen),
                 None if self.pins_overflowed && !self.is_lww => Some(Exemption::PinsOverflowed),
                 exemption => exemption,
@@ -452,7 +456,33 @@ impl Write {
 mod tests {
     use dynamo::version::{Actor, Content, Dot};
 
-    use super::{Action, Basis, History, Object, OpId, Version};
+    use super::{Action, Basis, Bytes, Call, History, Object, Observation, OpId, Version};
+
+    #[test]
+    fn a_rewritten_put_may_return_only_before_its_acknowledgment() {
+        let id = |client| OpId { client, sequence: 1 };
+        let call = |began_us, ended_us| Call { began_us, ended_us, ring: 0, is_quorum: true, has_majority: true };
+        for (rewritten_us, ended_us, is_excused) in [(Some(8), 9, true), (None, 9, false), (Some(2), 3, false)] {
+            let mut history = History::default();
+            let (value, context) = (Bytes::from_static(b"value"), Bytes::from_static(b"context"));
+            let (op_id, basis) = (id(1), Basis::Local);
+            let put = Action::Put { value: value.clone(), hash: None, basis, op_id, seen_clock: 0, ttl_ms: 0 };
+            history.begin(&put, 0, false);
+            history.minted(&op_id, 1);
+            history.minted_value(&op_id, &value, 1);
+            if let Some(now_us) = rewritten_us {
+                history.minted_value(&id(2), &value, now_us);
+            }
+            history.writes[0].acknowledged = Some(call(0, ended_us));
+            // A mint after the acknowledgment excuses nothing.
+            history.minted_value(&id(2), &value, 10);
+
+            history.contexts.insert(context.clone(), Observation { call: call(4, 5), shown: [0].into(), writer: None });
+            history.begin(&Action::Delete { op_id: id(3), basis: Basis::Context(context), seen_clock: 0 }, 6, false);
+            history.writes[1].acknowledged = Some(call(6, 7));
+            assert_eq!(history.check_shown(&call(11, 12), 0).is_ok(), is_excused);
+        }
+    }
 
     #[test]
     fn retries_that_overwrite_each_other_are_excused_only_for_released_clients() {

@@ -179,7 +179,7 @@ impl Oracle {
         truth.expiries.observe(dot, clock, expires);
         truth.history.minted(&write.op_id, self.now_us);
         if let Some(value) = write.content.bytes().filter(|_| write.fencing.undeletes.is_none()) {
-            truth.history.minted_value(value, self.now_us);
+            truth.history.minted_value(&write.op_id, value, self.now_us);
         }
         truth.numbers.insert(dot, number);
         truth.minted.push(Minting { dot, op, value, removes: removes.clone(), clock, expires, durable: 0, hinted: 0 });
