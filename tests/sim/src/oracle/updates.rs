@@ -304,6 +304,7 @@ impl Oracle {
             lane,
             is_retry,
             is_exposed,
+            has_wrong_clocks: truth.history.has_wrong_clocks,
             clock,
             node,
             generation,

@@ -678,3 +678,11 @@ fn a_node_that_restarts_among_drifting_clocks_serves_watches() {
     let plan = Options { is_strong: true, is_extended: true, ..options() }.recorded_plan(95_518);
     sound(plan.with_expires().with_cluster_time());
 }
+
+#[test]
+fn a_full_state_may_forget_a_recent_lane_under_an_uncorrected_clock() {
+    let plan = Options { is_extended: true, ..options() }.recorded_plan(96_261).with_expires().with_cluster_time();
+    assert!(!plan.has_cluster_time);
+    assert_eq!(plan.extended.map(|extended| extended.bounds.attempts_max), Some(4));
+    sound(plan);
+}
