@@ -611,6 +611,8 @@ bugs! {
     AttemptsForgottenByAge,
     /// A retry is applied although the state may have forgotten its first attempt.
     ForgottenRetryApplied,
+    /// The time of a counter, set or map goes back with a clock, so its latest attempts are evicted first.
+    StateTimeGoesBack,
 }
 
 /// Whether this failpoint is switched on.

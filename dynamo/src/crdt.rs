@@ -24,6 +24,7 @@ pub mod codec;
 mod overwrite;
 pub mod retention;
 pub mod siblings;
+mod time;
 pub mod update;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -49,7 +50,7 @@ pub struct State {
     seen: BTreeMap<Writer, u64>,
     entries: Vec<Entry>,
     marks: Vec<Mark>,
-    /// The time of the latest update, which dates marks and notes. Releases up to 0.3.0 count updates instead.
+    /// The [`time`] of the latest update, which dates marks and notes. Releases up to 0.3.0 count updates instead.
     tick: u64,
     /// The clock of the latest update that found the key without a live value.
     born: u64,

@@ -4,7 +4,8 @@
 //! owners have it, none has another that it has not met ([`Checkpoint`]), and its client has had time to retry. Only then
 //! is it forgotten. A *watermark* records how far, so that an even later retry is refused instead of counted again.
 //!
-//! The stored format has no fields for this, so ticks are clocks, and the watermark is the mark of a reserved lane.
+//! The stored format has no fields for this, so ticks are times ([`super::time`]), and the watermark is the mark of a
+//! reserved lane.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -16,6 +17,7 @@ use core::{cmp::Reverse, mem};
 use super::{
     Dot, Entry, Item, Mark, State, Writer,
     attempts::{Note, Status},
+    time::{OFFSET_LANE, REGION_MASK},
     update::{Attempt, count},
 };
 use crate::{
@@ -35,16 +37,10 @@ const KEY_WINDOW_MS: u64 = 30_000;
 const OLD_CLIENT_WINDOW_MS: u64 = 60_000;
 
 /// A checkpoint says nothing about other regions, so their attempts are left to them for this long.
-const OTHER_REGION_WINDOW_MS: u64 = 86_400_000;
+pub(super) const OTHER_REGION_WINDOW_MS: u64 = 86_400_000;
 
 /// The lane whose sequence is the watermark.
 const WATERMARK_LANE: u64 = u64::from_be_bytes(*b"\0forgot\0");
-
-/// The low bits of a tick identify its region.
-const REGION_MASK: u64 = 0xfff;
-
-/// A tick that is further ahead comes from a wrong clock, and counts as the oldest.
-const TICK_AHEAD_MS_MAX: u64 = 120_000;
 
 /// The room for the notes of retries, and again for those of idempotency keys. Only bulk updates fill it.
 const NOTES_BYTES_MAX: usize = 512 << 10;
@@ -148,23 +144,10 @@ impl Pool {
 }
 
 impl Attempt {
-    /// The tick of its update.
-    pub(super) fn tick_after(&self, last: u64) -> u64 {
-        if self.now == 0 {
-            return last.saturating_add(1);
-        }
-        let time = self.now.max((self.plausible(last) | REGION_MASK).saturating_add(1));
-        (time & !REGION_MASK) | (self.retention.region.unwrap_or(0) & REGION_MASK)
-    }
-
     /// The tick of its notes, if its update has this one.
     pub(super) fn note_tick(&self, tick: u64) -> u64 {
         let is_old_client = self.retention.since == 0 && Pool::of(self.operation) == Pool::Retries;
         tick.saturating_add(if is_old_client { clock_of(OLD_CLIENT_WINDOW_MS) } else { 0 })
-    }
-
-    fn plausible(&self, tick: u64) -> u64 {
-        if self.now == 0 || tick.saturating_sub(self.now) <= clock_of(TICK_AHEAD_MS_MAX) { tick } else { 0 }
     }
 
     /// Whether all owners have the mark or note with this dot.
@@ -180,7 +163,7 @@ impl Attempt {
             Pool::Keys => KEY_WINDOW_MS,
             Pool::Retries => bounds.window_ms,
         };
-        self.now.saturating_sub(self.plausible(tick)) >= clock_of(window_ms)
+        self.now.saturating_sub(tick) >= clock_of(window_ms)
     }
 }
 
@@ -207,7 +190,7 @@ impl State {
         }
         // Another node may have dated the attempt, and two clocks can be off in opposite directions.
         let earliest = since.saturating_sub(clock_of(2 * hlc::AHEAD_MS_MAX));
-        if self.watermark(attempt) < earliest && !is_full {
+        if self.clock_at(self.watermark(), attempt) < earliest && !is_full {
             return Ok(());
         }
         let message = "too many other clients have updated the key to tell whether an earlier attempt was applied, so \
@@ -255,7 +238,7 @@ impl State {
             }
         }
         forgotten = forgotten.max(self.forget_marks(attempt));
-        if forgotten > self.watermark(attempt) && !bug::is_on(Bug::AttemptsForgottenByCount) {
+        if forgotten > self.watermark() && !bug::is_on(Bug::AttemptsForgottenByCount) {
             self.mark(OpId { client: WATERMARK_LANE, sequence: forgotten }, dot);
         }
         has_excess |= self.lanes().count() > bounds.marks;
@@ -319,7 +302,7 @@ impl State {
         let is_settled =
             |mark: &Mark| attempt.is_past_window(mark.operation, mark.tick) && attempt.is_confirmed(mark.dot);
         let describe = |lane: &[Mark]| {
-            let tick = lane.iter().map(|mark| attempt.plausible(mark.tick)).max()?;
+            let tick = lane.iter().map(|mark| mark.tick).max()?;
             Some((tick, lane[0].operation.client, is_by_count || lane.iter().all(is_settled)))
         };
         let mut lanes: Vec<_> = self.lanes().filter_map(describe).collect();
@@ -392,7 +375,7 @@ impl State {
             let bytes = NOTE_BYTES + entry.field.name.len();
             let is_confirmed = attempt.is_confirmed(entry.dot);
             let is_settled = is_confirmed && attempt.is_past_window(operation, tick);
-            Some(Retry { operation, tick: attempt.plausible(tick), bytes, is_confirmed, is_settled })
+            Some(Retry { operation, tick, bytes, is_confirmed, is_settled })
         };
         let mut retries: Vec<Retry> = self.entries.iter().filter_map(describe).collect();
         retries.sort_unstable_by_key(|retry| retry.operation);
@@ -412,12 +395,12 @@ impl State {
     /// The marks of each client's lane.
     fn lanes(&self) -> impl Iterator<Item = &[Mark]> {
         let lanes = self.marks.chunk_by(|one, next| one.operation.client == next.operation.client);
-        lanes.filter(|lane| lane[0].operation.client != WATERMARK_LANE)
+        lanes.filter(|lane| ![WATERMARK_LANE, OFFSET_LANE].contains(&lane[0].operation.client))
     }
 
     /// The highest tick of a forgotten attempt.
-    fn watermark(&self, attempt: &Attempt) -> u64 {
-        self.last_of_lane(WATERMARK_LANE).map_or(0, |tick| attempt.plausible(tick))
+    fn watermark(&self) -> u64 {
+        self.last_of_lane(WATERMARK_LANE).unwrap_or(0)
     }
 }
 

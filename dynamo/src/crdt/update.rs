@@ -152,7 +152,10 @@ impl State {
     pub fn apply(&mut self, update: &Update, attempt: &Attempt) -> Result<Applied, Failure> {
         let (attempt, bounds) = (&mut attempt.clone(), attempt.retention.bounds);
         attempt.retention.checkpoint.take_if(|checkpoint| !self.includes(checkpoint));
+        let offset = self.offset_from(attempt.now);
+        attempt.now += offset;
         let dot = self.begin(attempt);
+        self.set_offset(offset, dot);
         if bug::is_on(Bug::MarksEvictedBeforeSettling) {
             self.forget_marks(attempt);
         }

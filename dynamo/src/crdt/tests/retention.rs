@@ -8,6 +8,8 @@ use crate::{crdt::retention::Retained, hlc::clock_of};
 /// The time of all first attempts.
 const START_MS: u64 = 1_800_000_000_000;
 
+const YEAR_MS: u64 = 365 * 86_400_000;
+
 const FEW: Bounds = Bounds { marks: 4, settled_notes: 2, notes: 4, attempts_max: 40, ..Bounds::DEFAULT };
 
 fn of_client(client: u64) -> OpId {
@@ -35,6 +37,11 @@ impl Replica {
 
     fn serve(&mut self, clients: u64, is_retry: bool) {
         (1..=clients).for_each(|client| drop(self.send(0, of_client(client), is_retry, current()).unwrap()));
+    }
+
+    /// How many clients have a mark.
+    fn clients(&self) -> usize {
+        self.state.marks.iter().filter(|mark| mark.operation.client < 1_000).count()
     }
 
     /// Makes updates that all owners confirm.
@@ -166,10 +173,62 @@ fn idempotency_keys_from_the_start_of_an_outage_outlast_any_number_of_later_ones
 }
 
 #[test]
-fn attempts_from_a_fast_clock_do_no_harm_once_it_is_corrected() {
+fn attempts_keep_aging_after_a_fast_clock_is_corrected() {
+    for error_ms in [180_000, YEAR_MS] {
+        let [mut a] = replicas(FEW);
+        (1..=30).for_each(|client| drop(a.send(error_ms, of_client(client), false, current()).unwrap()));
+        a.send(0, of_client(99), true, current()).unwrap();
+        a.confirm(FEW.window_ms - 1_000, 2, None);
+        assert_eq!((a.total(), a.clients()), (31, 30));
+
+        a.confirm(30_000, 2, None);
+        assert_eq!(a.clients(), FEW.marks);
+        assert!(a.send(30_000, of_client(1), true, current()).unwrap_err().maybe_applied);
+        let since = clock_of(START_MS + 150_000);
+        a.send(150_000, of_client(100), true, Retention { since, ..current() }).unwrap();
+        assert_eq!(a.total(), 32);
+    }
+}
+
+#[test]
+fn the_latest_attempts_are_kept_whichever_clocks_dated_them() {
+    assert_noticed(Bug::StateTimeGoesBack, || {
+        for clocks in [[0, YEAR_MS, 0], [YEAR_MS, 0, 0], [YEAR_MS, 0, YEAR_MS], [2 * YEAR_MS, YEAR_MS, 0]] {
+            for (is_retry, kept) in [(false, FEW.marks as u64), (true, FEW.settled_notes as u64)] {
+                let [mut a] = replicas(FEW);
+                for (client, after_ms) in (1..=60).zip(clocks.into_iter().cycle()) {
+                    a.send(after_ms, of_client(client), is_retry, Retention::default()).unwrap();
+                    a.confirm(after_ms, 3, None);
+                    let mut latest = (1..=client).rev().take(kept as usize);
+                    assert!(latest.all(|client| a.state.has_operation(of_client(client))), "{clocks:?} {client}");
+                }
+                assert_eq!(a.total(), 60);
+            }
+        }
+    });
+}
+
+#[test]
+fn a_retry_that_another_clock_has_forgotten_is_refused() {
+    // The clock of the attempts and their retry, and the clock that evicts them.
+    for (own_ms, other_ms) in [(0, YEAR_MS), (YEAR_MS, 0)] {
+        let [mut a] = replicas(FEW);
+        (1..=9).for_each(|client| drop(a.send(own_ms, of_client(client), false, current()).unwrap()));
+        a.confirm(other_ms, 2, None);
+        a.confirm(other_ms + 11_000, 2, None);
+        let terms = Retention { since: clock_of(START_MS + own_ms), ..current() };
+        assert!(a.send(own_ms + 11_000, of_client(1), true, terms).unwrap_err().maybe_applied);
+    }
+}
+
+#[test]
+fn clocks_that_take_turns_advance_the_time_by_at_most_a_day_each() {
     let [mut a] = replicas(FEW);
-    (1..=50).for_each(|client| drop(a.send(3_600_000, of_client(client), false, current()).unwrap()));
-    a.send(0, of_client(99), true, current()).unwrap();
-    a.confirm(0, 2, None);
-    assert_eq!((a.total(), a.state.marks.len()), (51, FEW.marks + 1));
+    a.confirm(100 * YEAR_MS, 1, None);
+    let start = a.state.tick;
+    (0..400).for_each(|turn| a.confirm(turn % 2 * 50 * YEAR_MS, 1, None));
+    assert!((start..=start + clock_of(201 * 86_400_000)).contains(&a.state.tick));
+
+    a.confirm(102 * YEAR_MS, 1, None);
+    assert_eq!((a.state.tick, a.state.marks.len()), (clock_of(START_MS + 102 * YEAR_MS), 0));
 }

@@ -114,6 +114,7 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::AttemptsForgottenByCount, BUSY_KEY),
     (Bug::AttemptsForgottenByAge, BUSY_KEY),
     (Bug::ForgottenRetryApplied, BUSY_KEY),
+    (Bug::StateTimeGoesBack, BUSY_KEY),
     (Bug::MergedRemovalsOpen, USERS),
     (Bug::MergeRevivesOperator, USERS),
     (Bug::EditOutlivesUser, USERS),

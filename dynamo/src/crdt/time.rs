@@ -1,0 +1,72 @@
+//! A state's own time, in which its *ticks* date and order the attempts that it remembers.
+//!
+//! It is the replica's time, except that it never goes back: the order of ticks decides which attempt is evicted, and must
+//! not depend on any clock. If a wrong clock has left the ticks far ahead of a replica, the state records the *offset*,
+//! and its time runs on from there. Attempts thus keep aging, without waiting for the clock to catch up.
+
+use super::{Dot, State, retention::OTHER_REGION_WINDOW_MS, update::Attempt};
+use crate::{
+    bug::{self, Bug},
+    hlc::clock_of,
+    ident::OpId,
+};
+
+/// The lane whose sequence is the offset.
+pub(super) const OFFSET_LANE: u64 = u64::from_be_bytes(*b"\0offset\0");
+
+/// The low bits of a tick identify its region.
+pub(super) const REGION_MASK: u64 = 0xfff;
+
+/// Ticks that are less far ahead need no offset: attempts only settle that much later.
+const AHEAD_MS_MAX: u64 = 120_000;
+
+/// With an offset, one update advances the time by at most the longest window. Otherwise replicas whose clocks are
+/// decades apart would drive it to its maximum by taking turns.
+const STEP_MS_MAX: u64 = OTHER_REGION_WINDOW_MS;
+
+impl Attempt {
+    /// The tick of its update.
+    pub(super) fn tick_after(&self, last: u64) -> u64 {
+        if self.now == 0 {
+            return last.saturating_add(1);
+        }
+        let is_reset = bug::is_on(Bug::StateTimeGoesBack) && is_far_ahead(last, self.now);
+        let time = if is_reset { self.now } else { self.now.max((last | REGION_MASK).saturating_add(1)) };
+        (time & !REGION_MASK) | (self.retention.region.unwrap_or(0) & REGION_MASK)
+    }
+}
+
+impl State {
+    /// How far its time is ahead of a replica's, which is 0 if unknown.
+    pub(super) fn offset_from(&self, now: u64) -> u64 {
+        if now == 0 || !is_far_ahead(self.tick, now) || bug::is_on(Bug::StateTimeGoesBack) {
+            return 0;
+        }
+        let time = now.saturating_add(self.offset());
+        let latest = self.tick.saturating_add(clock_of(STEP_MS_MAX));
+        (if is_far_ahead(self.tick, time) { self.tick } else { time.min(latest) }) - now
+    }
+
+    /// Records the offset of the update `dot`.
+    pub(super) fn set_offset(&mut self, offset: u64, dot: Dot) {
+        match offset {
+            _ if offset == self.offset() => {}
+            0 => self.marks.retain(|mark| mark.operation.client != OFFSET_LANE),
+            _ => self.mark(OpId { client: OFFSET_LANE, sequence: offset }, dot),
+        }
+    }
+
+    /// What the clock of an attempt's replica showed at a tick. A tick in that clock's past needed no offset.
+    pub(super) fn clock_at(&self, tick: u64, attempt: &Attempt) -> u64 {
+        let offset = self.offset();
+        if tick <= attempt.now.saturating_sub(offset) { tick } else { tick.saturating_sub(offset) }
+    }
+
+    fn offset(&self) -> u64 {
+        self.last_of_lane(OFFSET_LANE).unwrap_or(0)
+    }
+}
+
+fn is_far_ahead(tick: u64, time: u64) -> bool {
+    tick.saturating_sub(time) > clock_of(AHEAD_MS_MAX)
+}
