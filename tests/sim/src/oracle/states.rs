@@ -42,8 +42,6 @@ pub(super) struct Attempt {
     pub(super) is_retry: bool,
     /// Whether a checkpoint or the watermark can miss it, so that only the attempts that are always kept protect it.
     pub(super) is_exposed: bool,
-    /// Whether clocks can disagree about which lane is the oldest.
-    pub(super) has_wrong_clocks: bool,
     pub(super) clock: u64,
     pub(super) node: usize,
     /// Changes whenever the node may take a new writer.
@@ -427,12 +425,6 @@ impl Model<'_> {
     /// Whether the state that `at` makes has seen too many lanes or retries since an attempt to remember it.
     fn may_forget(&self, at: &Entry, attempt: &Entry) -> bool {
         let known = self.entries.iter().copied().filter(|entry| at.may_know(entry)).chain([at]);
-        // A full state must evict a lane, and a wrong clock can make any of them look the oldest.
-        if at.attempt.has_wrong_clocks
-            && known.clone().map(|entry| entry.attempt.lane).collect::<BTreeSet<_>>().len() > self.bounds.attempts_max
-        {
-            return true;
-        }
         let later = known.filter(|entry| !attempt.attempt.before.sure.contains(entry.number));
         let retries = self.retries.iter().filter(|retry| at.may_know(retry)).map(|retry| retry.attempt.op);
         let attempts = self.entries.iter().chain(&self.retries).copied().chain([at]);

@@ -304,7 +304,6 @@ impl Oracle {
             lane,
             is_retry,
             is_exposed,
-            has_wrong_clocks: truth.history.has_wrong_clocks,
             clock,
             node,
             generation,

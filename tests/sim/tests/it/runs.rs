@@ -680,7 +680,7 @@ fn a_node_that_restarts_among_drifting_clocks_serves_watches() {
 }
 
 #[test]
-fn a_full_state_may_forget_a_recent_lane_under_an_uncorrected_clock() {
+fn a_full_state_keeps_its_recent_lanes_under_an_uncorrected_clock() {
     let plan = Options { is_extended: true, ..options() }.recorded_plan(96_261).with_expires().with_cluster_time();
     assert!(!plan.has_cluster_time);
     assert_eq!(plan.extended.map(|extended| extended.bounds.attempts_max), Some(4));
