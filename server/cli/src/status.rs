@@ -125,7 +125,7 @@ impl Status {
             output::print_line(crate::autopilot::headline(report))?;
         }
         moves(found).iter().try_for_each(output::print_line)?;
-        print_progress(&found.nodes)?;
+        print_progress(found)?;
         if self.summary {
             // The full output has this among its warnings.
             let awaited = status::reaping_waits_for(&found.nodes);
@@ -146,8 +146,8 @@ impl Status {
     }
 }
 
-fn print_progress(nodes: &[NodeStatus]) -> Result<(), CommandError> {
-    let Progress { sync, hints, moves } = Progress::of(nodes);
+fn print_progress(report: &ClusterReport) -> Result<(), CommandError> {
+    let Progress { sync, hints, moves } = Progress::of(report);
     for (what, estimate) in [("copying partitions", moves), ("catching up", sync), ("delivering hints", hints)] {
         if let Some(estimate) = estimate {
             output::say!("{what}: {estimate}")?;

@@ -5,7 +5,8 @@ use std::fmt;
 use dynamo::maintenance::{RepairProgress, Throughput};
 use serde_json::{Value, json};
 
-use crate::{client::NodeStatus, format};
+use super::ClusterReport;
+use crate::format;
 
 /// Each field is `None` unless that kind of work is making progress.
 #[derive(Debug)]
@@ -24,9 +25,10 @@ pub struct Estimate {
 }
 
 impl Progress {
-    pub fn of(nodes: &[NodeStatus]) -> Self {
-        let answers = nodes.iter().filter_map(|node| node.answer.as_ref().ok());
-        Self::combine(&answers.map(|answer| reports::progress::from_counters(&answer.counters)).collect::<Vec<_>>())
+    pub fn of(report: &ClusterReport) -> Self {
+        let answers = report.nodes.iter().filter_map(|node| node.answer.as_ref().ok());
+        let nodes: Vec<_> = answers.map(|answer| reports::progress::from_counters(&answer.counters)).collect();
+        Self::combine(&nodes, report.layout.replicas)
     }
 
     pub fn as_json(&self) -> Value {
@@ -34,9 +36,14 @@ impl Progress {
         json!({"sync": sync, "hints": hints, "moves": moves})
     }
 
-    fn combine(nodes: &[RepairProgress]) -> Self {
+    fn combine(nodes: &[RepairProgress], replicas: u8) -> Self {
+        // Each owner of a partition reports its differences, but the first to sync it repairs them for all.
+        let left = nodes.iter().map(|node| node.sync.records_left);
+        let differences = left.clone().fold(left.sum::<u64>() / u64::from(replicas.max(1)), u64::max);
+        let shared =
+            |sum: Estimate| Estimate { remaining_seconds: differences.div_ceil(sum.records_per_second), ..sum };
         Self {
-            sync: Estimate::sum(nodes, |node| node.sync),
+            sync: Estimate::sum(nodes, |node| node.sync).map(shared),
             hints: Estimate::sum(nodes, |node| node.hints),
             moves: Estimate::sum(nodes, |node| node.moves),
         }
@@ -86,16 +93,26 @@ impl fmt::Display for Estimate {
 mod tests {
     use super::{Progress, RepairProgress, Throughput};
 
+    fn node(records_per_second: u64, records_left: u64) -> RepairProgress {
+        let work = Throughput { records_per_second, bytes_per_second: 1 << 20, records_left };
+        let progress = RepairProgress { sync: work, moves: work, is_throttled: true, ..RepairProgress::default() };
+        reports::progress::from_counters(&reports::progress::counters(progress))
+    }
+
     #[test]
-    fn rates_add_up_and_the_slowest_node_determines_the_time_left() {
-        let node = |records_per_second| {
-            let work = Throughput { records_per_second, bytes_per_second: 1 << 20, records_left: 40_000 };
-            let progress = RepairProgress { sync: work, moves: work, is_throttled: true, ..RepairProgress::default() };
-            reports::progress::from_counters(&reports::progress::counters(progress))
-        };
-        let progress = Progress::combine(&[node(1_000), node(3_000), reports::progress::from_counters(&[])]);
-        assert_eq!(progress.sync.unwrap().to_string(), "4,000 records/s (2.0 MiB/s, throttled), about 40s left");
+    fn rates_add_up_and_the_slowest_node_determines_the_time_left_for_moves() {
+        let nodes = [node(1_000, 40_000), node(3_000, 40_000), reports::progress::from_counters(&[])];
+        let progress = Progress::combine(&nodes, 3);
+        assert_eq!(progress.moves.unwrap().to_string(), "4,000 records/s (2.0 MiB/s, throttled), about 40s left");
         assert_eq!(progress.as_json()["moves"]["remaining_seconds"], 40);
         assert!(progress.hints.is_none());
+    }
+
+    #[test]
+    fn differences_count_once_however_many_owners_report_them() {
+        let seconds = |nodes: &[RepairProgress]| Progress::combine(nodes, 3).sync.unwrap().remaining_seconds;
+        assert_eq!(seconds(&[node(1_000, 60_000)]), 60);
+        assert_eq!(seconds(&[node(1_000, 60_000); 3]), 20);
+        assert_eq!(seconds(&[node(1_000, 60_000); 30]), 20, "many nodes have fallen behind");
     }
 }
