@@ -362,6 +362,9 @@ impl Oracle {
                 let text = format!("a read of key {key} shows {:?}, which was never written there", sibling.value);
                 return self.broken(Invariant::I2, || text);
             };
+            // A put that its client has written again has a second operation with the same value.
+            let has_value = |other: &&OpNumber| self.ops[**other].value.as_ref() == Some(&sibling.value);
+            let op = must.iter().chain(&may).find(has_value).copied().unwrap_or(op);
             if !ops.insert(op) {
                 let text = self.text(op);
                 self.broken(Invariant::I4, || format!("a read shows {text} twice"));
