@@ -613,6 +613,8 @@ bugs! {
     ForgottenRetryApplied,
     /// The time of a counter, set or map goes back with a clock, so its latest attempts are evicted first.
     StateTimeGoesBack,
+    /// A counter, set or map forgets an attempt while an unreachable former owner may hold another one.
+    CheckpointIgnoresFormerOwners,
 }
 
 /// Whether this failpoint is switched on.

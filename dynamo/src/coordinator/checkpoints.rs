@@ -3,16 +3,17 @@
 
 use super::context::{OperationState, Shared};
 use crate::{
+    bug::{self, Bug},
     crdt::retention::{Checkpoint, IDEMPOTENT_SEQUENCE, Retention},
-    ident::OpId,
-    layout::NodeIndex,
+    ident::{Id, OpId},
+    layout::{MemberState, NodeIndex},
 };
 
 /// About a megabyte.
 const CHECKPOINTS_MAX: usize = 8_192;
 
-/// How long a fallback that is reachable again is given to deliver its hints.
-const HANDOFF_MS: u64 = 60_000;
+/// How long a fallback or former owner that is reachable again is given to deliver what it holds.
+pub(super) const HANDOFF_MS: u64 = 60_000;
 
 impl Shared {
     pub(super) fn retention(&self, state: &OperationState, op_id: OpId, is_retry: bool) -> Retention {
@@ -22,25 +23,33 @@ impl Shared {
         let has_idempotency_key = is_retry && op_id.sequence == IDEMPOTENT_SEQUENCE && !is_from_old_client;
         // Retries come in bursts. If one raised the watermark, the others might be refused.
         let may_forget = !is_retry || has_idempotency_key;
-        let checkpoint = self.checkpoints.get(&state.operation.address.store_key).filter(|_| may_forget);
+        let key = &state.operation.address.store_key;
+        let checkpoint = self.checkpoints.get(key).filter(|_| may_forget && !state.route.is_fallback());
         Retention {
             bounds: self.config.update_bounds,
-            checkpoint: checkpoint.filter(|_| !self.has_absent_holder(state)).cloned(),
+            checkpoint: checkpoint.filter(|_| !self.has_absent_holder(&key.id())).cloned(),
             region: self.role.is_linked.then(|| self.config.ring.newest().cluster as u64),
             since: attempt.since,
             has_idempotency_key,
         }
     }
 
-    /// Whether a node that no checkpoint covers may hold an update of the key: a fallback, or another region.
-    fn has_absent_holder(&self, state: &OperationState) -> bool {
-        let layout = self.config.ring.newest();
-        let partition = layout.partition(&state.operation.address.store_key.id());
-        let was_away = |node: &NodeIndex| {
-            self.is_unreachable(*node) || self.returned.get(node).is_some_and(|at| self.now.since(*at) < HANDOFF_MS)
+    /// Whether a node that no checkpoint covers may hold an update of a key: a fallback, a former owner that has not handed
+    /// it over, or another region.
+    pub(super) fn has_absent_holder(&self, id: &Id) -> bool {
+        let (ring, layout) = (&self.config.ring, self.layout());
+        let partition = layout.partition(id);
+        let was_away = |node: NodeIndex| {
+            self.is_unreachable(node) || self.returned.get(&node).is_some_and(|at| self.now.since(*at) < HANDOFF_MS)
         };
-        let mut fallbacks = self.config.custody.live_fallbacks(layout, partition, |_| true);
-        self.suspects_region || state.route.is_fallback() || fallbacks.any(|node| was_away(&node))
+        let will_hand_over = |node: &NodeIndex| {
+            layout.member(*node).is_some_and(|it| matches!(it.state, MemberState::Active | MemberState::Leaving))
+                && layout.owners(partition).all(|owner| owner != *node)
+                && !bug::is_on(Bug::CheckpointIgnoresFormerOwners)
+        };
+        let former_owners = ring.layouts().flat_map(|it| it.owners(it.partition(id))).filter(will_hand_over);
+        let fallbacks = self.config.custody.live_fallbacks(layout, partition, |_| true);
+        self.suspects_region || fallbacks.chain(former_owners).any(was_away)
     }
 
     /// The owners that an update was sent to have all stored it, and none has a concurrent version.

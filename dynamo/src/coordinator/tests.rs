@@ -18,6 +18,7 @@ use crate::{
 };
 
 mod catching_up;
+mod checkpoints;
 mod deciding;
 mod disks;
 mod distances;

@@ -115,6 +115,7 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::AttemptsForgottenByAge, BUSY_KEY),
     (Bug::ForgottenRetryApplied, BUSY_KEY),
     (Bug::StateTimeGoesBack, BUSY_KEY),
+    (Bug::CheckpointIgnoresFormerOwners, BUSY_KEY),
     (Bug::MergedRemovalsOpen, USERS),
     (Bug::MergeRevivesOperator, USERS),
     (Bug::EditOutlivesUser, USERS),
