@@ -174,7 +174,7 @@ fn idempotency_keys_from_the_start_of_an_outage_outlast_any_number_of_later_ones
 
 #[test]
 fn attempts_keep_aging_after_a_fast_clock_is_corrected() {
-    for error_ms in [180_000, YEAR_MS] {
+    for error_ms in [600_000, YEAR_MS] {
         let [mut a] = replicas(FEW);
         (1..=30).for_each(|client| drop(a.send(error_ms, of_client(client), false, current()).unwrap()));
         a.send(0, of_client(99), true, current()).unwrap();
