@@ -305,6 +305,7 @@ impl Builder {
     }
 
     /// Sets the maximum number of operations in flight. Additional operations are queued. The default is 1,024.
+    /// Writes leave a sixteenth of it to reads.
     pub fn in_flight(mut self, operations: usize) -> Self {
         self.config.in_flight_max = operations.max(1);
         self

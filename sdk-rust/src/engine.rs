@@ -10,6 +10,7 @@
 //! the earliest of them has come. Usually that is once per timeout, not once per operation.
 
 mod attempts;
+mod backlog;
 mod backoff;
 mod completion;
 mod edits;
@@ -22,6 +23,7 @@ mod overload;
 mod paced;
 mod pipeline;
 pub(crate) mod region;
+mod send_queue;
 mod silence;
 mod stamps;
 mod subset;
@@ -30,7 +32,7 @@ pub(crate) mod table;
 mod updates;
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::HashMap,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -53,18 +55,20 @@ use crate::{
     submission::{Nobody, Order, Submission},
     trace::Trace,
 };
+use backlog::Backlog;
 use large::{has_room, large_bytes, time_to_carry};
 use link::{Link, LinkId};
 use locality::{Locality, may_forward};
 use order::KeyQueues;
 use region::RegionRules;
+use send_queue::Traffic;
 use stamps::Stamps;
 use subset::Subset;
 use table::{Entry, OperationTicket, Stage, Table};
 use updates::Updates;
 
-/// So many calls are under way at least, however few operations they have: the node works on one while the other's answers
-/// are taken in and followed by new operations.
+/// A queue may have so many calls in flight, however few operations they have: the node works on one while the other's
+/// answers are taken in and followed by new operations.
 const CALLS_BESIDE: u32 = 2;
 
 /// While as many calls are under way, a new batch is sent when it has this many operations: enough to make the call's own cost
@@ -73,17 +77,6 @@ const BATCH_WANTED: usize = 128;
 
 /// The same in bytes.
 const BATCH_BYTES_WANTED: usize = 64 * 1024;
-
-/// The longest that operations wait for a fuller batch while earlier calls are under way, so that a slow batch does not
-/// hold up others.
-const GATHER_MAX: Duration = Duration::from_millis(1);
-
-/// The same if they are all writes, which would wait for the flushes of the earlier calls anyway.
-const GATHER_WRITES_MAX: Duration = Duration::from_millis(5);
-
-/// Most calls under way on one connection: enough that slow batches do not block quick ones, far below what nodes
-/// accept.
-const CALLS_MAX: u32 = 64;
 
 /// Most operations in one call: with more, node and client would take turns instead of working at the same time, while
 /// the call's own cost is spread over enough operations already. Only the rest of a [`pipeline`] may exceed it.
@@ -154,14 +147,13 @@ pub(crate) struct Counts {
 /// A call under way.
 struct Call {
     link: LinkId,
+    traffic: Traffic,
     tickets: Vec<OperationTicket>,
     /// Its share of [`large::UNDER_WAY_MAX`].
     large_bytes: usize,
     sent_at: Instant,
     /// Whether an operation in it has timed out. The call is then counted as lost by the breaker, once.
     late: bool,
-    /// Whether its operations may wait for another region.
-    is_remote: bool,
 }
 
 pub(crate) struct Engine {
@@ -184,9 +176,7 @@ pub(crate) struct Engine {
     updates: Updates,
     locality: Locality,
     bypassed: HashMap<LinkId, attempts::Bypass>,
-    /// Operations that wait because `in_flight_max` others are under way.
-    backlog: VecDeque<OperationTicket>,
-    in_flight: usize,
+    backlog: Backlog,
     calls: HashMap<u64, Call>,
     calls_made: u64,
     /// Links that may have something to send.
@@ -229,8 +219,7 @@ impl Engine {
             of_member: Vec::new(),
             health: Vec::new(),
             table: Table::default(),
-            backlog: VecDeque::new(),
-            in_flight: 0,
+            backlog: Backlog::default(),
             calls: HashMap::new(),
             calls_made: 0,
             dirty: Vec::new(),
@@ -259,10 +248,10 @@ impl Engine {
         if !self.enqueue(ticket) || !self.take_turn(ticket) {
             return;
         }
-        if self.in_flight >= self.settings.in_flight_max {
-            self.backlog.push_back(ticket);
-        } else {
+        if self.backlog.has_place(kind, self.settings.in_flight_max) {
             self.start(now, ticket);
+        } else {
+            self.backlog.push(kind, ticket);
         }
     }
 
@@ -287,18 +276,10 @@ impl Engine {
         self.shed(now);
         for link in std::mem::take(&mut self.dirty) {
             self.links[link.0].dirty = false;
-            // Writes that were overtaken follow at once, or the next reads would overtake them again.
-            let has_waited = self.may_send(link, now, false) && self.sort_if_paced(link, now);
-            while self.may_send(link, now, has_waited) {
-                self.send(link, now, false);
-            }
-            self.send_remote(link, now);
-            if self.links[link.0].is_up() && !self.links[link.0].gathered.is_empty() {
-                self.mark_dirty(link);
-                let at = self.gather_until(&self.links[link.0]);
-                // After that, only the end of a call can make the link send.
-                if at > now {
-                    self.note(at);
+            self.links[link.0].expire_pacing(now);
+            for traffic in Traffic::ALL {
+                if !self.links[link.0].queues[traffic].gathered.is_empty() {
+                    self.pump_queue(now, link, traffic);
                 }
             }
         }
@@ -414,15 +395,15 @@ impl Engine {
 
     /// Operations under way and operations that wait.
     pub(crate) fn load(&self) -> (usize, usize) {
-        (self.in_flight, self.backlog.len() + self.queues.queued)
+        let waiting = self.backlog.waiting(Kind::Read) + self.backlog.waiting(Kind::Write);
+        (self.backlog.in_flight(), waiting + self.queues.queued)
     }
 
     /// Starts an operation that was waiting or has just been submitted.
     fn start(&mut self, now: Instant, ticket: OperationTicket) {
-        self.in_flight += 1;
-        if let Some(entry) = self.table.get_mut(ticket) {
-            entry.stage = Stage::Paused;
-        }
+        let Some(entry) = self.table.get_mut(ticket) else { return };
+        entry.stage = Stage::Paused;
+        self.backlog.take_place(entry.kind);
         self.route(now, ticket);
     }
 
@@ -482,7 +463,7 @@ impl Engine {
             return;
         }
         let due = now + self.attempt_timeout();
-        let is_remote = self.table.get(ticket).is_some_and(|entry| self.is_remote(entry));
+        let Some(traffic) = self.table.get(ticket).map(|entry| self.traffic(entry)) else { return };
         let Some(entry) = self.table.get_mut(ticket) else { return };
         entry.attempt += 1;
         entry.stage = Stage::Gathered { link };
@@ -490,10 +471,9 @@ impl Engine {
         entry.last = Some(link);
         entry.prefer = None;
         let (ticket, bytes) = (ticket.of_attempt(entry.attempt), operation_bytes(&entry.submission.operation));
-        let target = &mut self.links[link.0];
-        target.has_gathered_read = entry.kind == Kind::Read || target.has_gathered_read && !target.gathered.is_empty();
-        target.queue(is_remote).push_back(ticket);
-        target.gathered_bytes += if is_remote { 0 } else { bytes };
+        let queue = &mut self.links[link.0].queues[traffic];
+        queue.gathered.push_back(ticket);
+        queue.gathered_bytes += bytes;
         if self.want_connection(now, link) {
             self.effects.push(Effect::Connect(link));
         }
@@ -507,51 +487,68 @@ impl Engine {
         self.mark_dirty(link);
     }
 
-    fn gather_until(&self, link: &Link) -> Instant {
-        link.last_sent + if link.has_gathered_read { GATHER_MAX } else { GATHER_WRITES_MAX }
+    fn pump_queue(&mut self, now: Instant, link: LinkId, traffic: Traffic) {
+        // Paced writes with different timeouts need several calls. Each of those would otherwise gather anew.
+        let has_waited = !self.links[link.0].paced_for(traffic).is_zero() && self.may_send(link, traffic, now, false);
+        while self.may_send(link, traffic, now, has_waited) {
+            self.send(link, traffic, now);
+        }
+        let queue = &self.links[link.0].queues[traffic];
+        if self.links[link.0].is_up() && !queue.gathered.is_empty() {
+            let at = queue.last_sent + traffic.gather_max();
+            self.mark_dirty(link);
+            // After that, only the end of a call can make the queue send.
+            if at > now {
+                self.note(at);
+            }
+        }
     }
 
-    fn may_send(&self, link: LinkId, now: Instant, has_waited: bool) -> bool {
+    fn may_send(&self, link: LinkId, traffic: Traffic, now: Instant, has_waited: bool) -> bool {
         let link = &self.links[link.0];
-        let next = link.gathered.front().and_then(|ticket| self.table.get(*ticket));
-        let has_room = next.is_none_or(|entry| has_room(link.large_bytes, large_bytes(entry, link.answer_bytes)));
-        let waited_enough = || has_waited || now >= self.gather_until(link);
+        let queue = &link.queues[traffic];
+        let Some(next) = queue.gathered.front().map(|ticket| self.table.get(*ticket)) else { return false };
+        let has_room = next.is_none_or(|entry| has_room(queue.large_bytes, large_bytes(entry, link.answer_bytes)));
+        let waited_enough = || has_waited || now >= queue.last_sent + traffic.gather_max();
         // A traced operation may be alone in its call, so nothing is won by waiting for others.
         let is_traced = next.is_some_and(|entry| entry.submission.trace.is_some());
         let worth_a_call =
-            is_traced || link.gathered.len() >= BATCH_WANTED || link.gathered_bytes >= BATCH_BYTES_WANTED;
+            is_traced || queue.gathered.len() >= BATCH_WANTED || queue.gathered_bytes >= BATCH_BYTES_WANTED;
         link.is_up()
             && !link.is_outdated
-            && !link.gathered.is_empty()
             && has_room
             // The circuit breaker needs calls to notice a frozen node.
-            && (!link.window.is_full() || now >= link.last_sent.max(link.clock.0) + self.attempt_timeout() / 2)
-            && link.calls < link.calls_max.min(CALLS_MAX)
-            && (link.calls < CALLS_BESIDE + link.remote_calls || worth_a_call || waited_enough())
+            && (!queue.window.is_full() || now >= queue.last_sent.max(queue.last_answered) + self.attempt_timeout() / 2)
+            && queue.calls < traffic.calls_max(link.calls_max)
+            && (queue.calls < CALLS_BESIDE || worth_a_call || waited_enough())
     }
 
-    /// Sends one call with the operations that wait on a link.
-    fn send(&mut self, link: LinkId, now: Instant, is_remote: bool) {
-        let call = self.calls_made;
-        let mut tickets = Vec::with_capacity(self.links[link.0].queue(is_remote).len().min(CALL_OPERATIONS_MAX));
+    /// Sends one call with the operations that wait in a queue.
+    fn send(&mut self, link: LinkId, traffic: Traffic, now: Instant) {
+        let (call, target) = (self.calls_made, &self.links[link.0]);
+        let (paced, answer_bytes) = (target.paced_for(traffic), target.answer_bytes);
+        let (queue, carried) = (&target.queues[traffic], target.queues.large_bytes());
+        let operations_max = CALL_OPERATIONS_MAX.min(queue.window.limit / 2);
+        let mut tickets = Vec::with_capacity(queue.gathered.len().min(CALL_OPERATIONS_MAX));
         let (mut bytes, mut large, mut budget, mut trace) = (0, 0, Duration::ZERO, None);
-        let (mut unwanted, mut first, paced) = (Vec::new(), None, self.links[link.0].paced);
+        let (mut unwanted, mut first) = (Vec::new(), None);
         let usual_timeout = self.attempt_timeout();
-        let rounds = 1.0 + self.backlog.len() as f64 / self.settings.in_flight_max.max(1) as f64;
-        while let Some(ticket) = self.links[link.0].queue(is_remote).front().copied() {
+        let rounds = 1.0 + self.backlog.waiting(Kind::Write) as f64 / self.settings.in_flight_max.max(1) as f64;
+        while let Some(ticket) = self.links[link.0].queues[traffic].gathered.front().copied() {
             let follows_in_call = self.previous_put(ticket).map(|it| it.stage == Stage::Sent { link, call });
+            let queue = &mut self.links[link.0].queues[traffic];
             let here = |entry: &&mut Entry| entry.attempt == ticket.attempt && entry.stage == Stage::Gathered { link };
             let Some(entry) = self.table.get_mut(ticket).filter(here) else {
-                self.links[link.0].queue(is_remote).pop_front();
+                queue.gathered.pop_front();
                 continue;
             };
             let more = operation_bytes(&entry.submission.operation);
-            let more_large = large_bytes(entry, self.links[link.0].answer_bytes);
-            let waits_its_turn = !has_room(self.links[link.0].large_bytes + large, more_large);
+            let more_large = large_bytes(entry, answer_bytes);
+            let waits_its_turn = !has_room(queue.large_bytes + large, more_large);
             let until_deadline = entry.submission.deadline.saturating_duration_since(now);
             let timeout = paced::attempt_timeout(usual_timeout, paced, rounds, entry, now).max(entry.timeout_min);
-            let this = (entry.kind, timeout.min(until_deadline));
-            let full = tickets.len() >= CALL_OPERATIONS_MAX.min(self.links[link.0].window.limit / 2) && follows_in_call.is_none()
+            let this = timeout.min(until_deadline);
+            let full = tickets.len() >= operations_max && follows_in_call.is_none()
                 || !paced.is_zero() && first.is_some_and(|first| !paced::may_share(this, first))
                 || bytes + more > BATCH_BYTES_MAX
                 || entry.alone
@@ -561,9 +558,8 @@ impl Engine {
             if full && !tickets.is_empty() {
                 break;
             }
-            let target = &mut self.links[link.0];
-            target.queue(is_remote).pop_front();
-            target.gathered_bytes = target.gathered_bytes.saturating_sub(if is_remote { 0 } else { more });
+            queue.gathered.pop_front();
+            queue.gathered_bytes = queue.gathered_bytes.saturating_sub(more);
             if !entry.is_wanted() {
                 unwanted.push(ticket);
                 continue;
@@ -592,7 +588,7 @@ impl Engine {
             trace = entry.submission.trace.as_ref().map(Trace::application);
             (bytes, large) = (bytes + more, large + more_large);
             first.get_or_insert(this);
-            let left = (timeout + time_to_carry(self.links[link.0].large_bytes + large)).min(until_deadline);
+            let left = (timeout + time_to_carry(carried + large)).min(until_deadline);
             entry.due = now + left;
             budget = budget.max(left);
             tickets.push(ticket);
@@ -605,30 +601,30 @@ impl Engine {
             // Its successor may now wait on a link that has had its turn to send.
             self.note(now);
         }
-        if self.links[link.0].gathered.is_empty() {
-            self.links[link.0].gathered_bytes = 0;
+        let queue = &mut self.links[link.0].queues[traffic];
+        if queue.gathered.is_empty() {
+            queue.gathered_bytes = 0;
         }
         if tickets.is_empty() {
             return;
         }
-        self.set_limits(now, link, &tickets, time_to_carry(self.links[link.0].large_bytes + large), budget);
+        self.set_limits(now, link, &tickets, time_to_carry(carried + large), budget);
         self.note(now + self.settings.attempt_timeout);
         self.calls_made += 1;
         self.counts.calls += 1;
         self.counts.operations_sent += tickets.len() as u64;
-        let target = &mut self.links[link.0];
-        target.calls += 1;
-        target.large_bytes += large;
-        if is_remote {
-            target.remote_calls += 1;
+        let queue = &mut self.links[link.0].queues[traffic];
+        queue.calls += 1;
+        queue.large_bytes += large;
+        queue.last_sent = now;
+        if traffic.is_remote() {
             // The node must give up on the other region before the client gives up on the node.
             budget -= budget / 10;
         } else {
-            target.last_sent = now;
-            target.window.used += tickets.len();
+            queue.window.used += tickets.len();
             self.await_response(now, link, large);
         }
-        self.calls.insert(call, Call { link, tickets, large_bytes: large, sent_at: now, late: false, is_remote });
+        self.calls.insert(call, Call { link, traffic, tickets, large_bytes: large, sent_at: now, late: false });
         self.effects.push(Effect::Send { call, link, budget });
     }
 

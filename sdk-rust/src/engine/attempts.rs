@@ -75,7 +75,8 @@ impl Engine {
         transfer: Duration,
         budget: Duration,
     ) {
-        let latency = Duration::from_micros(self.health_of(link).map_or(0, |health| health.latency_micros as u64));
+        let overall_micros = self.health_of(link).map_or(0.0, |health| health.latency_micros);
+        let latency = Duration::from_micros(overall_micros.max(self.links[link.0].write_latency_micros) as u64);
         let (margin, wall_ms) = (Duration::from_millis(MARGIN_MS), self.wall_ms(now, link));
         let delay = transfer + 2 * latency.max(self.links[link.0].paced);
         self.bypassed.retain(|_, bypass| bypass.until.is_none_or(|until| now < until));

@@ -9,12 +9,13 @@ use dynamo::{
 use schema::convert::ReplyHeader;
 
 use super::{
-    Effect, Engine,
+    Call, Effect, Engine,
     backoff::RetryDecision,
     large::average_answer,
     link::{LinkId, average},
     order::Place,
     paced::PACED_FOR,
+    send_queue::Traffic,
     table::{Entry, OperationTicket, Stage},
     updates::Turn,
 };
@@ -39,16 +40,15 @@ impl Engine {
     /// A call was answered, with one reply for each of its operations.
     pub(crate) fn answered(&mut self, now: Instant, call: u64, header: &ReplyHeader, replies: Vec<Reply>) {
         let Some(call) = self.calls.remove(&call) else { return };
-        let latency = (!call.is_remote).then(|| now.saturating_duration_since(call.sent_at));
         let failures_only = replies.iter().all(|reply| matches!(reply.outcome, Outcome::Failed(_)));
-        if !call.is_remote {
+        if !call.traffic.is_remote() {
             self.links[call.link.0].paced = Duration::from_millis(header.paced_ms.into());
-            self.adjust_window(now, call.link, call.sent_at, call.tickets.len());
+            self.adjust_window(now, call.link, call.traffic, call.sent_at, call.tickets.len());
         }
         let link = &mut self.links[call.link.0];
         link.call_ended(&call);
         link.answer_bytes = average_answer(link.answer_bytes, &replies);
-        self.record_answer(now, call.link, header, !failures_only, latency);
+        self.record_answer(now, &call, header, !failures_only);
         for (ticket, reply) in call.tickets.into_iter().zip(replies) {
             self.settle(now, call.sent_at, ticket, reply);
         }
@@ -57,9 +57,8 @@ impl Engine {
     /// A call was answered with one error for all of its operations.
     pub(crate) fn refused(&mut self, now: Instant, call: u64, header: &ReplyHeader, failure: &Failure) {
         let Some(call) = self.calls.remove(&call) else { return };
-        let latency = (!call.is_remote).then(|| now.saturating_duration_since(call.sent_at));
         self.links[call.link.0].call_ended(&call);
-        self.record_answer(now, call.link, header, false, latency);
+        self.record_answer(now, &call, header, false);
         for ticket in call.tickets {
             self.attempt_failed(now, ticket, AttemptError::Refused(failure.clone()));
         }
@@ -243,10 +242,8 @@ impl Engine {
 
     /// Routes the operations that wait on a link to other nodes.
     pub(super) fn reroute_gathered(&mut self, now: Instant, link: LinkId) {
-        self.links[link.0].gathered_bytes = 0;
         self.end_silence(now, link, None);
-        let queues = [false, true].map(|is_remote| std::mem::take(self.links[link.0].queue(is_remote)));
-        for ticket in queues.into_iter().flatten() {
+        for ticket in self.links[link.0].queues.take_gathered() {
             self.attempt_failed(now, ticket, AttemptError::NotSent);
         }
     }
@@ -310,7 +307,7 @@ impl Engine {
             self.stamps.free_lane(&entry.submission.operation.address.store_key, lane);
         }
         if entry.stage != Stage::Waiting {
-            self.in_flight -= 1;
+            self.backlog.free_place(entry.kind);
         }
         Some(entry)
     }
@@ -321,8 +318,7 @@ impl Engine {
             self.advance_queues(now);
             self.pass_turns(now);
         }
-        while self.in_flight < self.settings.in_flight_max {
-            let Some(ticket) = self.backlog.pop_front() else { return };
+        while let Some(ticket) = self.backlog.pop_startable(self.settings.in_flight_max) {
             if self.table.get(ticket).is_some_and(|entry| entry.stage == Stage::Waiting) {
                 self.start(now, ticket);
             }
@@ -381,17 +377,20 @@ impl Engine {
         self.note(until);
     }
 
-    /// Updates a node's health after its answer. `latency` is `None` if the call waited for another region.
-    fn record_answer(
-        &mut self,
-        now: Instant,
-        link: LinkId,
-        header: &ReplyHeader,
-        has_succeeded: bool,
-        latency: Option<Duration>,
-    ) {
-        let target = &mut self.links[link.0];
-        target.call_answered(now);
+    /// Updates a node's health after its answer.
+    fn record_answer(&mut self, now: Instant, call: &Call, header: &ReplyHeader, has_succeeded: bool) {
+        let (link, target) = (call.link, &mut self.links[call.link.0]);
+        let latency = (!call.traffic.is_remote()).then(|| now.saturating_duration_since(call.sent_at));
+        // A node that fails quickly is not a fast node; one that fails slowly is a slow one.
+        let observe = |average_micros: &mut f32| {
+            if let Some(took) = latency.filter(|took| has_succeeded || took.as_secs_f32() * 1e6 > *average_micros) {
+                *average_micros = average(*average_micros, took);
+            }
+        };
+        if call.traffic == Traffic::Writes {
+            observe(&mut target.write_latency_micros);
+        }
+        target.call_answered(now, call.traffic);
         target.clock = (now, header.wall_ms);
         (target.paced, target.paced_until) = (Duration::from_millis(header.paced_ms.into()), now + PACED_FOR);
         self.note_distance(now, link, header.distance_ms);
@@ -400,11 +399,7 @@ impl Engine {
         self.close_if_unwanted(now, link);
         if let Some(health) = self.health_of(link) {
             health.load = header.load;
-            // A node that fails quickly is not a fast node; one that fails slowly is a slow one.
-            if let Some(took) = latency.filter(|took| has_succeeded || took.as_secs_f32() * 1e6 > health.latency_micros)
-            {
-                health.latency_micros = average(health.latency_micros, took);
-            }
+            observe(&mut health.latency_micros);
         }
         if header.epoch > self.layout.epoch {
             self.effects.push(Effect::Refresh { link, epoch: header.epoch });

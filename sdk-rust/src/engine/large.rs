@@ -11,7 +11,7 @@ use super::table::Entry;
 /// Operations of this size or more are large.
 const LARGE_BYTES: usize = 64 * 1024;
 
-/// Most bytes of large operations under way on one connection: two values of the default maximum length with their
+/// Most bytes of large operations in flight from one queue: two values of the default maximum length with their
 /// overhead. That keeps a connection within a data centre busy, and no attempt has to wait for more.
 pub(super) const UNDER_WAY_MAX: usize = 2 * 1024 * 1024 + LARGE_BYTES;
 

@@ -4,10 +4,7 @@
 //! background after a pause that doubles. Only a connection with a completed handshake makes it usable again, so no
 //! operation is spent on probing.
 
-use std::{
-    collections::VecDeque,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use dynamo::{
     ident::NodeId,
@@ -17,8 +14,13 @@ use dynamo::{
 };
 
 use crate::{
-    engine::{overload::Window, silence::Silence, table::OperationTicket},
+    engine::{
+        Call,
+        send_queue::{SendQueues, Traffic},
+        silence::Silence,
+    },
     random::Random,
+    routing::Kind,
 };
 
 /// Weight of a new measurement in the moving average.
@@ -50,21 +52,14 @@ pub(crate) struct Link {
     pub(crate) problem: String,
     /// Its node index in the layout; `None` once the node has left.
     pub(super) member: Option<NodeIndex>,
-    pub(super) gathered: VecDeque<OperationTicket>,
-    pub(super) gathered_bytes: usize,
-    pub(super) has_gathered_read: bool,
-    /// Waiting operations that depend on another region, and how many of `calls` have such operations.
-    pub(super) remote: VecDeque<OperationTicket>,
-    pub(super) remote_calls: u32,
-    pub(super) calls: u32,
+    pub(super) queues: SendQueues,
     pub(super) calls_max: u32,
     /// The node's round-trip time to its farthest peer; `None` until it has reported a distant one.
     pub(super) distance_ms: Option<u32>,
-    /// Bytes of large operations under way.
-    pub(super) large_bytes: usize,
     /// The average size of its replies to reads.
     pub(super) answer_bytes: f32,
-    pub(super) last_sent: Instant,
+    /// The average latency of its calls with writes, which quick reads hide in the node's overall average.
+    pub(super) write_latency_micros: f32,
     /// When its connection was last needed or opened.
     pub(crate) used_at: Instant,
     /// For how long the node held back the latest writes, for the sake of other clients, and until when that counts.
@@ -75,7 +70,6 @@ pub(crate) struct Link {
     /// When the node last reported its time, and that time in milliseconds since 1970; 0 for an older node.
     pub(super) clock: (Instant, u64),
     pub(super) silence: Silence,
-    pub(super) window: Window,
     pub(super) dirty: bool,
     /// The connection leads to an address that the node has given up: it is replaced as soon as no call is under way on
     /// it.
@@ -94,33 +88,22 @@ impl Link {
             state: LinkState::Idle,
             problem: String::new(),
             member: None,
-            gathered: VecDeque::new(),
-            gathered_bytes: 0,
-            has_gathered_read: false,
-            remote: VecDeque::new(),
-            remote_calls: 0,
-            calls: 0,
+            queues: SendQueues::new(now),
             calls_max: u32::MAX,
             distance_ms: None,
-            large_bytes: 0,
             answer_bytes: 0.0,
-            last_sent: now,
+            write_latency_micros: 0.0,
             used_at: now,
             paced: Duration::ZERO,
             paced_until: now,
             avoid_until: None,
             clock: (now, 0),
             silence: Silence::default(),
-            window: Window::new(now),
             dirty: false,
             is_outdated: false,
             breaker: Breaker::new(&Settings::CLIENT),
             created: now,
         }
-    }
-
-    pub(super) fn queue(&mut self, is_remote: bool) -> &mut VecDeque<OperationTicket> {
-        if is_remote { &mut self.remote } else { &mut self.gathered }
     }
 
     pub(crate) fn is_member(&self) -> bool {
@@ -175,7 +158,7 @@ impl Link {
 
     /// Whether its connection can be closed: the node has left or moved, and no call is under way.
     pub(super) fn is_to_be_closed(&self) -> bool {
-        self.is_up() && self.calls == 0 && (self.is_outdated || self.member.is_none())
+        self.is_up() && !self.queues.has_calls() && (self.is_outdated || self.member.is_none())
     }
 
     pub(super) fn connecting(&mut self, now: Instant) {
@@ -186,7 +169,7 @@ impl Link {
 
     pub(super) fn connected(&mut self, now: Instant, calls_max: u32) {
         (self.state, self.used_at) = (LinkState::Up, now);
-        (self.calls, self.remote_calls, self.large_bytes) = (0, 0, 0);
+        self.queues.reset(now);
         self.calls_max = calls_max.max(1);
         (self.avoid_until, self.paced) = (None, Duration::ZERO);
         self.breaker.connected(self.tick(now));
@@ -195,27 +178,29 @@ impl Link {
     /// The connection was lost, could not be opened, or was given up. Returns when the node is tried again.
     pub(super) fn disconnected(&mut self, now: Instant, reason: DisconnectReason, random: &mut Random) -> Instant {
         let until = now + self.breaker.reconnect_pause(reason, random.next());
-        (self.calls, self.remote_calls, self.large_bytes) = (0, 0, 0);
+        self.queues.reset(now);
         self.state = LinkState::Down { until };
         until
     }
 
     /// A call has ended, with or without a reply.
-    pub(super) fn call_ended(&mut self, call: &super::Call) {
-        self.remote_calls = self.remote_calls.saturating_sub(call.is_remote.into());
-        self.calls = self.calls.saturating_sub(1);
-        self.large_bytes = self.large_bytes.saturating_sub(call.large_bytes);
-        self.window.used -= if call.is_remote { 0 } else { call.tickets.len() };
+    pub(super) fn call_ended(&mut self, call: &Call) {
+        let queue = &mut self.queues[call.traffic];
+        queue.calls = queue.calls.saturating_sub(1);
+        queue.large_bytes = queue.large_bytes.saturating_sub(call.large_bytes);
+        queue.window.used -= if call.traffic.is_remote() { 0 } else { call.tickets.len() };
     }
 
-    pub(super) fn call_answered(&mut self, now: Instant) {
-        // A late answer counts like one in time, and a write like a read: the client's calls may wait for several nodes.
-        self.breaker.call_answered(self.tick(now), false, false);
+    pub(super) fn call_answered(&mut self, now: Instant, traffic: Traffic) {
+        self.queues[traffic].last_answered = now;
+        // A late answer counts like one in time: the client's calls may wait for several nodes.
+        self.breaker.call_answered(self.tick(now), false, traffic.kind() == Kind::Write);
     }
 
-    /// A call was not answered in time. Returns whether that opens the breaker.
-    pub(super) fn call_overdue(&mut self, now: Instant) -> bool {
-        self.breaker.call_overdue(self.tick(now), false);
+    /// A call was not answered in time. Returns whether that opens the breaker. Only an answered write makes up for an
+    /// overdue one, unless that was waiting for another region.
+    pub(super) fn call_overdue(&mut self, now: Instant, traffic: Traffic) -> bool {
+        self.breaker.call_overdue(self.tick(now), traffic == Traffic::Writes);
         self.breaker.is_open()
     }
 

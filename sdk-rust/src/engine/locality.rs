@@ -88,8 +88,8 @@ impl Engine {
             Kind::Read => {
                 let node = owners.clone().find(|node| Some(*node) == self.locality.last_read)?;
                 let link = link(&node);
-                let has_room =
-                    (1..BATCH_WANTED).contains(&link.gathered.len()) && link.answer_bytes <= SHARED_READ_BYTES_MAX;
+                let gathered = link.queues[self.traffic(entry)].gathered.len();
+                let has_room = (1..BATCH_WANTED).contains(&gathered) && link.answer_bytes <= SHARED_READ_BYTES_MAX;
                 let is_closest = health(&node).near || !owners.any(|other| health(&other).near);
                 (link.is_up() && has_room && is_closest).then_some(node)
             }

@@ -148,8 +148,9 @@ impl Engine {
         entry.place = place;
         self.seen_clocks.apply_to(&mut entry.submission.operation, &self.layout);
         queue.running += 1;
+        let kind = entry.kind;
         if self.take_turn(ticket) {
-            self.backlog.push_back(ticket);
+            self.backlog.push(kind, ticket);
         }
     }
 }

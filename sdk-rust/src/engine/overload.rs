@@ -1,15 +1,17 @@
 //! Keeps throughput up when more is offered than the nodes can do (`docs/concepts/protocol.md`, "Overload").
 //!
 //! Nodes waste their work on attempts that time out. So the excess waits here instead, behind a congestion window for
-//! each node, and operations that have waited too long fail without being sent.
+//! each queue, and operations that have waited too long fail without being sent.
 
 use std::time::Instant;
 
 use super::{
     Engine,
     link::LinkId,
+    send_queue::Traffic,
     table::{Entry, OperationTicket, Stage},
 };
+use crate::routing::Kind;
 
 /// Still enough for full use of batches and group commits.
 const WINDOW_MIN: usize = 64;
@@ -17,7 +19,7 @@ const WINDOW_MIN: usize = 64;
 /// All that a client with default settings has in flight. Beyond this, a window grows only while it is used.
 const WINDOW_FIRST: usize = 1_024;
 
-/// Limits the operations in a node's unanswered calls.
+/// Limits the operations in a queue's unanswered calls.
 #[derive(Debug)]
 pub(super) struct Window {
     pub(super) limit: usize,
@@ -39,9 +41,17 @@ impl Window {
 
 impl Engine {
     /// A call has timed out, or has been answered with so many results.
-    pub(super) fn adjust_window(&mut self, now: Instant, link: LinkId, sent_at: Instant, results: usize) {
+    pub(super) fn adjust_window(
+        &mut self,
+        now: Instant,
+        link: LinkId,
+        traffic: Traffic,
+        sent_at: Instant,
+        results: usize,
+    ) {
         let (timeout, link) = (self.attempt_timeout(), &mut self.links[link.0]);
-        let (took, window) = (now.saturating_duration_since(sent_at).saturating_sub(link.paced), &mut link.window);
+        let took = now.saturating_duration_since(sent_at).saturating_sub(link.paced_for(traffic));
+        let window = &mut link.queues[traffic].window;
         if took < timeout / 3 && results > 0 {
             let most = WINDOW_FIRST.max(2 * window.used).max(window.limit);
             (window.limit, window.changed) = ((window.limit + results.div_ceil(2)).min(most), now);
@@ -53,10 +63,11 @@ impl Engine {
         }
     }
 
-    /// Whether a node is responding, and its operations wait only for its window. Other nodes would be no quicker.
-    pub(super) fn is_congested(&self, now: Instant, link: LinkId) -> bool {
+    /// Whether a node answers such operations, and they wait only for their window. Other nodes would be no quicker.
+    pub(super) fn is_congested(&self, now: Instant, link: LinkId, traffic: Traffic) -> bool {
         let link = &self.links[link.0];
-        link.is_up() && link.window.is_full() && now < link.clock.0 + 2 * (self.attempt_timeout() + link.paced)
+        let queue = &link.queues[traffic];
+        link.is_up() && queue.window.is_full() && now < queue.last_answered + 2 * (self.attempt_timeout() + link.paced)
     }
 
     /// Fails the operations at the front of a queue that have little time left, if a fresh one waits behind them.
@@ -65,23 +76,30 @@ impl Engine {
         if !self.is_overloaded(now) {
             return;
         }
-        if self.is_fresh(now, self.backlog.back()) {
-            while !self.is_fresh(now, self.backlog.front())
-                && let Some(ticket) = self.backlog.pop_front()
+        for kind in [Kind::Read, Kind::Write] {
+            while self.is_fresh(now, self.backlog.newest(kind))
+                && !self.is_fresh(now, self.backlog.oldest(kind))
+                && let Some(ticket) = self.backlog.pop(kind)
             {
                 self.fail_if(now, ticket, |entry| entry.stage == Stage::Waiting);
             }
         }
         for at in 0..self.dirty.len() {
-            let link = self.dirty[at];
-            while !self.is_fresh(now, self.links[link.0].gathered.front())
-                && self.links[link.0].calls > 0
-                && self.links[link.0].gathered.len() > WINDOW_MIN / 2
-                && self.is_fresh(now, self.backlog.back().or(self.links[link.0].gathered.back()))
-                && let Some(ticket) = self.links[link.0].gathered.pop_front()
-            {
-                self.fail_if(now, ticket, |it| it.attempt == ticket.attempt && it.stage == Stage::Gathered { link });
+            for traffic in Traffic::ALL {
+                self.shed_gathered(now, self.dirty[at], traffic);
             }
+        }
+    }
+
+    fn shed_gathered(&mut self, now: Instant, link: LinkId, traffic: Traffic) {
+        while let queue = &self.links[link.0].queues[traffic]
+            && queue.calls > 0
+            && queue.gathered.len() > WINDOW_MIN / 2
+            && !self.is_fresh(now, queue.gathered.front())
+            && self.is_fresh(now, self.backlog.newest(traffic.kind()).or(queue.gathered.back()))
+            && let Some(ticket) = self.links[link.0].queues[traffic].gathered.pop_front()
+        {
+            self.fail_if(now, ticket, |it| it.attempt == ticket.attempt && it.stage == Stage::Gathered { link });
         }
     }
 

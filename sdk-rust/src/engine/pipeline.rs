@@ -113,7 +113,7 @@ impl Engine {
         self.leave_link(ticket);
         let Some(entry) = self.table.get_mut(ticket) else { return };
         self.queues.leave(entry, true);
-        self.in_flight -= 1;
+        self.backlog.free_place(entry.kind);
         (entry.place, entry.stage) = (Place::Stored(Box::new(reply)), Stage::Waiting);
         (entry.due, entry.maybe_applied, entry.first_attempt) = (entry.submission.deadline, true, entry.attempt + 1);
         self.start_waiting(now);

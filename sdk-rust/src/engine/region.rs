@@ -11,10 +11,7 @@ use dynamo::{
 };
 
 use super::{
-    CALLS_MAX, Engine,
-    large::{has_room, large_bytes},
-    level_of,
-    link::LinkId,
+    Engine, level_of,
     table::{Entry, Stage},
 };
 use crate::{Error, retry::Budget, routing::Kind};
@@ -72,22 +69,8 @@ impl Engine {
             || self.region.is_linked && self.is_strong(operation)
     }
 
-    /// Sends the remote operations that wait on a link, in at most half of its calls.
-    pub(super) fn send_remote(&mut self, id: LinkId, now: Instant) {
-        loop {
-            let link = &self.links[id.0];
-            let Some(next) = link.remote.front().map(|ticket| self.table.get(*ticket)) else { return };
-            let fits = next.is_none_or(|entry| has_room(link.large_bytes, large_bytes(entry, link.answer_bytes)));
-            let calls_max = link.calls_max.min(CALLS_MAX);
-            let has_slot = link.calls < calls_max && link.remote_calls < calls_max.div_ceil(2);
-            if !(link.is_up() && !link.is_outdated && fits && has_slot) {
-                return;
-            }
-            self.send(id, now, true);
-        }
-    }
-
-    fn is_strong(&self, operation: &Operation) -> bool {
-        str::from_utf8(&operation.address.bucket).is_ok_and(|name| self.layout.is_strong(name))
+    pub(super) fn is_strong(&self, operation: &Operation) -> bool {
+        !self.layout.buckets.is_empty()
+            && str::from_utf8(&operation.address.bucket).is_ok_and(|name| self.layout.is_strong(name))
     }
 }

@@ -80,8 +80,8 @@ impl Engine {
         link.silence = Silence { times: link.silence.times, ..Silence::default() };
         let tick = link.tick(now);
         took.or(handshake).into_iter().for_each(|took| link.silence.times.observe(tick, took.as_millis() as u64));
-        if link.calls > link.remote_calls {
-            self.await_response(now, id, self.links[id.0].large_bytes);
+        if link.queues.has_local_calls() {
+            self.await_response(now, id, self.links[id.0].queues.large_bytes());
         }
     }
 
@@ -138,7 +138,7 @@ impl Engine {
     fn escalate(&mut self, now: Instant, id: LinkId, lag: Duration) {
         let link = &self.links[id.0];
         let is_connecting = matches!(link.state, LinkState::Connecting { .. });
-        if !is_connecting && link.calls <= link.remote_calls {
+        if !is_connecting && !link.queues.has_local_calls() {
             return self.end_silence(now, id, None);
         }
         let (avoided_by, wait) = match link.silence.avoided_by {

@@ -13,6 +13,7 @@ use super::{
     Effect, Engine,
     link::{Link, LinkId, LinkState},
     order::Place,
+    send_queue::Traffic,
     table::Stage,
 };
 use crate::{retry::AttemptError, routing::Health};
@@ -32,7 +33,8 @@ impl Engine {
             return;
         }
         self.next_event = None;
-        let excess = (self.in_flight + self.backlog.len() + self.queues.queued).saturating_sub(SWEPT_FREELY);
+        let (in_flight, waiting) = self.load();
+        let excess = (in_flight + waiting).saturating_sub(SWEPT_FREELY);
         self.sweep_after = now + Duration::from_millis((excess / SWEPT_PER_MS) as u64);
         self.sweep_links(now);
         let mut due: Vec<_> = self
@@ -48,9 +50,7 @@ impl Engine {
         });
         for (ticket, stage, out_of_time, prefer) in due {
             // A link that went down in this loop has moved its operations already.
-            if self.table.get(ticket).is_none_or(|entry| entry.stage != stage) {
-                continue;
-            }
+            let Some(entry) = self.table.get(ticket).filter(|entry| entry.stage == stage) else { continue };
             match stage {
                 _ if out_of_time => {
                     self.call_is_late(now, stage);
@@ -58,7 +58,7 @@ impl Engine {
                 }
                 Stage::Waiting => {}
                 Stage::Paused => self.resume(now, ticket, prefer),
-                Stage::Gathered { link } if self.is_congested(now, link) => {
+                Stage::Gathered { link } if self.is_congested(now, link, self.traffic(entry)) => {
                     let due = now + self.attempt_timeout();
                     self.table.get_mut(ticket).into_iter().for_each(|entry| entry.due = due);
                 }
@@ -103,9 +103,7 @@ impl Engine {
     pub(crate) fn close_if_idle(&mut self, now: Instant, link: LinkId, timeout: Duration) {
         let target = &mut self.links[link.0];
         if target.is_up()
-            && target.calls == 0
-            && target.gathered.is_empty()
-            && target.remote.is_empty()
+            && target.queues.iter().all(|queue| queue.calls == 0 && queue.gathered.is_empty())
             && now >= target.used_at + timeout
         {
             target.state = LinkState::Idle;
@@ -189,13 +187,14 @@ impl Engine {
         let Stage::Sent { link, call } = stage else { return };
         let Some(call) = self.calls.get_mut(&call) else { return };
         // Other large operations need not wait for it any longer.
-        self.links[link.0].large_bytes =
-            self.links[link.0].large_bytes.saturating_sub(std::mem::take(&mut call.large_bytes));
-        let (was_late, sent_at) = (std::mem::replace(&mut call.late, true), call.sent_at);
-        self.adjust_window(now, link, sent_at, 0);
-        // A node that is working through its queue would only get the same calls again, after a handshake.
-        let is_responding = self.links[link.0].clock.0 > sent_at && self.links[link.0].window.is_full();
-        if !was_late && !is_responding && self.links[link.0].call_overdue(now) {
+        let queue = &mut self.links[link.0].queues[call.traffic];
+        queue.large_bytes = queue.large_bytes.saturating_sub(std::mem::take(&mut call.large_bytes));
+        let (was_late, traffic, sent_at) = (std::mem::replace(&mut call.late, true), call.traffic, call.sent_at);
+        self.adjust_window(now, link, traffic, sent_at, 0);
+        // A node that is working through a full window would only get the same calls again, after a handshake.
+        let is_responding =
+            self.links[link.0].queues.iter().any(|queue| queue.window.is_full() && queue.last_answered > sent_at);
+        if !was_late && !is_responding && self.links[link.0].call_overdue(now, traffic) {
             self.abandon_connection(now, link);
         }
     }
@@ -235,6 +234,9 @@ impl Engine {
                 && halve
             {
                 health.latency_micros /= 2.0;
+            }
+            if halve && self.links[at].queues[Traffic::Writes].calls == 0 {
+                self.links[at].write_latency_micros /= 2.0;
             }
         }
         if halve {

@@ -16,7 +16,7 @@ use dynamo::{
 use proptest::prelude::*;
 use schema::convert::{NodeLimits, ReplyHeader, TraceContext};
 
-use super::{Effect, Engine, Settings, Submission, link::LinkId};
+use super::{Effect, Engine, Settings, Submission, Traffic, link::LinkId};
 use crate::{Completer, Error, random::Random, submission::Order, trace::Trace};
 
 /// Records every result by token. The flag says whether operations keep their order.
@@ -53,6 +53,8 @@ struct Bench {
     submitted: u64,
     /// The trace of what is submitted.
     trace: Option<TraceContext>,
+    /// Its consistency.
+    consistency: Consistency,
     /// Calls that were sent and not answered.
     calls: Vec<(u64, LinkId)>,
     connects: Vec<LinkId>,
@@ -107,6 +109,7 @@ impl Bench {
             notes: Arc::default(),
             submitted: 0,
             trace: None,
+            consistency: Consistency::default(),
             calls: Vec::new(),
             connects: Vec::new(),
             disconnects: Vec::new(),
@@ -141,7 +144,7 @@ impl Bench {
         self.submitted += 1;
         let address = Address::new(Bytes::from_static(b"default"), Bytes::copy_from_slice(key.as_bytes()));
         let submission = Submission {
-            operation: Operation { address, consistency: Consistency::default(), action },
+            operation: Operation { address, consistency: self.consistency, action },
             sequence: self.submitted,
             started: self.now,
             deadline: self.now + Duration::from_millis(timeout_ms),
@@ -213,6 +216,7 @@ mod overload;
 mod paced;
 mod region;
 mod ring;
+mod separation;
 mod silence;
 mod updates;
 mod waiting;
@@ -238,10 +242,10 @@ fn while_two_calls_are_under_way_writes_gather_for_five_milliseconds_and_reads_f
     bench.pass(4);
     assert_eq!(bench.calls.len(), 2, "they gather");
     bench.pass(1);
-    bench.get("k", 1000);
-    bench.put("k", 1000);
+    (0..4).for_each(|_| bench.get("k", 1000));
+    assert_eq!(bench.calls.len(), 5, "two of the reads gather");
     bench.pass(1);
-    assert_eq!(bench.sent.iter().map(|(_, operations)| operations.len()).collect::<Vec<_>>(), [1, 1, 50, 2]);
+    assert_eq!(bench.sent.iter().map(|(_, operations)| operations.len()).collect::<Vec<_>>(), [1, 1, 50, 1, 1, 2]);
 }
 
 #[test]

@@ -182,7 +182,7 @@ impl Engine {
             let mut waiting = self.updates.waiting.remove(&key).unwrap_or_default();
             if let Some(next) = self.next_update(now, &mut waiting) {
                 self.updates.waiting.insert(key, waiting);
-                self.backlog.push_back(next);
+                self.backlog.push(Kind::Write, next);
             }
         }
     }

@@ -62,5 +62,5 @@ fn slow_calls_beside_quick_ones_are_not_congestion() {
     bench.answer(0, &stored());
     bench.pass(480);
     bench.answer(0, &stored());
-    assert_eq!(bench.engine.links[0].window.limit, 1_024);
+    assert_eq!(bench.engine.links[0].queues[Traffic::Writes].window.limit, 1_024);
 }

@@ -37,18 +37,15 @@ fn writes_get_more_time_while_they_are_held_back_and_keep_some_for_a_retry() {
 }
 
 #[test]
-fn reads_and_writes_with_little_time_do_not_share_a_call_that_is_held_back() {
+fn writes_with_little_time_do_not_share_a_call_that_is_held_back() {
     let mut bench = paced(1, 400);
     for timeout_ms in [2_000, 2_000, 2_000, 2_100, 300] {
         bench.put("k", timeout_ms);
-        if bench.calls.len() == 2 {
-            bench.get("k", 2_000);
-        }
     }
-    bench.pass(1);
+    bench.get("k", 2_000);
+    bench.pass(5);
     let lengths: Vec<usize> = bench.sent[3..].iter().map(|(_, operations)| operations.len()).collect();
-    assert_eq!((&lengths[..], &bench.budgets_ms[3..5]), (&[4, 2, 1][..], &[500, 1_300][..]));
-    assert!(bench.sent[3].1.iter().all(|operation| matches!(operation.action, Action::Get { .. })));
+    assert_eq!((&lengths[..], &bench.budgets_ms[3..]), (&[1, 2, 1][..], &[500, 1_300, 295][..]));
 }
 
 #[test]

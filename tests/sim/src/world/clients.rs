@@ -43,7 +43,8 @@ pub(super) const NODE_LIMITS: NodeLimits = NodeLimits {
     value_bytes_max: 1 << 20,
     batch_operations_max: 1_024,
     batch_bytes_max: 4 << 20,
-    calls_in_flight_max: 16,
+    // Sixteen for each of a client's local queues.
+    calls_in_flight_max: 64,
 };
 
 pub(super) struct Client {

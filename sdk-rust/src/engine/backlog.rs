@@ -1,0 +1,68 @@
+//! The client's limit on operations in flight, and the operations that wait for a place.
+//!
+//! They start in their order of arrival, except that writes never take the last places. Otherwise a read would wait for
+//! the flushes of a large batch of puts.
+
+use std::collections::VecDeque;
+
+use super::table::OperationTicket;
+use crate::routing::Kind;
+
+/// One of so many places is kept for reads: by default 64, enough for full batches at little cost to bulk writes.
+const PLACES_PER_RESERVED: usize = 16;
+
+#[derive(Default)]
+pub(super) struct Backlog {
+    /// Both by [`Kind`]. Waiting operations are numbered as they arrive.
+    in_flight: [usize; 2],
+    waiting: [VecDeque<(u64, OperationTicket)>; 2],
+    arrivals: u64,
+}
+
+impl Backlog {
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight.iter().sum()
+    }
+
+    pub(super) fn waiting(&self, kind: Kind) -> usize {
+        self.waiting[kind as usize].len()
+    }
+
+    pub(super) fn has_place(&self, kind: Kind, in_flight_max: usize) -> bool {
+        let writes_max = in_flight_max - in_flight_max / PLACES_PER_RESERVED;
+        self.in_flight() < in_flight_max && (kind == Kind::Read || self.in_flight[kind as usize] < writes_max)
+    }
+
+    pub(super) fn take_place(&mut self, kind: Kind) {
+        self.in_flight[kind as usize] += 1;
+    }
+
+    pub(super) fn free_place(&mut self, kind: Kind) {
+        self.in_flight[kind as usize] -= 1;
+    }
+
+    pub(super) fn push(&mut self, kind: Kind, ticket: OperationTicket) {
+        self.arrivals += 1;
+        self.waiting[kind as usize].push_back((self.arrivals, ticket));
+    }
+
+    /// Removes the oldest operation for which there is a place.
+    pub(super) fn pop_startable(&mut self, in_flight_max: usize) -> Option<OperationTicket> {
+        let arrival = |kind: Kind| Some((self.waiting[kind as usize].front()?.0, kind));
+        let fronts = [Kind::Read, Kind::Write].into_iter().filter_map(arrival);
+        let (_, kind) = fronts.filter(|(_, kind)| self.has_place(*kind, in_flight_max)).min_by_key(|front| front.0)?;
+        self.pop(kind)
+    }
+
+    pub(super) fn pop(&mut self, kind: Kind) -> Option<OperationTicket> {
+        self.waiting[kind as usize].pop_front().map(|(_, ticket)| ticket)
+    }
+
+    pub(super) fn oldest(&self, kind: Kind) -> Option<&OperationTicket> {
+        self.waiting[kind as usize].front().map(|(_, ticket)| ticket)
+    }
+
+    pub(super) fn newest(&self, kind: Kind) -> Option<&OperationTicket> {
+        self.waiting[kind as usize].back().map(|(_, ticket)| ticket)
+    }
+}

@@ -1,0 +1,164 @@
+//! The queues in which a link gathers operations into calls (`docs/design/clients.md`, "Reads and writes travel
+//! separately").
+//!
+//! A call is answered as a whole. So each kind of traffic has its own calls, and its own limits on those in flight. The
+//! queues keep no order among each other: [`super::order`] holds an operation back until its predecessors have ended.
+
+use std::{
+    collections::VecDeque,
+    ops::{Index, IndexMut},
+    time::{Duration, Instant},
+};
+
+use super::{
+    Engine,
+    overload::Window,
+    table::{Entry, OperationTicket},
+};
+use crate::routing::Kind;
+
+/// The longest that reads wait for a fuller batch while earlier calls are in flight, so that a slow batch does not hold
+/// up others.
+const GATHER_READS_MAX: Duration = Duration::from_millis(1);
+
+/// The same for writes, which would wait for the flushes of the earlier calls anyway.
+const GATHER_WRITES_MAX: Duration = Duration::from_millis(5);
+
+/// The most calls in flight on one connection, if its node accepts as many. A queue's share of them is enough that slow
+/// batches do not block quick ones.
+const CALLS_MAX: u32 = 256;
+
+/// Operations that may share a call, by what their node has to wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Traffic {
+    Reads,
+    /// Atomic and strong reads, which wait for a flush if their key's owners disagree.
+    AtomicReads,
+    Writes,
+    /// Reads that may wait for another region.
+    RemoteReads,
+    RemoteWrites,
+}
+
+/// A link's queues, one for each kind of traffic.
+pub(super) struct SendQueues([SendQueue; Traffic::ALL.len()]);
+
+pub(super) struct SendQueue {
+    pub(super) gathered: VecDeque<OperationTicket>,
+    pub(super) gathered_bytes: usize,
+    /// Its calls in flight, and the bytes of large operations in them.
+    pub(super) calls: u32,
+    pub(super) large_bytes: usize,
+    /// Remote calls do not count toward it: their duration says nothing about the node's load.
+    pub(super) window: Window,
+    pub(super) last_sent: Instant,
+    /// When one of its calls was last answered, or the connection opened.
+    pub(super) last_answered: Instant,
+}
+
+impl Traffic {
+    /// In the order in which they are sent.
+    pub(super) const ALL: [Self; 5] =
+        [Self::Reads, Self::AtomicReads, Self::Writes, Self::RemoteReads, Self::RemoteWrites];
+
+    pub(super) fn kind(self) -> Kind {
+        match self {
+            Self::Reads | Self::AtomicReads | Self::RemoteReads => Kind::Read,
+            Self::Writes | Self::RemoteWrites => Kind::Write,
+        }
+    }
+
+    pub(super) fn is_remote(self) -> bool {
+        matches!(self, Self::RemoteReads | Self::RemoteWrites)
+    }
+
+    /// Its share of the calls that a node accepts. The shares add up to one, so no queue takes another's calls.
+    pub(super) fn calls_max(self, accepted: u32) -> u32 {
+        accepted.min(CALLS_MAX).div_ceil(if self.is_remote() { 8 } else { 4 })
+    }
+
+    /// For how long after a call the next one waits for a fuller batch.
+    pub(super) fn gather_max(self) -> Duration {
+        match self {
+            Self::Reads | Self::AtomicReads => GATHER_READS_MAX,
+            Self::Writes => GATHER_WRITES_MAX,
+            Self::RemoteReads | Self::RemoteWrites => Duration::ZERO,
+        }
+    }
+}
+
+impl SendQueues {
+    pub(super) fn new(now: Instant) -> Self {
+        Self(Traffic::ALL.map(|_| SendQueue {
+            gathered: VecDeque::new(),
+            gathered_bytes: 0,
+            calls: 0,
+            large_bytes: 0,
+            window: Window::new(now),
+            last_sent: now,
+            last_answered: now,
+        }))
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &SendQueue> {
+        self.0.iter()
+    }
+
+    pub(super) fn has_calls(&self) -> bool {
+        self.iter().any(|queue| queue.calls > 0)
+    }
+
+    /// Whether a call is in flight that waits for no other region.
+    pub(super) fn has_local_calls(&self) -> bool {
+        Traffic::ALL.into_iter().any(|traffic| !traffic.is_remote() && self[traffic].calls > 0)
+    }
+
+    /// The bytes of all large operations in flight, which share the connection's throughput.
+    pub(super) fn large_bytes(&self) -> usize {
+        self.iter().map(|queue| queue.large_bytes).sum()
+    }
+
+    /// The connection has opened or closed.
+    pub(super) fn reset(&mut self, now: Instant) {
+        for queue in &mut self.0 {
+            (queue.calls, queue.large_bytes, queue.last_answered) = (0, 0, now);
+        }
+    }
+
+    pub(super) fn take_gathered(&mut self) -> Vec<OperationTicket> {
+        let take = |queue: &mut SendQueue| {
+            queue.gathered_bytes = 0;
+            std::mem::take(&mut queue.gathered)
+        };
+        self.0.iter_mut().flat_map(take).collect()
+    }
+}
+
+impl Index<Traffic> for SendQueues {
+    type Output = SendQueue;
+
+    fn index(&self, traffic: Traffic) -> &SendQueue {
+        &self.0[traffic as usize]
+    }
+}
+
+impl IndexMut<Traffic> for SendQueues {
+    fn index_mut(&mut self, traffic: Traffic) -> &mut SendQueue {
+        &mut self.0[traffic as usize]
+    }
+}
+
+impl Engine {
+    pub(super) fn traffic(&self, entry: &Entry) -> Traffic {
+        let operation = &entry.submission.operation;
+        match (entry.kind, self.is_remote(entry)) {
+            (Kind::Read, false) if operation.consistency.is_atomic() || self.is_strong(operation) => {
+                Traffic::AtomicReads
+            }
+            (Kind::Read, false) => Traffic::Reads,
+            (Kind::Read, true) => Traffic::RemoteReads,
+            (Kind::Write, false) => Traffic::Writes,
+            (Kind::Write, true) => Traffic::RemoteWrites,
+        }
+    }
+}
