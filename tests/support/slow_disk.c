@@ -1,4 +1,4 @@
-// A library for LD_PRELOAD that delays each flush.
+// A library for LD_PRELOAD that delays each flush. Flushes also wait while the file named by HOLD_FLUSHES exists.
 //
 // The journal writes and flushes in one system call that bypasses the C library. A seccomp filter turns that call into a
 // signal, whose handler makes two calls instead.
@@ -8,6 +8,7 @@
 #include <linux/seccomp.h>
 #include <signal.h>
 #include <stddef.h>
+#include <stdlib.h>
 #include <sys/prctl.h>
 #include <sys/syscall.h>
 #include <ucontext.h>
@@ -25,7 +26,10 @@
 #define RESULT machine->regs[0]
 #endif
 
+static const char *hold;
+
 int fdatasync(int fd) {
+  while (hold && access(hold, F_OK) == 0) usleep(10 * 1000);
   usleep(FLUSH_MS * 1000);
   return syscall(SYS_fdatasync, fd);
 }
@@ -48,6 +52,7 @@ __attribute__((constructor)) static void watch(void) {
     BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
   };
   struct sock_fprog program = {.len = 4, .filter = filter};
+  hold = getenv("HOLD_FLUSHES");
   sigaction(SIGSYS, &action, NULL);
   prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0);
   prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program);

@@ -1,9 +1,15 @@
-//! One slow disk of three: writes avoid it, and `status` names it. A preloaded library delays every flush of one node.
+//! A slow disk: writes avoid it, `status` names it, and gets do not wait for it. A preloaded library delays every flush
+//! of one node.
 
-use std::time::{Duration, Instant};
+use std::{
+    fs,
+    pin::pin,
+    time::{Duration, Instant},
+};
 
+use futures_util::future::poll_immediate;
 use quorate::{Client, Level};
-use quorate_tests::{cluster::Cluster, preload, skip, wait_until};
+use quorate_tests::{cluster::Cluster, preload, run, skip, wait_until};
 use serde_json::Value;
 
 /// The duration of a flush on the slow disk: ten times that of the slowest healthy disk.
@@ -53,5 +59,31 @@ fn writes_go_round_a_slow_disk_and_status_names_it() {
         });
         let avoided: u64 = nodes().iter().filter_map(|node| node["counters"]["slow_disk_avoided"].as_u64()).sum();
         assert!(avoided > 0, "no write was handed on");
+    });
+}
+
+#[test]
+fn gets_are_answered_while_the_same_clients_puts_wait_for_a_flush() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let shim = format!("#define FLUSH_MS 0\n{SHIM}");
+    let Some(library) = preload(folder.path(), &shim) else { return skip("a slow disk: no C compiler") };
+    let hold = folder.path().join("hold");
+    let mut cluster = Cluster::start(1);
+    cluster.stop(0);
+    cluster.restart_with(0, &[("LD_PRELOAD", &library), ("HOLD_FLUSHES", &hold.display().to_string())]);
+    run(async {
+        let db = cluster.client_without_retries().await;
+        let keys: Vec<String> = (0..200).map(|at| format!("read-{at}")).collect();
+        assert!(db.put_many(keys.iter().map(|key| (key, "old"))).await.iter().all(Result::is_ok));
+        fs::write(&hold, "").expect("a file can be written");
+        // More than the client keeps in flight.
+        let mut puts = pin!(db.put_many((0..2_000).map(|at| (format!("written-{at}"), "new"))));
+        let mut ordered_get = pin!(db.get("written-0"));
+        assert!(poll_immediate(&mut puts).await.is_none() && poll_immediate(&mut ordered_get).await.is_none());
+        assert!(db.get_many(&keys).await.iter().all(|found| matches!(found, Ok(Some(_)))));
+        assert!(poll_immediate(&mut puts).await.is_none() && poll_immediate(&mut ordered_get).await.is_none());
+        fs::remove_file(&hold).expect("the file can be removed");
+        assert!(puts.await.iter().all(Result::is_ok));
+        assert!(ordered_get.await.expect("the get succeeds").is_some());
     });
 }
