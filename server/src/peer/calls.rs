@@ -57,7 +57,7 @@ impl OutgoingCall {
             Self::Asks(kind, to, process, peer, departure) => {
                 ask(driver, kind, (to, process, &peer), departure, mark).await;
             }
-            Self::Forwards(to, kv, departure) => forward(driver, to, &kv, departure).await,
+            Self::Forwards(kind, to, kv, departure) => forward(driver, kind, to, &kv, departure).await,
         }
     }
 }
@@ -105,10 +105,16 @@ async fn ask(
     driver.peer_answered(to, answers);
 }
 
-async fn forward(driver: Rc<impl LinkOwner>, to: NodeIndex, kv: &kv::Client, departure: OutgoingBatch<Forward>) {
+async fn forward(
+    driver: Rc<impl LinkOwner>,
+    kind: CallKind,
+    to: NodeIndex,
+    kv: &kv::Client,
+    departure: OutgoingBatch<Forward>,
+) {
     let OutgoingBatch { items, deadline, trace } = departure;
     driver.counters().peer_operations_out.add(items.len() as u64);
-    let span = trace.and_then(|trace| call_span(&*driver, to, CallKind::Forward, trace));
+    let span = trace.and_then(|trace| call_span(&*driver, to, kind, trace));
     let mut request = kv.execute_request();
     let mut wire = request.get().init_request();
     header(&*driver, deadline, 1, span.as_ref()).encode(wire.reborrow().init_header());
@@ -122,7 +128,7 @@ async fn forward(driver: Rc<impl LinkOwner>, to: NodeIndex, kv: &kv::Client, dep
         note_header(&owner, &of, to, &ReplyHeader::decode(reply.get_header()));
         Ok(decode_replies(reply.get_results()?, count))
     };
-    let replies = conclude(&driver, to, (CallKind::Forward, deadline), reply, read).await;
+    let replies = conclude(&driver, to, (kind, deadline), reply, read).await;
     end(span, &replies);
     let mut replies = replies.map(|replies| replies.map(Vec::into_iter));
     let mut next = move || -> Result<Reply, ForwardFailed> {
@@ -140,7 +146,7 @@ fn call_span(driver: &impl LinkOwner, to: NodeIndex, kind: CallKind, trace: Trac
     let name = match kind {
         CallKind::Read => "ask a replica to read",
         CallKind::Write | CallKind::SingleWrite => "ask a replica to write",
-        CallKind::Forward => "forward to an owner",
+        CallKind::ForwardedRead | CallKind::ForwardedWrite => "forward to an owner",
     };
     let mut span = driver.connector().traces.within(trace, Kind::Client, name)?;
     let peer = driver.ring_snapshot().layout().member(to).map(|member| member.name.clone());
@@ -223,7 +229,7 @@ async fn wait<R>(
                 answer_within(call_timeout.saturating_sub(ping_timeout), reply.as_mut()).await
             }
             // A slow answer of a coordinator says nothing about its node, because it waits for other nodes itself.
-            CallKind::Forward => {
+            CallKind::ForwardedRead | CallKind::ForwardedWrite => {
                 let left_ms = deadline.since(driver.now()) + FORWARD_SLACK_MS;
                 tokio::select! {
                     answer = answer_within(Duration::from_millis(left_ms), reply.as_mut()) => answer,
@@ -233,7 +239,7 @@ async fn wait<R>(
         };
     }
     let is_write = kind.is_write();
-    if answer.is_none() && kind != CallKind::Forward {
+    if answer.is_none() && !matches!(kind, CallKind::ForwardedRead | CallKind::ForwardedWrite) {
         is_late = true;
         driver.change_peer(to, |now, links| links.record_progress(now, to, CallProgress::Overdue { is_write }));
         answer = answer_within(CALL_TIMEOUT.saturating_sub(began.elapsed()), reply).await;
@@ -244,7 +250,7 @@ async fn wait<R>(
             CallKind::Read | CallKind::Write | CallKind::SingleWrite => {
                 CallProgress::Answered { round_trip, is_late, is_write }
             }
-            CallKind::Forward => CallProgress::MessageReceived,
+            CallKind::ForwardedRead | CallKind::ForwardedWrite => CallProgress::MessageReceived,
         };
         driver.gauge(to).answered_after(round_trip);
         driver.change_peer(to, |now, links| links.record_progress(now, to, progress));

@@ -79,7 +79,9 @@ struct Link {
     writes: Outbox<Ask>,
     /// Writes of clients that wait for each of them, which must not wait for those of others.
     single_writes: Outbox<Ask>,
-    forwards: Outbox<Forward>,
+    /// Operations for the node's coordinator, apart for the same reason.
+    forwarded_reads: Outbox<Forward>,
+    forwarded_writes: Outbox<Forward>,
     state: PeerLinkState,
     connection: Weak<PeerConnection>,
     calls_in_flight: usize,
@@ -118,16 +120,17 @@ pub(crate) enum CallKind {
     Write,
     /// The same for clients that wait for each write.
     SingleWrite,
-    /// Forwarded operations for a coordinator.
-    Forward,
+    /// Forwarded reads for a coordinator.
+    ForwardedRead,
+    ForwardedWrite,
 }
 
 /// A call that is about to be sent.
 pub(crate) enum OutgoingCall {
     /// Operations for the node's replica, either reads or writes.
     Asks(CallKind, NodeIndex, ProcessId, peer::Client, OutgoingBatch<Ask>),
-    /// Operations for the node's coordinator.
-    Forwards(NodeIndex, kv::Client, OutgoingBatch<Forward>),
+    /// Operations for the node's coordinator, likewise.
+    Forwards(CallKind, NodeIndex, kv::Client, OutgoingBatch<Forward>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -282,7 +285,9 @@ impl Links {
 
     fn queue_forward(&mut self, to: NodeIndex, waiting: Waiting<Forward>) {
         let Some(link) = self.use_link(to) else { return self.forward_unsent(&waiting.item) };
-        if let Err(item) = link.forwards.push(waiting, Urgency::Awaited) {
+        let is_write = waiting.item.1.action.is_write();
+        let outbox = if is_write { &mut link.forwarded_writes } else { &mut link.forwarded_reads };
+        if let Err(item) = outbox.push(waiting, Urgency::Awaited) {
             self.forward_unsent(&item);
         }
     }
@@ -315,9 +320,15 @@ impl Links {
                     departures.push(OutgoingCall::Asks(kind, to, *process, peer.clone(), departure));
                 }
             }
-            while let Some(departure) = link.forwards.next_call(now, &mut late_forwards) {
-                link.calls_in_flight += 1;
-                departures.push(OutgoingCall::Forwards(to, kv.clone(), departure));
+            let forwards = [
+                (CallKind::ForwardedRead, &mut link.forwarded_reads),
+                (CallKind::ForwardedWrite, &mut link.forwarded_writes),
+            ];
+            for (kind, outbox) in forwards {
+                while let Some(departure) = outbox.next_call(now, &mut late_forwards) {
+                    link.calls_in_flight += 1;
+                    departures.push(OutgoingCall::Forwards(kind, to, kv.clone(), departure));
+                }
             }
         }
         self.expired += (late_asks.len() + late_forwards.len()) as u64;
@@ -406,7 +417,8 @@ impl Links {
         let link = self.link(node);
         link.calls_in_flight = link.calls_in_flight.saturating_sub(1);
         match kind {
-            CallKind::Forward => link.forwards.arrived(),
+            CallKind::ForwardedRead => link.forwarded_reads.arrived(),
+            CallKind::ForwardedWrite => link.forwarded_writes.arrived(),
             CallKind::Read | CallKind::Write | CallKind::SingleWrite => link.asks(kind).arrived(),
         }
         self.ready.push(node);
@@ -421,7 +433,8 @@ impl Links {
     pub(super) fn set_distance(&mut self, node: NodeIndex, distance_ms: u32) {
         let link = self.link(node);
         if link.distance_ms.replace(distance_ms) != Some(distance_ms) {
-            link.forwards.is_distant = distance_ms > 0;
+            link.forwarded_reads.is_distant = distance_ms > 0;
+            link.forwarded_writes.is_distant = distance_ms > 0;
             for outbox in [&mut link.reads, &mut link.writes, &mut link.single_writes] {
                 outbox.is_distant = distance_ms > 0;
             }
@@ -554,7 +567,7 @@ impl Links {
         } else {
             let writes = link.single_writes.give_up().chain(link.writes.give_up());
             let asks: Vec<_> = link.reads.give_up().chain(writes).collect();
-            let forwards: Vec<_> = link.forwards.give_up().collect();
+            let forwards: Vec<_> = link.forwarded_reads.give_up().chain(link.forwarded_writes.give_up()).collect();
             asks.into_iter().for_each(|item| self.ask_unsent(item));
             forwards.iter().for_each(|item| self.forward_unsent(item));
         }
@@ -617,7 +630,8 @@ impl Link {
             reads: Outbox::new(outbox_bytes),
             writes: Outbox::new(outbox_bytes),
             single_writes: Outbox::new(outbox_bytes),
-            forwards: Outbox::new(outbox_bytes),
+            forwarded_reads: Outbox::new(outbox_bytes),
+            forwarded_writes: Outbox::new(outbox_bytes),
             state: if node.is_some() { PeerLinkState::Opening } else { PeerLinkState::Down },
             connection: Weak::new(),
             calls_in_flight: 0,
@@ -639,7 +653,7 @@ impl Link {
         match kind {
             CallKind::SingleWrite => &mut self.single_writes,
             CallKind::Write => &mut self.writes,
-            CallKind::Read | CallKind::Forward => &mut self.reads,
+            CallKind::Read | CallKind::ForwardedRead | CallKind::ForwardedWrite => &mut self.reads,
         }
     }
 

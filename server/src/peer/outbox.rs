@@ -10,9 +10,9 @@ use schema::convert::{BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, TraceContext};
 /// operations gather into large batches behind them.
 const CALLS_IN_FLIGHT_MAX: usize = 4;
 
-/// The same for a distant peer, where waiting for a call to return would add a round trip. The four queues of a link together stay below
-/// the 256 calls that a connection runs at once.
-const DISTANT_CALLS_IN_FLIGHT_MAX: usize = 60;
+/// The same for a distant peer, where waiting for a call to return would add a round trip. The five queues of a
+/// link together stay below the 256 calls that a connection runs at once.
+const DISTANT_CALLS_IN_FLIGHT_MAX: usize = 50;
 
 /// Most bytes in each of those additional calls: together they carry less than one full batch.
 const DISTANT_CALL_BYTES_MAX: usize = 64 << 10;
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn a_distant_peer_gets_more_calls_if_they_are_small() {
-        for (bytes, calls) in [(64 << 10, 60), ((64 << 10) + 1, 4)] {
+        for (bytes, calls) in [(64 << 10, 50), ((64 << 10) + 1, 4)] {
             let mut outbox = Outbox { is_distant: true, ..Outbox::new(usize::MAX) };
             let sent = (0..100).filter_map(|item| {
                 outbox.push(waiting(item, bytes, 100), Urgency::Awaited).unwrap();
