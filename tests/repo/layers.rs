@@ -117,6 +117,7 @@ const SDK_RANKS: &[(&str, u8)] = &[
 const SERVER_RANKS: &[(&str, u8)] = &[
     ("config", 0),
     ("process", 1),
+    ("range_reads", 1),
     ("membership", 2),
     ("gossip", 3),
     ("peer", 3),
@@ -187,7 +188,7 @@ const STORE_RANKS: &[(&str, u8)] = &[
 
 /// The modules inside each layer of the store, lowest first: a module may use only those before it.
 const STORE_MODULES: &[(&str, &str)] = &[
-    ("disk", "filesystem directory_lock ballast health"),
+    ("disk", "filesystem directory_lock ballast health waits read_pool"),
     ("format", "partitioning compressed block key sorted_entries changeset changeset_codec"),
     ("group_commit", "latency polling completion pipelines queue replies"),
     (
@@ -197,7 +198,7 @@ const STORE_MODULES: &[(&str, &str)] = &[
     ),
     (
         "wal",
-        "record_cache overlay shared_tables read_view edit read_ahead abort_reason checkpoint_policy commit_log \
+        "record_cache overlay shared_tables read_view edit prefetch abort_reason checkpoint_policy commit_log \
          recovery compaction",
     ),
     ("expiry", "entry index query"),
@@ -212,7 +213,8 @@ const STORE_MODULES: &[(&str, &str)] = &[
     ("scrub", "full incremental progress salvage"),
     (
         "api",
-        "open_snapshots compaction_schedule compactor store compression feed cluster_state disk_usage partitions sampling status tree_queries snapshot scan listing rankings sweep scrub",
+        "open_snapshots compaction_schedule compactor store cold_reads compression feed cluster_state \
+         disk_usage partitions sampling status tree_queries snapshot scan listing rankings sweep scrub",
     ),
 ];
 

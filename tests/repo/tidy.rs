@@ -75,6 +75,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "getrandom",
             "hashbrown",
             "heed",
+            "libc",
             "quick_cache",
             "quorate-dynamo",
             "quorate-journal",

@@ -1,6 +1,7 @@
 //! [`crate::Store`] and its methods, by subject. They span all shards, the hints and the data directory.
 
 mod cluster_state;
+pub(crate) mod cold_reads;
 mod compaction_schedule;
 pub(crate) mod compactor;
 mod compression;

@@ -16,10 +16,10 @@
 //! | `hints`, `scrub` | hinted handoff, with its own environment and writer; finding and repairing damage in a shard |
 //! | `shard` | a shard's shared state and its writer thread |
 //! | `merkle`, `index`, `feed`, `directory` | a shard's Merkle trees and their change log; its indexes and rankings; its logs of changed keys; creating and identifying the data directory |
-//! | `wal` | the commit log, checkpoints, overlays, the record cache, consistent reads across them, and compaction |
+//! | `wal` | the commit log, checkpoints, overlays, the record cache, consistent reads, prefetching, and compaction |
 //! | `lmdb` | tables, the page reader, the checks before a write, space accounting |
 //! | `group_commit`, `recent_writes` | the queue in front of a writer and its replies; the log that watches read |
-//! | `disk`, `format`, `config` | the file system; byte formats without I/O; [`StoreConfig`] |
+//! | `disk`, `format`, `config` | the file system and the read pool; byte formats without I/O; [`StoreConfig`] |
 //! | `error`, `limits`, `bug` | errors, shared limits, failpoints |
 //!
 //! # Invariants
@@ -55,6 +55,7 @@ mod wal;
 pub mod wall_clock;
 
 pub use api::{
+    cold_reads::{disk_is_busy, is_deferred},
     compactor::{CompactionScope, CompactionStatus, Compactor},
     disk_usage::DiskUsage,
     listing::GroupWalk,
@@ -68,6 +69,7 @@ pub use config::{BUDGET_BYTES_MIN, StoreConfig, StoreIdentity};
 pub use disk::{
     filesystem::{SpaceLevel, is_in_container},
     health::Health,
+    waits::DiskWaits,
 };
 pub use error::OpenError;
 pub use group_commit::{

@@ -7,7 +7,7 @@ pub(crate) mod commit_log;
 pub(crate) mod compaction;
 pub(crate) mod edit;
 pub(crate) mod overlay;
-pub(crate) mod read_ahead;
+pub(crate) mod prefetch;
 pub(crate) mod read_view;
 mod record_cache;
 pub(crate) mod recovery;

@@ -14,16 +14,13 @@ use dynamo::{
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, check_read},
 };
 
-use super::store::Store;
+use super::{cold_reads::disk_is_busy, store::Store};
 use crate::{
     error::StorageErrorKind,
     format::partitioning::{row_of, shard_of},
     lmdb::{schema::RECORDS, tables::Tables},
     shard::state::Shard,
-    wal::{
-        read_ahead::ReadAhead,
-        read_view::{ReadError, View},
-    },
+    wal::read_view::{ReadError, View},
 };
 
 /// Committed data, as of the first read in each shard or later.
@@ -34,7 +31,8 @@ pub struct Snapshot<'s> {
     registration: Option<u64>,
     /// How many reads found their record in the cache, and how many did not.
     cached: (u64, u64),
-    ahead: ReadAhead,
+    /// Whether it looks up records while the store is cold.
+    may_wait: bool,
 }
 
 /// What was found under a key.
@@ -58,7 +56,15 @@ impl Store {
 
 impl<'s> Snapshot<'s> {
     pub(super) fn new(store: &'s Store) -> Self {
-        Self { store, open: Vec::new(), registration: None, cached: (0, 0), ahead: ReadAhead::default() }
+        Self { store, open: Vec::new(), registration: None, cached: (0, 0), may_wait: true }
+    }
+
+    /// Makes reads of [cold](Store::is_cold) records return a [deferred](crate::is_deferred) reply at once. Hints and
+    /// scans are not affected.
+    #[must_use]
+    pub fn without_waiting(mut self) -> Self {
+        self.may_wait = false;
+        self
     }
 
     /// Answers one read. For several, [`Snapshot::read_all`] costs less.
@@ -105,7 +111,7 @@ impl<'s> Snapshot<'s> {
     pub fn record(&mut self, store_key: StoreKey) -> ReplicaReply {
         let view = dynamo::layout::View { prefix: 0, bits: 0, lo: 0, hi: 0 };
         let (read, mut buffer) = (ReplicaRequest { view, store_key, action: ReplicaAction::Read }, Vec::new());
-        match self.find_cached(&read).unwrap_or_else(|| self.find(&read, &mut buffer)) {
+        match self.find_cached(&read).unwrap_or_else(|| self.find_observed(&read, &mut buffer).0) {
             Lookup::Absent => ReplicaReply::Absent,
             Lookup::Record(record) => ReplicaReply::Record(record),
             Lookup::Copied(_) => ReplicaReply::Record(buffer.into()),
@@ -116,9 +122,10 @@ impl<'s> Snapshot<'s> {
 
     /// The length of a record; 0 if it is absent or unreadable. The record is neither verified nor cached.
     pub fn record_bytes(&mut self, store_key: &StoreKey) -> usize {
-        let number = self.store.shard_of(store_key);
+        let (number, waits) = (self.store.shard_of(store_key), &self.store.prefetcher().waits);
         let cached = self.store.shard(number).tables.overlays.cached(store_key).map(|record| record.len());
-        cached.or_else(|| Some(self.open(number).ok()?.get(RECORDS, &store_key.0).ok()??.len())).unwrap_or(0)
+        let look_up = || Some(self.open(number).ok()?.get(RECORDS, &store_key.0).ok()??.len());
+        cached.or_else(|| waits.observe(look_up).0).unwrap_or(0)
     }
 
     /// Looks into the cache first, and then into the tables in the order of the keys: neighbours share the pages above
@@ -133,19 +140,29 @@ impl<'s> Snapshot<'s> {
         };
         let mut found: Vec<Lookup> = operations.iter().enumerate().map(from_cache).collect();
         searched.sort_unstable_by_key(|(_, operation)| operation.store_key.first_bits());
-        let lookup = |(_, operation): &(_, &ReplicaRequest)| {
-            (store.shard(store.shard_of(&operation.store_key)).tables.for_reading(), operation.store_key)
-        };
-        let mut before = None;
+        let (mut before, mut is_prefetching) = (None, false);
         for (number, (at, operation)) in searched.iter().enumerate() {
-            let began = self.ahead.begin(searched[number..].iter().map(lookup));
             // Reads of one key share the copy of its record that the first has cached.
             let is_repeated = before.replace(operation.store_key) == Some(operation.store_key);
             let cached = is_repeated.then(|| self.find_cached(operation)).flatten();
-            found[*at] = cached.unwrap_or_else(|| self.find(operation, buffer));
-            self.ahead.end(began);
+            let has_waited;
+            (found[*at], has_waited) = cached.map_or_else(|| self.find_observed(operation, buffer), |it| (it, false));
+            if has_waited && self.may_wait && !is_prefetching {
+                is_prefetching = true;
+                let later = searched[number + 1..].iter().map(|(_, operation)| store.target(operation.store_key));
+                store.prefetcher().fetch_ahead(later);
+            }
         }
         found
+    }
+
+    /// Looks into the tables, unless the read is deferred. Also returns whether it waited for the disk.
+    fn find_observed(&mut self, operation: &ReplicaRequest, buffer: &mut Vec<u8>) -> (Lookup, bool) {
+        let waits = &self.store.prefetcher().waits;
+        if !self.may_wait && waits.is_cold() {
+            return (Lookup::Failed(disk_is_busy()), false);
+        }
+        waits.observe(|| self.find(operation, buffer))
     }
 
     /// Looks into the cache, or reads hints.

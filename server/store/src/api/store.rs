@@ -35,6 +35,7 @@ use crate::{
     shard::{state::Shard, view_feed::ViewFeeds, writer_loop},
     wal::{
         compaction::{self, DataFile},
+        prefetch::Prefetcher,
         recovery::RecoveredJournal,
     },
 };
@@ -97,6 +98,7 @@ impl Store {
             directory,
         };
         let rankings = Arc::new(Rankings::new(config.ranking_bytes_max));
+        let prefetcher = Arc::new(Prefetcher::new());
         let cache_bytes = config.cache_bytes / u64::from(count);
         for (number, (tables, recovered)) in (0..).zip(store.directory.open_shards(config)?) {
             let RecoveredJournal { journal, damage, unstored } = recovered;
@@ -108,7 +110,7 @@ impl Store {
                 cache_bytes,
                 Arc::clone(&store.feeds),
                 Arc::clone(&store.recent),
-                Arc::clone(&rankings),
+                (Arc::clone(&rankings), Arc::clone(&prefetcher)),
             )?));
         }
         store.shards().for_each(verify_if_marked);
@@ -212,7 +214,13 @@ impl Store {
         flow: Flow,
     ) -> Result<(), Rejected> {
         debug_assert!(submissions.iter().all(|submission| self.shard_of(&submission.operation.store_key()) == shard));
-        self.shards[shard].queue.submit(completions, submissions, flow)
+        let Shard { queue, prefetcher, tables, .. } = self.shard(shard);
+        if prefetcher.waits.is_cold() {
+            let keys = submissions.iter().map(|submission| submission.operation.store_key());
+            let uncached = keys.filter(|key| tables.overlays.cached(key).is_none());
+            prefetcher.fetch_ahead(uncached.map(|key| (Arc::clone(tables), key)));
+        }
+        queue.submit(completions, submissions, flow)
     }
 
     /// Carries out one write and waits until it is durable. For rare, single writes.

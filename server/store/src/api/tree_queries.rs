@@ -48,6 +48,12 @@ impl Store {
         }
     }
 
+    /// Whether the nodes in memory answer a question, so that it reads no records.
+    pub fn has_tree_answer(&self, TreeRequest { view, path, ask }: &TreeRequest) -> bool {
+        let forest = || self.shard(self.shard_of(&path.first_key())).forest();
+        path.bits >= view.bits && path.is_sound() && forest().answer(partition_id(view), path, *ask).is_some()
+    }
+
     /// The positions of the shards, in order. They never decrease, unless the directory is replaced by an older copy of
     /// itself.
     pub fn positions(&self) -> Vec<u64> {

@@ -102,7 +102,7 @@ impl Tables {
         if !path.exists() {
             return Err(OpenError::Missing { path });
         }
-        // Keys are hashes, so the pages around a missing one would only push others out of memory (`read_ahead` fetches
+        // Keys are hashes, so the pages around a missing one would only push others out of memory (`prefetch` fetches
         // the right ones).
         let (env, state) = open_environment(directory, map_bytes, EnvFlags::NO_READ_AHEAD)?;
         Self::new(env, state)

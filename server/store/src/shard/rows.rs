@@ -30,7 +30,7 @@ use crate::{
         change_log,
         forest::{Checkpoint, FIRST_POSITION, Forest, PartitionId},
     },
-    wal::{edit::Edit, read_ahead::ReadAhead, read_view::ReadError},
+    wal::{edit::Edit, read_view::ReadError},
 };
 
 /// After this many changes, copies of tree nodes are stored. Storing several at once is cheaper, because neighbouring
@@ -92,9 +92,8 @@ pub(super) struct ShardRows<'e> {
     read: Option<(StoreKey, Option<Bytes>)>,
     /// Cached records that are about to be read, in the order in which that is expected.
     fetched: VecDeque<(StoreKey, Bytes)>,
-    /// The keys of the others.
-    uncached: VecDeque<StoreKey>,
-    ahead: ReadAhead,
+    /// The keys of the others, until a lookup waits for the disk and has them prefetched.
+    uncached: Vec<StoreKey>,
     feed: Option<Appender<'e>>,
 }
 
@@ -115,8 +114,7 @@ impl<'e> ShardRows<'e> {
             counted: None,
             read: None,
             fetched: VecDeque::new(),
-            uncached: VecDeque::new(),
-            ahead: ReadAhead::default(),
+            uncached: Vec::new(),
             feed: shard.feed_logs.appender(),
         })
     }
@@ -130,12 +128,12 @@ impl<'e> ShardRows<'e> {
 
     /// The committed record of a key that is not cached.
     fn look_up(&mut self, key: &StoreKey) -> Result<Option<Bytes>, ReadError> {
-        while self.uncached.front().is_some_and(|next| next.first_bits() < key.first_bits()) {
-            self.uncached.pop_front();
+        let Shard { prefetcher, tables, .. } = self.shard;
+        let (record, has_waited) = prefetcher.waits.observe(|| self.edit.get(RECORDS, &key.0));
+        if has_waited {
+            let later = self.uncached.drain(..).filter(|later| later.first_bits() > key.first_bits());
+            prefetcher.fetch_ahead(later.map(|later| (tables.clone(), later)));
         }
-        let began = self.ahead.begin(self.uncached.iter().map(|key| (self.shard.tables.for_reading(), *key)));
-        let record = self.edit.get(RECORDS, &key.0);
-        self.ahead.end(began);
         record
     }
 

@@ -42,6 +42,7 @@ use crate::{
     recent_writes::RecentWrites,
     wal::{
         overlay::Overlays,
+        prefetch::Prefetcher,
         read_view::ReadError,
         shared_tables::{SharedTables, has_failed},
     },
@@ -63,6 +64,7 @@ pub(crate) struct Shard {
     pub(crate) indexes: Indexes,
     pub(crate) feed_logs: FeedLogs,
     pub(crate) rankings: Arc<Rankings>,
+    pub(crate) prefetcher: Arc<Prefetcher>,
     /// The committed rows. Their record counts and the position of a first copy are not kept up to date here. Readers
     /// compare the view after they have fetched their data, so it must not be older than what is acknowledged: the
     /// writer updates it between a commit and its acknowledgement.
@@ -142,7 +144,7 @@ impl Shard {
         cache_bytes: u64,
         feeds: Arc<ViewFeeds>,
         recent: Arc<RecentWrites>,
-        rankings: Arc<Rankings>,
+        (rankings, prefetcher): (Arc<Rankings>, Arc<Prefetcher>),
     ) -> Result<Self, OpenError> {
         let health = SharedHealth::with_marker(tables.env.path().join(DAMAGE_MARKER));
         let tables = Arc::new(SharedTables::with(tables, Overlays::with_cache(cache_bytes)));
@@ -178,6 +180,7 @@ impl Shard {
             indexes: Indexes::default(),
             feed_logs,
             rankings,
+            prefetcher,
             views: RwLock::new(rows),
             feeds,
             recent,

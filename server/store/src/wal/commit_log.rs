@@ -23,7 +23,7 @@ use super::{
     abort_reason::AbortReason,
     checkpoint_policy::{JOURNAL_BYTES_MAX, OverlayMax, OverlaySize},
     overlay::Overlay,
-    read_ahead,
+    prefetch,
     shared_tables::SharedTables,
 };
 use crate::{
@@ -238,7 +238,7 @@ pub(crate) fn store_part<'c, T: Journalled>(
 ) -> heed::Result<()> {
     let entries: Vec<_> = entries.collect();
     let keys = entries.iter().filter(|(name, ..)| *name == RECORDS).filter_map(|(_, key, _)| key[..].try_into().ok());
-    read_ahead::fetch_if_missing(tables, &keys.map(StoreKey).collect::<Vec<_>>());
+    prefetch::before_transaction(tables, &keys.map(StoreKey).collect::<Vec<_>>());
     let mut stored: Vec<StoredChange<'_>> = entries
         .iter()
         .map(|&(name, key, changed)| (name, key[..].into(), changed.as_deref().map(Into::into)))

@@ -1,0 +1,116 @@
+//! Tells whether reads are served from the page cache or wait for the disk. A read through a memory map cannot be asked
+//! in advance, so this predicts from recent reads. A wrong prediction costs time, but never changes a result.
+
+use std::{
+    cell::Cell,
+    sync::atomic::{AtomicU32, Ordering::Relaxed},
+    time::{Duration, Instant},
+};
+
+/// A faster read has not waited for the disk, so the kernel is not asked. A slower one may have waited for a CPU.
+const SLOW: Duration = Duration::from_micros(20);
+
+/// Whether reads of one kind are cold. They are from the first wait for the disk until many in a row have not waited.
+#[derive(Debug)]
+pub struct DiskWaits {
+    /// How many more probes must find their pages in memory.
+    probes_left: AtomicU32,
+    warm_after: u32,
+}
+
+impl DiskWaits {
+    /// Starts warm. After a wait, it takes `warm_after` consecutive probes without one to be warm again.
+    pub const fn new(warm_after: u32) -> Self {
+        Self { probes_left: AtomicU32::new(0), warm_after }
+    }
+
+    pub fn is_cold(&self) -> bool {
+        self.probes_left.load(Relaxed) > 0
+    }
+
+    /// Runs a read and notes if it waits. Returns its result, and whether it waited. A read that does not wait proves
+    /// nothing, because its pages may have been prefetched.
+    pub fn observe<R>(&self, read: impl FnOnce() -> R) -> (R, bool) {
+        let (result, has_waited) = detect_wait(read);
+        if has_waited {
+            self.note_wait();
+        }
+        (result, has_waited)
+    }
+
+    /// Runs a read that nothing was prefetched for, and notes whether or not it waits.
+    pub fn probe<R>(&self, read: impl FnOnce() -> R) -> R {
+        let (result, has_waited) = self.observe(read);
+        if !has_waited {
+            let _ = self.probes_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1));
+        }
+        result
+    }
+
+    pub fn note_wait(&self) {
+        self.probes_left.store(self.warm_after, Relaxed);
+    }
+}
+
+/// Runs a read. Returns its result, and whether it waited for the disk.
+pub(crate) fn detect_wait<R>(read: impl FnOnce() -> R) -> (R, bool) {
+    thread_local!(static DISK_READS: Cell<i64> = const { Cell::new(0) });
+    let began = Instant::now();
+    let result = read();
+    let has_waited = began.elapsed() > SLOW && {
+        let reads = disk_reads();
+        DISK_READS.replace(reads) != reads
+    };
+    (result, has_waited)
+}
+
+/// A count that grows with this thread's major faults and its reads from the disk. Only Linux counts them per thread;
+/// elsewhere, the count covers the process.
+#[allow(unsafe_code, clippy::useless_conversion)]
+fn disk_reads() -> i64 {
+    #[cfg(target_os = "linux")]
+    let scope = libc::RUSAGE_THREAD;
+    #[cfg(not(target_os = "linux"))]
+    let scope = libc::RUSAGE_SELF;
+    // SAFETY: `rusage` consists of integers, so zeros are valid, and the call writes only to it.
+    let usage = unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(scope, &raw mut usage);
+        usage
+    };
+    i64::from(usage.ru_majflt) + i64::from(usage.ru_inblock)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+
+    use super::{DiskWaits, SLOW};
+
+    /// The first attempts may wait for pages of this program.
+    fn eventually(holds: impl Fn() -> bool) -> bool {
+        (0..10).any(|_| holds())
+    }
+
+    #[test]
+    fn a_slow_read_that_did_not_wait_for_the_disk_leaves_reads_warm() {
+        assert!(eventually(|| {
+            let waits = DiskWaits::new(3);
+            waits.observe(|| thread::sleep(SLOW * 2));
+            !waits.is_cold()
+        }));
+    }
+
+    #[test]
+    fn reads_are_warm_again_after_enough_probes_in_a_row() {
+        assert!(eventually(|| {
+            let waits = DiskWaits::new(3);
+            let probes_until_warm = || (0..10).take_while(|_| waits.is_cold()).map(|_| waits.probe(|| ())).count();
+            waits.note_wait();
+            waits.probe(|| ());
+            waits.note_wait();
+            waits.observe(|| ());
+            probes_until_warm() == 3
+        }));
+    }
+}

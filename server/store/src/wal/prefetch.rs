@@ -1,0 +1,118 @@
+//! Brings the pages of records into memory before they are read or changed. A lookup in LMDB blocks its thread for each
+//! missing page, so other threads make the same lookups first, many at a time.
+//!
+//! They discard what they find, including errors: only the kernel's page cache is different afterwards. The real lookup
+//! verifies, caches and checks the view. Returning records from here would let a late result overtake a write.
+
+use std::{
+    hint::black_box,
+    iter,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    thread,
+};
+
+use dynamo::ident::StoreKey;
+
+use super::shared_tables::SharedTables;
+use crate::{
+    disk::{
+        read_pool::ReadPool,
+        waits::{DiskWaits, detect_wait},
+    },
+    lmdb::{packing, pages::Pages, tables::Tables, traits::Journalled},
+};
+
+/// A store is warm after this many lookups in a row without a wait, so at most one in so many blocks a worker.
+pub(crate) const WARM_AFTER_LOOKUPS: u32 = 1_024;
+
+/// A volume of 3,000 IOPS needs about five seconds for this many keys. Reads behind them would only time out.
+pub(crate) const QUEUED_KEYS_MAX: usize = 16_384;
+
+/// Prefetches that nobody waits for leave half of the queue to the others.
+const OPTIONAL_KEYS_MAX: usize = QUEUED_KEYS_MAX / 2;
+
+/// The smallest page size of supported systems.
+const PAGE_BYTES_MIN: usize = 4 << 10;
+
+/// Of a transaction's keys, one in this many shows whether their pages are in memory.
+const SAMPLE_INTERVAL: usize = 64;
+
+/// A transaction starts one thread for this many keys, which take longer to read than the thread takes to start.
+const KEYS_PER_THREAD: usize = 16;
+
+/// Half of the read pool's threads, so that gets keep the larger share of the disk.
+const TRANSACTION_THREADS_MAX: usize = 16;
+
+/// A key and its shard. The shard's file is chosen only when the key's turn comes, as a compaction may replace it.
+pub(crate) type Target = (Arc<SharedTables<Tables>>, StoreKey);
+
+/// Prefetches for all shards of a store, which share the disk and the page cache.
+pub(crate) struct Prefetcher {
+    pub(crate) waits: Arc<DiskWaits>,
+    pub(crate) pool: ReadPool,
+}
+
+impl Prefetcher {
+    pub(crate) fn new() -> Self {
+        Self { waits: Arc::new(DiskWaits::new(WARM_AFTER_LOOKUPS)), pool: ReadPool::default() }
+    }
+
+    /// Prefetches records in order until they exceed `bytes_max`, and then drops `done`. Returns false if the queue is
+    /// full.
+    pub(crate) fn fetch(&self, targets: Vec<Target>, bytes_max: usize, done: impl Send + Sync + 'static) -> bool {
+        self.submit(targets, QUEUED_KEYS_MAX, bytes_max, done)
+    }
+
+    /// Prefetches records that the caller reads in this order without waiting, unless the pool is busy. The pool starts
+    /// with the last, so that the two do not wait for the same pages.
+    pub(crate) fn fetch_ahead(&self, targets: impl DoubleEndedIterator<Item = Target>) {
+        self.submit(targets.rev().collect(), OPTIONAL_KEYS_MAX, usize::MAX, ());
+    }
+
+    fn submit(
+        &self,
+        targets: Vec<Target>,
+        keys_max: usize,
+        bytes_max: usize,
+        done: impl Send + Sync + 'static,
+    ) -> bool {
+        let (waits, bytes) = (Arc::clone(&self.waits), AtomicUsize::new(0));
+        self.pool.submit(targets.len(), keys_max, move |at| {
+            let (_dropped_with_the_batch, (tables, key)) = (&done, &targets[at]);
+            if bytes.load(Relaxed) < bytes_max {
+                bytes.fetch_add(waits.probe(|| touch(&*tables.for_reading(), key)), Relaxed);
+            }
+        })
+    }
+}
+
+/// Prefetches the records that a transaction is about to change, if a sample has to wait for the disk. It starts its
+/// own threads, because replay, salvage and compaction write to files that no open store owns.
+pub(crate) fn before_transaction<T: Journalled>(tables: &T, keys: &[StoreKey]) {
+    if !keys.iter().step_by(SAMPLE_INTERVAL).any(|key| detect_wait(|| touch(tables, key)).1) {
+        return;
+    }
+    let next = AtomicUsize::new(0);
+    let work = || {
+        for key in iter::from_fn(|| keys.get(next.fetch_add(1, Relaxed))) {
+            touch(tables, key);
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 1..(keys.len() / KEYS_PER_THREAD).min(TRANSACTION_THREADS_MAX) {
+            let _ = thread::Builder::new().name("prefetch".to_owned()).spawn_scoped(scope, work);
+        }
+        work();
+    });
+}
+
+/// Reads a byte of each page of a record, and returns the record's stored length.
+fn touch<T: Journalled>(tables: &T, key: &StoreKey) -> usize {
+    let Ok(pages) = Pages::mapped(tables) else { return 0 };
+    let Ok(Some(record)) = packing::find(&pages, &key.0) else { return 0 };
+    black_box(record.iter().step_by(PAGE_BYTES_MIN).chain(record.last()).fold(0, |all, byte| all ^ byte));
+    record.len()
+}
