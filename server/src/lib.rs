@@ -7,6 +7,7 @@
 //! * `maintenance` runs hinted handoff, anti-entropy, rebalancing and scrubs.
 //! * `peer` connects to other nodes, and `gossip` detects their failures.
 //! * `membership` is this node's view of the ring.
+//! * `range_reads` keeps the disk reads of scans, lists and repair off the workers.
 
 pub mod access;
 pub mod config;
@@ -15,6 +16,7 @@ pub mod maintenance;
 pub mod membership;
 pub mod peer;
 pub mod process;
+mod range_reads;
 pub mod rpc;
 pub mod worker;
 

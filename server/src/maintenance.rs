@@ -27,6 +27,8 @@ pub use self::{
     reading::read_all,
 };
 
+pub(crate) use self::reading::{prefetch, read_warm};
+
 use control::state::reaping::ReapState;
 
 use self::driver::Driver;

@@ -42,6 +42,7 @@ mod consistency {
 mod faults {
     mod amnesia;
     pub(crate) mod clocks;
+    mod cold_reads;
     mod detection;
     mod failures;
     mod full_disk;

@@ -2,11 +2,12 @@
 //! not take a node's memory. Reads beyond the limit fail, with the request to repeat them in a smaller batch.
 
 use dynamo::{
+    ident::StoreKey,
     operation::{ErrorCode, Failure},
     replica::{ReplicaReply, ReplicaRequest},
 };
 use schema::convert::BATCH_BYTES_MAX;
-use store::Store;
+use store::{Snapshot, Store};
 
 use super::MaintenanceHandle;
 
@@ -28,7 +29,32 @@ pub fn read_all(
     operations: &[ReplicaRequest],
     results: &mut Vec<ReplicaReply>,
 ) {
-    let mut snapshot = store.snapshot();
+    read_from(store.snapshot(), store, maintenance, operations, results);
+}
+
+/// The same for a worker: reads that may wait for the disk are [deferred](store::is_deferred). Repeat those with
+/// [`read_all`] after a [`prefetch`].
+pub(crate) fn read_warm(
+    store: &Store,
+    maintenance: &MaintenanceHandle,
+    operations: &[ReplicaRequest],
+    results: &mut Vec<ReplicaReply>,
+) {
+    read_from(store.snapshot().without_waiting(), store, maintenance, operations, results);
+}
+
+/// Brings as many records into memory as one batch may read.
+pub(crate) async fn prefetch(store: &Store, keys: impl Iterator<Item = StoreKey>) -> Result<(), Failure> {
+    store.prefetch(keys, RECORD_BYTES_MAX).await
+}
+
+fn read_from(
+    mut snapshot: Snapshot<'_>,
+    store: &Store,
+    maintenance: &MaintenanceHandle,
+    operations: &[ReplicaRequest],
+    results: &mut Vec<ReplicaReply>,
+) {
     let (mut rest, mut piece, mut bytes) = (operations, FIRST_PIECE, 0);
     while !rest.is_empty() {
         if bytes >= RECORD_BYTES_MAX {

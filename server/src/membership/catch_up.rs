@@ -13,15 +13,13 @@ use dynamo::{
     ring::Ring,
 };
 use store::Store;
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::time::timeout;
 
-use super::{Membership, unblocked};
+use super::Membership;
+use crate::range_reads::FOR_PEERS;
 
-/// A worker lists at most this many keys itself.
+/// A worker lists at most this many keys itself, and only while they are in the page cache.
 const INLINE_KEYS_MAX: u32 = 128;
-
-/// Bounds the threads that read for peers' maintenance, however many peers there are.
-static BULK_READS: Semaphore = Semaphore::const_new(8);
 
 /// How long an operation may wait for the layouts of its view: a little less than its sender waits for an answer.
 const LAYOUT_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -57,11 +55,10 @@ pub(crate) async fn tree(node: &Arc<Membership>, question: &TreeRequest, bytes_r
 pub async fn answer(node: &Arc<Membership>, MoveRequest { view, ask }: MoveRequest) -> MoveAnswer {
     match ask {
         MoveQuery::Status => partition_status(node, &view),
-        MoveQuery::Range { after, bytes_max } => {
-            bulk_read(node, move |store| store.read_range(&view, after, bytes_max))
-                .await
-                .unwrap_or_else(MoveAnswer::Failed)
-        }
+        MoveQuery::Range { after, bytes_max } => FOR_PEERS
+            .offload(&node.store, move |store| store.read_range(&view, after, bytes_max))
+            .await
+            .unwrap_or_else(MoveAnswer::Failed),
         MoveQuery::Adopt => match adopt_view(node, view).await {
             Ok(answer) => answer,
             Err(failure) => MoveAnswer::Failed(failure),
@@ -130,31 +127,19 @@ pub async fn catch_up(node: &Arc<Membership>, view: &View) -> Result<(), Failure
 }
 
 async fn read_tree(node: &Arc<Membership>, question: TreeRequest, bytes_read: &mut u64) -> TreeAnswer {
-    if matches!(question.ask, TreeQuery::Keys(most) if most > INLINE_KEYS_MAX) {
-        let read = move |store: &Store| {
-            let mut bytes = 0;
-            let answer = store.answer_tree_metered(&question, &mut bytes);
-            (answer, bytes)
-        };
-        let (answer, bytes) = bulk_read(node, read).await.unwrap_or_else(|failure| (TreeAnswer::Failed(failure), 0));
-        *bytes_read += bytes;
-        answer
+    let read = move |store: &Store| {
+        let mut bytes = 0;
+        (store.answer_tree_metered(&question, &mut bytes), bytes)
+    };
+    let is_long = matches!(question.ask, TreeQuery::Keys(most) if most > INLINE_KEYS_MAX);
+    let result = if is_long || FOR_PEERS.waits.is_cold() && !node.store.has_tree_answer(&question) {
+        FOR_PEERS.offload(&node.store, read).await
     } else {
-        node.store.answer_tree_metered(&question, bytes_read)
-    }
-}
-
-/// Reads on another thread, so that the worker's clients do not wait for the disk.
-async fn bulk_read<T: Send + 'static>(
-    node: &Arc<Membership>,
-    read: impl FnOnce(&Store) -> T + Send + 'static,
-) -> Result<T, Failure> {
-    let (node, permit) = (Arc::clone(node), BULK_READS.acquire().await);
-    unblocked(move || {
-        let _permit = permit;
-        Ok(read(&node.store))
-    })
-    .await
+        Ok(FOR_PEERS.waits.observe(|| read(&node.store)).0)
+    };
+    let (answer, bytes) = result.unwrap_or_else(|failure| (TreeAnswer::Failed(failure), 0));
+    *bytes_read += bytes;
+    answer
 }
 
 fn is_refused_as_behind(node: &Membership, view: &View, store_key: &StoreKey) -> bool {

@@ -11,12 +11,13 @@ use dynamo::{
     peer::TreePath,
     record,
 };
+use store::Store;
 use tokio::time::{Instant, sleep_until};
 
 use super::listing::corrupt;
-use crate::{membership::RingSnapshot, worker::NodeParts};
+use crate::{membership::RingSnapshot, range_reads::FOR_CLIENTS, worker::NodeParts};
 
-/// A page of a scan reads no further chunk after this long, because the worker's other requests wait.
+/// A page of a scan reads no further chunk after this long, because other requests wait for its thread.
 const SCAN_TIME: Duration = Duration::from_millis(2);
 
 pub(super) async fn next_page(node: &NodeParts, mut asked: Request) -> Result<Page, Failure> {
@@ -32,9 +33,17 @@ pub(super) async fn next_page(node: &NodeParts, mut asked: Request) -> Result<Pa
             let first = layout.partition(&after.id());
             // Also those that it is handing over: if the move is reverted, it owns them again without logging them.
             let partitions = segment.partitions(layout.partition_bits);
-            break scan(node, &asked, first.max(partitions.start)..partitions.end, layout.partition_bits)?;
+            let (partitions, bits) = (first.max(partitions.start)..partitions.end, layout.partition_bits);
+            let request = asked.clone();
+            let page = FOR_CLIENTS.read(&node.store, move |store| scan(store, &request, partitions, bits)).await??;
+            // A partition may have been handed off and removed while the scan waited for the disk.
+            if node.membership.epoch() > layout.epoch {
+                return Box::pin(next_page(node, asked)).await;
+            }
+            break page;
         }
-        let page = node.store.read_feed(&asked)?;
+        let request = asked.clone();
+        let page = FOR_CLIENTS.read(&node.store, move |store| store.read_feed(&request)).await??;
         if !page.entries.is_empty() || page.gap.is_some() || page.next != page.end || Instant::now() >= until {
             break page;
         }
@@ -53,12 +62,12 @@ fn is_owner(known: &RingSnapshot, partition: u32) -> bool {
     known.layout().owners(partition).any(|owner| Some(owner) == known.me)
 }
 
-fn scan(node: &NodeParts, asked: &Request, partitions: impl Iterator<Item = u32>, bits: u8) -> Result<Page, Failure> {
+fn scan(store: &Store, asked: &Request, partitions: impl Iterator<Item = u32>, bits: u8) -> Result<Page, Failure> {
     let (bucket, began) = (Some(asked.bucket.as_str()).filter(|name| *name != ALL_BUCKETS), Instant::now());
-    let mut page = node.store.read_feed(&Request { limit: 0, ..asked.clone() })?;
+    let mut page = store.read_feed(&Request { limit: 0, ..asked.clone() })?;
     let after = asked.scan.max(asked.segment.key_before());
     for partition in partitions {
-        let chunk = node.store.snapshot().scan_bucket(bucket, (partition, bits), after).map_err(corrupt)?;
+        let chunk = store.snapshot().scan_bucket(bucket, (partition, bits), after).map_err(corrupt)?;
         if !chunk.unreadable.is_empty() {
             return Err(Failure::new(ErrorCode::Corrupt, "this node has a damaged record; ask another owner"));
         }

@@ -14,11 +14,11 @@ use dynamo::{
     version::Object,
 };
 use schema::convert::RequestHeader;
-use store::{GroupWalk, Ranked};
+use store::{GroupWalk, Ranked, Store};
 use tokio::{task::yield_now, time::sleep};
 
 use super::listing::{check_owner_of, corrupt};
-use crate::{process::clock::wall_ms, worker::Driver};
+use crate::{maintenance::prefetch, process::clock::wall_ms, range_reads::FOR_CLIENTS, worker::Driver};
 
 /// The records whose values a list includes. The client gets the others, for which a round trip is a small cost.
 const VALUES_BYTES_MAX: usize = 256 << 10;
@@ -43,7 +43,11 @@ pub(super) async fn owner_list(driver: &Driver, header: &RequestHeader, query: &
         false => by_key(driver, query, deadline).await?,
     };
     let (mut done, mut bytes) = (0, 0);
-    while !describe(driver, query, &mut list, &mut done, &mut bytes)? {
+    loop {
+        let is_prefetched = prefetch_items(driver, query, &list.items[done..]).await?;
+        if describe(driver, query, &mut list, &mut done, &mut bytes, is_prefetched)? {
+            break;
+        }
         check_deadline(driver, deadline)?;
         yield_now().await;
     }
@@ -54,7 +58,13 @@ pub(super) async fn owner_list(driver: &Driver, header: &RequestHeader, query: &
 
 async fn by_key(driver: &Driver, query: &Query, deadline: Tick) -> Result<OwnerList, Failure> {
     let mut walk = GroupWalk::new(query.clone(), now());
-    while !walk.step(&driver.node.store.snapshot(), now()).map_err(corrupt)? {
+    loop {
+        let step = move |store: &Store| walk.step(&store.snapshot(), now()).map(|is_done| (walk, is_done));
+        let is_done;
+        (walk, is_done) = FOR_CLIENTS.read(&driver.node.store, step).await?.map_err(corrupt)?;
+        if is_done {
+            break;
+        }
         check_deadline(driver, deadline)?;
         yield_now().await;
     }
@@ -70,6 +80,7 @@ async fn skip(driver: &Driver, query: &Query, deadline: Tick) -> Result<OwnerLis
     let rule = driver.ring_snapshot().layout().bucket(&query.bucket).conflict_rule;
     let (mut skipped, mut items) = (Skipped::default(), items.into_iter());
     loop {
+        prefetch_items(driver, query, &items.as_slice()[..items.len().min(CHUNK_RECORDS)]).await?;
         let (mut snapshot, now, mut bytes) = (driver.node.store.snapshot(), now(), 0);
         for item in items.by_ref().take(CHUNK_RECORDS) {
             let key = query.address_of(&item).store_key;
@@ -125,6 +136,7 @@ async fn by_score(driver: &Driver, query: &Query, any: &StoreKey, deadline: Tick
         sleep(POLL_INTERVAL).await;
     }
     let named = (!query.start.is_empty()).then(|| query.address_of(&Item::new(query.start.clone())).store_key);
+    prefetch(store, named.into_iter()).await?;
     loop {
         let record = named.and_then(|key| match store.snapshot().record(key) {
             ReplicaReply::Record(bytes) => record::decode(&key, &bytes).ok(),
@@ -142,18 +154,32 @@ async fn by_score(driver: &Driver, query: &Query, any: &StoreKey, deadline: Tick
     }
 }
 
-/// Reads the records of the next items. Returns whether it has reached the last.
+/// Brings the records of the next chunk into memory. Returns whether the store was cold.
+async fn prefetch_items(driver: &Driver, query: &Query, items: &[Item]) -> Result<bool, Failure> {
+    // A warm store does not ask for the keys.
+    let mut is_cold = false;
+    let keys = items.iter().map(|item| query.address_of(item).store_key).inspect(|_| is_cold = true);
+    prefetch(&driver.node.store, keys).await?;
+    Ok(is_cold)
+}
+
+/// Reads the records of the next items, up to a cold one unless they were prefetched. Returns whether it has reached
+/// the last.
 fn describe(
     driver: &Driver,
     query: &Query,
     list: &mut OwnerList,
     done: &mut usize,
     bytes: &mut usize,
+    is_prefetched: bool,
 ) -> Result<bool, Failure> {
     let view = own_view(driver, &query.any_address().store_key);
     let (mut snapshot, now, pause_at) = (driver.node.store.snapshot(), now(), *bytes + CHUNK_BYTES);
     while let Some(item) = list.items.get_mut(*done).filter(|_| *bytes < pause_at) {
         let address = query.address_of(item);
+        if !is_prefetched && driver.node.store.is_cold(&address.store_key) {
+            break;
+        }
         match snapshot.record(address.store_key) {
             ReplicaReply::Record(record) => {
                 *bytes += record.len();

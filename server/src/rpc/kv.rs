@@ -144,11 +144,11 @@ impl Kv {
         Ok(page)
     }
 
-    fn scan_page(&self, epoch: u64, scan: &Scan) -> Result<ScanPage, Failure> {
+    async fn scan_page(&self, epoch: u64, scan: &Scan) -> Result<ScanPage, Failure> {
         if let Some(caller) = &self.intake.caller {
             caller.admit_page(scan.bucket.as_deref())?;
         }
-        listing::scan_page(&self.intake.driver, epoch, scan)
+        listing::scan_page(&self.intake.driver, epoch, scan).await
     }
 
     async fn owner_list(&self, header: RequestHeader, query: Query) -> Result<OwnerList, Failure> {
@@ -284,8 +284,8 @@ impl kv::Server for Kv {
         let arrival = Arrival::settled(&self.intake.driver).await;
         let request = params.get()?.get_request()?;
         let (header, scan) = (RequestHeader::decode(request.get_header()), decode_scan(request));
-        let page =
-            arrival.lifecycle().check_welcome().and(header).and_then(|header| self.scan_page(header.epoch, &scan?));
+        drop(params);
+        let page = async { self.scan_page(arrival.lifecycle().check_welcome().and(header)?.epoch, &scan?).await }.await;
         let mut reply = wire.get().init_reply();
         arrival.reply_header(self.admission()).encode(reply.reborrow().init_header());
         encode_scan_page(reply, &page);

@@ -8,18 +8,22 @@ use dynamo::{
     operation::{ErrorCode, Failure},
 };
 use schema::convert::{Scan, ScanPage};
-use store::ScanError;
+use store::{ScanError, Store};
 
-use crate::{process::clock::wall_ms, worker::Driver};
+use crate::{process::clock::wall_ms, range_reads::FOR_CLIENTS, worker::Driver};
 
 /// A page of a scan. It covers at most one chunk of the store, however few of its keys match.
-pub(super) fn scan_page(driver: &Driver, epoch: u64, scan: &Scan) -> Result<ScanPage, Failure> {
-    let known = driver.ring_snapshot();
-    let layout = known.layout();
-    let after =
-        listing::check_scan(&known, epoch, scan, |partition| driver.node.membership.is_complete(&known, partition))?;
-    let partition = (scan.partition, layout.partition_bits);
-    let chunk = driver.node.store.snapshot().scan_bucket(scan.bucket.as_deref(), partition, after).map_err(corrupt)?;
+pub(super) async fn scan_page(driver: &Driver, epoch: u64, scan: &Scan) -> Result<ScanPage, Failure> {
+    let check = || {
+        let known = driver.ring_snapshot();
+        let is_complete = |partition| driver.node.membership.is_complete(&known, partition);
+        listing::check_scan(&known, epoch, scan, is_complete).map(|after| (after, known.layout().partition_bits))
+    };
+    let ((after, bits), bucket, partition) = (check()?, scan.bucket.clone(), scan.partition);
+    let read = move |store: &Store| store.snapshot().scan_bucket(bucket.as_deref(), (partition, bits), after);
+    let chunk = FOR_CLIENTS.read(&driver.node.store, read).await?.map_err(corrupt)?;
+    // The partition may have been handed off and removed meanwhile.
+    check()?;
     driver.counters.corrupt_records.add(chunk.unreadable.len() as u64);
     listing::scan_page(scan, &chunk.records, &chunk.unreadable, chunk.next, hlc::clock_of(wall_ms()))
 }

@@ -37,6 +37,7 @@ use schema::{
 
 use super::{Arrival, list_length, results};
 use crate::{
+    maintenance::prefetch,
     membership::{ProcessId, catch_up, unblocked},
     peer::LinkOwner,
     process::traces::{Kind, TraceSpan},
@@ -94,12 +95,12 @@ impl Peer {
         ReplyHeader { paced_ms, ..arrival.reply_header(self.share.limit()) }
     }
 
-    /// Starts the operations. On a bulk connection, it sets their `cost`.
+    /// Starts the operations. On a bulk connection, it sets their `cost`. It also sets whether they only read.
     fn begin(
         &self,
         arrival: &Arrival<'_>,
         request: peer_request::Reader<'_>,
-        cost: &mut Cost,
+        (cost, is_read): (&mut Cost, &mut bool),
     ) -> Result<Results<ReplicaReply>, Failure> {
         let header = RequestHeader::decode(request.get_header())?;
         self.note_header(&header);
@@ -115,6 +116,7 @@ impl Peer {
             operations.iter_mut().for_each(refuse_hint);
         }
         admitted.grow(operations.iter().flatten().map(peer_operation_bytes).sum());
+        *is_read = operations.iter().flatten().all(|operation| !is_write(&operation.action));
         if self.is_bulk {
             *cost = operations.iter().flatten().map(Cost::of_operation).sum();
         }
@@ -224,6 +226,13 @@ impl Peer {
         unblocked(move || membership.answer_stage(&changes, &departures, digest)).await
     }
 
+    async fn answer_audit(&self, request: reap::Request) -> Result<reap::Reply, Failure> {
+        if let reap::Request::Confirm { records, .. } = &request {
+            prefetch(&self.driver.node.store, records.iter().map(|(key, _)| *key)).await?;
+        }
+        (self.audit)(&self.driver.node, request).await
+    }
+
     /// Answers questions one by one, and lets other tasks run in between.
     async fn answer(&self, questions: Vec<Result<TreeRequest, Failure>>, bytes_read: &mut u64) -> Vec<TreeAnswer> {
         let (mut answers, mut keys, mut began) = (Vec::with_capacity(questions.len()), 0, Instant::now());
@@ -253,6 +262,10 @@ fn refuse_hint(operation: &mut Result<ReplicaRequest, Failure>) {
     }
 }
 
+fn is_write(action: &ReplicaAction) -> bool {
+    matches!(action, ReplicaAction::Merge { .. } | ReplicaAction::Vote(_) | ReplicaAction::Hint { .. })
+}
+
 fn left_behind() -> Failure {
     let message = "the keys in these ranges do not fit in one response; request this range in a smaller call";
     Failure { retryable: true, ..Failure::new(ErrorCode::TooLarge, message) }
@@ -264,13 +277,14 @@ impl peer::Server for Peer {
         let request = params.get()?.get_request()?;
         let span = self.span(request);
         let since = span.as_ref().map(|_| SystemTime::now());
-        let mut cost = Cost::default();
-        let begun = self.begin(&arrival, request, &mut cost);
+        let (mut cost, mut is_read) = (Cost::default(), false);
+        let begun = self.begin(&arrival, request, (&mut cost, &mut is_read));
         // Everything was copied out of the message; its memory must not be held until the disk has answered.
         drop(params);
         let disk = span.as_ref().zip(since).and_then(|(span, since)| {
             let traces = &self.driver.connector().traces;
             match begun {
+                Ok(Results::Later(_)) if is_read => traces.within(span.context(), Kind::Internal, "read records"),
                 Ok(Results::Later(_)) => traces.within(span.context(), Kind::Internal, "write to disk"),
                 Ok(Results::Now(_)) => {
                     traces.has_read(span.context(), since);
@@ -405,7 +419,7 @@ impl peer::Server for Peer {
         let reply = match request {
             Ok((header, request)) => {
                 self.note_header(&header);
-                (self.audit)(&self.driver.node, request).await
+                self.answer_audit(request).await
             }
             Err(failure) => Err(failure),
         };

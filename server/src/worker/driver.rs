@@ -1,9 +1,9 @@
 //! The driver of one worker: it passes events to the coordinator and carries out its effects. The coordinator decides; the driver reads the
 //! clock, the store and the network.
 //!
-//! Operations that arrive together are carried out together: all local reads of a batch share one snapshot, all its writes reach a shard as
-//! one submission, all its operations for a peer are sent in one call. Nothing is done per operation that can be done per batch, and no
-//! borrow of the state is held across an await.
+//! Operations that arrive together are carried out together: the warm reads of a batch share one snapshot, all its
+//! writes reach a shard as one submission, all its operations for a peer are sent in one call. Nothing is done per
+//! operation that can be done per batch, and no borrow of the state is held across an await.
 
 mod caches;
 mod clocks;
@@ -16,6 +16,7 @@ mod local_gets;
 mod parts;
 mod peers;
 mod proposers;
+mod reads;
 mod regions;
 mod shared;
 mod slow;
@@ -26,7 +27,7 @@ use std::{
     mem,
     rc::Rc,
     sync::Arc,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -37,7 +38,7 @@ use dynamo::{
     ident::StoreKey,
     layout::{NodeIndex, View},
     operation::{ErrorCode, Failure, Outcome, Reply},
-    replica::{Refusal, ReplicaAction, ReplicaReply, ReplicaRequest},
+    replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
     tick::Tick,
     upgrade::ClusterVersion,
 };
@@ -47,7 +48,7 @@ use tokio::sync::Notify;
 
 use self::{
     counting::{Kind, kind},
-    slow::{LateAnswer, NOTED_FROM, SlowLog},
+    slow::{LateAnswer, SlowLog},
     traced::TracedWrites,
 };
 use super::{
@@ -62,8 +63,7 @@ use super::{
     writes_in_flight::WriteCall,
 };
 use crate::{
-    maintenance::read_all,
-    membership::{RingSnapshot, catch_up},
+    membership::RingSnapshot,
     peer::{LinkOwner, Links, OutgoingCall, Urgency},
     process::{clock::wall_ms, counters::Counters, traces::TraceSpan},
 };
@@ -523,57 +523,6 @@ impl Driver {
                 Effect::Reply { request, reply } => self.reply(state, Ticket(request.0), reply),
             }
         }
-    }
-
-    /// Carries out the reads of this round, all records from one snapshot.
-    fn read(self: &Rc<Self>, now: Tick, state: &mut State, following: &mut Vec<Effect>) {
-        let State { coordinator, reads: (_, operations), hint_reads, results, .. } = state;
-        for (call, ReplicaRequest { view, store_key, .. }) in hint_reads.drain(..) {
-            let result = self.node.store.hints().read(&view, &store_key);
-            coordinator.step(now, Input::LocalRead { call, result }, following);
-        }
-        if operations.is_empty() {
-            return;
-        }
-        let (began, since) = (self.connector().traces.is_on().then(SystemTime::now), Instant::now());
-        read_all(&self.node.store, &self.node.maintenance, operations, results);
-        if since.elapsed() > NOTED_FROM {
-            (0..state.reads.0.len()).for_each(|at| self.note_answer(state, state.reads.0[at], None));
-        }
-        if let Some(began) = began {
-            self.trace_reads(state, began);
-        }
-        let State { coordinator, reads: (calls, operations), results, .. } = state;
-        let mut behind = Vec::new();
-        for ((call, operation), result) in calls.drain(..).zip(operations.drain(..)).zip(results.drain(..)) {
-            if catch_up::needs_catch_up(&self.node.membership, &operation, &result) {
-                behind.push((call, operation));
-            } else {
-                coordinator.step(now, Input::LocalRead { call, result }, following);
-            }
-        }
-        if !behind.is_empty() {
-            tokio::task::spawn_local(Rc::clone(self).read_after_catch_up(behind));
-        }
-    }
-
-    /// Carries out reads whose views are newer than this node's partitions, after these have taken in the views.
-    async fn read_after_catch_up(self: Rc<Self>, behind: Vec<(CallId, ReplicaRequest)>) {
-        for (_, operation) in &behind {
-            if let Err(Refusal::Behind(_)) = self.node.store.check(&operation.view, &operation.store_key)
-                && let Err(failure) = catch_up::adopt_view(&self.node.membership, operation.view).await
-            {
-                tracing::debug!(view = ?operation.view, why = %failure.message, "this node could not catch up with a view");
-            }
-        }
-        let (calls, operations): (Vec<CallId>, Vec<ReplicaRequest>) = behind.into_iter().unzip();
-        let mut results = Vec::with_capacity(operations.len());
-        read_all(&self.node.store, &self.node.maintenance, &operations, &mut results);
-        self.advance(|now, state, effects| {
-            for (call, result) in calls.into_iter().zip(results) {
-                state.coordinator.step(now, Input::LocalRead { call, result }, effects);
-            }
-        });
     }
 
     /// Passes new views of this node's partitions to the coordinator.

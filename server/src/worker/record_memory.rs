@@ -14,6 +14,7 @@ use std::{
 
 use dynamo::{
     command::Command,
+    ident::StoreKey,
     layout::Layout,
     operation::{Action, Basis, ErrorCode, Failure, Outcome},
 };
@@ -52,9 +53,9 @@ impl RecordMemory {
         Self { free_bytes: Arc::new(Semaphore::new(bytes_max as usize)), bytes_max, window_bytes: bytes_max.into() }
     }
 
-    /// The bytes that an operation must reserve, if any. A record above the limit takes all of it.
-    pub(super) fn needed(&self, operation: &Command, layout: &Layout, snapshot: &mut Snapshot<'_>) -> Option<u32> {
-        let bytes = uses_record(operation, layout).then(|| snapshot.record_bytes(&operation.address.store_key))?;
+    /// The bytes that an operation on this record must reserve, if any. A record above the limit takes all of it.
+    pub(super) fn needed(&self, key: &StoreKey, snapshot: &mut Snapshot<'_>) -> Option<u32> {
+        let bytes = snapshot.record_bytes(key);
         (bytes >= COUNTED_BYTES_MIN).then(|| self.weigh(bytes))
     }
 
@@ -88,7 +89,8 @@ impl RecordMemory {
     }
 }
 
-fn uses_record(operation: &Command, layout: &Layout) -> bool {
+/// Whether an operation needs a reservation if its record is large.
+pub(super) fn uses_record(operation: &Command, layout: &Layout) -> bool {
     match operation.action {
         // The size of a reply limits the values that a call reads.
         Action::Get { without_values } => without_values,

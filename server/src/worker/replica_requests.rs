@@ -1,5 +1,6 @@
 //! Requests of other nodes' coordinators to this node's replica, and read repairs of this node's own records. Reads are answered from a
-//! snapshot at once; merges and hints go to the store's writers and are answered when they are durable.
+//! snapshot at once, or after a prefetch if they are cold; merges and hints go to the store's writers and are answered
+//! when they are durable.
 //!
 //! This node's coordinator takes no part: the one that sent the request counts the answers.
 
@@ -21,7 +22,11 @@ use super::{
     admission::Admitted,
     pending_calls::{PendingCalls, Results, Ticket},
 };
-use crate::{maintenance::read_all, membership::catch_up, process::counters::Counters};
+use crate::{
+    maintenance::{prefetch, read_all, read_warm},
+    membership::catch_up,
+    process::counters::Counters,
+};
 
 /// Requests of other nodes that are not answered yet.
 pub(crate) struct ReplicaRequests {
@@ -107,7 +112,7 @@ impl ReplicaRequests {
                 Ok(operation) => ready.push((ticket, operation)),
             }
         }
-        ahead.extend(merges.begin(waiting, ready, sender, ring.newest()));
+        ahead.extend(merges.begin(driver, waiting, ready, sender, ring.newest()));
         if !ahead.is_empty() {
             tokio::task::spawn_local(Self::begin_after_catch_up(Rc::clone(driver), sender, ahead));
         }
@@ -139,7 +144,7 @@ impl ReplicaRequests {
         // another reason is answered with this node's view.
         let (mut behind, level): (Vec<_>, Vec<_>) =
             ahead.into_iter().partition(|(_, operation)| catch_up::is_newer_view(&operation.view, &ring));
-        behind.extend(merges.begin(&mut waiting, level, sender, ring.newest()));
+        behind.extend(merges.begin(&driver, &mut waiting, level, sender, ring.newest()));
         for (ticket, operation) in behind {
             let message = "this node has an older ring than the request and could not catch up; nothing was done. Try again \
                  later";
@@ -151,6 +156,7 @@ impl ReplicaRequests {
     /// Starts operations. Reads whose views are newer than this node's are returned.
     fn begin(
         &self,
+        driver: &Rc<Driver>,
         waiting: &mut PendingCalls<ReplicaReply, Admitted>,
         operations: Vec<(Ticket, ReplicaRequest)>,
         sender: Sender,
@@ -207,14 +213,19 @@ impl ReplicaRequests {
             }
         }
         if !reads.0.is_empty() {
-            let mut results = Vec::with_capacity(reads.0.len());
-            read_all(&self.node.store, &self.node.maintenance, &reads.1, &mut results);
+            let (mut results, mut cold) = (Vec::with_capacity(reads.0.len()), Vec::new());
+            read_warm(&self.node.store, &self.node.maintenance, &reads.1, &mut results);
             for ((ticket, operation), result) in reads.0.into_iter().zip(reads.1).zip(results) {
-                if catch_up::needs_catch_up(&self.node.membership, &operation, &result) {
+                if store::is_deferred(&result) {
+                    cold.push((ticket, operation));
+                } else if catch_up::needs_catch_up(&self.node.membership, &operation, &result) {
                     behind.push((ticket, operation));
                 } else {
                     waiting.put(ticket, self.counted(result));
                 }
+            }
+            if !cold.is_empty() {
+                tokio::task::spawn_local(Self::read_after_prefetch(Rc::clone(driver), cold));
             }
         }
         for (shard, submissions) in submissions.into_iter().enumerate().filter(|(_, some)| !some.is_empty()) {
@@ -228,6 +239,19 @@ impl ReplicaRequests {
             put_refused(waiting, refused);
         }
         behind
+    }
+
+    async fn read_after_prefetch(driver: Rc<Driver>, cold: Vec<(Ticket, ReplicaRequest)>) {
+        let (tickets, operations): (Vec<Ticket>, Vec<ReplicaRequest>) = cold.into_iter().unzip();
+        let (node, mut results) = (&driver.node, Vec::with_capacity(tickets.len()));
+        match prefetch(&node.store, operations.iter().map(|operation| operation.store_key)).await {
+            Ok(()) => read_all(&node.store, &node.maintenance, &operations, &mut results),
+            Err(failure) => results.resize(tickets.len(), ReplicaReply::Failed(failure)),
+        }
+        let (merges, mut waiting) = (&driver.replica_requests, driver.replica_requests.waiting.borrow_mut());
+        for (ticket, result) in tickets.into_iter().zip(results) {
+            waiting.put(ticket, merges.counted(result));
+        }
     }
 
     /// Checks whether this node may keep a hint for `target`. An owner of the key must not, because its own answer to the write counts

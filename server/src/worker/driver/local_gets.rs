@@ -1,4 +1,4 @@
-//! Answers a batch at once if it consists of gets that need only this node's replica.
+//! Answers a batch at once if it consists of gets that need only this node's replica, and not its disk.
 
 use std::time::Instant;
 
@@ -11,7 +11,7 @@ use dynamo::{
 };
 
 use super::{Client, Driver, Terms, features::needed_feature, slow::LateAnswer};
-use crate::{maintenance::read_all, process::clock::wall_ms};
+use crate::{maintenance::read_warm, process::clock::wall_ms};
 
 impl Driver {
     pub(crate) fn describe_item(
@@ -42,11 +42,14 @@ impl Driver {
         for operation in operations {
             let operation = operation.as_ref().ok().filter(|operation| needed_feature(operation).is_none())?;
             let (get, read) = coordinator.begin_local_get(now, operation)?;
+            if self.node.store.is_cold(&read.store_key) {
+                return None;
+            }
             gets.push(get);
             reads.push(read);
         }
         let (mut results, mut replies) = (Vec::with_capacity(gets.len()), Vec::with_capacity(gets.len()));
-        read_all(&self.node.store, &self.node.maintenance, &reads, &mut results);
+        read_warm(&self.node.store, &self.node.maintenance, &reads, &mut results);
         let now_wall_ms = wall_ms();
         for (get, result) in gets.into_iter().zip(results) {
             replies.push(coordinator.finish_local_get(get, &result, now_wall_ms)?);

@@ -1,5 +1,6 @@
 //! Starts a long call a part at a time, so that other clients take their turns in between. A part can also wait for
-//! [memory](crate::worker::record_memory), and a background call for its [round](crate::worker::pacing).
+//! [memory](crate::worker::record_memory) and for the disk that tells how much it needs, and a background call for its
+//! [round](crate::worker::pacing).
 
 use std::{
     rc::Rc,
@@ -8,6 +9,7 @@ use std::{
 
 use dynamo::{
     command::Command,
+    ident::StoreKey,
     operation::{Action, ErrorCode, Failure},
 };
 use tokio::{
@@ -16,7 +18,10 @@ use tokio::{
 };
 
 use super::{Client, Driver, PendingCallId, Terms};
-use crate::worker::record_memory::RecordMemory;
+use crate::{
+    maintenance::prefetch,
+    worker::record_memory::{RecordMemory, uses_record},
+};
 
 /// Writes of a call that begin together. Those of the largest call would hold up the operations of all other clients for milliseconds.
 const WRITES_AT_ONCE: usize = 64;
@@ -39,7 +44,7 @@ impl Driver {
     /// Starts the operations of a call, as far as possible at once.
     pub(super) fn start_in_parts(self: &Rc<Self>, call: PendingCallId, mut operations: Vec<Decoded>, terms: Terms) {
         let is_paced = terms.is_background && self.node.config.pace_bulk_writes && weigh_writes(&operations) > 0;
-        let first = if is_paced { 0 } else { self.reserve_part(call, 0, &operations, terms).unwrap_or(0) };
+        let first = if is_paced { 0 } else { self.reserve_part(call, 0, &operations, terms, false).unwrap_or(0) };
         let rest = operations.split_off(first);
         self.start(call, 0, operations, terms);
         if rest.is_empty() {
@@ -80,7 +85,15 @@ impl Driver {
         let (mut rest, latest) = (rest.into_iter(), Instant::now() + budget.mul_f64(MEMORY_WAIT_SHARE));
         while rest.len() > 0 {
             yield_now().await;
-            let length = match self.reserve_part(call, first, rest.as_slice(), terms) {
+            let part = &rest.as_slice()[..first_part(rest.as_slice(), WRITES_AT_ONCE)];
+            let keys = part.iter().filter_map(|operation| self.measured_key(operation));
+            let mut cold = keys.filter(|key| self.node.store.is_cold(key)).peekable();
+            let is_prefetched = cold.peek().is_some();
+            if let Err(failure) = prefetch(&self.node.store, cold).await {
+                self.note_waited(call, waited);
+                return self.start(call, first, rest.map(|operation| operation.and(Err(failure.clone()))), terms);
+            }
+            let length = match self.reserve_part(call, first, rest.as_slice(), terms, is_prefetched) {
                 Ok(length) => length,
                 Err(bytes) => {
                     let began = Instant::now();
@@ -101,18 +114,34 @@ impl Driver {
     }
 
     /// Reserves memory for the next part, and returns its length, or the bytes that its first operation must wait for.
-    fn reserve_part(&self, call: PendingCallId, first: usize, rest: &[Decoded], terms: Terms) -> Result<usize, u32> {
-        let (memory, known, mut snapshot) =
-            (self.record_memory(terms), self.ring_snapshot(), self.node.store.snapshot());
+    /// Unless it was prefetched, the part ends before a cold record and may be empty.
+    fn reserve_part(
+        &self,
+        call: PendingCallId,
+        first: usize,
+        rest: &[Decoded],
+        terms: Terms,
+        is_prefetched: bool,
+    ) -> Result<usize, u32> {
+        let (memory, mut snapshot) = (self.record_memory(terms), self.node.store.snapshot());
         let part = &rest[..first_part(rest, WRITES_AT_ONCE)];
         for (at, operation) in part.iter().enumerate() {
-            if let Some(bytes) = operation.as_ref().ok().and_then(|it| memory.needed(it, known.layout(), &mut snapshot))
-            {
+            let Some(key) = self.measured_key(operation) else { continue };
+            if !is_prefetched && self.node.store.is_cold(&key) {
+                return Ok(at);
+            }
+            if let Some(bytes) = memory.needed(&key, &mut snapshot) {
                 let Some(reserved) = memory.try_reserve(bytes) else { return if at > 0 { Ok(at) } else { Err(bytes) } };
                 self.with_client(call, |client| client.reserved.push((first + at, reserved)));
             }
         }
         Ok(part.len())
+    }
+
+    /// The key of an operation whose record must be measured before it starts.
+    fn measured_key(&self, operation: &Decoded) -> Option<StoreKey> {
+        let operation = operation.as_ref().ok()?;
+        uses_record(operation, self.ring_snapshot().layout()).then_some(operation.address.store_key)
     }
 
     fn record_memory(&self, terms: Terms) -> &RecordMemory {

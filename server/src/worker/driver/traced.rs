@@ -70,11 +70,11 @@ impl Driver {
         }
     }
 
-    /// The reads of this round are done. Those of one call are one part of its trace.
-    pub(super) fn trace_reads(&self, state: &mut State, began: SystemTime) {
+    /// These reads are done. Those of one client's call are one part of its trace.
+    pub(super) fn trace_reads(&self, state: &mut State, calls: &[CallId], began: SystemTime) {
         let mut last = None;
-        for at in 0..state.reads.0.len() {
-            let context = self.trace(state, state.reads.0[at]);
+        for call in calls {
+            let context = self.trace(state, *call);
             if let Some(context) = context.filter(|context| Some(context) != last.as_ref()) {
                 self.connector().traces.has_read(context, began);
             }

@@ -1,0 +1,104 @@
+//! The coordinator's reads of this node's replica. Those that would wait for the disk are repeated after a prefetch.
+//! Either way, the worker reads a record and passes it to the coordinator in one step, so no result is held while
+//! writes or views change.
+
+use std::{
+    rc::Rc,
+    time::{Instant, SystemTime},
+};
+
+use dynamo::{
+    coordinator::{CallId, Effect, Input},
+    replica::{Refusal, ReplicaReply, ReplicaRequest},
+    tick::Tick,
+};
+use tokio::task::spawn_local;
+
+use super::{Driver, State, slow::NOTED_FROM};
+use crate::{
+    maintenance::{prefetch, read_all, read_warm},
+    membership::catch_up,
+    peer::LinkOwner,
+};
+
+type Reads = Vec<(CallId, ReplicaRequest)>;
+
+impl Driver {
+    /// Carries out the reads of this round, all warm records from one snapshot.
+    pub(super) fn read(self: &Rc<Self>, now: Tick, state: &mut State, following: &mut Vec<Effect>) {
+        let State { coordinator, reads: (_, operations), hint_reads, results, .. } = state;
+        for (call, ReplicaRequest { view, store_key, .. }) in hint_reads.drain(..) {
+            let result = self.node.store.hints().read(&view, &store_key);
+            coordinator.step(now, Input::LocalRead { call, result }, following);
+        }
+        if operations.is_empty() {
+            return;
+        }
+        let (began, since) = (self.trace_start(), Instant::now());
+        read_warm(&self.node.store, &self.node.maintenance, operations, results);
+        if since.elapsed() > NOTED_FROM {
+            for at in 0..state.reads.0.len() {
+                if !store::is_deferred(&state.results[at]) {
+                    self.note_answer(state, state.reads.0[at], None);
+                }
+            }
+        }
+        if let Some(began) = began {
+            let answered = state.reads.0.iter().zip(&state.results).filter(|(_, result)| !store::is_deferred(result));
+            let calls: Vec<CallId> = answered.map(|(call, _)| *call).collect();
+            self.trace_reads(state, &calls, began);
+        }
+        let State { coordinator, reads: (calls, operations), results, .. } = state;
+        let (mut behind, mut cold) = (Vec::new(), Vec::new());
+        for ((call, operation), result) in calls.drain(..).zip(operations.drain(..)).zip(results.drain(..)) {
+            if store::is_deferred(&result) {
+                cold.push((call, operation));
+            } else if catch_up::needs_catch_up(&self.node.membership, &operation, &result) {
+                behind.push((call, operation));
+            } else {
+                coordinator.step(now, Input::LocalRead { call, result }, following);
+            }
+        }
+        if !behind.is_empty() {
+            spawn_local(Rc::clone(self).read_after_catch_up(behind));
+        }
+        if !cold.is_empty() {
+            spawn_local(Rc::clone(self).read_after_prefetch(cold));
+        }
+    }
+
+    /// Carries out reads whose views are newer than this node's partitions, after these have taken in the views.
+    async fn read_after_catch_up(self: Rc<Self>, behind: Reads) {
+        for (_, operation) in &behind {
+            if let Err(Refusal::Behind(_)) = self.node.store.check(&operation.view, &operation.store_key)
+                && let Err(failure) = catch_up::adopt_view(&self.node.membership, operation.view).await
+            {
+                let (view, why) = (operation.view, failure.message);
+                tracing::debug!(?view, %why, "this node could not catch up with a view");
+            }
+        }
+        self.read_after_prefetch(behind).await;
+    }
+
+    async fn read_after_prefetch(self: Rc<Self>, reads: Reads) {
+        let (calls, operations): (Vec<CallId>, Vec<ReplicaRequest>) = reads.into_iter().unzip();
+        let (began, mut results) = (self.trace_start(), Vec::with_capacity(calls.len()));
+        match prefetch(&self.node.store, operations.iter().map(|operation| operation.store_key)).await {
+            Ok(()) => read_all(&self.node.store, &self.node.maintenance, &operations, &mut results),
+            Err(failure) => results.resize(calls.len(), ReplicaReply::Failed(failure)),
+        }
+        self.advance(|now, state, effects| {
+            if let Some(began) = began {
+                self.trace_reads(state, &calls, began);
+            }
+            for (call, result) in calls.into_iter().zip(results) {
+                self.note_answer(state, call, None);
+                state.coordinator.step(now, Input::LocalRead { call, result }, effects);
+            }
+        });
+    }
+
+    fn trace_start(&self) -> Option<SystemTime> {
+        self.connector().traces.is_on().then(SystemTime::now)
+    }
+}
