@@ -105,10 +105,9 @@ pub(super) async fn serve(connection: &Rc<Connection>, head: &Parts, body: Body)
     if lines(&body).count() > OPERATIONS_MAX {
         return Err(too_large());
     }
-    let first_write = lines(&body).position(is_write);
-    let deadline = match first_write {
-        Some(_) => Some(Deadline::of(connection, head, parameters.timeout).await?),
-        None => None,
+    let deadline = match lines(&body).any(is_write) {
+        true => Some(Deadline::of(connection, head, parameters.timeout).await?),
+        false => None,
     };
     deadline.iter().try_for_each(|deadline| deadline.check(connection))?;
     let (connection, headers) = (Rc::clone(connection), head.headers.clone());
@@ -120,15 +119,11 @@ pub(super) async fn serve(connection: &Rc<Connection>, head: &Parts, body: Body)
             parameters: &parameters,
             deadline: deadline.as_ref(),
         };
-        let mut lines = lines(&body);
-        // Results are sent in order, so only the gets before the first write can be answered before its flush.
-        for count in [first_write.unwrap_or(0), usize::MAX] {
-            let mut part = lines.by_ref().take(count).peekable();
-            while part.peek().is_some() {
-                execute_round(&execution, &mut part, &chunks).await;
-                // The worker has other connections to serve.
-                yield_now().await;
-            }
+        let mut lines = lines(&body).peekable();
+        while lines.peek().is_some() {
+            execute_round(&execution, &mut lines, &chunks).await;
+            // The worker has other connections to serve.
+            yield_now().await;
         }
         drop(upload);
     })))

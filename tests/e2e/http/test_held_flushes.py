@@ -1,15 +1,13 @@
 """Gets are answered while puts of other keys wait for a flush."""
 
-import json
 import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
-from http.client import HTTPConnection
+from contextlib import contextmanager
 from itertools import count, islice
 
 import pytest
-from calls import TIMEOUT_SECONDS, ask, wait_until
+from calls import ask, wait_until
 from cluster import Cluster, Node, slow_disk
 
 # More than the calls that a node keeps in flight to a peer.
@@ -66,18 +64,3 @@ def test_forwarded_gets_pass_forwarded_puts(cluster: Cluster) -> None:
     assert [put.result().status for put in puts] == [204] * PUTS
     # A forwarded get that times out is repeated by a client, at its owner. A busy machine causes a few of those.
     assert direct_gets(owner) < GETS / 4
-
-
-def test_a_batch_answers_the_gets_before_its_first_write(cluster: Cluster) -> None:
-    entry, owner = cluster.nodes
-    read, written = islice(forwarded_keys(entry), 2)
-    lines = [{"op": "get", "key": key} for key in (read, written)]
-    lines += [{"op": "put", "key": written, "value": "new"}, {"op": "get", "key": written}]
-    with closing(HTTPConnection(owner.http_address, timeout=TIMEOUT_SECONDS)) as connection:
-        with flushes_held(cluster):
-            connection.request("POST", "/v1/batch?level=quorum&timeout=60s", "\n".join(map(json.dumps, lines)))
-            response = connection.getresponse()
-            first, second = (json.loads(response.readline()) for _ in range(2))
-        put, last = map(json.loads, response.read().splitlines())
-    assert "error" not in put
-    assert [get["siblings"][0]["value"] for get in (first, second, last)] == ["old", "old", "new"]
