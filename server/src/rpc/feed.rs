@@ -37,7 +37,7 @@ pub(super) async fn next_page(node: &NodeParts, mut asked: Request) -> Result<Pa
             let request = asked.clone();
             let page = FOR_CLIENTS.read(&node.store, move |store| scan(store, &request, partitions, bits)).await??;
             // A partition may have been handed off and removed while the scan waited for the disk.
-            if node.membership.epoch() > layout.epoch {
+            if rings.borrow().layout().epoch > layout.epoch {
                 return Box::pin(next_page(node, asked)).await;
             }
             break page;
