@@ -1,13 +1,16 @@
 //! Reads a batch from the store, up to a limit of bytes: a thousand keys may have a thousand times the longest value, and one batch must
 //! not take a node's memory. Reads beyond the limit fail, with the request to repeat them in a smaller batch.
 
+use std::time::Duration;
+
 use dynamo::{
     ident::StoreKey,
     operation::{ErrorCode, Failure},
     replica::{ReplicaReply, ReplicaRequest},
 };
 use schema::convert::BATCH_BYTES_MAX;
-use store::{Snapshot, Store};
+use store::{Snapshot, Store, disk_is_busy};
+use tokio::time::timeout;
 
 use super::MaintenanceHandle;
 
@@ -20,6 +23,9 @@ const FIRST_PIECE: usize = 8;
 
 /// Bytes that are read between two counts, so that the limit is exceeded by little.
 const PIECE_BYTES: usize = 512 << 10;
+
+/// Half of a client's default timeout. After that, the disk would be reading for attempts that were given up.
+const DISK_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Appends the results of reads to `results`, in their order and from one snapshot. Damaged records are reported to the maintenance thread,
 /// which has them rebuilt.
@@ -43,9 +49,9 @@ pub(crate) fn read_warm(
     read_from(store.snapshot().without_waiting(), store, maintenance, operations, results);
 }
 
-/// Brings as many records into memory as one batch may read.
+/// Brings as many records into memory as one batch may read. Fails with `overloaded` if the disk is far behind.
 pub(crate) async fn prefetch(store: &Store, keys: impl Iterator<Item = StoreKey>) -> Result<(), Failure> {
-    store.prefetch(keys, RECORD_BYTES_MAX).await
+    timeout(DISK_WAIT_MAX, store.prefetch(keys, RECORD_BYTES_MAX)).await.unwrap_or_else(|_| Err(disk_is_busy()))
 }
 
 fn read_from(

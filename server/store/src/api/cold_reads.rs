@@ -24,7 +24,7 @@ impl Store {
 
     /// Starts to bring the cold records among `keys` into memory, in order and until they exceed `bytes_max`. The
     /// future is ready when they are there, and fails with `overloaded` if too many keys are waiting for the disk. In a
-    /// warm store, `keys` is not evaluated.
+    /// warm store, `keys` is not evaluated. Dropping the future cancels what is still queued.
     pub fn prefetch<K: Iterator<Item = StoreKey>>(
         &self,
         keys: K,

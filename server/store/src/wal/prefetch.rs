@@ -15,6 +15,7 @@ use std::{
 };
 
 use dynamo::ident::StoreKey;
+use tokio::sync::oneshot;
 
 use super::shared_tables::SharedTables;
 use crate::{
@@ -60,16 +61,16 @@ impl Prefetcher {
         Self { waits: Arc::new(DiskWaits::new(WARM_AFTER_LOOKUPS)), pool: ReadPool::default() }
     }
 
-    /// Prefetches records in order until they exceed `bytes_max`, and then drops `done`. Returns false if the queue is
-    /// full.
-    pub(crate) fn fetch(&self, targets: Vec<Target>, bytes_max: usize, done: impl Send + Sync + 'static) -> bool {
-        self.submit(targets, QUEUED_KEYS_MAX, bytes_max, done)
+    /// Prefetches records in order until they exceed `bytes_max` or nobody waits for them, and then drops `done`. Returns
+    /// false if the queue is full.
+    pub(crate) fn fetch(&self, targets: Vec<Target>, bytes_max: usize, done: oneshot::Sender<()>) -> bool {
+        self.submit(targets, QUEUED_KEYS_MAX, bytes_max, Some(done))
     }
 
     /// Prefetches records that the caller reads in this order without waiting, unless the pool is busy. The pool starts
     /// with the last, so that the two do not wait for the same pages.
     pub(crate) fn fetch_ahead(&self, targets: impl DoubleEndedIterator<Item = Target>) {
-        self.submit(targets.rev().collect(), OPTIONAL_KEYS_MAX, usize::MAX, ());
+        self.submit(targets.rev().collect(), OPTIONAL_KEYS_MAX, usize::MAX, None);
     }
 
     fn submit(
@@ -77,12 +78,12 @@ impl Prefetcher {
         targets: Vec<Target>,
         keys_max: usize,
         bytes_max: usize,
-        done: impl Send + Sync + 'static,
+        done: Option<oneshot::Sender<()>>,
     ) -> bool {
         let (waits, bytes) = (Arc::clone(&self.waits), AtomicUsize::new(0));
         self.pool.submit(targets.len(), keys_max, move |at| {
-            let (_dropped_with_the_batch, (tables, key)) = (&done, &targets[at]);
-            if bytes.load(Relaxed) < bytes_max {
+            let (tables, key) = &targets[at];
+            if bytes.load(Relaxed) < bytes_max && !done.as_ref().is_some_and(oneshot::Sender::is_closed) {
                 bytes.fetch_add(waits.probe(|| touch(&*tables.for_reading(), key)), Relaxed);
             }
         })

@@ -101,6 +101,18 @@ fn a_full_queue_refuses_cold_reads_but_neither_cached_ones_nor_writes() {
 }
 
 #[test]
+fn an_abandoned_prefetch_reads_nothing() {
+    let (store, _directory) = cold();
+    let (stall, key) = (store.prefetcher().pool.stall(), read(0).store_key);
+    drop(store.prefetch(iter::repeat_n(key, 4 * WARM_AFTER_LOOKUPS as usize), usize::MAX));
+    // Batches take turns, so this one ends last. It looks up one key per thread at most.
+    let longer = store.prefetch(iter::repeat_n(key, 5 * WARM_AFTER_LOOKUPS as usize), 1);
+    drop(stall);
+    block_on(longer).unwrap();
+    assert!(store.is_cold(&key), "so many lookups in memory would have made the store warm");
+}
+
+#[test]
 fn a_queued_prefetch_does_not_keep_the_file_that_a_compaction_replaces() {
     let (store, _directory) = cold();
     let (stall, old) = (store.prefetcher().pool.stall(), Arc::downgrade(&store.shard(0).tables.current()));
