@@ -103,7 +103,7 @@ pub struct History {
     unspent: BTreeMap<usize, Version>,
     /// No audit releases pins, and they all fit.
     keeps_pins: bool,
-    pins_overflowed: bool,
+    pub(super) pins_overflowed: bool,
 }
 
 type Verdict = Result<(), (Invariant, String)>;

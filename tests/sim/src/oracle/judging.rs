@@ -66,6 +66,11 @@ impl Oracle {
         self.loss_exemption().excuses(!self.is_whole(key))
     }
 
+    /// Whether an overwritten put of the key may return as a sibling.
+    pub fn excuses_twin(&self, key: KeyNumber) -> bool {
+        Exemption::PinsOverflowed.excuses(self.keys[key].history.pins_overflowed)
+    }
+
     /// Checks the result that a client has received for a plain key.
     pub fn succeeded(&mut self, operation: &Operation, began_us: u64, Reply { outcome, receipt, .. }: &Reply) {
         let (key, demand) = (self.number(&operation.address.store_key), self.demand(&operation.consistency));

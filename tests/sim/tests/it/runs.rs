@@ -686,3 +686,10 @@ fn a_full_state_keeps_its_recent_lanes_under_an_uncorrected_clock() {
     assert_eq!(plan.extended.map(|extended| extended.bounds.attempts_max), Some(4));
     sound(plan);
 }
+
+#[test]
+fn a_pipelined_put_may_return_as_a_sibling_once_its_pins_have_overflowed() {
+    let plan = Options { is_extended: true, ..options() }.recorded_plan(98_197).with_expires().with_cluster_time();
+    assert!(plan.has_pipelines && plan.limits.memory.pins_max < 8);
+    sound(plan);
+}
