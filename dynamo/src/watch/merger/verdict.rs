@@ -122,14 +122,13 @@ impl Merger {
             return by_count;
         }
         // Rival proposals that follow one version can have the same clock.
-        let is_read = |found: &ProbeResult| {
-            let change = &held.change;
-            found.siblings.iter().any(|it| Some(&it.value) == change.value.as_ref() && it.expires == change.expires)
-        };
-        let found = self.probe_result(held);
+        let (found, change) = (self.probe_result(held), &held.change);
+        let read = found.ok().and_then(|it| it.siblings.iter().find(|it| Some(&it.value) == change.value.as_ref()));
         match found.map(newest_clock) {
             Err(verdict) => verdict,
-            Ok(Some(current)) if clock == current && found.is_ok_and(is_read) => DELIVER,
+            Ok(Some(current)) if clock == current && read.is_some_and(|it| it.expires == change.expires) => DELIVER,
+            // Either it was touched since, or a rival has the same value.
+            Ok(Some(current)) if clock == current && read.is_some() => by_count,
             Ok(Some(current)) if clock < current => by_count,
             Ok(None) if has_majority || is_removal(held) || later.any(is_removal) => by_count,
             Ok(_) => Verdict::Drop,

@@ -693,3 +693,11 @@ fn a_pipelined_put_may_return_as_a_sibling_once_its_pins_have_overflowed() {
     assert!(plan.has_pipelines && plan.limits.memory.pins_max < 8);
     sound(plan);
 }
+
+#[test]
+fn a_watch_that_reads_one_vote_delivers_a_strong_put_that_was_touched_since() {
+    let options = Options { is_strong: true, is_extended: true, ..options() };
+    for seed in [98_013, 98_758] {
+        sound(options.recorded_plan(seed).with_expires().with_cluster_time());
+    }
+}
