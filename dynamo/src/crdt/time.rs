@@ -17,7 +17,7 @@ pub(super) const OFFSET_LANE: u64 = u64::from_be_bytes(*b"\0offset\0");
 /// The low bits of a tick identify its region.
 pub(super) const REGION_MASK: u64 = 0xfff;
 
-/// Ticks that are less far ahead need no offset: attempts only settle that much later.
+/// Ticks that are less far ahead need no offset. Attempts settle that much later, and retries may be refused meanwhile.
 const AHEAD_MS_MAX: u64 = 120_000;
 
 /// With an offset, one update advances the time by at most the longest window. Otherwise replicas whose clocks are
