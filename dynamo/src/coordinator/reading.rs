@@ -41,6 +41,8 @@ pub(super) struct Reading {
     merged: Option<Merged>,
     /// Those of the R owners whose digest is awaited instead of their record.
     confirming: ReplicaSet,
+    /// Digests of those owners that no record has matched yet. They wait for the local record.
+    unmatched: Vec<(ReplicaIndex, u128)>,
 }
 
 #[derive(Debug)]
@@ -73,7 +75,7 @@ impl Reading {
         shared.hedges.earn();
         let unreachable = shared.unreachable(&state.route);
         let read = QuorumRead::new(state.route.read_quorums(&state.consistency)?, unreachable);
-        let mut reading = Self { purpose, read, merged: None, confirming: ReplicaSet::NONE };
+        let mut reading = Self { purpose, read, merged: None, confirming: ReplicaSet::NONE, unmatched: Vec::new() };
         if reading.verdict(state, shared) == Verdict::Lost {
             let quorums = reading.read.tally.quorums();
             let need_and_got =
@@ -138,6 +140,7 @@ impl Reading {
             return Transition::Wait;
         }
         self.count(replica, ask, result, state, shared);
+        self.match_digests(self.read.records_pending.contains(ReplicaIndex::FIRST), state, shared);
         if state.is_answered {
             return self.go_on_repairing(state, shared);
         }
@@ -161,6 +164,8 @@ impl Reading {
 
     /// The replicas asked are slow: asks a further one.
     pub(super) fn on_hedge(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+        // Otherwise fallbacks without the key could complete the quorum in place of an owner that has it.
+        self.match_digests(false, state, shared);
         if !self.may_hedge(state) || !shared.take_hedge() {
             return Transition::Wait;
         }
@@ -218,7 +223,8 @@ impl Reading {
             _ if is_taken_for_absent => ReadAnswer::Record(None),
             Ok(Found::Digest(digest)) if is_confirming => {
                 if !self.read.tally.has_read(digest) && !bug::is_on(Bug::CountUnmatchedDigest) {
-                    return self.read.ask(replica, Ask::Whole, state, shared);
+                    self.confirming.insert(replica);
+                    return self.unmatched.push((replica, digest));
                 }
                 ReadAnswer::Record(Some(digest))
             }
@@ -232,6 +238,22 @@ impl Reading {
             Err(code) => return self.read.fail(replica, code, state, shared),
         };
         self.read.count(replica, answer, state);
+    }
+
+    /// Counts the digests that a record has matched since. The records of the others are fetched, unless the local one may
+    /// still match them.
+    fn match_digests(&mut self, awaits_local_record: bool, state: &OperationState, shared: &mut Shared) {
+        self.unmatched.retain(|&(replica, digest)| {
+            if self.read.tally.has_read(digest) {
+                self.read.count(replica, ReadAnswer::Record(Some(digest)), state);
+            } else if awaits_local_record {
+                return true;
+            } else {
+                self.read.ask(replica, Ask::Whole, state, shared);
+            }
+            self.confirming.remove(replica);
+            false
+        });
     }
 
     /// Verifies and merges a record, and returns its digest. Equal records are decoded once.

@@ -150,7 +150,7 @@ quorate-sim                    2,000 seeds and a table of their figures
     }
 
     pub fn plan(&self, seed: u64) -> Plan {
-        self.limited(self.recorded_plan(seed).with_expires().with_lww_regions().with_cluster_time())
+        self.limited(self.recorded_plan(seed).with_expires().with_cold_reads().with_lww_regions().with_cluster_time())
     }
 
     /// The plan for the seeds that regression tests record. Adding to it would change their runs.

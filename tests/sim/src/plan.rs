@@ -111,6 +111,8 @@ pub struct Plan {
     pub expiring: u32,
     /// How many of a thousand operations on plain values call `expire`, in an extended run.
     pub expires: u32,
+    /// Out of a thousand reads of a coordinator's own store, the ones that wait for the disk.
+    pub cold_reads: u32,
     /// Whether nodes correct their clocks. Otherwise each is on its own, as in a ring of two or in release 0.3.0.
     pub has_cluster_time: bool,
     pub workload: Workload,
@@ -239,6 +241,7 @@ impl Plan {
             timeout_ms: random.between(400, 3_000),
             expiring: if random.chance(400) { 200 } else { 0 },
             expires: 0,
+            cold_reads: 0,
             has_cluster_time: false,
             workload: Workload::Mixed,
             mix: Mix::draw(&mut random),

@@ -10,6 +10,7 @@ use std::{
 };
 
 use dynamo::{
+    coordinator::Input,
     custody::Custody,
     layout::{BucketProperties, ConflictRule, Layout, Member, NodeIndex, SLOT_EMPTY},
     operation::Address,
@@ -273,6 +274,10 @@ impl World {
             Event::WakeNode { node, incarnation } if self.is_process(node, incarnation) => self.wake_node(node),
             Event::Write { node, incarnation } if self.is_process(node, incarnation) => self.write(node),
             Event::Commit { node, incarnation } if self.is_process(node, incarnation) => self.commit(node),
+            Event::ColdRead { node, incarnation, call, operation } if self.is_process(node, incarnation) => {
+                let result = self.read(node, &operation);
+                self.drive(node, Input::LocalRead { call, result });
+            }
             Event::WriteHints { node, incarnation } if self.is_process(node, incarnation) => self.write_hints(node),
             Event::CommitHints { node, incarnation } if self.is_process(node, incarnation) => self.commit_hints(node),
             Event::Report { node, incarnation } if self.is_process(node, incarnation) => self.report(node),

@@ -51,6 +51,43 @@ fn a_different_digest_is_fetched_before_the_reply() {
     });
 }
 
+/// A quorum get whose local read is cold, so that the digest of node 1 has arrived first.
+fn cold_get(object: &Object) -> (TestCoordinator, CallId) {
+    let mut desk = TestCoordinator::with(3, 3, |config| config.repair_burst = 0);
+    desk.get(Level::Quorum);
+    let (local, digest) = (desk.local_read(), desk.digest_at(1));
+    desk.answer(digest, ReplicaReply::Digest(digest_of(object)));
+    assert!(desk.effects.is_empty());
+    (desk, local)
+}
+
+#[test]
+fn an_early_digest_waits_for_the_local_record_and_is_fetched_only_if_it_differs() {
+    let old = written(1, "milk");
+    let (mut desk, local) = cold_get(&old);
+    desk.answer_local(local, ReplicaReply::Record(record_of(&old)));
+    assert_eq!(values(&desk.reply().outcome), ["milk"]);
+    assert!(desk.is_done());
+
+    let new = overwritten(&old, 2, value("eggs"));
+    let (mut desk, local) = cold_get(&new);
+    desk.answer_local(local, ReplicaReply::Record(record_of(&old)));
+    let fetch = desk.read_at(1);
+    desk.answer(fetch, ReplicaReply::Record(record_of(&new)));
+    assert_eq!(values(&desk.reply().outcome), ["eggs"]);
+}
+
+#[test]
+fn the_third_owner_replaces_a_stalled_local_read() {
+    let object = written(1, "milk");
+    let (mut desk, _) = cold_get(&object);
+    desk.pass(100);
+    let (fetch, hedge) = (desk.read_at(1), desk.read_at(2));
+    desk.answer(hedge, ReplicaReply::Absent);
+    desk.answer(fetch, ReplicaReply::Record(record_of(&object)));
+    assert_eq!(values(&desk.reply().outcome), ["milk"]);
+}
+
 #[test]
 fn a_frozen_or_killed_owner_is_replaced_by_the_third() {
     for is_frozen in [true, false] {

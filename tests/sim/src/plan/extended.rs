@@ -8,6 +8,7 @@ use crate::random::Random;
 
 const STREAM: u64 = 0xe87e;
 const EXPIRE_STREAM: u64 = 0xe87f;
+const COLD_STREAM: u64 = 0xe880;
 
 /// Fewer than in other runs, because every update rewrites a whole state.
 const OPERATIONS: u32 = 300;
@@ -39,6 +40,13 @@ impl Plan {
     pub fn with_expires(self) -> Self {
         let expires = *Random::new(self.seed ^ EXPIRE_STREAM).pick(&[0, 0, 100, 400]);
         Self { expires: self.extended.map_or(0, |_| expires), ..self }
+    }
+
+    /// Delays local reads in half of the extended plans.
+    #[must_use]
+    pub fn with_cold_reads(self) -> Self {
+        let cold_reads = *Random::new(self.seed ^ COLD_STREAM).pick(&[0, 0, 50, 500]);
+        Self { cold_reads: self.extended.map_or(0, |_| cold_reads), ..self }
     }
 
     /// This plan with all other kinds of operations. A strong bucket gains only touches.

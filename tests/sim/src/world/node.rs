@@ -386,6 +386,16 @@ impl World {
                 let view = operation.view;
                 self.catch_up(node, view, Waiting::Read { call, operation });
             }
+            Effect::LocalRead { call, operation }
+                if is_read(&operation.action)
+                    && self.plan.cold_reads > 0
+                    && self.random.chance(self.plan.cold_reads) =>
+            {
+                let Some(incarnation) = self.nodes[node].process.as_ref().map(|it| it.incarnation) else { return };
+                let took_us = self.random.around(2_000) + 1_000 * self.nodes[node].slow_ms;
+                let event = Event::ColdRead { node, incarnation, call, operation: Box::new(operation) };
+                self.queue.push(self.now_us + took_us, event);
+            }
             Effect::LocalRead { call, operation } => {
                 let result = match is_read(&operation.action) {
                     true => self.read(node, &operation),

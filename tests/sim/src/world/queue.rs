@@ -42,6 +42,8 @@ pub(super) enum Event {
     WriteHints { node: usize, incarnation: u64 },
     /// The commit of its hints returns.
     CommitHints { node: usize, incarnation: u64 },
+    /// A coordinator's read of its own store has waited for the disk.
+    ColdRead { node: usize, incarnation: u64, call: CallId, operation: Box<ReplicaRequest> },
     /// Unreadable records are reported to a node's maintenance.
     Report { node: usize, incarnation: u64 },
     /// A node scrubs all its records.
@@ -232,6 +234,7 @@ impl Event {
             Self::Commit { node, .. } => (25, *node as u64),
             Self::WriteHints { node, .. } => (31, *node as u64),
             Self::CommitHints { node, .. } => (32, *node as u64),
+            Self::ColdRead { node, .. } => (63, *node as u64),
             Self::Report { node, .. } => (33, *node as u64),
             Self::Scrub { node, .. } => (34, *node as u64),
             Self::Heartbeat { node, .. } => (61, *node as u64),
@@ -261,6 +264,7 @@ impl Event {
             | Self::Commit { node, .. }
             | Self::WriteHints { node, .. }
             | Self::CommitHints { node, .. }
+            | Self::ColdRead { node, .. }
             | Self::Report { node, .. }
             | Self::Scrub { node, .. }
             | Self::Heartbeat { node, .. }
