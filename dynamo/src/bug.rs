@@ -615,6 +615,8 @@ bugs! {
     StateTimeGoesBack,
     /// A counter, set or map forgets an attempt while an unreachable former owner may hold another one.
     CheckpointIgnoresFormerOwners,
+    /// A counter, set or map forgets an attempt while a reachable node has yet to hand over another one.
+    CheckpointIgnoresHandoff,
 }
 
 /// Whether this failpoint is switched on.

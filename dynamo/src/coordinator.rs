@@ -224,7 +224,8 @@ pub struct ForwardFailed {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Read from a snapshot of the local store, on the calling worker; answered by [`Input::LocalRead`].
+    /// Read from a snapshot of the local store; answered by [`Input::LocalRead`]. A cold record may take longer than a
+    /// peer's answer.
     LocalRead {
         call: CallId,
         /// A `Read` or `Digest` of the record, or a `ReadHint` of this node's hints for the key.
@@ -423,6 +424,7 @@ impl Coordinator {
     pub fn set_custody(&mut self, custody: Custody) {
         if mem::replace(&mut self.shared.config.custody, custody) != custody {
             self.shared.fallbacks.clear();
+            self.shared.checkpoints.clear();
         }
     }
 
@@ -466,10 +468,12 @@ impl Coordinator {
                 self.begin(Request { id, operation, hops: 0, is_unrouted: true, deadline, now_wall_ms });
             }
             Input::LocalRead { call, result } => {
-                self.resume(call.calls(), |pending, shared| {
-                    pending.on_answer(call, PeerCallResult::Answered(result), shared)
-                });
+                let result = PeerCallResult::Answered(result);
+                if !self.shared.checkpoints.on_answer(now, call, &result) {
+                    self.resume(call.calls(), |pending, shared| pending.on_answer(call, result, shared));
+                }
             }
+            Input::Peer { call, result } if self.shared.checkpoints.on_answer(now, call, &result) => {}
             Input::Peer { call, result } => {
                 self.resume(call.calls(), |pending, shared| {
                     if matches!(result, PeerCallResult::Answered(_)) {

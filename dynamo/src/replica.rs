@@ -46,6 +46,7 @@ pub(crate) use {
     actors::Actors,
     merge::{Received, StoredRecord, receive},
     mint::{Minting, check_limit, mint},
+    read::is_unknown_partition,
     update::{Minter, decode as decode_update},
 };
 

@@ -1,19 +1,144 @@
 //! The latest checkpoints of busy counters, sets and maps ([`crate::crdt::retention`]). The acknowledgements of one
-//! update let the next one forget, so this takes no message. It is a cache: without an entry, a state keeps more.
+//! update let the next one forget. It is a cache: without an entry, a state keeps more.
+//!
+//! A checkpoint covers only owners. Fallbacks and former owners may hold an attempt for as long as their handoff takes, so
+//! they are *polled* first, and a checkpoint counts only if its update began after all of them had nothing of the key.
 
-use super::context::{OperationState, Shared};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    vec::Vec,
+};
+
+use super::{
+    Effect, PeerCallResult,
+    call::{Ask, CallId, SLOTS_MAX},
+    context::{OperationState, Shared},
+};
 use crate::{
     bug::{self, Bug},
     crdt::retention::{Checkpoint, IDEMPOTENT_SEQUENCE, Retention},
-    ident::{Id, OpId},
-    layout::{MemberState, NodeIndex},
+    ident::{Id, OpId, StoreKey},
+    layout::{Layout, MemberState, NodeIndex, View},
+    quorum::ReplicaIndex,
+    replica::{self, ReplicaAction, ReplicaReply, ReplicaRequest},
+    tick::Tick,
 };
 
-/// About a megabyte.
+/// A few megabytes.
 const CHECKPOINTS_MAX: usize = 8_192;
 
-/// How long a fallback or former owner that is reachable again is given to deliver what it holds.
-pub(super) const HANDOFF_MS: u64 = 60_000;
+/// Of all entries. It matters only in a large ring in which every node is a custodian.
+const HOLDERS_MAX: usize = 1 << 19;
+
+/// The slot in the call ids of polls. An operation may have it too, but never with the same serial number.
+const POLL_SLOT: usize = SLOTS_MAX - 1;
+
+/// A poll that lacks an answer for this long is replaced.
+const POLL_TIMEOUT_MS: u64 = 10_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Checkpoints {
+    entries: BTreeMap<StoreKey, Entry>,
+    /// The unanswered calls of polls.
+    calls: BTreeMap<CallId, StoreKey>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    /// With the start of the poll that preceded it, if the key has holders.
+    confirmed: Option<(Checkpoint, Option<Tick>)>,
+    holders: Vec<Holder>,
+    poll: Option<Poll>,
+    updates_since_poll: usize,
+}
+
+/// A node that may have an update of a key which no owner has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Holder {
+    Fallback(NodeIndex),
+    FormerOwner(NodeIndex),
+}
+
+#[derive(Debug)]
+struct Poll {
+    begun: Tick,
+    view: View,
+    awaited: Vec<CallId>,
+    /// Whether a holder has something of the key, or could not say.
+    is_held: bool,
+    last_answer: Tick,
+}
+
+impl Checkpoints {
+    /// The holders of every key may have changed.
+    pub(super) fn clear(&mut self) {
+        *self = Self::default();
+    }
+
+    /// Takes the answer if the call belongs to a poll.
+    pub(super) fn on_answer(&mut self, now: Tick, call: CallId, result: &PeerCallResult) -> bool {
+        let key = (call.calls().slot() == POLL_SLOT).then(|| self.calls.remove(&call)).flatten();
+        let Some(poll) = key.and_then(|key| self.entries.get_mut(&key)?.poll.as_mut()) else { return false };
+        poll.awaited.retain(|awaited| *awaited != call);
+        poll.is_held |= !poll.shows_nothing(result);
+        poll.last_answer = now;
+        true
+    }
+
+    fn insert(&mut self, key: StoreKey, entry: Entry) {
+        if self.entries.len() >= CHECKPOINTS_MAX.min(HOLDERS_MAX / entry.holders.len().max(1)) {
+            // Store keys are hashes, so the next one is a random victim.
+            let victim = self.entries.range(key..).chain(&self.entries).next().map(|(key, _)| *key);
+            let poll = victim.and_then(|victim| self.entries.remove(&victim)?.poll);
+            self.abandon(poll);
+        }
+        self.entries.insert(key, entry);
+    }
+
+    fn abandon(&mut self, poll: Option<Poll>) {
+        for call in poll.iter().flat_map(|poll| &poll.awaited) {
+            self.calls.remove(call);
+        }
+    }
+}
+
+impl Entry {
+    /// Polls cost at most one read per update, and there are at most two in a client's time to retry.
+    fn is_poll_due(&self, now: Tick, window_ms: u64) -> bool {
+        let is_over = |poll: &Poll| {
+            now.since(poll.begun) >= if poll.awaited.is_empty() { window_ms / 2 } else { POLL_TIMEOUT_MS }
+        };
+        self.updates_since_poll >= self.holders.len() && self.poll.as_ref().is_none_or(is_over)
+    }
+}
+
+impl Holder {
+    fn node(self) -> NodeIndex {
+        let (Self::Fallback(node) | Self::FormerOwner(node)) = self;
+        node
+    }
+}
+
+impl Poll {
+    fn shows_nothing(&self, result: &PeerCallResult) -> bool {
+        match result {
+            PeerCallResult::Answered(ReplicaReply::Absent) => true,
+            // A replica refuses a current view only after it has handed the partition over.
+            PeerCallResult::Answered(ReplicaReply::Stale(view)) => {
+                view.bits == self.view.bits && self.view.covers(view)
+            }
+            PeerCallResult::Answered(ReplicaReply::Failed(failure)) => replica::is_unknown_partition(failure),
+            PeerCallResult::Answered(_) | PeerCallResult::NotSent | PeerCallResult::Unanswered => false,
+        }
+    }
+
+    /// Whether the owners had everything from the holders by this time.
+    fn was_clear_at(&self, time: Tick) -> bool {
+        self.awaited.is_empty()
+            && self.last_answer < time
+            && (!self.is_held || bug::is_on(Bug::CheckpointIgnoresHandoff))
+    }
+}
 
 impl Shared {
     pub(super) fn retention(&self, state: &OperationState, op_id: OpId, is_retry: bool) -> Retention {
@@ -22,47 +147,96 @@ impl Shared {
         let is_from_old_client = !attempt.has_limit() || attempt.is_retry() && attempt.since == 0;
         let has_idempotency_key = is_retry && op_id.sequence == IDEMPOTENT_SEQUENCE && !is_from_old_client;
         // Retries come in bursts. If one raised the watermark, the others might be refused.
-        let may_forget = !is_retry || has_idempotency_key;
-        let key = &state.operation.address.store_key;
-        let checkpoint = self.checkpoints.get(key).filter(|_| may_forget && !state.route.is_fallback());
+        let may_forget = (!is_retry || has_idempotency_key) && !state.route.is_fallback() && !self.suspects_region;
+        let is_reachable = |entry: &&Entry| !entry.holders.iter().any(|holder| self.is_unreachable(holder.node()));
+        let entry = self.checkpoints.entries.get(&state.operation.address.store_key).filter(is_reachable);
+        let (checkpoint, polled) = entry.filter(|_| may_forget).and_then(|entry| entry.confirmed.clone()).unzip();
         Retention {
             bounds: self.config.update_bounds,
-            checkpoint: checkpoint.filter(|_| !self.has_absent_holder(&key.id())).cloned(),
+            checkpoint,
+            poll_age_ms: polled.flatten().map_or(0, |polled| self.now.since(polled)),
             region: self.role.is_linked.then(|| self.config.ring.newest().cluster as u64),
             since: attempt.since,
             has_idempotency_key,
         }
     }
 
-    /// Whether a node that no checkpoint covers may hold an update of a key: a fallback, a former owner that has not handed
-    /// it over, or another region.
-    pub(super) fn has_absent_holder(&self, id: &Id) -> bool {
-        let (ring, layout) = (&self.config.ring, self.layout());
-        let partition = layout.partition(id);
-        let was_away = |node: NodeIndex| {
-            self.is_unreachable(node) || self.returned.get(&node).is_some_and(|at| self.now.since(*at) < HANDOFF_MS)
-        };
-        let will_hand_over = |node: &NodeIndex| {
-            layout.member(*node).is_some_and(|it| matches!(it.state, MemberState::Active | MemberState::Leaving))
-                && layout.owners(partition).all(|owner| owner != *node)
-                && !bug::is_on(Bug::CheckpointIgnoresFormerOwners)
-        };
-        let former_owners = ring.layouts().flat_map(|it| it.owners(it.partition(id))).filter(will_hand_over);
-        let fallbacks = self.config.custody.live_fallbacks(layout, partition, |_| true);
-        self.suspects_region || fallbacks.chain(former_owners).any(was_away)
-    }
-
     /// The owners that an update was sent to have all stored it, and none has a concurrent version.
     pub(super) fn confirm_checkpoint(&mut self, state: &OperationState, checkpoint: Checkpoint) {
         let (route, key) = (&state.route, state.operation.address.store_key);
-        if route.view.lo < route.view.hi || route.is_fallback() {
+        if route.view.lo < route.view.hi || route.is_fallback() || route.epoch != self.config.ring.epoch() {
             return;
         }
-        if self.checkpoints.len() >= CHECKPOINTS_MAX {
-            // Store keys are hashes, so the next one is a random victim.
-            let victim = self.checkpoints.range(key..).chain(&self.checkpoints).next().map(|(key, _)| *key);
-            self.checkpoints.remove(&victim.unwrap_or(key));
+        let mut entry = self.checkpoints.entries.remove(&key).unwrap_or_else(|| Entry {
+            confirmed: None,
+            holders: self.holders(&key.id()),
+            poll: None,
+            updates_since_poll: 0,
+        });
+        if entry.holders.is_empty() {
+            entry.confirmed = Some((checkpoint, None));
+        } else {
+            if let Some(poll) = entry.poll.as_ref().filter(|poll| poll.was_clear_at(state.begun)) {
+                entry.confirmed = Some((checkpoint, Some(poll.begun)));
+            }
+            entry.updates_since_poll += 1;
+            if entry.is_poll_due(self.now, self.config.update_bounds.window_ms) {
+                let poll = self.poll(&entry.holders, key, route.view);
+                self.checkpoints.abandon(entry.poll.replace(poll));
+                entry.updates_since_poll = 0;
+            }
         }
-        self.checkpoints.insert(key, checkpoint);
+        self.checkpoints.insert(key, entry);
+    }
+
+    /// The custodians of a key under all known layouts, unless they have left the ring or have always been owners.
+    fn holders(&self, id: &Id) -> Vec<Holder> {
+        let (ring, newest) = (&self.config.ring, self.layout());
+        let owns = |layout: &Layout, node| layout.owners(layout.partition(id)).any(|owner| owner == node);
+        let mut custodians = BTreeSet::new();
+        for layout in ring.layouts().rev() {
+            match self.config.custody.custodians(layout, layout.partition(id)) {
+                Some(some) => custodians.extend(some),
+                None => custodians.extend((0..).map(NodeIndex).take(layout.members.len())),
+            }
+            if custodians.len() >= newest.members.len() {
+                break;
+            }
+        }
+        let mut holders = Vec::new();
+        for (node, member) in custodians.into_iter().filter_map(|node| Some((node, newest.member(node)?))) {
+            if !matches!(member.state, MemberState::Active | MemberState::Leaving) {
+                continue;
+            }
+            let is_member = |layout: &Layout| layout.member(node).is_some_and(|then| then.id == member.id);
+            if ring.layouts().rev().any(|layout| is_member(layout) && !owns(layout, node)) {
+                holders.push(Holder::Fallback(node));
+            }
+            // It may have been an owner under a layout that this node does not have.
+            if !owns(newest, node) && !bug::is_on(Bug::CheckpointIgnoresFormerOwners) {
+                holders.push(Holder::FormerOwner(node));
+            }
+        }
+        holders
+    }
+
+    fn poll(&mut self, holders: &[Holder], store_key: StoreKey, view: View) -> Poll {
+        let mut awaited = Vec::new();
+        for holder in holders {
+            let action = match holder {
+                Holder::Fallback(_) => ReplicaAction::ReadHint,
+                Holder::FormerOwner(_) => ReplicaAction::Digest,
+            };
+            let call = self.calls(POLL_SLOT).to(ReplicaIndex::FIRST, Ask::Whole);
+            let (to, operation) = (holder.node(), ReplicaRequest { view, store_key, action });
+            self.effects.push(if self.config.me == Some(to) {
+                Effect::LocalRead { call, operation }
+            } else {
+                Effect::Peer { to, call: Some(call), operation }
+            });
+            self.checkpoints.calls.insert(call, store_key);
+            awaited.push(call);
+        }
+        Poll { begun: self.now, view, awaited, is_held: false, last_answer: self.now }
     }
 }

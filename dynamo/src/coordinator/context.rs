@@ -7,6 +7,7 @@ use super::{
     CoordinatorConfig, Counters, Effect, RequestId,
     absences::Absences,
     call::{Ask, CallId, Calls, next_serial},
+    checkpoints::Checkpoints,
     consistency::ResolvedConsistency,
     disks::Disks,
     distances::Distances,
@@ -20,9 +21,8 @@ use super::{
 use crate::{
     bug::{self, Bug},
     command::Attempt,
-    crdt::retention::Checkpoint,
     hedging::HedgeBudget,
-    ident::{NodeId, StoreKey},
+    ident::NodeId,
     layout::{Layout, NodeIndex, View},
     operation::{Address, Operation, Outcome, Receipt, Reply},
     quorum::{ACK_LEASE_MS, ReplicaIndex, ReplicaSet},
@@ -45,15 +45,13 @@ pub(super) struct Shared {
     pub(super) config: CoordinatorConfig,
     /// By node index: whether the node is regarded as unreachable.
     unreachable: Vec<bool>,
-    /// When nodes last became reachable again.
-    pub(super) returned: BTreeMap<NodeIndex, Tick>,
     pub(super) disks: Disks,
     pub(super) absences: Absences,
     /// Whether another region is unreachable, so that its clients may retry their writes here.
     pub(super) suspects_region: bool,
     /// The key that was last counted in [`Counters::pin_overflows`].
     pub(super) overflowed: Option<Address>,
-    pub(super) checkpoints: BTreeMap<StoreKey, Checkpoint>,
+    pub(super) checkpoints: Checkpoints,
     pub(super) distances: Distances,
     /// No write uses a witness before this time.
     pub(super) witnesses_resume: Tick,
@@ -166,8 +164,7 @@ impl Shared {
             absences: Absences::default(),
             suspects_region: false,
             overflowed: None,
-            returned: BTreeMap::new(),
-            checkpoints: BTreeMap::new(),
+            checkpoints: Checkpoints::default(),
             newer_views: ViewCache::default(),
             requested_layout: (0, Tick(0)),
             fallbacks: BTreeMap::new(),
@@ -207,6 +204,9 @@ impl Shared {
         self.disks.follow(before, ring.newest());
         self.distances.follow(before, ring.newest());
         self.fallbacks.clear();
+        if ring.epoch() != self.config.ring.epoch() {
+            self.checkpoints.clear();
+        }
         self.newer_views.set_ring(&ring);
         self.requested_layout = (0, Tick(0));
         self.config.ring = ring;
@@ -216,7 +216,6 @@ impl Shared {
     pub(super) fn set_reachable(&mut self, node: NodeIndex, reachable: bool) {
         if let Some(unreachable) = self.unreachable.get_mut(usize::from(node.0)) {
             if core::mem::replace(unreachable, !reachable) == reachable {
-                self.returned.extend(reachable.then_some((node, self.now)));
                 self.absences.fall_behind(node, self.now);
             }
             self.fallbacks.clear();

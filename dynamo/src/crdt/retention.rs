@@ -71,6 +71,7 @@ pub struct Bounds {
 
 /// The version vector of a state that every owner has stored without finding a concurrent one.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(test, derive(Default))]
 pub struct Checkpoint(Arc<[Dot]>);
 
 /// What an update's coordinator knows that decides what may be forgotten.
@@ -78,6 +79,8 @@ pub struct Checkpoint(Arc<[Dot]>);
 pub struct Retention {
     pub bounds: Bounds,
     pub checkpoint: Option<Checkpoint>,
+    /// How long ago the key's fallbacks and former owners were known to hold no attempts. Ages count up to that time.
+    pub poll_age_ms: u64,
     /// The ring's id, if it is one of several regions.
     pub region: Option<u64>,
     /// The clock at which the first attempt in doubt was sent; 0 if the client does not say.
@@ -157,13 +160,13 @@ impl Attempt {
 
     /// Whether the client of an operation with this tick has had time to retry it.
     fn is_past_window(&self, operation: OpId, tick: u64) -> bool {
-        let Retention { bounds, region, .. } = &self.retention;
+        let Retention { bounds, region, poll_age_ms, .. } = &self.retention;
         let window_ms = match Pool::of(operation) {
             _ if region.is_some_and(|region| (region ^ tick) & REGION_MASK != 0) => OTHER_REGION_WINDOW_MS,
             Pool::Keys => KEY_WINDOW_MS,
             Pool::Retries => bounds.window_ms,
         };
-        self.now.saturating_sub(tick) >= clock_of(window_ms)
+        self.now.saturating_sub(tick) >= clock_of(window_ms + poll_age_ms)
     }
 }
 

@@ -113,6 +113,11 @@ pub(super) fn unknown() -> Failure {
     )
 }
 
+/// Whether an error is that of [`unknown`], which shares its code with [`behind`].
+pub(crate) fn is_unknown_partition(failure: &Failure) -> bool {
+    failure.message == unknown().message
+}
+
 #[cfg(test)]
 mod tests {
     use super::{PartitionRow, Refusal, check_read};

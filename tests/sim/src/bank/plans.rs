@@ -116,6 +116,7 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::ForgottenRetryApplied, BUSY_KEY),
     (Bug::StateTimeGoesBack, BUSY_KEY),
     (Bug::CheckpointIgnoresFormerOwners, BUSY_KEY),
+    (Bug::CheckpointIgnoresHandoff, BUSY_KEY),
     (Bug::MergedRemovalsOpen, USERS),
     (Bug::MergeRevivesOperator, USERS),
     (Bug::EditOutlivesUser, USERS),

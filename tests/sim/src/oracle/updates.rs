@@ -298,7 +298,7 @@ impl Oracle {
             if update.kind == Kind::Map && update.overwrites() { self.follows(key, op) } else { BTreeMap::new() };
         let truth = &self.keys[key];
         let is_released = write.fencing.limit == 0;
-        let is_exposed = is_released || minter.is_fallback || truth.was_bereft || truth.history.has_wrong_clocks;
+        let is_exposed = is_released || truth.was_bereft || truth.history.has_wrong_clocks;
         let mut attempt = Attempt {
             op,
             lane,
