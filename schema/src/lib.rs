@@ -21,3 +21,11 @@ pub mod bucket_options;
 pub mod bucket_report;
 pub mod convert;
 pub mod units;
+
+use capnp::traits::HasTypeId;
+
+/// The interface's type id and the ordinal of `Kv.execute`, for direct calls.
+pub const KV_EXECUTE: (u64, u16) = (kv_capnp::kv::Client::TYPE_ID, 3);
+
+/// The same for `Peer.execute`.
+pub const PEER_EXECUTE: (u64, u16) = (peer_capnp::peer::Client::TYPE_ID, 0);

@@ -5,7 +5,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use capnp::traits::HasTypeId;
 use dynamo::ident::NodeId;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use schema::{
@@ -25,9 +24,6 @@ pub(crate) const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// A reply can hold siblings from the owners in all regions, up to the 512 MiB that nodes can send as one record.
 const FRAME_BYTES_MAX: usize = 512 << 20;
-
-/// The ordinal of `execute` in `kv.capnp`.
-const EXECUTE_ORDINAL: u16 = 3;
 
 /// The part of a connection that any thread can use: it carries batches of operations.
 pub(crate) struct Channel {
@@ -143,7 +139,8 @@ async fn open(caller: Caller<'_>, address: &str, budget: &Budget) -> Result<Open
         .0
         .import_id(&kv.client, |results| results.get_as::<node::hello_results::Reader<'_>>()?.get_reply()?.get_kv())
         .ok_or_else(|| Error::connection(format!("{address}: the node does not host the key-value interface")))?;
-    let execute = Method { import, interface: kv::Client::TYPE_ID, ordinal: EXECUTE_ORDINAL };
+    let (interface, ordinal) = schema::KV_EXECUTE;
+    let execute = Method { import, interface, ordinal };
     Ok((Connection { node, kv, admin, hello, handle }, Channel { execute, calls }, answers))
 }
 

@@ -177,6 +177,10 @@ impl Calls {
         }
     }
 
+    pub(crate) fn is_unfinished(&self, question: u32) -> bool {
+        self.answers.contains_key(&question)
+    }
+
     /// Whether the peer has cancelled a running call.
     pub(crate) fn is_cancelled(&self, question: u32) -> bool {
         matches!(self.answers.get(&question), Some(State::Running(Running { is_cancelled: true, .. })))

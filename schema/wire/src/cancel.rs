@@ -9,7 +9,7 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::ops::Deref;
 use std::rc::Rc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 
 use capnp::any_pointer;
 use capnp::capability::{DispatchCallResult, FromClientHook, FromServer, Params, Promise, Results, Server};
@@ -17,6 +17,7 @@ use capnp::private::capability::ClientHook;
 use futures_util::FutureExt;
 
 use crate::connection_state::ConnectionState;
+use crate::direct_server::Target;
 
 /// A capability for a peer, like [`capnp_rpc::new_client`]. A method that is still running is dropped when its caller
 /// cancels the call.
@@ -40,7 +41,9 @@ where
 #[derive(Clone)]
 pub(crate) struct Call {
     link: Rc<ConnectionState>,
-    question: u32,
+    pub(crate) question: u32,
+    /// Set if it may be served directly.
+    pub(crate) target: Option<Target>,
 }
 
 thread_local! {
@@ -50,8 +53,8 @@ thread_local! {
 }
 
 impl Call {
-    pub(crate) fn new(link: Rc<ConnectionState>, question: u32) -> Self {
-        Self { link, question }
+    pub(crate) fn new(link: Rc<ConnectionState>, question: u32, target: Option<Target>) -> Self {
+        Self { link, question, target }
     }
 
     /// To be called when the message of this call is read.
@@ -72,12 +75,15 @@ impl Call {
     }
 
     /// Carries out the call until the peer cancels it.
-    async fn unless_cancelled(self, mut call: Promise<(), capnp::Error>) -> capnp::Result<()> {
-        poll_fn(|context| match call.poll_unpin(context) {
+    pub(crate) fn poll_unless_cancelled(
+        &self,
+        handler: &mut Promise<(), capnp::Error>,
+        context: &mut Context<'_>,
+    ) -> Poll<capnp::Result<()>> {
+        match handler.poll_unpin(context) {
             Poll::Pending => self.link.poll_cancelled(self.question, context.waker()).map(|()| Err(cancelled_error())),
             ended => ended,
-        })
-        .await
+        }
     }
 }
 
@@ -122,7 +128,7 @@ impl<D: Deref> Deref for Dispatch<D> {
     }
 }
 
-impl<D: Server> Server for Dispatch<D> {
+impl<D: Server + Clone + 'static> Server for Dispatch<D> {
     fn dispatch_call(
         self,
         interface_id: u64,
@@ -131,10 +137,18 @@ impl<D: Server> Server for Dispatch<D> {
         results: Results<any_pointer::Owned>,
     ) -> DispatchCallResult {
         let call = Call::of(&params);
-        let begun = self.0.dispatch_call(interface_id, method_id, params, results);
+        if let Some(Call { link, target: Some(target), .. }) = &call {
+            let object = self.0.clone();
+            let dispatch = move |(interface, method), params, results| {
+                object.clone().dispatch_call(interface, method, params, results).promise
+            };
+            link.routes.learn(*target, Rc::new(dispatch));
+        }
+        let mut begun = self.0.dispatch_call(interface_id, method_id, params, results);
         match call {
             Some(call) => {
-                DispatchCallResult::new(Promise::from_future(call.unless_cancelled(begun.promise)), begun.is_streaming)
+                let handler = poll_fn(move |context| call.poll_unless_cancelled(&mut begun.promise, context));
+                DispatchCallResult::new(Promise::from_future(handler), begun.is_streaming)
             }
             None => begun,
         }

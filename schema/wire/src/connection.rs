@@ -20,7 +20,9 @@ use tokio::time::sleep;
 use crate::budget::Budget;
 use crate::close_reason::CloseReason;
 use crate::connection_state::ConnectionState;
-use crate::direct::{DirectAnswers, DirectCalls, DirectRoute};
+use crate::direct::{DirectAnswers, DirectCalls, DirectRoute, Method, import_id};
+use crate::direct_method::DirectMethod;
+use crate::direct_server::MethodId;
 use crate::limits::Limits;
 use crate::network::Network;
 use crate::shared_socket::SharedSocket;
@@ -95,7 +97,25 @@ impl ConnectionHandle {
         capability: &Client,
         read: impl Fn(capnp::any_pointer::Reader<'_>) -> capnp::Result<C>,
     ) -> Option<u32> {
-        self.link.direct.get()?.import_id(capability, read)
+        import_id(self.link.grant.borrow().as_ref()?, capability, read)
+    }
+
+    /// A method of `capability` that this thread can call directly; see [`ConnectionHandle::import_id`] for `read`. Not for
+    /// a connection from [`connect_direct`], whose question ids it would share.
+    pub fn direct_method<C>(
+        &self,
+        capability: &Client,
+        (interface, ordinal): MethodId,
+        read: impl Fn(capnp::any_pointer::Reader<'_>) -> capnp::Result<C>,
+    ) -> Option<DirectMethod> {
+        let method = Method { import: self.import_id(capability, read)?, interface, ordinal };
+        Some(DirectMethod::new(Rc::clone(&self.link), method, Client::new(capability.hook.add_ref())))
+    }
+
+    /// Serves these methods of objects from [`crate::new_client`] without the RPC layer, for any caller. Their results must
+    /// have no capabilities.
+    pub fn serve_directly(&self, methods: &'static [MethodId]) {
+        self.link.routes.methods.set(methods);
     }
 
     /// When the last byte arrived from the peer, or when the connection began.
@@ -178,7 +198,7 @@ pub fn connect_direct<C: FromClientHook, T>(
     let (client, handle) = connect_over(socket.clone(), writer, limits, budget);
     // The answers in the channel are charged to the budget, which bounds it.
     let (answers, receiver) = unbounded_channel();
-    handle.link.direct.get_or_init(|| DirectRoute { socket: socket.clone(), answers, grant: None.into() });
+    handle.link.direct.get_or_init(|| DirectRoute { socket: socket.clone(), answers });
     spawn_local(poll_fn(move |context| socket.poll_backlog(context)));
     (client, handle, calls, receiver)
 }

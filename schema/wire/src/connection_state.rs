@@ -16,8 +16,11 @@ use crate::budget::Budget;
 use crate::calls::{Calls, Kind, classify, payload_of};
 use crate::close_reason::CloseReason;
 use crate::direct::DirectRoute;
+use crate::direct_method::Questions;
+use crate::direct_server::Routes;
 use crate::limits::Limits;
 use crate::outgoing::Outgoing;
+use crate::reader::Incoming;
 
 /// Enough for an answer without results.
 const CANCELED_WORDS: u32 = 8;
@@ -28,6 +31,10 @@ pub(crate) struct ConnectionState {
     pub(crate) outgoing: RefCell<Outgoing>,
     pub(crate) traffic: Traffic,
     pub(crate) direct: OnceCell<DirectRoute>,
+    pub(crate) questions: Questions,
+    pub(crate) routes: Routes,
+    /// A copy of the latest answer with capabilities.
+    pub(crate) grant: RefCell<Option<Incoming>>,
     frame_limit_bytes: Cell<usize>,
     budget: RefCell<Budget>,
     is_admitted: Cell<bool>,
@@ -62,6 +69,9 @@ impl ConnectionState {
                 last_received: Cell::new(Instant::now()),
             },
             direct: OnceCell::new(),
+            questions: Questions::default(),
+            routes: Routes::default(),
+            grant: RefCell::default(),
             frame_limit_bytes: Cell::new(limits.frame_bytes_before_hello.min(limits.frame_bytes)),
             budget: RefCell::new(budget),
             is_admitted: Cell::new(limits.hello_timeout.is_none()),
@@ -128,9 +138,15 @@ impl ConnectionState {
                 && self.outgoing.borrow().queued_bytes() <= self.limits.outgoing_pause_bytes)
     }
 
-    /// Follows a message from the peer that is about to be handed to the RPC layer.
+    /// Follows a message from the peer that is about to be handled.
     pub(crate) fn on_received(&self, kind: Kind) -> Result<(), CloseReason> {
         let mut calls = self.calls.borrow_mut();
+        // The RPC layer would not notice this for a direct call, which could then evade the limits on calls.
+        if let Kind::Ask(question) = kind
+            && calls.is_unfinished(question)
+        {
+            return Err(CloseReason::Protocol { detail: format!("question id {question} is in use") });
+        }
         calls.on_received(kind);
         let limit = self.limits.answers_unfinished;
         if calls.unfinished() > limit {
@@ -191,6 +207,7 @@ impl ConnectionState {
         let (kind, capabilities) = classify(root)?;
         if capabilities > 0 {
             self.check_exports(root)?;
+            self.routes.forget();
         }
         let mut instead = None;
         if let Kind::Answer { question, .. } = kind
@@ -245,6 +262,7 @@ impl ConnectionState {
         if !lets_queue_drain {
             self.outgoing.borrow_mut().clear();
         }
+        self.questions.fail_all();
         self.reader.wake();
         self.writer.wake();
         self.changed.notify_waiters();

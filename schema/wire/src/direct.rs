@@ -4,8 +4,6 @@
 //! `Return`. Direct calls take their question ids from a range of their own, so that their answers can be kept from the
 //! RPC layer. The peer sees ordinary Cap'n Proto RPC. They can't be cancelled or pipelined.
 
-use std::cell::RefCell;
-
 use capnp::{
     Error, ErrorKind, any_pointer,
     capability::Client,
@@ -63,8 +61,18 @@ pub struct DirectAnswer {
 pub(crate) struct DirectRoute {
     pub(crate) socket: SharedSocket,
     pub(crate) answers: UnboundedSender<DirectAnswer>,
-    /// A copy of the latest answer with capabilities.
-    pub(crate) grant: RefCell<Option<Incoming>>,
+}
+
+impl Method {
+    /// Begins the direct call with this index, and returns the place for its parameters.
+    pub(crate) fn init_call(self, message: message::Builder<'_>, at: usize) -> any_pointer::Builder<'_> {
+        let mut call = message.init_call();
+        call.set_question_id(QUESTION_FIRST + at as u32);
+        call.set_interface_id(self.interface);
+        call.set_method_id(self.ordinal);
+        call.reborrow().init_target().set_imported_cap(self.import);
+        call.init_params().init_content()
+    }
 }
 
 impl<T> DirectCalls<T> {
@@ -79,14 +87,7 @@ impl<T> DirectCalls<T> {
             self.open.len() - 1
         });
         self.open[at] = Some(tag);
-        self.send(words, |message| {
-            let mut call = message.init_call();
-            call.set_question_id(QUESTION_FIRST + at as u32);
-            call.set_interface_id(method.interface);
-            call.set_method_id(method.ordinal);
-            call.reborrow().init_target().set_imported_cap(method.import);
-            build(call.init_params().init_content());
-        });
+        self.send(words, |message| build(method.init_call(message, at)));
     }
 
     /// Ends the call that `answer` belongs to, and returns its tag.
@@ -168,25 +169,22 @@ impl DirectAnswer {
     }
 }
 
-impl DirectRoute {
-    /// The RPC layer does not reveal ids, and `capnp` does not reveal a pointer's index in the capability table. So
-    /// this tries tables with a single entry, until the pointer can be read.
-    pub(crate) fn import_id<C>(
-        &self,
-        capability: &Client,
-        read: impl Fn(any_pointer::Reader<'_>) -> capnp::Result<C>,
-    ) -> Option<u32> {
-        let grant = self.grant.take()?;
-        let payload = payload_of(grant.root().ok()?.get_as().ok()?).ok()??;
-        let mut table = vec![Some(capability.hook.add_ref())];
-        for descriptor in payload.get_cap_table().ok()? {
-            let mut results = payload.get_content();
-            results.imbue(&table);
-            if let (Ok(cap_descriptor::SenderHosted(id)), Ok(_)) = (descriptor.which(), read(results)) {
-                return Some(id);
-            }
-            table.insert(0, None);
+/// The id of a capability in `grant`, the answer that it came with. The RPC layer does not reveal ids, and `capnp` does not
+/// reveal a pointer's index in the capability table. So this tries tables with a single entry, until the pointer can be read.
+pub(crate) fn import_id<C>(
+    grant: &Incoming,
+    capability: &Client,
+    read: impl Fn(any_pointer::Reader<'_>) -> capnp::Result<C>,
+) -> Option<u32> {
+    let payload = payload_of(grant.root().ok()?.get_as().ok()?).ok()??;
+    let mut table = vec![Some(capability.hook.add_ref())];
+    for descriptor in payload.get_cap_table().ok()? {
+        let mut results = payload.get_content();
+        results.imbue(&table);
+        if let (Ok(cap_descriptor::SenderHosted(id)), Ok(_)) = (descriptor.which(), read(results)) {
+            return Some(id);
         }
-        None
+        table.insert(0, None);
     }
+    None
 }

@@ -19,11 +19,8 @@ use crate::close_reason::CloseReason;
 use crate::connection_state::ConnectionState;
 use crate::reader::{FrameReader, Incoming};
 
-/// The first segment of a message is at least this large: a small call or answer, envelope included.
-const FIRST_SEGMENT_LEAST_WORDS: u32 = 32;
-
-/// And at most this large, because an answer that is begun early holds it while its call runs. Larger messages continue
-/// in further segments.
+/// The first segment of a message is at most this large, because an answer that is begun early holds it while its call
+/// runs. Larger messages continue in further segments.
 const FIRST_SEGMENT_MOST_WORDS: u32 = 1024;
 
 /// What `capnp-rpc` asks for when it begins a call, whatever its size; for answers it always asks for 100.
@@ -185,23 +182,26 @@ impl OutgoingMessage for Outgoing {
 
 /// Estimates the size of the next message from those before: memory that is reserved must be cleared first, and memory
 /// that is missing costs another segment.
-struct SizeGuess(Cell<u32>);
+pub(crate) struct SizeGuess(Cell<u32>);
 
 impl Default for SizeGuess {
     fn default() -> Self {
-        Self(Cell::new(FIRST_SEGMENT_LEAST_WORDS))
+        Self(Cell::new(Self::LEAST_WORDS))
     }
 }
 
 impl SizeGuess {
-    fn words(&self) -> u32 {
+    /// A small call or answer, envelope included.
+    pub(crate) const LEAST_WORDS: u32 = 32;
+
+    pub(crate) fn words(&self) -> u32 {
         self.0.get()
     }
 
     /// Grows at once after a larger message and shrinks slowly after smaller ones, so that mixed sizes get enough for
     /// the larger.
-    fn learn(&self, words: usize) {
-        let words = u32::try_from(words).unwrap_or(u32::MAX).clamp(FIRST_SEGMENT_LEAST_WORDS, FIRST_SEGMENT_MOST_WORDS);
+    pub(crate) fn learn(&self, words: usize) {
+        let words = u32::try_from(words).unwrap_or(u32::MAX).clamp(Self::LEAST_WORDS, FIRST_SEGMENT_MOST_WORDS);
         let guess = self.0.get();
         self.0.set(if words >= guess { words } else { guess - (guess - words).div_ceil(16) });
     }

@@ -22,6 +22,7 @@ use crate::cancel::Call;
 use crate::close_reason::CloseReason;
 use crate::connection_state::ConnectionState;
 use crate::direct::{DirectAnswer, QUESTION_FIRST};
+use crate::direct_server::DirectServer;
 use crate::frame::{Segments, Table, WORD_BYTES, parse_table};
 use crate::limits::Limits;
 use crate::pool::{BUFFER_BYTES, Pool, READING};
@@ -46,12 +47,15 @@ const TRAVERSALS: usize = 4;
 /// A short message may be visited this much in any case: looking at its envelope several times is normal.
 const TRAVERSAL_FLOOR_WORDS: usize = 8 * 1024;
 
+/// After this many messages that bypass the RPC layer, the thread's other tasks have their turn.
+const DIRECT_MESSAGES_PER_TURN: usize = 64;
+
 /// A received message with its claim on the budget.
 pub(crate) struct Incoming {
     message: Message<Segments>,
     _permit: Option<Permit>,
     /// The call that it begins, if any.
-    call: Option<Call>,
+    pub(crate) call: Option<Call>,
 }
 
 impl Incoming {
@@ -84,6 +88,7 @@ pub(crate) struct FrameReader<R> {
     /// The `Finish` of each call that is still running: at most as many as calls in flight.
     finishes: HashMap<u32, Incoming>,
     clock: FrameClock,
+    direct: DirectServer,
 }
 
 /// A frame that is too large for the buffer.
@@ -101,6 +106,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub(crate) fn new(stream: R, link: Rc<ConnectionState>) -> Self {
         Self {
             stream,
+            direct: DirectServer::new(Rc::clone(&link)),
             link,
             buffer: Vec::new(),
             start: 0,
@@ -112,14 +118,21 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// The next message for the RPC layer; `None` at the end of the stream.
+    /// The next message for the RPC layer; `None` at the end of the stream. Also runs direct calls.
     pub(crate) fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Incoming>, CloseReason>> {
-        loop {
+        let received = ready!(self.poll_next(context));
+        if !matches!(received, Ok(Some(_))) {
+            self.give_up();
+        }
+        Poll::Ready(received)
+    }
+
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Incoming>, CloseReason>> {
+        for _ in 0..DIRECT_MESSAGES_PER_TURN {
             if let Some(reason) = self.link.reason() {
-                let reason = reason.clone();
-                self.give_up();
-                return Poll::Ready(Err(reason));
+                return Poll::Ready(Err(reason.clone()));
             }
+            self.direct.poll_running(context);
             if let Some((question, finish)) = self.next_finish() {
                 self.link.on_received(Kind::Finish(question))?;
                 return Poll::Ready(Ok(Some(finish)));
@@ -129,21 +142,22 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 None => match self.poll_frame(context) {
                     Poll::Ready(Ok(Some(message))) => message,
                     Poll::Ready(Ok(None)) => return Poll::Ready(Ok(None)),
-                    Poll::Ready(Err(reason)) => {
-                        self.give_up();
-                        return Poll::Ready(Err(reason));
-                    }
+                    Poll::Ready(Err(reason)) => return Poll::Ready(Err(reason)),
                     Poll::Pending => {
                         self.link.park_reader(context.waker());
                         return Poll::Pending;
                     }
                 },
             };
-            if let Kind::Answer { question: question @ QUESTION_FIRST.., is_final } = kind
-                && let Some(direct) = self.link.direct.get()
-            {
-                // Without a receiver, nobody waits for the answer.
-                _ = direct.answers.send(DirectAnswer { message, question, is_final });
+            if let Kind::Answer { question: question @ QUESTION_FIRST.., is_final } = kind {
+                let answer = DirectAnswer { message, question, is_final };
+                if let Some(direct) = self.link.direct.get() {
+                    // Without a receiver, nobody waits for the answer.
+                    _ = direct.answers.send(answer);
+                } else {
+                    self.link.on_received(kind)?;
+                    self.link.questions.answer(&self.link, answer)?;
+                }
                 continue;
             }
             if matches!(kind, Kind::Ask(_)) && !self.link.try_take_call() {
@@ -158,8 +172,16 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 continue;
             }
             self.link.on_received(kind)?;
-            return Poll::Ready(Ok(Some(message)));
+            if kind == Kind::Other {
+                // It may release a capability.
+                self.link.routes.forget();
+            }
+            if let Some(message) = self.direct.try_start(message, context) {
+                return Poll::Ready(Ok(Some(message)));
+            }
         }
+        context.waker().wake_by_ref();
+        Poll::Pending
     }
 
     /// The `Finish` of a call that has been answered since it arrived.
@@ -201,6 +223,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     fn give_up(&mut self) {
         self.body = None;
         self.claim = None;
+        self.direct.stop();
         self.drop_buffer();
     }
 
@@ -216,13 +239,14 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             return Err(CloseReason::TooManyCapabilities { count: capabilities as usize, limit: limits.capabilities });
         }
         built_upon(root, |question| self.link.build_upon(question))?;
-        if let Some(direct) = self.link.direct.get().filter(|_| capabilities > 0) {
+        let target = self.link.routes.target_of(root)?;
+        if capabilities > 0 && matches!(kind, Kind::Answer { .. }) {
             let segments = message.into_segments();
-            direct.grant.replace(Some(Incoming::new(segments.clone(), limits)));
+            self.link.grant.replace(Some(Incoming::new(segments.clone(), limits)));
             message = Incoming::new(segments, limits).message;
         }
         let call = match kind {
-            Kind::Ask(question) => Some(Call::new(Rc::clone(&self.link), question)),
+            Kind::Ask(question) => Some(Call::new(Rc::clone(&self.link), question, target)),
             Kind::Answer { .. } | Kind::Finish(_) | Kind::Other => None,
         };
         Ok((Incoming { message, _permit: permit, call }, kind))

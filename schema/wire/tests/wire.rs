@@ -12,6 +12,8 @@ mod service;
 mod calls;
 #[path = "wire/cancelled.rs"]
 mod cancelled;
+#[path = "wire/direct.rs"]
+mod direct;
 #[path = "wire/frames.rs"]
 mod frames;
 #[path = "wire/hostile.rs"]

@@ -7,7 +7,6 @@
 
 use std::{pin::pin, rc::Rc, sync::Arc, time::Instant};
 
-use capnp::capability::Promise;
 use dynamo::{
     coordinator::{ForwardFailed, PeerCallResult},
     layout::NodeIndex,
@@ -24,6 +23,7 @@ use schema::{
     peer_capnp::peer,
 };
 use tokio::time::Duration;
+use wire::{DirectAnswer, DirectMethod};
 
 use super::{
     Caller, LinkOwner,
@@ -54,10 +54,10 @@ impl OutgoingCall {
     pub(crate) async fn travel(self, driver: Rc<impl LinkOwner>, mark: u64) {
         driver.counters().peer_batches_out.one();
         match self {
-            Self::Asks(kind, to, process, peer, departure) => {
-                ask(driver, kind, (to, process, &peer), departure, mark).await;
+            Self::Asks(kind, to, process, execute, departure) => {
+                ask(driver, kind, (to, process, &execute), departure, mark).await;
             }
-            Self::Forwards(kind, to, kv, departure) => forward(driver, kind, to, &kv, departure).await,
+            Self::Forwards(kind, to, execute, departure) => forward(driver, kind, to, &execute, departure).await,
         }
     }
 }
@@ -65,25 +65,27 @@ impl OutgoingCall {
 async fn ask(
     driver: Rc<impl LinkOwner>,
     kind: CallKind,
-    (to, process, peer): (NodeIndex, ProcessId, &peer::Client),
+    (to, process, execute): (NodeIndex, ProcessId, &DirectMethod),
     departure: OutgoingBatch<Ask>,
     mark: u64,
 ) {
     let OutgoingBatch { items, deadline, trace } = departure;
     driver.counters().peer_operations_out.add(items.len() as u64);
     let span = trace.and_then(|trace| call_span(&*driver, to, kind, trace));
-    let mut request = peer.execute_request();
-    let mut wire = request.get().init_request();
-    header(&*driver, deadline, 0, span.as_ref()).encode(wire.reborrow().init_header());
-    wire.set_mark(mark);
-    wire.set_custody_changed_at(driver.connector().membership.custody_changed_at());
-    encode_peer_operations(wire.init_operations(items.len() as u32), items.iter().map(|(_, operation)| operation));
-    let calls: Vec<Option<Caller>> = items.into_iter().map(|(call, _)| call).collect();
-    let (reply, count) = (request.send().promise, calls.len());
+    let calls: Vec<Option<Caller>> = items.iter().map(|(call, _)| *call).collect();
+    let (header, count) = (header(&*driver, deadline, 0, span.as_ref()), calls.len());
+    let custody_changed_at = driver.connector().membership.custody_changed_at();
+    let reply = execute.call(move |params| {
+        let mut wire = params.init_as::<peer::execute_params::Builder<'_>>().init_request();
+        header.encode(wire.reborrow().init_header());
+        wire.set_mark(mark);
+        wire.set_custody_changed_at(custody_changed_at);
+        encode_peer_operations(wire.init_operations(count as u32), items.iter().map(|(_, operation)| operation));
+    });
     let record_bytes_max = driver.connector().membership.record_bytes_max();
     let (owner, of) = (Rc::clone(&driver), Arc::clone(&driver.ring_snapshot()));
-    let read = move |response: capnp::capability::Response<peer::execute_results::Owned>| {
-        let reply = response.get()?.get_reply()?;
+    let read = move |answer: DirectAnswer| {
+        let reply = answer.results()?.get_as::<peer::execute_results::Reader<'_>>()?.get_reply()?;
         note_header(&owner, &of, to, &ReplyHeader::decode(reply.get_header()));
         // If the positions can't be decoded, they are ignored, and the results still count.
         let positions = decode_positions(reply.get_positions()).unwrap_or_default();
@@ -109,22 +111,23 @@ async fn forward(
     driver: Rc<impl LinkOwner>,
     kind: CallKind,
     to: NodeIndex,
-    kv: &kv::Client,
+    execute: &DirectMethod,
     departure: OutgoingBatch<Forward>,
 ) {
     let OutgoingBatch { items, deadline, trace } = departure;
     driver.counters().peer_operations_out.add(items.len() as u64);
     let span = trace.and_then(|trace| call_span(&*driver, to, kind, trace));
-    let mut request = kv.execute_request();
-    let mut wire = request.get().init_request();
-    header(&*driver, deadline, 1, span.as_ref()).encode(wire.reborrow().init_header());
-    let attempts = items.iter().map(|(_, command)| (&command.operation, command.attempt));
-    encode_attempts(wire.init_operations(items.len() as u32), attempts);
-    let calls: Vec<Caller> = items.into_iter().map(|(call, _)| call).collect();
-    let (reply, count) = (request.send().promise, calls.len());
+    let calls: Vec<Caller> = items.iter().map(|(call, _)| *call).collect();
+    let (header, count) = (header(&*driver, deadline, 1, span.as_ref()), calls.len());
+    let reply = execute.call(move |params| {
+        let mut wire = params.init_as::<kv::execute_params::Builder<'_>>().init_request();
+        header.encode(wire.reborrow().init_header());
+        let attempts = items.iter().map(|(_, command)| (&command.operation, command.attempt));
+        encode_attempts(wire.init_operations(count as u32), attempts);
+    });
     let (owner, of) = (Rc::clone(&driver), Arc::clone(&driver.ring_snapshot()));
-    let read = move |response: capnp::capability::Response<kv::execute_results::Owned>| {
-        let reply = response.get()?.get_reply()?;
+    let read = move |answer: DirectAnswer| {
+        let reply = answer.results()?.get_as::<kv::execute_results::Reader<'_>>()?.get_reply()?;
         note_header(&owner, &of, to, &ReplyHeader::decode(reply.get_header()));
         Ok(decode_replies(reply.get_results()?, count))
     };
@@ -189,7 +192,7 @@ async fn conclude<R, T>(
     driver: &Rc<impl LinkOwner>,
     to: NodeIndex,
     (kind, deadline): (CallKind, Tick),
-    reply: Promise<R, capnp::Error>,
+    reply: impl Future<Output = capnp::Result<R>>,
     read: impl FnOnce(R) -> Result<Result<T, Failure>, capnp::Error>,
 ) -> Result<Result<T, Failure>, NoReply> {
     let result = match wait(driver, to, (kind, deadline), reply).await {
@@ -212,7 +215,7 @@ async fn wait<R>(
     driver: &Rc<impl LinkOwner>,
     to: NodeIndex,
     (kind, deadline): (CallKind, Tick),
-    reply: Promise<R, capnp::Error>,
+    reply: impl Future<Output = capnp::Result<R>>,
 ) -> Option<Result<R, capnp::Error>> {
     let (began, began_tick) = (Instant::now(), driver.now());
     let (ping_timeout, call_timeout, silence) =

@@ -18,9 +18,10 @@ use dynamo::{
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use reports::release;
 use schema::{
+    KV_EXECUTE, PEER_EXECUTE,
     admin_capnp::admin,
     convert::{HelloReply, HelloRequest, PeerIntroduction, ReplyHeader, Role},
-    node_capnp::{PROTOCOL_VERSION, node, regions},
+    node_capnp::{PROTOCOL_VERSION, hello_reply, node, regions},
 };
 use store::wall_clock;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -275,8 +276,7 @@ async fn open_at(
         noted.map_err(ConnectError::PeerRejected)?;
     }
     membership.peer_addresses.reached(hello.node, reached);
-    let capabilities =
-        Capabilities { process, kv: reply.get_kv().map_err(lost)?, peer: reply.get_peer().map_err(lost)? };
+    let capabilities = capabilities(&connection.0, reply, process).map_err(lost)?;
     let (software, reports_versions) = (hello.server, hello.versions.is_some());
     Ok(PeerConnection {
         connection,
@@ -288,6 +288,23 @@ async fn open_at(
         reports_versions,
         round_trip,
     })
+}
+
+fn capabilities(
+    connection: &ConnectionHandle,
+    reply: hello_reply::Reader<'_>,
+    process: ProcessId,
+) -> capnp::Result<Capabilities> {
+    fn reply_in(results: capnp::any_pointer::Reader<'_>) -> capnp::Result<hello_reply::Reader<'_>> {
+        results.get_as::<node::hello_results::Reader<'_>>()?.get_reply()
+    }
+    let (kv, peer) = (reply.get_kv()?, reply.get_peer()?);
+    let kv_execute = connection.direct_method(&kv.client, KV_EXECUTE, |results| reply_in(results)?.get_kv());
+    let peer_execute = connection.direct_method(&peer.client, PEER_EXECUTE, |results| reply_in(results)?.get_peer());
+    let (kv_execute, peer_execute) = kv_execute
+        .zip(peer_execute)
+        .ok_or_else(|| capnp::Error::failed("the node does not host its interfaces".to_owned()))?;
+    Ok(Capabilities { process, kv_execute: Rc::new(kv_execute), peer_execute: Rc::new(peer_execute), peer })
 }
 
 pub fn start_rpc(connector: &Connector, stream: wire::Socket) -> (node::Client, Closing) {

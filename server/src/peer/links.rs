@@ -23,10 +23,10 @@ use dynamo::{
 };
 use schema::{
     convert::{TraceContext, operation_bytes, peer_operation_bytes},
-    kv_capnp::kv,
     peer_capnp::peer,
 };
 use tokio::sync::Notify;
+use wire::DirectMethod;
 
 use super::{
     Connector,
@@ -44,7 +44,8 @@ pub(super) use super::relay::{Ask, Forward};
 pub struct Capabilities {
     /// The process of the node.
     pub process: ProcessId,
-    pub(super) kv: kv::Client,
+    pub(super) kv_execute: Rc<DirectMethod>,
+    pub(super) peer_execute: Rc<DirectMethod>,
     /// For its replica and its Merkle trees.
     pub peer: peer::Client,
 }
@@ -128,9 +129,9 @@ pub(crate) enum CallKind {
 /// A call that is about to be sent.
 pub(crate) enum OutgoingCall {
     /// Operations for the node's replica, either reads or writes.
-    Asks(CallKind, NodeIndex, ProcessId, peer::Client, OutgoingBatch<Ask>),
+    Asks(CallKind, NodeIndex, ProcessId, Rc<DirectMethod>, OutgoingBatch<Ask>),
     /// Operations for the node's coordinator, likewise.
-    Forwards(CallKind, NodeIndex, kv::Client, OutgoingBatch<Forward>),
+    Forwards(CallKind, NodeIndex, Rc<DirectMethod>, OutgoingBatch<Forward>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -308,7 +309,9 @@ impl Links {
         self.ready.dedup();
         for to in self.ready.drain(..) {
             let Some(link) = self.links[usize::from(to.0)].as_deref_mut() else { continue };
-            let PeerLinkState::Up(Capabilities { process, kv, peer }) = &link.state else { continue };
+            let PeerLinkState::Up(Capabilities { process, kv_execute, peer_execute, .. }) = &link.state else {
+                continue;
+            };
             let asks = [
                 (CallKind::Read, &mut link.reads),
                 (CallKind::SingleWrite, &mut link.single_writes),
@@ -317,7 +320,7 @@ impl Links {
             for (kind, outbox) in asks {
                 while let Some(departure) = outbox.next_call(now, &mut late_asks) {
                     link.calls_in_flight += 1;
-                    departures.push(OutgoingCall::Asks(kind, to, *process, peer.clone(), departure));
+                    departures.push(OutgoingCall::Asks(kind, to, *process, Rc::clone(peer_execute), departure));
                 }
             }
             let forwards = [
@@ -327,7 +330,7 @@ impl Links {
             for (kind, outbox) in forwards {
                 while let Some(departure) = outbox.next_call(now, &mut late_forwards) {
                     link.calls_in_flight += 1;
-                    departures.push(OutgoingCall::Forwards(kind, to, kv.clone(), departure));
+                    departures.push(OutgoingCall::Forwards(kind, to, Rc::clone(kv_execute), departure));
                 }
             }
         }

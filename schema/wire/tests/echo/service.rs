@@ -11,11 +11,16 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::task::spawn_local;
-use wire::{Budget, CloseReason, ConnectionHandle, Limits};
+use wire::{Budget, CloseReason, ConnectionHandle, Limits, MethodId};
 
 use crate::echo_capnp::echo;
 
 pub(crate) const MIB: usize = 1024 * 1024;
+
+/// `echo`, `slow`, `panic` and `large`. Calls on the bootstrap object name its answer, and go through the RPC layer.
+pub(crate) const DIRECT_METHODS: &[MethodId] = &[(ECHO, 0), (ECHO, 1), (ECHO, 2), (ECHO, 3)];
+
+const ECHO: u64 = <echo::Client as capnp::traits::HasTypeId>::TYPE_ID;
 
 /// Longer than any test should take on a loaded machine; a test that hangs must fail.
 const TEST_LIMIT: Duration = Duration::from_secs(60);
@@ -156,6 +161,7 @@ impl EchoServer {
                 let own_handle = Rc::clone(&service.handle);
                 let object: echo::Client = wire::new_client(service);
                 let handle = wire::serve(stream, limits.clone(), budget.clone(), object.client);
+                handle.serve_directly(DIRECT_METHODS);
                 own_handle.replace(Some(handle.clone()));
                 accepting.handles.borrow_mut().push(handle.clone());
                 let reasons = Rc::clone(&accepting.reasons);
