@@ -24,7 +24,7 @@ from statistics import median
 
 import harness
 
-from . import memory, phases, records, single_node
+from . import memory, phases, records, requests, single_node
 from .nodes import Cluster, store_bytes
 from .phases import Figures
 
@@ -58,7 +58,7 @@ def main(arguments: list[str]) -> None:
 
 
 def parse(arguments: list[str]) -> argparse.Namespace:
-    names = [*phases.PHASES, *single_node.PHASES]
+    names = [*phases.PHASES, *single_node.PHASES, *requests.PHASES]
     parser = harness.parser(__doc__, rounds=1)
     parser.add_argument("--scale", type=float, default=1, help=f"of {KEYS:,} keys, from 0.001 to 100 (default: 1)")
     parser.add_argument("--only", nargs="+", choices=names, default=names, metavar="PHASE", help=", ".join(names))
@@ -95,9 +95,13 @@ def take_turn(options: argparse.Namespace, contender: tuple[str, str]) -> dict[s
 def measure(options: argparse.Namespace, binary: str, loaded: Path, folder: Path) -> Figures:
     if phases.PHASES.keys() & options.only:
         yield from measure_cluster(options, binary, loaded, folder)
+    share, limit = min(1, 10 * options.scale), (options.cgroup, MEMORY_MIB_MIN * MIB)
     for name, phase in single_node.PHASES.items():
         if name in options.only:
-            yield from prefixed(name, phase(binary, folder / name, min(1, 10 * options.scale)))
+            yield from prefixed(name, phase(binary, folder / name, share))
+    for name, measurement in requests.PHASES.items():
+        if name in options.only:
+            yield from prefixed(name, measurement(requests.Setup(binary, folder / name, share, options.seconds, limit)))
 
 
 def measure_cluster(options: argparse.Namespace, binary: str, loaded: Path, folder: Path) -> Figures:

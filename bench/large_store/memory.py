@@ -35,6 +35,17 @@ def limited(parent: Path, limit_bytes: int) -> Iterator[Path]:
         group.rmdir()
 
 
+@contextmanager
+def inherited(group: Path) -> Iterator[None]:
+    """The processes that start in this block belong to the cgroup from their first allocation."""
+    before = own_cgroup()
+    (group / "cgroup.procs").write_text(str(os.getpid()))
+    try:
+        yield
+    finally:
+        (before / "cgroup.procs").write_text(str(os.getpid()))
+
+
 def peak_bytes(group: Path) -> int:
     """Includes the page cache. Before Linux 5.19, cgroup v2 has only the current usage."""
     return int(_existing(group, "memory.peak", "memory.max_usage_in_bytes", "memory.current")[0].read_text())

@@ -77,6 +77,11 @@ class Node:
     def records(self) -> int:
         return int(self.metric("store_records"))
 
+    def cpu_seconds(self) -> float:
+        assert self.process
+        fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
+        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
     def io(self, counter: str) -> int:
         assert self.process
         return int(re.findall(rf"{counter}: (\d+)", Path(f"/proc/{self.process.pid}/io").read_text())[0])

@@ -28,7 +28,7 @@ OPENED = (
 )
 
 JAVA_OPTIONS = (
-    *("-Xms1g", "-Xmx1g", "-XX:+UseTransparentHugePages", "-XX:+UseG1GC", "-XX:+PerfDisableSharedMem", "-Djava.net.preferIPv4Stack=true"),
+    *("-XX:+UseTransparentHugePages", "-XX:+UseG1GC", "-XX:+PerfDisableSharedMem", "-Djava.net.preferIPv4Stack=true"),
     # Ends at once on SIGTERM, without saving data that is about to be removed.
     "-Xrs",
     *(f"--add-opens={package}=ALL-UNNAMED" for package in OPENED),
@@ -50,6 +50,7 @@ class Cassandra:
 
     java: str
     jar: Path
+    heap_mib: int = 1024
     # Java compiles the code while it runs; until then it is several times slower.
     warm_up_s = 60.0
 
@@ -65,7 +66,8 @@ class Cassandra:
             return nodes
 
     def jvm(self, folder: Path) -> list[str]:
-        java = [self.java, *JAVA_OPTIONS, *(f"-javaagent:{jar}" for jar in self.jar.parent.glob("jamm-*.jar"))]
+        heap = [f"-Xms{self.heap_mib}m", f"-Xmx{self.heap_mib}m"]
+        java = [self.java, *heap, *JAVA_OPTIONS, *(f"-javaagent:{jar}" for jar in self.jar.parent.glob("jamm-*.jar"))]
         return [*java, "-cp", f"{self.jar.parent}/*", f"-Dlogback.configurationFile={folder}/logback.xml", f"-Djava.io.tmpdir={folder}"]
 
     def command(self, node: dict[str, object], folder: Path, *properties: str) -> list[str]:

@@ -1,6 +1,7 @@
-"""The three-node clusters of the YCSB runs, and how each store loses, regains, adds and removes a node."""
+"""The clusters of the YCSB runs, and how each store loses, regains, adds and removes a node."""
 
 import contextlib
+import dataclasses
 import http.client
 import json
 import signal
@@ -101,9 +102,9 @@ class Cluster(ABC):
 
 
 class Quorate(Cluster):
-    def __init__(self, folder: Path, program: Path, client: str) -> None:
+    def __init__(self, folder: Path, program: Path, client: str, count: int) -> None:
         self.clients = (client,)
-        self.program, ports = str(program), free_ports(3)
+        self.program, ports = str(program), free_ports(count)
         with starting("quorate-3", servers.quorate_commands(program, ports, folder), ports, folder) as nodes:
             super().__init__(nodes, folder, output([self.program, "--version"]).strip())
         self.secret = tomllib.loads((folder / f"{ports[0]}.toml").read_text())["cluster"]["secret"]
@@ -244,11 +245,12 @@ class Cassandra(Cluster):
     faults = ("kill",)
     is_jit = True
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, count: int, memory_mib: int | None) -> None:
         store = cassandra.find(install.cassandra())
         assert store
-        self.store = store
-        super().__init__(store.start(cast(Store, "cassandra-3"), 3, folder), folder, store.version())
+        # Cassandra's own scripts give the heap half of the memory too.
+        self.store = dataclasses.replace(store, heap_mib=memory_mib // 2) if memory_mib else store
+        super().__init__(self.store.start(cast(Store, "cassandra-3"), count, folder), folder, store.version())
 
     def prepare_join(self) -> None:
         """Boots the JVM until it listens. In a real cluster, that would not take CPU from the other nodes."""

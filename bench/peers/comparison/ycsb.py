@@ -8,6 +8,7 @@ import argparse
 import contextlib
 import itertools
 import math
+import os
 import signal
 import sys
 import tempfile
@@ -18,11 +19,13 @@ from pathlib import Path
 from typing import Any
 
 import clusters
+import install
 import programs
 import ycsb_chart
 from arguments import positive
 from cases import Client
 from environment import BuildError
+from large_store import memory
 from nodes import START_TIMEOUT_S
 from servers import LOG_LINES_SHOWN, ServerError
 from workers import Worker, WorkerError, Workload
@@ -33,7 +36,10 @@ RECORD_BYTES = 1000
 STALL_S = 2.0
 # A scan reads 50 records on average, so workload E runs at this fraction of the rate.
 SCAN_RATE_SHARE = 0.1
-LOAD_TIMEOUT_S = 600.0
+LOAD_TIMEOUT_S = 7200.0
+# With --memory, the values add up to this multiple of it, which only these stores can hold.
+DATA_PER_MEMORY = 5
+DISK_SYSTEMS = ["quorate", "cassandra"]
 # Quorate takes a suspension for a stall, so its puts read first until the nodes have synced.
 SETTLE_S = 3.0
 
@@ -69,7 +75,7 @@ class Runner:
             for grouped in {name == "E" for name in workloads}:
                 worker.answer({"do": "load", "grouped": grouped}, LOAD_TIMEOUT_S)
             rates: list[int] = []
-            until = time.monotonic() + (self.options.warm_up if self.cluster.is_jit else 0)
+            until = time.monotonic() + (self.options.warm_up if self.cluster.is_jit or self.options.memory else 0)
             while not rates or time.monotonic() < until:
                 cycle = [self.saturate(worker, name, self.options.seconds / 4) for name in workloads]
                 rates.append(round(per_second(cycle[0])))
@@ -154,12 +160,13 @@ def compare(options: argparse.Namespace, results: Results, scratch: Path, stack:
     built = programs.prepare(build=not options.no_build, profile="debug" if options.debug else "dist")
     machine = programs.machine(scratch)
     results.data["machine"] = {"cpus": machine.pop("processors"), "cpu": machine.pop("processor"), **machine}
+    count = 1 if options.memory else 3
     starters: dict[str, Callable[[Path], clusters.Cluster]] = {
-        "quorate": lambda folder: clusters.Quorate(folder, built.quorate, "quorate"),
-        "quorate-one": lambda folder: clusters.Quorate(folder, built.quorate, "quorate-one"),
+        "quorate": lambda folder: clusters.Quorate(folder, built.quorate, "quorate", count),
+        "quorate-one": lambda folder: clusters.Quorate(folder, built.quorate, "quorate-one", count),
         "valkey": clusters.Valkey,
         "etcd": clusters.Etcd,
-        "cassandra": clusters.Cassandra,
+        "cassandra": lambda folder: clusters.Cassandra(folder, count, options.memory),
     }
     runners: dict[str, Runner] = {}
     began = time.monotonic()
@@ -177,15 +184,25 @@ def compare(options: argparse.Namespace, results: Results, scratch: Path, stack:
             for path in sorted((scratch / system).glob("log-*")):
                 log("\n".join([path.name, *path.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:]]))
 
+    def start(system: str) -> clusters.Cluster:
+        if not options.memory:
+            return starters[system](scratch / system)
+        with memory.inherited(stack.enter_context(memory.limited(options.cgroup, options.memory << 20))):
+            return starters[system](scratch / system)
+
+    if "cassandra" in options.systems:
+        # Maven must not run within a store's memory limit.
+        install.cassandra()
     for system in options.systems:
         (scratch / system).mkdir()
         with dropping_on_failure(system):
-            cluster = starters[system](scratch / system)
+            cluster = start(system)
             stack.callback(cluster.destroy)
             runners[system] = Runner(cluster, built, options)
             with cluster.resumed():
                 rates = runners[system].prepare(sorted({case.split()[1] for cases in options.phases for case in cases}))
             about = {"version": cluster.version, "records": options.records, "warm_up_per_second": rates}
+            about |= {"memory_mib": options.memory, "added_flush_ms": float(os.environ.get("SLOW_FLUSH_MS", 0))}
             results.data["systems"][system] = about
             log(f"{system} is ready; ops/s while warming up: {rates}")
     joins = options.join_rounds or options.rounds
@@ -211,23 +228,31 @@ def parse() -> argparse.Namespace:
     add("--rounds", type=positive(int), default=3, help="(default: 3)")
     add("--join-rounds", type=positive(int), help="for the join, which takes longest (default: --rounds)")
     add("--seconds", type=positive(float), default=10.0, help="per measurement, doubled for latency (default: 10)")
-    add("--warm-up", type=positive(float), default=180.0, metavar="SECONDS", help="for Cassandra (default: 180)")
+    add("--warm-up", type=positive(float), default=180.0, metavar="SECONDS", help="for JVMs or --memory (default: 180)")
     add("--records", type=positive(int), default=100_000, help="(default: 100000)")
+    add("--memory", type=positive(int), metavar="MIB", help="one node each, with five times as much data; needs root")
+    add("--cgroup", type=Path, default=memory.own_cgroup(), help="the parent cgroup for --memory, instead of root")
     add("--in-flight", type=positive(int), default=64, help="for throughput (default: 64)")
     add("--rate", type=positive(float), default=500.0, help="operations per second, for latency (default: 500)")
     add("--directory", type=Path, default=Path("/var/tmp"), help="for the stores' data (default: /var/tmp)")
     add("--quick", action="store_true", help="change the defaults to those of a smoke test")
     add("--no-build", action="store_true", help="use the builds of an earlier run")
     add("--debug", action="store_true", help="use unoptimized builds")
+    if memory_mib := parser.parse_args().memory:
+        parser.set_defaults(systems=DISK_SYSTEMS, records=DATA_PER_MEMORY * (memory_mib << 20) // RECORD_BYTES)
     if parser.parse_args().quick:
         parser.set_defaults(rounds=1, seconds=0.3, warm_up=0.1, records=1100, in_flight=4, rate=100.0)
     options = parser.parse_args()
     options.systems = list(dict.fromkeys(options.systems))
     wanted = [set(words.lower().split()) for words in options.only or (QUICK_CASES if options.quick else [""])]
-    chosen = ([case for case in cases if any(map(set(case.lower().split()).issuperset, wanted))] for cases in PHASES)
+    if options.memory and not set(options.systems) <= set(DISK_SYSTEMS):
+        parser.error(f"--memory is only for {' and '.join(DISK_SYSTEMS)}")
+    # A single node has no joins or faults.
+    phases = PHASES[:1] if options.memory else PHASES
+    chosen = ([case for case in cases if any(map(set(case.lower().split()).issuperset, wanted))] for cases in phases)
     options.phases = [cases for cases in chosen if cases]
     if not options.phases:
-        parser.error(f"--only matches none of: {', '.join(itertools.chain(*PHASES))}")
+        parser.error(f"--only matches none of: {', '.join(itertools.chain(*phases))}")
     if options.report and not (options.results and options.results.exists()):
         parser.error("--report needs an existing --results file")
     return options
