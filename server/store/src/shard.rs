@@ -4,6 +4,7 @@ mod adoption;
 mod bucket_count;
 pub(crate) mod bucket_sizes;
 mod compaction;
+mod drop_cursors;
 mod expiry_upkeep;
 mod feed_upkeep;
 mod idle_work;

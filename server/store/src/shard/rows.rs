@@ -347,10 +347,11 @@ impl Rows for ShardRows<'_> {
     }
 
     fn listed(&mut self, first: &StoreKey, last: &StoreKey, most: usize) -> Result<Vec<RecordOutline>, RowsError> {
-        let mut listed = Vec::new();
-        let visit = |key: StoreKey, record: &[u8]| listed.push(RecordOutline::verified(key, record));
-        self.visit(first, last, most, visit)?;
-        Ok(listed)
+        self.shard.drop_cursors.next_records(first, most, |from| {
+            let mut listed = Vec::new();
+            self.visit(from, last, most, |key, record| listed.push(RecordOutline::verified(key, record)))?;
+            Ok(listed)
+        })
     }
 
     fn create_tree(&mut self, prefix: u32, bits: u8) -> Result<SplitCounts, RowsError> {

@@ -16,7 +16,7 @@ use dynamo::{
     replica::{PartitionRow, WriteOperation},
 };
 
-use super::view_feed::ViewFeeds;
+use super::{drop_cursors::DropCursors, view_feed::ViewFeeds};
 use crate::{
     bug::{self, Bug},
     disk::health::{DAMAGE_MARKER, SharedHealth},
@@ -65,6 +65,7 @@ pub(crate) struct Shard {
     pub(crate) feed_logs: FeedLogs,
     pub(crate) rankings: Arc<Rankings>,
     pub(crate) prefetcher: Arc<Prefetcher>,
+    pub(super) drop_cursors: DropCursors,
     /// The committed rows. Their record counts and the position of a first copy are not kept up to date here. Readers
     /// compare the view after they have fetched their data, so it must not be older than what is acknowledged: the
     /// writer updates it between a commit and its acknowledgement.
@@ -179,6 +180,7 @@ impl Shard {
             expiry,
             indexes: Indexes::default(),
             feed_logs,
+            drop_cursors: DropCursors::default(),
             rankings,
             prefetcher,
             views: RwLock::new(rows),
