@@ -66,7 +66,7 @@ pub trait Rows {
     fn replaced_unknown(&mut self, key: &StoreKey, after: Option<u128>) -> Result<(), Self::Error>;
     fn partition(&mut self, prefix: u32, bits: u8) -> Result<Option<PartitionRow>, Self::Error>;
     fn put_partition(&mut self, row: &PartitionRow) -> Result<(), Self::Error>;
-    /// The first records between two keys, at most `most`, verified.
+    /// Any `most` records between two keys, or fewer if those are all; verified.
     fn listed(&mut self, first: &StoreKey, last: &StoreKey, most: usize) -> Result<Vec<RecordOutline>, Self::Error>;
     /// Creates the Merkle tree of a partition that results from a split, and counts its records by their headers.
     fn create_tree(&mut self, prefix: u32, bits: u8) -> Result<SplitCounts, Self::Error>;

@@ -10,14 +10,15 @@ use alloc::{
 };
 
 use super::{
-    Effect, PeerCallResult,
+    Coordinator, Effect, PeerCallResult,
     call::{Ask, CallId, SLOTS_MAX},
     context::{OperationState, Shared},
 };
 use crate::{
     bug::{self, Bug},
     crdt::retention::{Checkpoint, IDEMPOTENT_SEQUENCE, Retention},
-    ident::{Id, OpId, StoreKey},
+    departures::Departures,
+    ident::{Id, NodeId, OpId, StoreKey},
     layout::{Layout, MemberState, NodeIndex, View},
     quorum::ReplicaIndex,
     replica::{self, ReplicaAction, ReplicaReply, ReplicaRequest},
@@ -41,6 +42,8 @@ pub(super) struct Checkpoints {
     entries: BTreeMap<StoreKey, Entry>,
     /// The unanswered calls of polls.
     calls: BTreeMap<CallId, StoreKey>,
+    /// Nodes that have handed everything over, although the layout still lists them.
+    departed: Vec<NodeId>,
 }
 
 #[derive(Debug)]
@@ -69,10 +72,22 @@ struct Poll {
     last_answer: Tick,
 }
 
+impl Coordinator {
+    /// To be called regularly. Until then, a node that has left and was stopped keeps states from forgetting.
+    pub fn set_departures(&mut self, departures: &Departures) {
+        let (checkpoints, departed) = (&mut self.shared.checkpoints, || departures.iter().map(|(node, _)| node));
+        if !departed().eq(checkpoints.departed.iter().copied()) {
+            checkpoints.departed = departed().collect();
+            checkpoints.clear();
+        }
+    }
+}
+
 impl Checkpoints {
     /// The holders of every key may have changed.
     pub(super) fn clear(&mut self) {
-        *self = Self::default();
+        self.entries.clear();
+        self.calls.clear();
     }
 
     /// Takes the answer if the call belongs to a poll.
@@ -205,7 +220,8 @@ impl Shared {
         }
         let mut holders = Vec::new();
         for (node, member) in custodians.into_iter().filter_map(|node| Some((node, newest.member(node)?))) {
-            if !matches!(member.state, MemberState::Active | MemberState::Leaving) {
+            let is_leaving = member.state == MemberState::Leaving && !self.checkpoints.departed.contains(&member.id);
+            if member.state != MemberState::Active && !is_leaving {
                 continue;
             }
             let is_member = |layout: &Layout| layout.member(node).is_some_and(|then| then.id == member.id);

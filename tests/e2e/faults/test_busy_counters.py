@@ -182,6 +182,29 @@ def test_the_state_shrinks_once_no_attempt_can_arrive(ring: Region) -> None:
     tally.check()
 
 
+@pytest.mark.long
+def test_the_state_shrinks_beside_a_fallback_and_a_node_that_has_left() -> None:
+    async def add_from_many() -> None:
+        async with connected(ring, 300) as clients:
+            await tally.add_from(clients)
+
+    def size_after_addition() -> int:
+        time.sleep(0.2)
+        tally.bucket.counter(tally.key).add(1)
+        tally.outcomes["acknowledged"] += 1
+        return tally.state_bytes()
+
+    with Regions() as world:
+        ring = world.start("eu", 5)
+        ring.run(f"node leave {ring.nodes[-1].name} --wait")
+        ring.nodes[-1].stop()
+        tally = Tally(ring, "counter", "visits")
+        asyncio.run(add_from_many())
+        peak = tally.state_bytes()
+        wait_for(size_after_addition, lambda size: size < 0.7 * peak)
+        tally.check()
+
+
 def test_an_idempotency_key_outlasts_500_later_ones_and_early_evictions_are_counted(ring: Region) -> None:
     def add(order: int, node: Node = ring.nodes[0]) -> None:
         request(node, "POST", "counters/orders?level=quorum", '{"add":1}', f"order-{order}")

@@ -11,6 +11,7 @@ use crate::{
         update::{Change, Update},
     },
     custody::Custody,
+    departures::{Departure, Departures},
     layout::View,
     replica::check_read,
 };
@@ -182,6 +183,18 @@ fn attempts_are_kept_until_a_former_owner_has_handed_over() {
             assert!(desk.forgets_within(10_000, former_owner(done)));
         }
     });
+}
+
+#[test]
+fn a_stopped_node_that_was_leaving_delays_nothing_once_it_has_departed() {
+    let mut desk = after_a_move(MemberState::Leaving);
+    desk.cut_off(2);
+    assert!(!desk.forgets_within(MINUTE_MS, nothing));
+    let (layout, mut departures) = (Arc::clone(desk.coordinator.shared.config.ring.newest()), Departures::default());
+    departures.follow(&layout);
+    departures.note(layout.members[2].id, Departure::Left);
+    desk.coordinator.set_departures(&departures);
+    assert!(desk.forgets_within(10_000, nothing));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::{rc::Rc, sync::Arc, time::Duration};
 
+use control::ClusterState;
 use dynamo::{
     coordinator::{HEARTBEAT_MS, Heartbeat},
     layout::NodeIndex,
@@ -24,6 +25,7 @@ impl Driver {
         let (mut syncing, mut next_warning) = (None, Tick(0));
         loop {
             let (now, suspects_region) = (self.now(), self.node.regions.links.borrow().iter().any(|(_, it)| !it.is_up));
+            self.state.borrow_mut().coordinator.set_departures(&self.node.membership.departures());
             let Heartbeat { behind, bypassed, overflowed } =
                 self.state.borrow_mut().coordinator.heartbeat(now, suspects_region);
             if !behind.is_empty() && syncing.as_ref().is_none_or(JoinHandle::is_finished) {

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use control::ClusterState;
 use dynamo::{
     command::Command,
     coordinator::{CallId, ForwardFailed, HEARTBEAT_MS, Input, PeerCallResult},
@@ -45,6 +46,7 @@ impl World {
     pub(super) fn heartbeat(&mut self, node: usize) {
         let tick = self.nodes[node].tick(self.now_us);
         let Some(process) = self.nodes[node].process.as_mut() else { return };
+        process.coordinator.set_departures(&process.control.departures());
         let (beat, incarnation) = (process.coordinator.heartbeat(tick, false), process.incarnation);
         if !beat.behind.is_empty() {
             process.coordinator.note_synced(&process.scheduler.catch_up(tick, beat.behind));
