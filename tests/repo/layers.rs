@@ -206,7 +206,7 @@ const STORE_MODULES: &[(&str, &str)] = &[
     ("merkle", "forest change_log listing recount recovery"),
     (
         "shard",
-        "view_feed state bucket_sizes index_jobs index_updates rows writer adoption bucket_count indexing \
+        "view_feed drop_cursors state bucket_sizes index_jobs index_updates rows writer adoption bucket_count indexing \
          feed_upkeep expiry_upkeep idle_work writer_loop compaction",
     ),
     ("hints", "environment shared rows writer handle reading noting scrub compaction"),
