@@ -1,6 +1,7 @@
 """A retried addition counts once, however many clients share its key, and the key forgets retries afterward."""
 
 import asyncio
+import json
 import resource
 import time
 from collections import Counter
@@ -196,7 +197,9 @@ def test_the_state_shrinks_beside_a_fallback_and_a_node_that_has_left() -> None:
 
     with Regions() as world:
         ring = world.start("eu", 5)
-        ring.run(f"node leave {ring.nodes[-1].name} --wait")
+        ring.run(f"ring stage leave {ring.nodes[-1].name}")
+        plan = json.loads(ring.run("ring plan --output json"))["plan"]
+        ring.run(f"ring commit --epoch {plan['epoch']} --plan {plan['hash']} --wait")
         ring.nodes[-1].stop()
         tally = Tally(ring, "counter", "visits")
         asyncio.run(add_from_many())
