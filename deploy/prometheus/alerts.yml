@@ -70,8 +70,8 @@ groups:
           description: >-
             Disks are slow or busy, nodes are short of CPU, or a client is sending more than the cluster can handle.
           action: >-
-            Look for slow disks with `quorate status` and for busy clients with `quorate clients`. To rate-limit a user,
-            run `quorate auth limit USER --operations COUNT`.
+            Run `quorate slow` to see where the time goes, and look for busy clients with `quorate clients`. To
+            rate-limit a user, run `quorate auth limit USER --operations COUNT`.
 
       - alert: QuorateOverloaded
         expr: rate(quorate_overloads_total[3m]) + rate(quorate_connections_refused_total[3m]) > 1

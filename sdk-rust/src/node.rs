@@ -351,6 +351,18 @@ impl Node {
         serde_json::from_slice(&reply).map_err(malformed)
     }
 
+    /// Returns one of the node's diagnostic reports. For `quorate top`, `slow`, `clients` and `disk`.
+    #[doc(hidden)]
+    pub async fn diagnose<Reply: DeserializeOwned>(&self, request: &impl Serialize) -> Result<Reply, Error> {
+        let malformed = |error: serde_json::Error| Error::internal(format!("diagnose: malformed JSON ({error})"));
+        let reply = self.call_diagnose(serde_json::to_vec(request).map_err(malformed)?).await?;
+        serde_json::from_slice(&reply).map_err(malformed)
+    }
+
+    async fn call_diagnose(&self, json: Vec<u8>) -> Result<Vec<u8>, Error> {
+        admin_call!(self, diagnose_request => convert::decode_json_reply, |wire| wire.set_json(&json))
+    }
+
     /// It has no [`JsonMethod`], because that enum is released and exhaustive.
     pub(crate) async fn bucket_options(&self, request: &OptionsRequest) -> Result<OptionsReply, Error> {
         let malformed = |error: serde_json::Error| Error::internal(format!("bucket options: malformed JSON ({error})"));

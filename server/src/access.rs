@@ -33,6 +33,7 @@ use xxhash_rust::xxh3::xxh3_128;
 pub use self::{
     acts::describe,
     caller::{Caller, Origin, audit},
+    clients::Identity,
     delegation::{delegated_token, forwarded_for},
     full_buckets::Stored,
     pending::ends_pending,

@@ -5,6 +5,7 @@
 mod admission;
 mod backlog;
 mod busy_poll;
+mod disk_use;
 mod driver;
 mod hot_keys;
 mod intake;
@@ -20,7 +21,9 @@ mod record_memory;
 mod refusal_log;
 pub mod region_handle;
 mod replica_requests;
+mod request;
 mod sharing;
+mod slow_requests;
 mod stalls;
 mod worker_tasks;
 mod writes_in_flight;
@@ -41,12 +44,13 @@ pub(crate) use self::{
 };
 pub use self::{
     admission::{AdmissionLimit, ConnectionQuota},
-    driver::Driver,
+    driver::{Driver, RangeRead},
     intake::Intake,
     node_parts::NodeParts,
-    operation_metrics::OperationMetrics,
+    operation_metrics::{Kind, OperationMetrics},
     own_operations::OwnOperations,
     replica_requests::Sender,
+    request::Target,
     writes_in_flight::WriteCall,
 };
 

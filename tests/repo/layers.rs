@@ -171,6 +171,7 @@ const STORE_RANKS: &[(&str, u8)] = &[
     ("disk", 1),
     ("format", 1),
     ("group_commit", 2),
+    ("recent_reads", 2),
     ("recent_writes", 2),
     ("lmdb", 3),
     ("wal", 4),
@@ -193,7 +194,7 @@ const STORE_MODULES: &[(&str, &str)] = &[
     ("group_commit", "latency polling completion pipelines queue replies"),
     (
         "lmdb",
-        "schema stamps lock_file compression_state file_state mapping traits page header cursor pages prefetch audit \
+        "schema stamps lock_file compression_state file_state mapping traits page header cursor pages outline prefetch audit \
          free_list carving dictionaries packing compression packing_writer guard space tables raw",
     ),
     (
@@ -214,7 +215,7 @@ const STORE_MODULES: &[(&str, &str)] = &[
     (
         "api",
         "open_snapshots compaction_schedule compactor store cold_reads compression feed cluster_state \
-         disk_usage partitions sampling status tree_queries snapshot scan listing rankings sweep scrub",
+         disk_usage disk_contents partitions sampling status tree_queries snapshot scan listing rankings sweep scrub",
     ),
 ];
 
@@ -229,6 +230,7 @@ const ADMIN_RANKS: &[(&str, u8)] = &[
     ("clients", 2),
     ("backup", 2),
     ("coverage", 2),
+    ("disk_use", 2),
     ("drain", 2),
     ("hot_keys", 2),
     ("key_inspection", 2),
@@ -237,6 +239,7 @@ const ADMIN_RANKS: &[(&str, u8)] = &[
     ("repair", 2),
     ("ring", 2),
     ("settings", 2),
+    ("slow_requests", 2),
     ("upgrade", 2),
     ("users", 2),
     ("bucket", 3),

@@ -5,6 +5,7 @@ pub mod autopilot;
 pub mod backup;
 pub mod capacity;
 pub mod compact;
+pub mod diagnosis;
 pub mod load;
 pub mod names;
 pub mod progress;

@@ -54,6 +54,8 @@ pub struct LoadCounts {
     pub gets: u64,
     pub puts: u64,
     pub deletes: u64,
+    /// Pages of groups, rankings and scans.
+    pub lists: u64,
     pub failed: u64,
     /// Rejected without being executed.
     pub refused: u64,
@@ -91,6 +93,7 @@ impl LoadCounts {
             gets: combine(self.gets, other.gets),
             puts: combine(self.puts, other.puts),
             deletes: combine(self.deletes, other.deletes),
+            lists: combine(self.lists, other.lists),
             failed: combine(self.failed, other.failed),
             refused: combine(self.refused, other.refused),
             reads: each(&self.reads, &other.reads),

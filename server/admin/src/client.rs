@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 use crate::{AdminError, ErrorKind};
 
 pub use clock::{clock_now, cluster_ms, wall_ms};
-pub use nodes::{NodeReply, RingRequestError};
+pub use nodes::{Answers, NodeReply, RingRequestError};
 pub use quorate::{
     Bucket, Change as ChangeOfKey, Content, Context, Error, Group, Held, Hint, Inspection, List, Lock, Lookup, Marker,
     Node, Object, Page, PeerStatus, Ranking, RankingPage, RepairRun, RepairStatus, RepairTask, Scan, Scanned,

@@ -1,41 +1,73 @@
-//! The keys and buckets with most operations, or with the largest values.
+//! The keys, groups and buckets with most operations, or with the largest values.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
+    mem,
     pin::pin,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use dynamo::{ident::KeyName, operation::Consistency};
-use futures_util::StreamExt;
+use dynamo::{
+    ident::{GROUP_BITS, Id, KeyName},
+    operation::Consistency,
+};
+use futures_util::{StreamExt, future::join};
+use reports::diagnosis::DiagnosisRequest;
+pub use reports::diagnosis::HotGroup;
 use serde_json::{Value, json};
 
 use crate::{
     AdminError,
-    client::{ClusterConnection, Error, HotKey, HotKeys, sleep},
-    encoding::insert_name,
+    client::{Answers, ClusterConnection, Error, HotKey, HotKeys, Node, sleep},
+    encoding::{insert_json, insert_name},
 };
 
 /// Nodes stop counting a minute after the last request.
 const POLL_INTERVAL: Duration = Duration::from_secs(20);
 
-/// The keys and buckets with most operations, the busiest first.
+/// The keys, groups and buckets with most operations, the busiest first.
 #[derive(Debug)]
 pub struct HotKeysReport {
     /// How long the nodes have counted.
     pub seconds: f64,
     pub keys: Vec<HotKey>,
+    pub groups: Vec<HotGroup>,
     pub buckets: Vec<HotKey>,
+    /// The nodes of an earlier release, which count only operations on single keys.
+    pub outdated: Vec<String>,
     /// The nodes that did not answer, with the reason.
     pub failures: Vec<(String, Error)>,
 }
 
-/// The largest keys and buckets, the largest first.
+/// The largest keys, groups and buckets, the largest first.
 #[derive(Debug)]
 pub struct LargestReport {
     pub keys: Vec<Size>,
+    pub groups: Vec<GroupSize>,
     pub buckets: Vec<Size>,
+}
+
+/// How much there is in a group or ranking. Ordered by size.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct GroupSize {
+    /// Of its sort keys and values. The members of a ranking are mostly keys.
+    pub bytes: u64,
+    pub items: u64,
+    pub value_bytes: u64,
+    pub bucket: String,
+    pub group: Vec<u8>,
+}
+
+/// Finds the largest groups in a scan. The items of a group are adjacent there, apart from those of groups whose ids begin
+/// alike, so only a few groups are open at a time.
+#[derive(Debug, Default)]
+struct LargestGroups {
+    count: usize,
+    largest: BTreeSet<GroupSize>,
+    prefix: u32,
+    open: BTreeMap<(String, Vec<u8>), GroupSize>,
 }
 
 /// How much there is in a bucket or under a key. Ordered by size.
@@ -49,7 +81,7 @@ pub struct Size {
     pub keys: u64,
 }
 
-/// Has all nodes count operations for `time`, and returns the `count` busiest keys and buckets.
+/// Has all nodes count operations for `time`, and returns the `count` busiest keys, groups and buckets.
 pub async fn busiest(
     connection: &ClusterConnection,
     time: Duration,
@@ -58,30 +90,50 @@ pub async fn busiest(
     connection.refresh_overview().await;
     let until = Instant::now() + time;
     let mut begins = true;
-    let replies = loop {
-        let replies = connection.ask(&connection.present(), async |node| node.hot_keys(begins).await).await;
-        let left = until.saturating_duration_since(Instant::now());
-        if left.is_zero() {
-            break replies;
-        }
+    while begins || Instant::now() < until {
+        connection.ask(&connection.present(), async |node| node.hot_keys(begins).await).await;
         begins = false;
-        sleep(left.min(POLL_INTERVAL)).await;
-    };
-    let (mut counted, mut failures) = (Vec::new(), Vec::new());
-    for reply in replies {
-        match reply.answer {
-            Ok(hot) => counted.push(hot),
-            Err(error) => failures.push((reply.name, error)),
-        }
+        sleep(until.saturating_duration_since(Instant::now()).min(POLL_INTERVAL)).await;
     }
-    if counted.is_empty()
-        && let Some((_, error)) = failures.pop()
+    let read = async |node: Node| match join(
+        node.hot_keys(false),
+        node.diagnose::<Vec<HotGroup>>(&DiagnosisRequest::HotGroups),
+    )
+    .await
     {
-        return Err(error.into());
+        (Ok(hot), Err(error)) if error.code() == "unsupported" => Ok((hot, None)),
+        (hot, groups) => Ok((hot?, Some(groups?))),
+    };
+    let Answers { answers, failures } = Answers::of(connection.ask(&connection.present(), read).await)?;
+    let (mut counted, mut groups, mut outdated) = (Vec::new(), Vec::new(), Vec::new());
+    for (name, (hot, hot_groups)) in answers {
+        counted.push(hot);
+        match hot_groups {
+            Some(hot_groups) => groups.extend(hot_groups),
+            None => outdated.push(name),
+        }
     }
     let seconds = counted.iter().map(|hot| hot.milliseconds).max().unwrap_or_default().max(1) as f64 / 1e3;
     let (keys, buckets) = (sum(&counted, count, |hot| &hot.keys), sum(&counted, count, |hot| &hot.buckets));
-    Ok(HotKeysReport { seconds, keys, buckets, failures })
+    Ok(HotKeysReport { seconds, keys, groups: sum_groups(groups, count), buckets, outdated, failures })
+}
+
+fn sum_groups(counted: Vec<HotGroup>, count: usize) -> Vec<HotGroup> {
+    let mut sums = BTreeMap::<_, HotGroup>::new();
+    for hot in counted {
+        let sum = sums.entry((hot.bucket.clone(), hot.group.clone())).or_default();
+        *sum = HotGroup {
+            reads: sum.reads + hot.reads,
+            writes: sum.writes + hot.writes,
+            lists: sum.lists + hot.lists,
+            rankings: sum.rankings + hot.rankings,
+            ..hot
+        };
+    }
+    let mut all: Vec<HotGroup> = sums.into_values().collect();
+    all.sort_by_key(|hot| Reverse(hot.reads + hot.writes));
+    all.truncate(count);
+    all
 }
 
 /// What all nodes together have counted. A client sends each operation to one of them.
@@ -98,17 +150,19 @@ fn sum(counted: &[HotKeys], count: usize, list: impl Fn(&HotKeys) -> &Vec<HotKey
         writes,
     };
     let mut all: Vec<HotKey> = sums.into_iter().map(hot).collect();
-    all.sort_by_key(|hot| std::cmp::Reverse(hot.reads + hot.writes));
+    all.sort_by_key(|hot| Reverse(hot.reads + hot.writes));
     all.truncate(count);
     all
 }
 
-/// Scans all keys, and returns the `count` largest keys and buckets.
+/// Scans all keys, and returns the `count` largest keys, groups and buckets.
 pub async fn largest(connection: &ClusterConnection, count: usize) -> Result<LargestReport, AdminError> {
     let mut scan = pin!(connection.scan(None, Consistency::default()));
     let (mut keys, mut buckets) = (BTreeSet::new(), BTreeMap::<String, Size>::new());
+    let mut groups = LargestGroups { count, ..LargestGroups::default() };
     while let Some(scanned) = scan.next().await {
         let scanned = scanned?;
+        groups.add(&scanned.bucket, &scanned.key, scanned.value_bytes);
         let bucket = buckets.entry(scanned.name().bucket.to_owned()).or_default();
         bucket.value_bytes += scanned.value_bytes;
         bucket.keys += 1;
@@ -120,7 +174,37 @@ pub async fn largest(connection: &ClusterConnection, count: usize) -> Result<Lar
     let mut buckets: Vec<Size> = buckets.into_iter().map(|(bucket, size)| Size { bucket, ..size }).collect();
     buckets.sort_by(|one, other| other.cmp(one));
     buckets.truncate(count);
-    Ok(LargestReport { keys: keys.into_iter().rev().collect(), buckets })
+    Ok(LargestReport { keys: keys.into_iter().rev().collect(), groups: groups.finish(), buckets })
+}
+
+impl LargestGroups {
+    /// Adds a key by its stored names.
+    fn add(&mut self, bucket: &str, key: &[u8], value_bytes: u64) {
+        let name = KeyName::of(bucket, key);
+        let Some(group) = name.group else { return };
+        let prefix = Id::of(bucket.as_bytes(), key).prefix(GROUP_BITS);
+        if mem::replace(&mut self.prefix, prefix) != prefix {
+            self.close();
+        }
+        let size = self.open.entry((name.bucket.to_owned(), group.to_vec())).or_default();
+        size.bytes += name.key.len() as u64 + value_bytes;
+        size.items += 1;
+        size.value_bytes += value_bytes;
+    }
+
+    fn close(&mut self) {
+        for ((bucket, group), size) in mem::take(&mut self.open) {
+            self.largest.insert(GroupSize { bucket, group, ..size });
+            if self.largest.len() > self.count {
+                self.largest.pop_first();
+            }
+        }
+    }
+
+    fn finish(mut self) -> Vec<GroupSize> {
+        self.close();
+        self.largest.into_iter().rev().collect()
+    }
 }
 
 impl HotKeysReport {
@@ -133,7 +217,16 @@ impl HotKeysReport {
             entry
         };
         let list = |hot: &[HotKey]| hot.iter().map(entry).collect::<Value>();
-        json!({"seconds": self.seconds, "keys": list(&self.keys), "buckets": list(&self.buckets)})
+        let group = |HotGroup { bucket, group, reads, writes, lists, rankings }: &HotGroup| {
+            let mut entry =
+                json!({"bucket": bucket, "reads": reads, "writes": writes, "lists": lists, "rankings": rankings});
+            insert_json(&mut entry, "group", group);
+            entry
+        };
+        json!({
+            "seconds": self.seconds, "keys": list(&self.keys), "groups": self.groups.iter().map(group).collect::<Value>(),
+            "buckets": list(&self.buckets), "outdated": self.outdated,
+        })
     }
 }
 
@@ -145,8 +238,14 @@ impl LargestReport {
             entry
         };
         let bucket = |size: &Size| json!({"bucket": size.bucket, "keys": size.keys, "value_bytes": size.value_bytes});
+        let group = |GroupSize { bytes, items, value_bytes, bucket, group }: &GroupSize| {
+            let mut entry = json!({"bucket": bucket, "items": items, "bytes": bytes, "value_bytes": value_bytes});
+            insert_json(&mut entry, "group", group);
+            entry
+        };
         json!({
             "keys": self.keys.iter().map(key).collect::<Value>(),
+            "groups": self.groups.iter().map(group).collect::<Value>(),
             "buckets": self.buckets.iter().map(bucket).collect::<Value>(),
         })
     }

@@ -1,5 +1,6 @@
-//! Administration of a cluster as a library: status, ring changes, repair, upgrades, buckets, users, clients, hot keys
-//! and key inspection. Operations take a [`client::ClusterConnection`] and return typed reports or an [`AdminError`].
+//! Administration of a cluster as a library: status, ring changes, repair, upgrades, buckets, users, clients, hot keys,
+//! slow requests, disk use and key inspection. Operations take a [`client::ClusterConnection`] and return typed reports
+//! or an [`AdminError`].
 //!
 //! The command and the HTTP interface both render these reports. Their JSON forms are defined here, so that the two
 //! agree. Nothing here prints, parses a command line or chooses an exit code.
@@ -12,6 +13,7 @@ pub mod bucket;
 pub mod client;
 pub mod clients;
 pub mod coverage;
+pub mod disk_use;
 pub mod drain;
 pub mod encoding;
 mod error;
@@ -25,6 +27,7 @@ pub mod regions;
 pub mod repair;
 pub mod ring;
 pub mod settings;
+pub mod slow_requests;
 pub mod status;
 pub mod upgrade;
 pub mod users;

@@ -58,13 +58,14 @@ impl LoadReport {
     fn point(&self, loads: &[&NodeLoad], step: u64) -> Option<Value> {
         let running_at = |step| loads.iter().filter(move |load| load.uptime_ms > self.request.age_ms(step));
         let counts = running_at(step + 1).filter_map(|load| load.steps.get(step as usize).copied());
-        let LoadCounts { gets, puts, deletes, failed, refused, reads, writes } =
+        let LoadCounts { gets, puts, deletes, lists, failed, refused, reads, writes } =
             counts.reduce(|sum, counts| sum.zip_with(&counts, u64::saturating_add))?;
         let rate = |count: u64| count as f64 * 1e3 / f64::from(self.request.step_ms);
         let quantiles = |latencies: Latencies| json!({"p50": latencies.quantile(0.5), "p99": latencies.quantile(0.99)});
         Some(json!({
             "at_ms": self.time_ms(step + 1), "nodes": running_at(step).count(),
-            "gets": rate(gets), "puts": rate(puts), "deletes": rate(deletes), "failed": rate(failed), "refused": rate(refused),
+            "gets": rate(gets), "puts": rate(puts), "deletes": rate(deletes), "lists": rate(lists),
+            "failed": rate(failed), "refused": rate(refused),
             "read_seconds": quantiles(reads), "write_seconds": quantiles(writes),
         }))
     }

@@ -26,6 +26,7 @@ pub mod clients;
 pub mod completions;
 pub mod config;
 pub mod dev;
+pub mod disk;
 pub mod encoding;
 pub mod exit;
 pub mod init;
@@ -42,6 +43,7 @@ pub mod repair;
 pub mod ring;
 pub mod serve;
 pub mod settings;
+pub mod slow;
 pub mod status;
 pub mod testkit;
 pub mod top;
@@ -124,6 +126,8 @@ Examples:
     Auth(auth::Auth),
     Clients(clients::Clients),
     Top(top::Top),
+    Slow(slow::Slow),
+    Disk(disk::Disk),
     /// Drain, remove or re-add a node, mark it for maintenance, or shrink its data files.
     #[command(subcommand)]
     Node(node::Node),
@@ -169,6 +173,8 @@ impl Cli {
             Command::Auth(auth) => conclude(auth.run()),
             Command::Clients(clients) => conclude(clients.run()),
             Command::Top(top) => conclude(top.run()),
+            Command::Slow(slow) => conclude(slow.run()),
+            Command::Disk(disk) => conclude(disk.run()),
             Command::Node(node) => conclude(node.run()),
             Command::Status(status) => conclude(status.run()),
             Command::Upgrade(upgrade) => conclude(upgrade.run()),

@@ -44,6 +44,11 @@ macro_rules! say {
 }
 pub(crate) use say;
 
+/// A number per second. A low one keeps a decimal, so that it does not look like none.
+pub fn rate(per_second: f64) -> String {
+    if per_second > 0.0 && per_second < 10.0 { format!("{per_second:.1}") } else { grouped(per_second.round() as u64) }
+}
+
 pub fn is_terminal() -> bool {
     io::stdout().is_terminal()
 }

@@ -1,4 +1,4 @@
-//! `quorate top`: the keys and buckets with most operations, or with the largest values.
+//! `quorate top`: the keys, groups and buckets with most operations, or with the largest values.
 
 use std::time::Duration;
 
@@ -9,18 +9,19 @@ use dynamo::ident::KeyName;
 use super::{
     arguments::{self, Cluster},
     bucket::warn_if_partial,
-    client::{self, ClusterConnection, HotKey},
-    encoding::key_cell,
+    client::{self, ClusterConnection},
+    encoding::{cell, escaped, key_cell},
     exit::{CommandError, Exit},
     output::{self, Output, Rows},
 };
 
-/// Show the busiest keys and buckets, or the largest values.
+/// Show the busiest keys, groups, rankings and buckets, or the largest.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Nodes count operations only while this command is running. The counts are lower bounds, and are \
-        exact when few keys are in use. The exit code is 5 if a node did not respond, in which case its operations \
-        are missing from the result.
+        exact when few keys are in use. A group's counts include the operations on its items. A list, ranking read or \
+        scan counts once for each owner that serves it. The exit code is 5 if a node did not respond, in which case \
+        its operations are missing from the result.
 
 Examples:
   quorate top
@@ -32,11 +33,11 @@ pub struct Top {
     #[arg(long = "for", value_name = "TIME", default_value = "5s", value_parser = arguments::duration)]
     time: Duration,
 
-    /// Show the largest values instead. Reads all keys.
+    /// Show the largest values, groups and buckets instead. Reads all keys.
     #[arg(long, conflicts_with = "time")]
     largest: bool,
 
-    /// Number of keys and buckets to show. Each node reports at most its 100 busiest.
+    /// Number of keys, groups and buckets to show. Each node reports at most its 100 busiest.
     #[arg(long, value_name = "COUNT", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
     count: u16,
 
@@ -53,33 +54,15 @@ impl Top {
 
     async fn busiest(&self, connection: &ClusterConnection) -> Result<Exit, CommandError> {
         let report = hot_keys::busiest(connection, self.time, usize::from(self.count)).await?;
-        let HotKeysReport { seconds, keys, buckets, failures } = &report;
-        failures.iter().for_each(|(name, error)| eprintln!("{name}: {error}"));
-        let rate = |hot: &HotKey| (hot.reads + hot.writes) as f64 / *seconds;
-        if self.cluster.output == Output::Json {
-            output::print_json(&report.as_json())?;
-        } else if keys.is_empty() {
-            output::say!("no operations in {seconds:.0} s")?;
-        } else {
-            let numbers = |hot: &HotKey| {
-                [output::grouped(rate(hot).round() as u64), output::grouped(hot.reads), output::grouped(hot.writes)]
-            };
-            let mut rows = Rows::new("BUCKET | >PER SECOND | >READS | >WRITES | KEY");
-            for hot in keys {
-                let [rate, reads, writes] = numbers(hot);
-                let name = KeyName::of(&hot.bucket, &hot.key);
-                rows.push([name.bucket.to_owned(), rate, reads, writes, key_cell(name)]);
-            }
-            rows.print()?;
-            output::say!("")?;
-            let mut rows = Rows::new("BUCKET | >PER SECOND | >READS | >WRITES");
-            for hot in buckets {
-                let [rate, reads, writes] = numbers(hot);
-                rows.push([hot.bucket.clone(), rate, reads, writes]);
-            }
-            rows.print()?;
+        report.failures.iter().for_each(|(name, error)| eprintln!("{name}: {error}"));
+        if !report.outdated.is_empty() {
+            eprintln!("{}: an earlier release, which counts no groups, lists or scans", report.outdated.join(", "));
         }
-        Ok(if failures.is_empty() { Exit::Done } else { Exit::Different })
+        match self.cluster.output {
+            Output::Json => output::print_json(&report.as_json())?,
+            Output::Table => print_busiest(&report)?,
+        }
+        Ok(if report.failures.is_empty() { Exit::Done } else { Exit::Different })
     }
 
     async fn largest(&self, connection: &ClusterConnection) -> Result<Exit, CommandError> {
@@ -95,6 +78,11 @@ impl Top {
             rows.push([name.bucket.to_owned(), output::bytes(size.value_bytes), key_cell(name)]);
         }
         rows.print()?;
+        let mut rows = Rows::new("BUCKET | >SIZE | >ITEMS | GROUP");
+        for size in &report.groups {
+            rows.push([size.bucket.clone(), output::bytes(size.bytes), output::grouped(size.items), cell(&size.group)]);
+        }
+        rows.print_below()?;
         output::say!("")?;
         let mut rows = Rows::new("BUCKET | >VALUES | >KEYS");
         for size in &report.buckets {
@@ -103,4 +91,41 @@ impl Top {
         rows.print()?;
         Ok(Exit::Done)
     }
+}
+
+fn print_busiest(HotKeysReport { seconds, keys, groups, buckets, .. }: &HotKeysReport) -> Result<(), CommandError> {
+    if buckets.is_empty() {
+        return Ok(output::say!("no operations in {seconds:.0} s")?);
+    }
+    let numbers = |reads: u64, writes: u64| {
+        [output::rate((reads + writes) as f64 / seconds), output::grouped(reads), output::grouped(writes)]
+    };
+    if !keys.is_empty() {
+        let mut rows = Rows::new("BUCKET | >PER SECOND | >READS | >WRITES | KEY");
+        for hot in keys {
+            let ([rate, reads, writes], name) = (numbers(hot.reads, hot.writes), KeyName::of(&hot.bucket, &hot.key));
+            rows.push([name.bucket.to_owned(), rate, reads, writes, key_cell(name)]);
+        }
+        output::say!("{rows}\n")?;
+    }
+    if !groups.is_empty() {
+        let mut rows = Rows::new("BUCKET | >PER SECOND | >READS | >WRITES | READ AS | GROUP");
+        for hot in groups {
+            let [rate, reads, writes] = numbers(hot.reads, hot.writes);
+            let read_as = match (hot.lists > 0, hot.rankings > 0) {
+                (true, true) => "list, ranking",
+                (true, false) => "list",
+                (false, true) => "ranking",
+                (false, false) => "–",
+            };
+            rows.push([escaped(hot.bucket.as_bytes()), rate, reads, writes, read_as.to_owned(), cell(&hot.group)]);
+        }
+        output::say!("{rows}\n")?;
+    }
+    let mut rows = Rows::new("BUCKET | >PER SECOND | >READS | >WRITES");
+    for hot in buckets {
+        let [rate, reads, writes] = numbers(hot.reads, hot.writes);
+        rows.push([escaped(hot.bucket.as_bytes()), rate, reads, writes]);
+    }
+    Ok(rows.print()?)
 }

@@ -28,7 +28,7 @@ use server::{
     access::{Caller, audit},
     membership::unblocked,
     process::clock::wall_ms,
-    worker::{Driver, OwnOperations, region_handle::Message},
+    worker::{Driver, Kind, OwnOperations, RangeRead, Target, region_handle::Message},
 };
 use store::Store;
 use tokio::sync::Mutex;
@@ -185,13 +185,25 @@ impl BucketPages {
         &self,
         bucket: Option<String>,
         cursor: &Cursor,
-        fold: impl FnMut(&mut T, u32, Record, &Bytes) -> ControlFlow<()> + Send + 'static,
+        mut fold: impl FnMut(&mut T, u32, Record, &Bytes) -> ControlFlow<()> + Send + 'static,
     ) -> Result<(T, Option<Cursor>), Failure> {
-        self.check_complete(cursor)?;
-        let (store, start) = (Arc::clone(&self.driver.node.store), cursor.clone());
-        let page = unblocked(move || fold_page(&store, bucket.as_deref(), start, fold)).await?;
-        // A partition may have been handed off and removed during the read.
-        self.check_complete(cursor)?;
+        let (store, start, scanned) = (Arc::clone(&self.driver.node.store), cursor.clone(), bucket.clone());
+        let serve = async {
+            self.check_complete(cursor)?;
+            let mut records = 0;
+            let page = unblocked(move || {
+                let counting = |folded: &mut T, partition, record, stored: &Bytes| {
+                    records += 1;
+                    fold(folded, partition, record, stored)
+                };
+                fold_page(&store, scanned.as_deref(), start, counting).map(|page| (page, records))
+            });
+            let page = page.await?;
+            // A partition may have been handed off and removed during the read.
+            self.check_complete(cursor).map(|()| page)
+        };
+        let read = RangeRead::new(Kind::Scan, Target::Keys { bucket: bucket.as_deref(), prefix: &[] }, Instant::now());
+        let (page, _) = self.driver.read_range(&read, self.caller.as_deref(), serve, |(_, records)| *records).await?;
         Ok(page)
     }
 

@@ -59,6 +59,7 @@ pub(crate) fn metrics(node: &Arc<NodeParts>) -> Vec<Metric> {
     metrics.extend(about_operations(node));
     metrics.extend(about_peers(node, &known, &hints));
     metrics.extend(about_store(node, &store));
+    metrics.extend(about_disk_use(node));
     metrics.extend(about_stored_limits(node));
     metrics.extend(about_backups(node));
     metrics.push(about_autopilot(node));
@@ -203,11 +204,11 @@ fn about_node(node: &NodeParts, known: &RingSnapshot, store: &StoreStatus) -> Ve
 
 fn about_operations(node: &NodeParts) -> Vec<Metric> {
     let ended = OperationMetrics::add_up(&node.operation_metrics).into_iter().map(|ended| {
-        let labels = [("operation", ended.kind), ("level", ended.level), ("outcome", ended.outcome)];
+        let labels = [("operation", ended.kind.name()), ("level", ended.level), ("outcome", ended.outcome)];
         (labels.map(|(label, value)| (label, value.to_owned())).to_vec(), ended.count as f64)
     });
     let durations = OperationMetrics::durations(&node.operation_metrics)
-        .map(|(kind, durations)| (vec![("operation", kind.to_owned())], Histogram::new(&durations)));
+        .map(|(kind, durations)| (vec![("operation", kind.name().to_owned())], Histogram::new(&durations)));
     let refused = OperationMetrics::refusals(&node.operation_metrics)
         .map(|(reason, count)| (vec![("reason", reason.to_owned())], count as f64));
     let sum = |of: fn(&Counters) -> u64| node.counters.iter().map(|counters| of(counters)).sum::<u64>() as f64;
@@ -227,6 +228,11 @@ fn about_operations(node: &NodeParts) -> Vec<Metric> {
             help: "Operations rejected without being executed, by error code",
             values: Values::Counter(refused.collect()),
         },
+        Metric::counter(
+            "quorate_slow_requests",
+            "Client requests that took longer than log.slow_ms",
+            node.slow_requests.total() as f64,
+        ),
         Metric::gauge(
             "quorate_operations_in_flight",
             "Operations in flight from clients and other nodes",
@@ -325,6 +331,25 @@ fn about_store(node: &NodeParts, store: &StoreStatus) -> Vec<Metric> {
         Metric::counter("quorate_cache_misses", "Reads that missed the record cache", store.cache_misses as f64),
         Metric::gauge("quorate_cache_bytes", "Bytes in the record cache", store.cache_bytes as f64),
         Metric::gauge("quorate_ranking_bytes", "Memory used by rankings", node.store.ranking_bytes() as f64),
+    ]
+}
+
+/// Only buckets with a change log have series, which bounds cardinality.
+fn about_disk_use(node: &NodeParts) -> [Metric; 2] {
+    let disk = node.disk_use();
+    let logged = disk.buckets.into_iter().filter(|bucket| bucket.log > 0 || bucket.feed_ms > 0);
+    [
+        Metric::gauges(
+            "quorate_disk_used_bytes",
+            "Disk space of this node's files, by what it holds",
+            "kind",
+            disk.parts.named().map(|(kind, bytes)| (kind, bytes as f64)),
+        ),
+        Metric {
+            name: "quorate_bucket_feed_log_bytes",
+            help: "Size of the bucket's change log on this node",
+            values: Values::Gauge(logged.map(|it| (vec![("bucket", it.bucket)], it.log as f64)).collect()),
+        },
     ]
 }
 

@@ -131,6 +131,7 @@ impl Execution<'_> {
         let session = gateway.session(origin, self.headers).await;
         let execute = async |operation: &Operation| {
             caller.check(self.token.as_bytes(), role_for(operation), operation.address.name().bucket)?;
+            caller.count_request(self.token.as_bytes())?;
             let name = String::from_utf8_lossy(&operation.address.bucket);
             let bucket = self.with_parameters(session.as_ref().map_err(Problem::clone)?.whole_bucket(&name));
             Ok(send(&bucket.timeout(time_left(self.call())?), operation).await?)
@@ -208,6 +209,7 @@ impl Execution<'_> {
         let name = String::from_utf8_lossy(&address.bucket);
         // Checked here as well, where the audit log gets the caller's own address.
         caller.check(self.token.as_bytes(), role, address.name().bucket)?;
+        caller.count_request(self.token.as_bytes())?;
         let session = gateway.session(origin, self.headers).await?;
         let bucket = self.with_parameters(session.whole_bucket(&name)).unordered();
         Ok(work(bucket.timeout(time_left(call)?)).await?)

@@ -268,7 +268,7 @@ pub(super) async fn clients(State(gateway): Node, origin: Caller, uri: Uri, head
     let clients = |connection: Arc<ClusterConnection>| async move {
         let list_only = ClientsRequest::default();
         connection.ask_in_turn(async |node| node.clients(list_only.clone()).await).await?;
-        let replies = clients::query(&connection, &list_only).await;
+        let replies = clients::query_with_rates(&connection, &list_only).await;
         Ok(clients::as_json(&replies))
     };
     query(&gateway, &origin, (&uri, &headers), clients).await

@@ -93,6 +93,8 @@ fn routes() -> Vec<Route> {
         ("delete", "/v1/users/{user}/tokens/{token}", delete(users::remove_token)),
         ("get", "/v1/load", get(load::history)),
         ("post", "/v1/hot-keys", post(load::hot_keys)),
+        ("get", "/v1/slow", get(load::slow)),
+        ("get", "/v1/disk", get(load::disk)),
         ("get", "/v1/upgrade", get(upgrade::status)),
         ("post", "/v1/upgrade/finalize", post(upgrade::finalize)),
         ("get", "/v1/regions", get(regions::status)),
@@ -189,6 +191,8 @@ impl Connection {
 /// Answers any request. Those for single keys take a shorter way than the others: most are.
 pub(super) async fn serve(connection: &Rc<Connection>, request: Request<Incoming>) -> Response<Body> {
     let (head, body) = request.into_parts();
+    let agent = || head.headers.get(header::USER_AGENT).map(|agent| String::from_utf8_lossy(agent.as_bytes()));
+    connection.caller.introduce(|| agent().unwrap_or_default().into_owned());
     let (version, (body, rest)) = (head.version, received(&head.headers, body));
     let mut response = answer(connection, head, body).await;
     if let Some(rest) = rest
@@ -284,6 +288,7 @@ async fn dispatch(connection: &Rc<Connection>, head: &Parts, mut body: Body) -> 
     if let Some(scope) = streamed(path).filter(|_| is_read) {
         let bucket = scope.bucket()?;
         caller.check(token.as_bytes(), Role::Read, &bucket)?;
+        caller.count_request(token.as_bytes())?;
         let response = route(connection, head, body).await;
         let is_whole = response.body().size_hint().exact().is_some();
         return Ok(if is_whole { response } else { response.map(|lines| relay(connection, token, bucket, lines)) });
@@ -291,6 +296,7 @@ async fn dispatch(connection: &Rc<Connection>, head: &Parts, mut body: Body) -> 
     if let Some(call) = GroupCall::of(path) {
         let bucket = Scope::routed(uri)?.bucket()?;
         call.roles().iter().try_for_each(|role| caller.check(token.as_bytes(), *role, &bucket))?;
+        caller.count_request(token.as_bytes())?;
     }
     if changes_without_body(method, path) && has_route(connection, head).await {
         keys::refuse_conditions(headers)?;

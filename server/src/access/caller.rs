@@ -21,7 +21,7 @@ use wire::Certificate;
 
 use super::{
     Access, Snapshot,
-    clients::{Client, Registration},
+    clients::{Client, Identity, Registration},
     refused, shown,
 };
 use crate::process::clock::wall_ms;
@@ -61,6 +61,17 @@ impl Caller {
         credentials: &[u8],
         client: &str,
     ) -> Result<Rc<Self>, Failure> {
+        Self::recognise_agent(access, origin, credentials, client, "")
+    }
+
+    /// The same for an HTTP connection with this `User-Agent`.
+    pub(crate) fn recognise_agent(
+        access: &Arc<Access>,
+        origin: &Origin,
+        credentials: &[u8],
+        client: &str,
+        agent: &str,
+    ) -> Result<Rc<Self>, Failure> {
         access.check_not_pending()?;
         // The connections of one HTTP caller share a client, so there is no port.
         let forwarded = access.forwarded(client, credentials).map(|(name, ip)| (name, SocketAddr::new(ip, 0)));
@@ -81,7 +92,7 @@ impl Caller {
                 }
             },
         };
-        let entry = Client::new(user.clone(), origin, client);
+        let entry = Client::new(Identity::new(&user, origin, client, agent));
         let caller = Rc::new(Self {
             access: Arc::clone(access),
             origin: origin.clone(),
@@ -103,6 +114,10 @@ impl Caller {
 
     pub fn user(&self) -> &str {
         &self.user
+    }
+
+    pub(crate) fn identity(&self) -> &Arc<Identity> {
+        &self.registration.client().identity
     }
 
     pub(crate) fn rights(&self) -> Result<Vec<dynamo::access::Right>, Failure> {
@@ -202,18 +217,9 @@ impl Caller {
         Ok(operations.iter().map(bucket).collect())
     }
 
-    /// Refuses a page of keys or changes of a bucket, or of all, if the caller may not read them. Limits do not refuse it: a scan
-    /// would miss keys, and a watch changes.
-    pub(crate) fn admit_page(&self, bucket: Option<&str>) -> Result<(), Failure> {
-        self.admit_feed(bucket)?;
-        bucket.map_or(Ok(()), |bucket| self.access.membership.check_listable(bucket))
-    }
-
-    /// The same for a page of a feed. It has only keys, so a secondary region can serve it for a strong bucket too.
-    pub(crate) fn admit_feed(&self, bucket: Option<&str>) -> Result<(), Failure> {
-        self.check_feed(bucket)?;
+    /// Counts a request that has no operations on keys toward the connection's rate.
+    pub(crate) fn count_request(&self) {
         self.registration.client().count(1, 0);
-        Ok(())
     }
 
     /// Whether the caller may read what is stored under a name, or under all.
@@ -222,6 +228,7 @@ impl Caller {
         bucket.map_or(Ok(()), |bucket| self.access.membership.check_listable(bucket))
     }
 
+    /// The same for a page of a feed. It has only keys, so a secondary region can serve it for a strong bucket too.
     pub(crate) fn check_feed(&self, bucket: Option<&str>) -> Result<(), Failure> {
         self.access.membership.check_open()?;
         self.check(Role::Read, bucket.map_or("*", bucket_of_str))

@@ -1,6 +1,9 @@
 //! `Kv.list`: this node's first items of a group or a ranking. Other calls are served between the chunks of a list.
 
-use std::time::Duration;
+use std::{
+    cell::Cell,
+    time::{Duration, Instant},
+};
 
 use dynamo::{
     group::{Detail, Item, OwnerList, Query, skip::Skipped},
@@ -34,11 +37,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How often a ranking polls for the end of a running commit. It would rather lag than wait for a stalled disk.
 const COMMIT_POLLS_MAX: usize = 50;
 
-pub(super) async fn owner_list(driver: &Driver, header: &RequestHeader, query: &Query) -> Result<OwnerList, Failure> {
+/// Keeps `index_wait` at the time for which it has waited for a ranking to be built.
+pub(super) async fn owner_list(
+    driver: &Driver,
+    header: &RequestHeader,
+    query: &Query,
+    index_wait: &Cell<Duration>,
+) -> Result<OwnerList, Failure> {
     let (deadline, any) = (driver.deadline(header.budget_ms), query.any_address().store_key);
     check_owner_of(driver, header.epoch, &any)?;
     let mut list = match query.by_score {
-        true => by_score(driver, query, &any, deadline).await?,
+        true => by_score(driver, query, &any, deadline, index_wait).await?,
         false if query.skip > 0 && is_settled(driver, &any) => skip(driver, query, deadline).await?,
         false => by_key(driver, query, deadline).await?,
     };
@@ -125,7 +134,13 @@ fn own_view(driver: &Driver, any: &StoreKey) -> Option<View> {
     driver.node.store.partition_status(bits, any.id().prefix(bits)).map(|status| status.view)
 }
 
-async fn by_score(driver: &Driver, query: &Query, any: &StoreKey, deadline: Tick) -> Result<OwnerList, Failure> {
+async fn by_score(
+    driver: &Driver,
+    query: &Query,
+    any: &StoreKey,
+    deadline: Tick,
+    index_wait: &Cell<Duration>,
+) -> Result<OwnerList, Failure> {
     if driver.ring_snapshot().layout().bucket(&query.bucket).conflict_rule != ConflictRule::default() {
         let message = "a ranking consists of counters, which need a bucket with the conflict rule `siblings`";
         return Err(Failure::new(ErrorCode::InvalidRequest, message));
@@ -137,6 +152,7 @@ async fn by_score(driver: &Driver, query: &Query, any: &StoreKey, deadline: Tick
     }
     let named = (!query.start.is_empty()).then(|| query.address_of(&Item::new(query.start.clone())).store_key);
     prefetch(store, named.into_iter()).await?;
+    let waiting_since = Instant::now();
     loop {
         let record = named.and_then(|key| match store.snapshot().record(key) {
             ReplicaReply::Record(bytes) => record::decode(&key, &bytes).ok(),
@@ -148,8 +164,9 @@ async fn by_score(driver: &Driver, query: &Query, any: &StoreKey, deadline: Tick
                 report_damage(driver, key);
                 return Ok(OwnerList { unreadable: 1, ..OwnerList::default() });
             }
-            Ranked::Pending => check_deadline(driver, deadline)?,
+            Ranked::Pending => index_wait.set(waiting_since.elapsed()),
         }
+        check_deadline(driver, deadline)?;
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -174,7 +191,7 @@ fn describe(
     is_prefetched: bool,
 ) -> Result<bool, Failure> {
     let view = own_view(driver, &query.any_address().store_key);
-    let (mut snapshot, now, pause_at) = (driver.node.store.snapshot(), now(), *bytes + CHUNK_BYTES);
+    let (mut snapshot, now, pause_at) = (driver.node.store.snapshot().noting_reads(), now(), *bytes + CHUNK_BYTES);
     while let Some(item) = list.items.get_mut(*done).filter(|_| *bytes < pause_at) {
         let address = query.address_of(item);
         if !is_prefetched && driver.node.store.is_cold(&address.store_key) {

@@ -26,7 +26,7 @@ use schema::{
 use wire::ConnectionHandle;
 
 use super::{Arrival, changes, feed, list_length, listing, rules};
-use crate::worker::{AdmissionLimit, Begun, Intake, NodeParts, Terms};
+use crate::worker::{AdmissionLimit, Begun, Intake, Kind, NodeParts, RangeRead, Target, Terms};
 
 /// Cap'n Proto counts sizes in words.
 const BYTES_PER_WORD: u64 = 8;
@@ -110,54 +110,64 @@ impl Kv {
         Ok(replies)
     }
 
-    /// A request for changes that the caller may make.
-    fn checked(&self, asked: ChangesRequest) -> Result<ChangesRequest, Failure> {
-        changes::check(self.intake.driver.node.config.watch_bytes)?;
-        if let Some(caller) = &self.intake.caller {
-            caller.admit_page(asked.bucket.as_deref())?;
-        }
-        if asked.bucket.as_ref().is_some_and(|name| is_items_name(name.as_bytes())) {
-            self.intake.driver.node.membership.check_enabled(Feature::DataTypes)?;
-        }
-        Ok(asked)
+    /// Counts a range read that is refused before it was decoded.
+    fn accepted<T>(&self, request: Result<T, Failure>) -> Result<T, Failure> {
+        request.inspect_err(|failure| self.intake.driver.refuse(failure.code, 1))
     }
 
     /// Waits for changes. The caller may lose its right meanwhile, so that is checked again after they were read.
-    async fn next_changes(&self, asked: &ChangesRequest) -> Result<ChangesPage, Failure> {
-        let page = changes::next_page(&self.intake.driver.node, asked).await?;
-        if let Some(caller) = &self.intake.caller {
-            caller.check_page(asked.bucket.as_deref())?;
-        }
-        Ok(page)
+    async fn next_changes(&self, arrival: &Arrival<'_>, asked: &ChangesRequest) -> Result<ChangesPage, Failure> {
+        let (node, target) =
+            (&arrival.driver.node, Target::Keys { bucket: asked.bucket.as_deref(), prefix: &asked.prefix });
+        let read = RangeRead::new(Kind::Watch, target, arrival.at).waiting_up_to(asked.wait_ms);
+        let serve = async {
+            changes::check(node.config.watch_bytes)?;
+            if asked.bucket.as_ref().is_some_and(|name| is_items_name(name.as_bytes())) {
+                node.membership.check_enabled(Feature::DataTypes)?;
+            }
+            let page = changes::next_page(node, asked).await?;
+            self.intake.check_range(&read).map(|()| page)
+        };
+        self.intake.read_range(&read, serve, |page| page.changes.len()).await
     }
 
     /// As for changes, the caller's right is checked before and after the wait.
-    async fn feed_page(&self, asked: Request) -> Result<Page, Failure> {
-        let (driver, caller) = (&self.intake.driver, self.intake.caller.as_ref());
-        let bucket = Some(asked.bucket.clone()).filter(|name| name != ALL_BUCKETS);
-        caller.map_or(Ok(()), |caller| caller.admit_feed(bucket.as_deref()))?;
-        driver.node.membership.check_enabled(Feature::StorageOptions)?;
-        let page = feed::next_page(&driver.node, asked).await?;
-        caller.map_or(Ok(()), |caller| caller.check_feed(bucket.as_deref()))?;
+    async fn feed_page(&self, arrival: &Arrival<'_>, asked: Request) -> Result<Page, Failure> {
+        let (driver, bucket) = (arrival.driver, Some(asked.bucket.clone()).filter(|name| name != ALL_BUCKETS));
+        let target = Target::Keys { bucket: bucket.as_deref(), prefix: &[] };
+        let wait_ms = if asked.scan.is_some() { 0 } else { asked.wait_ms };
+        let read = RangeRead::new(Kind::Feed, target, arrival.at).waiting_up_to(wait_ms);
+        let serve = async {
+            driver.node.membership.check_enabled(Feature::StorageOptions)?;
+            let page = feed::next_page(&driver.node, asked).await?;
+            self.intake.check_range(&read).map(|()| page)
+        };
+        let page = self.intake.read_range(&read, serve, |page| page.entries.len()).await?;
         driver.counters.feed_entries.add(page.entries.len() as u64);
         driver.counters.feed_gaps.add(page.gap.is_some().into());
         Ok(page)
     }
 
-    async fn scan_page(&self, epoch: u64, scan: &Scan) -> Result<ScanPage, Failure> {
-        if let Some(caller) = &self.intake.caller {
-            caller.admit_page(scan.bucket.as_deref())?;
-        }
-        listing::scan_page(&self.intake.driver, epoch, scan).await
+    async fn scan_page(&self, arrival: &Arrival<'_>, epoch: u64, scan: &Scan) -> Result<ScanPage, Failure> {
+        let target = Target::Keys { bucket: scan.bucket.as_deref(), prefix: &scan.prefix };
+        let read = RangeRead::new(Kind::Scan, target, arrival.at);
+        self.intake.read_range(&read, listing::scan_page(arrival.driver, epoch, scan), |page| page.keys.len()).await
     }
 
-    async fn owner_list(&self, header: RequestHeader, query: Query) -> Result<OwnerList, Failure> {
-        if let Some(caller) = &self.intake.caller {
-            caller.admit_page(Some(&query.bucket))?;
-        }
-        self.intake.driver.node.membership.check_enabled(Feature::DataTypes)?;
-        let _admitted = self.intake.quota.admit(1)?.for_client();
-        let mut list = super::groups::owner_list(&self.intake.driver, &header, &query).await?;
+    async fn owner_list(
+        &self,
+        arrival: &Arrival<'_>,
+        header: &RequestHeader,
+        query: &Query,
+    ) -> Result<OwnerList, Failure> {
+        let kind = if query.by_score { Kind::Ranking } else { Kind::List };
+        let read = RangeRead::new(kind, Target::Group { bucket: &query.bucket, group: &query.group }, arrival.at);
+        let serve = async {
+            arrival.driver.node.membership.check_enabled(Feature::DataTypes)?;
+            let admitted = self.intake.quota.admit(1)?.for_client();
+            Ok((super::groups::owner_list(arrival.driver, header, query, &read.index_wait).await?, admitted))
+        };
+        let (mut list, _admitted) = self.intake.read_range(&read, serve, |(list, _)| list.items.len()).await?;
         let mut results: Vec<Reply> = list.items.iter_mut().map_while(|item| Some(*item.result.take()?)).collect();
         // The results count as gets. If a limit refuses them, the client sends those, and retries as usual.
         let get = |item| {
@@ -285,7 +295,10 @@ impl kv::Server for Kv {
         let request = params.get()?.get_request()?;
         let (header, scan) = (RequestHeader::decode(request.get_header()), decode_scan(request));
         drop(params);
-        let page = async { self.scan_page(arrival.lifecycle().check_welcome().and(header)?.epoch, &scan?).await }.await;
+        let page = match self.accepted(arrival.lifecycle().check_welcome().and_then(|()| Ok((header?, scan?)))) {
+            Ok((header, scan)) => self.scan_page(&arrival, header.epoch, &scan).await,
+            Err(failure) => Err(failure),
+        };
         let mut reply = wire.get().init_reply();
         arrival.reply_header(self.admission()).encode(reply.reborrow().init_header());
         encode_scan_page(reply, &page);
@@ -297,11 +310,10 @@ impl kv::Server for Kv {
         let request = params.get()?.get_request()?;
         let (header, query) = (RequestHeader::decode(request.get_header()), decode_list_query(request));
         drop(params);
-        let list = async {
-            arrival.lifecycle().check_welcome()?;
-            self.owner_list(header?, query?).await
+        let list = match self.accepted(arrival.lifecycle().check_welcome().and_then(|()| Ok((header?, query?)))) {
+            Ok((header, query)) => self.owner_list(&arrival, &header, &query).await,
+            Err(failure) => Err(failure),
         };
-        let list = list.await;
         let mut reply = wire.get().init_reply();
         arrival.reply_header(self.admission()).encode(reply.reborrow().init_header());
         encode_owner_list(reply, &list);
@@ -314,11 +326,10 @@ impl kv::Server for Kv {
         let (header, asked) = (RequestHeader::decode(request.get_header()), ChangesRequest::decode(request));
         drop(params);
         // A drained node still takes part as a replica, so its changes count.
-        let page =
-            match arrival.lifecycle().check_serving().and(header).and(asked).and_then(|asked| self.checked(asked)) {
-                Ok(asked) => self.next_changes(&asked).await,
-                Err(failure) => Err(failure),
-            };
+        let page = match self.accepted(arrival.lifecycle().check_serving().and(header).and(asked)) {
+            Ok(asked) => self.next_changes(&arrival, &asked).await,
+            Err(failure) => Err(failure),
+        };
         if let (Some(caller), Ok(page)) = (&self.intake.caller, &page) {
             let buckets: Vec<Bytes> = page.changes.iter().map(|change| change.bucket.clone()).collect();
             let bytes = |change: &StoredChange| change.value.as_ref().map_or(0, |value| value.len() as u64);
@@ -335,7 +346,10 @@ impl kv::Server for Kv {
         let request = params.get()?.get_request()?;
         let (header, asked) = (RequestHeader::decode(request.get_header()), decode_feed_request(request));
         drop(params);
-        let page = async { self.feed_page(arrival.lifecycle().check_serving().and(header).and(asked)?).await }.await;
+        let page = match self.accepted(arrival.lifecycle().check_serving().and(header).and(asked)) {
+            Ok(asked) => self.feed_page(&arrival, asked).await,
+            Err(failure) => Err(failure),
+        };
         let mut reply = wire.get().init_reply();
         arrival.reply_header(self.admission()).encode(reply.reborrow().init_header());
         encode_feed_page(reply, &page);

@@ -84,6 +84,7 @@ pub const ADMIN: Rules = &[
     ("load", Rule::User),
     ("regions", Rule::Operator),
     ("bucketOptions", Rule::User),
+    ("diagnose", Rule::Operator),
 ];
 
 /// The gate in front of an interface.

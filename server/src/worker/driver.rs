@@ -30,14 +30,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
 use control::ClusterState;
 use dynamo::{
     command::Command,
     coordinator::{CallId, Coordinator, CoordinatorConfig, Effect, Input, RegionWork, RequestId},
-    ident::StoreKey,
     layout::{NodeIndex, View},
-    operation::{ErrorCode, Failure, Outcome, Reply},
+    operation::{Address, ErrorCode, Failure, Outcome, Reply},
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
     tick::Tick,
     upgrade::ClusterVersion,
@@ -46,8 +44,8 @@ use schema::convert::{TraceContext, refusal};
 use store::{Completion, CompletionQueue, Flow, HintSubmission, Progress, Rejected, Submission};
 use tokio::sync::Notify;
 
+pub use self::counting::RangeRead;
 use self::{
-    counting::{Kind, kind},
     slow::{LateAnswer, SlowLog},
     traced::TracedWrites,
 };
@@ -55,14 +53,17 @@ use super::{
     NodeParts,
     admission::Admitted,
     busy_poll::BusyPoll,
+    operation_metrics::Asked,
     pacing::Running,
     pending_calls::{PendingCallId, PendingCalls, Results, Ticket},
     record_memory::Reservation,
     replica_requests::ReplicaRequests,
+    request::{Request, Target},
     sharing::Sharing,
     writes_in_flight::WriteCall,
 };
 use crate::{
+    access::Identity,
     membership::RingSnapshot,
     peer::{LinkOwner, Links, OutgoingCall, Urgency},
     process::{clock::wall_ms, counters::Counters, traces::TraceSpan},
@@ -77,10 +78,19 @@ const REPAIR_MS: u64 = 2_000;
 /// The state of a client's batch until its last operation has finished.
 #[derive(Debug)]
 struct Client {
-    /// Its operations: what they do, their keys, and their buckets. Empty if another worker counts them.
-    kinds: Vec<(Kind, StoreKey, Bytes)>,
+    /// Its operations, or `None` for those that were refused. Empty if another worker counts them.
+    asked: Vec<Option<(Asked, Address)>>,
+    /// How many it has, and how many of those in `asked` have no reply yet.
+    operations: usize,
+    unanswered: usize,
+    /// `None` for a node.
+    identity: Option<Arc<Identity>>,
     began: Instant,
+    /// When its latest part started.
+    started: Option<Tick>,
     late_answers: Vec<LateAnswer>,
+    /// The numbers of the operations that other nodes were asked to coordinate.
+    forwards: Vec<(usize, NodeIndex)>,
     /// Another node forwards it, and counts it as its client's.
     is_forwarded: bool,
     /// Its part of a trace, if it belongs to one.
@@ -162,6 +172,28 @@ struct State {
     /// Kept for their capacity.
     effects: Vec<Effect>,
     following: Vec<Effect>,
+}
+
+impl Client {
+    fn new(operations: usize, began: Instant, is_forwarded: bool, span: Option<TraceSpan>) -> Self {
+        Self {
+            asked: Vec::new(),
+            operations,
+            unanswered: 0,
+            identity: None,
+            began,
+            started: None,
+            late_answers: Vec::new(),
+            forwards: Vec::new(),
+            is_forwarded,
+            span,
+            traced_writes: TracedWrites::default(),
+            admitted: None,
+            write_call: None,
+            background: None,
+            reserved: Vec::new(),
+        }
+    }
 }
 
 impl State {
@@ -293,39 +325,32 @@ impl Driver {
         terms: Terms,
         began: Instant,
         mut admitted: Option<Admitted>,
+        identity: Option<Arc<Identity>>,
     ) -> Results<Reply> {
         self.catch_up();
         self.counters.batches.one();
         self.counters.batch_operations.add(operations.len() as u64);
-        if terms.hops == 0 && self.node.hot_keys.is_counting() {
-            self.node.hot_keys.note(self.number, self.now(), &operations);
+        if terms.hops == 0 {
+            self.count_arrivals(operations.iter().flatten().map(|operation| Request::of(operation)));
         }
         self.node.access.refuse_for_full_buckets(&mut operations, &self.ring_snapshot(), &self.node.reaping);
-        let asked = |operation: &Result<Command, Failure>| {
-            let address = operation.as_ref().ok().map(|operation| &operation.address);
-            let (key, bucket) = address.map(|address| (address.store_key, address.bucket.clone())).unzip();
-            (kind(operation), key.unwrap_or(StoreKey([0; 32])), bucket.unwrap_or_default())
-        };
         admitted.iter_mut().for_each(|admitted| admitted.note_writes(parts::weigh_writes(&operations)));
         if terms.hops == 0 && !terms.is_background {
             self.node.pacing.note_foreground(self.node.clock.tick_of(began));
         }
         let mut client = Client {
-            kinds: operations.iter().map(asked).collect(),
-            began,
-            late_answers: Vec::new(),
-            is_forwarded: terms.hops > 0,
-            span: self.span(&operations, terms),
-            traced_writes: TracedWrites::default(),
+            identity,
             admitted,
             write_call: self.node.writes_in_flight.begin(&operations),
-            background: None,
-            reserved: Vec::new(),
+            ..Client::new(operations.len(), began, terms.hops > 0, self.span(&operations, terms))
         };
         let knows_time = self.knows_time(&operations, terms.deadline.since(self.node.clock.tick_of(began)));
         if knows_time && let Some(replies) = self.answer_locally(&operations, terms, &mut client) {
             return Results::Now(replies);
         }
+        let asked = |operation: &Command| (Asked::of(operation), operation.address.clone());
+        client.asked = operations.iter().map(|operation| operation.as_ref().ok().map(asked)).collect();
+        client.unanswered = client.asked.iter().flatten().count();
         let call = self.state.borrow_mut().clients.begin(operations.len(), client);
         match knows_time {
             true => self.start_in_parts(call, operations, terms),
@@ -351,8 +376,11 @@ impl Driver {
             }
             state.coordinator.set_custody(self.node.membership.custody());
             self.look_at_disk(state);
-            if state.clients.companion(call.ticket(first)).is_some_and(|client| client.write_call.is_some()) {
-                state.coordinator.note_short_stall(self.node.stalls.note_write(now));
+            if let Some(client) = state.clients.companion(call.ticket(first)) {
+                client.started = Some(now);
+                if client.write_call.is_some() {
+                    state.coordinator.note_short_stall(self.node.stalls.note_write(now));
+                }
             }
             state.flow = state.admitted(call.ticket(first)).map(Admitted::flow).unwrap_or_default();
             for (at, operation) in (first..).zip(operations) {
@@ -514,6 +542,7 @@ impl Driver {
                         && let Some(client) = state.clients.companion(ticket)
                     {
                         client.reserved.retain(|(at, _)| *at != ticket.index());
+                        client.forwards.push((ticket.index(), to));
                     }
                     let trace = self.trace(state, call);
                     state.links.forward(to, call, *operation, (deadline, trace));
@@ -572,15 +601,19 @@ impl Driver {
                 failure.message = format!("{}. {}", failure.message, self.node.reaping.outlook()).into();
             }
             let took = state.ended_at.get_or_insert_with(Instant::now).saturating_duration_since(client.began);
-            if let Some((kind, ..)) = client.kinds.get(ticket.index()) {
-                self.count(*kind, &reply.outcome, took, client.is_forwarded);
+            if let Some(asked) = client.asked.get(ticket.index()) {
+                self.count(asked.as_ref().map(|(asked, _)| *asked), &reply.outcome, took, client.is_forwarded);
             }
             if let Some(reserved) = client.reserved.iter().position(|(at, _)| *at == ticket.index()) {
                 self.node.record_memory[usize::from(client.is_forwarded)].observe(&reply.outcome, took);
                 drop(client.reserved.swap_remove(reserved));
             }
-            if !client.is_forwarded {
-                self.note_slow(client, ticket.index(), &reply, took);
+            if let Some(Some((asked, address))) = client.asked.get(ticket.index()) {
+                client.unanswered -= 1;
+                if client.unanswered == 0 && !client.is_forwarded && self.is_slow(took) {
+                    let request = Request { asked: *asked, target: Target::Key(address) };
+                    self.note_slow(client, (ticket.index(), request), &reply, took);
+                }
             }
             if let (Some(span), Outcome::Failed(failure)) = (&mut client.span, &reply.outcome) {
                 span.fail(&failure.message);

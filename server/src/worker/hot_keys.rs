@@ -1,6 +1,7 @@
-//! The keys and buckets with most operations of clients, counted on request: while nobody asks, an operation costs a look at one number.
+//! The keys, groups and buckets with most operations of clients, counted on request: while nobody asks, an operation costs a look at one number.
 
 use std::{
+    borrow::Borrow,
     collections::HashMap,
     hash::Hash,
     sync::{
@@ -10,18 +11,19 @@ use std::{
 };
 
 use bytes::Bytes;
-use dynamo::{
-    command::Command,
-    ident::StoreKey,
-    operation::{Action, Failure, Operation},
-    tick::Tick,
-};
+use dynamo::{ident::StoreKey, tick::Tick};
+use reports::diagnosis::HotGroup;
 use schema::convert::{HOT_KEYS_MAX, HotKey, HotKeys};
+
+use super::{
+    operation_metrics::{Asked, Kind},
+    request::{Request, Target},
+};
 
 /// How long a node counts after somebody has asked.
 const COUNT_MS: u64 = 60_000;
 
-/// Most keys that a worker counts. Beyond it, it forgets those with fewest operations, at least half.
+/// Most keys that a worker counts, and most groups and buckets. Beyond it, it forgets those with fewest operations, at least half.
 const KEYS_MAX: usize = 8192;
 
 /// The counts of all workers.
@@ -37,11 +39,24 @@ pub struct HotKeyCounts {
 #[derive(Debug, Default)]
 struct Tally {
     keys: Counted<StoreKey>,
-    buckets: Counted<Bytes>,
+    /// By the bucket, a zero byte and the group.
+    groups: Counted<Vec<u8>>,
+    buckets: Counted<Vec<u8>>,
 }
 
 #[derive(Debug)]
-struct Counted<K>(HashMap<K, HotKey>);
+struct Counted<K>(HashMap<K, Entry>);
+
+#[derive(Clone, Debug, Default)]
+struct Entry {
+    bucket: String,
+    /// The stored key, or the group. Empty for a bucket.
+    name: Bytes,
+    reads: u64,
+    writes: u64,
+    lists: u64,
+    rankings: u64,
+}
 
 impl HotKeyCounts {
     pub fn new(workers: usize) -> Self {
@@ -54,13 +69,13 @@ impl HotKeyCounts {
     }
 
     /// Counts operations that have arrived at a worker.
-    pub fn note(&self, worker: usize, now: Tick, operations: &[Result<Command, Failure>]) {
+    pub(crate) fn note<'r>(&self, worker: usize, now: Tick, requests: impl IntoIterator<Item = Request<'r>>) {
         if now.0 > self.until.load(Ordering::Relaxed) {
             self.until.store(0, Ordering::Relaxed);
             return self.clear();
         }
         let mut tally = locked(&self.workers[worker]);
-        operations.iter().flatten().for_each(|operation| tally.note(operation));
+        requests.into_iter().for_each(|request| tally.note(request));
     }
 
     /// What was counted so far; from now on it counts for a while. `begins`: from the beginning.
@@ -70,14 +85,34 @@ impl HotKeyCounts {
             self.since.store(now.0, Ordering::Relaxed);
         }
         self.until.store(now.after(COUNT_MS).0, Ordering::Relaxed);
-        let mut all = Tally::default();
-        for worker in &self.workers {
-            let Tally { keys, buckets } = &*locked(worker);
-            all.keys.add(keys);
-            all.buckets.add(buckets);
+        let hot = |Entry { bucket, name, reads, writes, .. }| HotKey { bucket, key: name, reads, writes };
+        HotKeys {
+            milliseconds: now.since(Tick(self.since.load(Ordering::Relaxed))),
+            keys: self.highest(|tally| &tally.keys).map(hot).collect(),
+            buckets: self.highest(|tally| &tally.buckets).map(hot).collect(),
         }
-        let milliseconds = now.since(Tick(self.since.load(Ordering::Relaxed)));
-        HotKeys { milliseconds, keys: all.keys.highest(), buckets: all.buckets.highest() }
+    }
+
+    /// The busiest groups of the count that [`Self::ask`] has started.
+    pub fn groups(&self) -> Vec<HotGroup> {
+        let hot = |Entry { bucket, name, reads, writes, lists, rankings }| HotGroup {
+            bucket,
+            group: name.to_vec(),
+            reads,
+            writes,
+            lists,
+            rankings,
+        };
+        self.highest(|tally| &tally.groups).map(hot).collect()
+    }
+
+    /// The busiest entries of all workers together.
+    fn highest<K: Clone + Eq + Hash>(&self, of: fn(&Tally) -> &Counted<K>) -> impl Iterator<Item = Entry> {
+        let mut all = Counted::default();
+        self.workers.iter().for_each(|worker| all.add(of(&locked(worker))));
+        let mut hot: Vec<Entry> = all.0.into_values().collect();
+        hot.sort_by(|one, other| other.operations().cmp(&one.operations()).then_with(|| one.name.cmp(&other.name)));
+        hot.into_iter().take(HOT_KEYS_MAX)
     }
 
     fn clear(&self) {
@@ -86,20 +121,15 @@ impl HotKeyCounts {
 }
 
 impl Tally {
-    fn note(&mut self, operation: &Operation) {
-        let (address, is_read) = (&operation.address, matches!(operation.action, Action::Get { .. }));
-        let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
-        // Copied: the bytes of an operation are part of a request.
-        let copied = Bytes::copy_from_slice;
-        self.keys.note(&address.store_key, is_read, || {
-            (
-                address.store_key,
-                HotKey { bucket: text(&address.bucket), key: copied(&address.key), ..HotKey::default() },
-            )
-        });
-        let bucket = address.bucket.slice_ref(address.bucket_name());
-        self.buckets
-            .note(&bucket, is_read, || (copied(&bucket), HotKey { bucket: text(&bucket), ..HotKey::default() }));
+    fn note(&mut self, Request { asked, target }: Request<'_>) {
+        if let Target::Key(address) = target {
+            self.keys.note(&address.store_key, asked, &address.bucket, &address.key);
+        }
+        let bucket = target.bucket();
+        if let Some(group) = target.group() {
+            self.groups.note(&[bucket, &[0], group].concat()[..], asked, bucket, group);
+        }
+        self.buckets.note(bucket, asked, bucket, &[]);
     }
 }
 
@@ -110,46 +140,55 @@ impl<K> Default for Counted<K> {
 }
 
 impl<K: Clone + Eq + Hash> Counted<K> {
-    fn note(&mut self, key: &K, is_read: bool, first: impl FnOnce() -> (K, HotKey)) {
-        if !self.0.contains_key(key) {
-            if self.0.len() >= KEYS_MAX {
-                self.make_room();
-            }
-            self.0.extend([first()]);
+    fn note<Q: Eq + Hash + ToOwned<Owned = K> + ?Sized>(&mut self, key: &Q, asked: Asked, bucket: &[u8], name: &[u8])
+    where
+        K: Borrow<Q>,
+    {
+        if let Some(entry) = self.0.get_mut(key) {
+            return entry.count(asked);
         }
-        if let Some(hot) = self.0.get_mut(key) {
-            hot.reads += u64::from(is_read);
-            hot.writes += u64::from(!is_read);
+        if self.0.len() >= KEYS_MAX {
+            self.make_room();
         }
+        // Copied: the bytes of an operation are part of a request.
+        let (bucket, name) = (String::from_utf8_lossy(bucket).into_owned(), Bytes::copy_from_slice(name));
+        self.0.entry(key.to_owned()).or_insert(Entry { bucket, name, ..Entry::default() }).count(asked);
     }
 
     /// Forgets the keys with no more operations than the one in the middle. A hot key is not among them, and one that becomes hot later has
     /// lost little.
     fn make_room(&mut self) {
-        let mut counts: Vec<u64> = self.0.values().map(operations).collect();
+        let mut counts: Vec<u64> = self.0.values().map(Entry::operations).collect();
         let at = counts.len() / 2;
         let middle = *counts.select_nth_unstable(at).1;
-        self.0.retain(|_, hot| operations(hot) > middle);
+        self.0.retain(|_, entry| entry.operations() > middle);
     }
 
     fn add(&mut self, other: &Self) {
         for (key, counted) in &other.0 {
-            let hot = self.0.entry(key.clone()).or_insert_with(|| HotKey { reads: 0, writes: 0, ..counted.clone() });
-            hot.reads += counted.reads;
-            hot.writes += counted.writes;
+            self.0.entry(key.clone()).and_modify(|sum| sum.add(counted)).or_insert_with(|| counted.clone());
         }
-    }
-
-    fn highest(self) -> Vec<HotKey> {
-        let mut hot: Vec<HotKey> = self.0.into_values().collect();
-        hot.sort_by(|one, other| operations(other).cmp(&operations(one)).then_with(|| one.key.cmp(&other.key)));
-        hot.truncate(HOT_KEYS_MAX);
-        hot
     }
 }
 
-fn operations(hot: &HotKey) -> u64 {
-    hot.reads + hot.writes
+impl Entry {
+    fn count(&mut self, asked: Asked) {
+        self.reads += u64::from(!asked.is_write);
+        self.writes += u64::from(asked.is_write);
+        self.lists += u64::from(asked.kind == Kind::List);
+        self.rankings += u64::from(asked.kind == Kind::Ranking);
+    }
+
+    fn add(&mut self, other: &Self) {
+        self.reads += other.reads;
+        self.writes += other.writes;
+        self.lists += other.lists;
+        self.rankings += other.rankings;
+    }
+
+    fn operations(&self) -> u64 {
+        self.reads + self.writes
+    }
 }
 
 fn locked(tally: &Mutex<Tally>) -> MutexGuard<'_, Tally> {
@@ -159,16 +198,38 @@ fn locked(tally: &Mutex<Tally>) -> MutexGuard<'_, Tally> {
 #[cfg(test)]
 mod tests {
     use dynamo::{
-        operation::{Address, Consistency, Operation},
+        operation::{Action, Address, Consistency, Operation},
         tick::Tick,
     };
 
-    use super::{Action, COUNT_MS, HotKeyCounts, KEYS_MAX};
+    use super::{Asked, COUNT_MS, HotKeyCounts, KEYS_MAX, Kind, Request, Target};
 
-    fn get(key: &str) -> Result<super::Command, super::Failure> {
+    fn get(key: &str) -> Operation {
         let address = Address::new("default".into(), key.to_owned().into());
-        Ok(Operation { address, consistency: Consistency::default(), action: Action::Get { without_values: false } }
-            .into())
+        Operation { address, consistency: Consistency::default(), action: Action::Get { without_values: false } }
+    }
+
+    #[test]
+    fn a_hot_group_is_found_among_more_groups_than_are_counted() {
+        let counts = HotKeyCounts::new(2);
+        counts.ask(Tick(5), true);
+        let read = |worker, kind, target: Target<'_>| {
+            counts.note(worker, Tick(6), [Request { asked: Asked::range(kind), target }]);
+        };
+        for at in 0..3 * KEYS_MAX {
+            read(0, Kind::List, Target::Group { bucket: "shop", group: at.to_string().as_bytes() });
+            if at % 100 == 0 {
+                read(at / 100 % 2, Kind::Ranking, Target::Group { bucket: "shop", group: b"sold" });
+            }
+        }
+        read(0, Kind::Watch, Target::Keys { bucket: Some("shop+"), prefix: b"sold\0" });
+        let item = Operation { address: Address::named("shop", Some(b"sold"), "tea".into()), ..get("") };
+        counts.note(1, Tick(6), [Request::of(&item)]);
+        let (hot, rankings) = (counts.groups().swap_remove(0), (3 * KEYS_MAX as u64).div_ceil(100));
+        assert_eq!((&*hot.bucket, &hot.group[..]), ("shop", &b"sold"[..]));
+        assert_eq!((hot.reads, hot.lists, hot.rankings), (rankings + 2, 0, rankings));
+        let buckets = counts.ask(Tick(7), false).buckets;
+        assert_eq!((buckets.len(), buckets[0].reads), (1, hot.reads + 3 * KEYS_MAX as u64));
     }
 
     #[test]
@@ -177,9 +238,9 @@ mod tests {
         assert!(!counts.is_counting(), "nobody has asked");
         counts.ask(Tick(5), true);
         for at in 0..10 * KEYS_MAX {
-            counts.note(at % 2, Tick(6), &[get(&at.to_string())]);
+            counts.note(at % 2, Tick(6), [Request::of(&get(&at.to_string()))]);
             if at % 100 == 0 {
-                counts.note(at % 2, Tick(6), &[get("hot")]);
+                counts.note(at % 2, Tick(6), [Request::of(&get("hot"))]);
             }
         }
         let found = counts.ask(Tick(1005), false);
@@ -192,9 +253,9 @@ mod tests {
     fn it_stops_when_nobody_asks_for_a_while() {
         let counts = HotKeyCounts::new(1);
         counts.ask(Tick(5), true);
-        counts.note(0, Tick(5 + COUNT_MS), &[get("k")]);
+        counts.note(0, Tick(5 + COUNT_MS), [Request::of(&get("k"))]);
         assert!(counts.is_counting());
-        counts.note(0, Tick(6 + COUNT_MS), &[get("k")]);
+        counts.note(0, Tick(6 + COUNT_MS), [Request::of(&get("k"))]);
         assert!(!counts.is_counting() && counts.ask(Tick(7 + COUNT_MS), false).keys.is_empty());
     }
 }

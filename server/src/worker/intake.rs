@@ -1,6 +1,6 @@
-//! How the operations of a caller begin: they are admitted, checked by the caller's rights, and started.
+//! How the operations of a caller begin: they are admitted, checked by the caller's rights, and started by the driver, which counts them.
 
-use std::rc::Rc;
+use std::{rc::Rc, sync::Arc};
 
 use bytes::Bytes;
 use dynamo::{
@@ -9,7 +9,7 @@ use dynamo::{
 };
 use schema::convert::{found_bytes, operation_bytes};
 
-use super::{ConnectionQuota, Driver, Results, Terms};
+use super::{ConnectionQuota, Driver, Kind, RangeRead, Results, Target, Terms};
 use crate::access::Caller;
 
 /// For the operations of one connection.
@@ -49,7 +49,31 @@ impl Intake {
         if terms.hops > 0 {
             self.driver.counters.forwarded_here.add(count as u64);
         }
-        Ok(Begun { results: self.driver.execute(operations, terms, admitted), buckets })
+        let identity = self.caller.as_ref().map(|caller| Arc::clone(caller.identity()));
+        Ok(Begun { results: self.driver.execute(operations, terms, admitted, identity), buckets })
+    }
+
+    /// Runs and counts a range read, if the caller may make it. Rate limits do not refuse it: a scan would miss keys, and
+    /// a watch changes. `items` gives the size of its result.
+    pub(crate) async fn read_range<T>(
+        &self,
+        read: &RangeRead<'_>,
+        serve: impl Future<Output = Result<T, Failure>>,
+        items: impl FnOnce(&T) -> usize,
+    ) -> Result<T, Failure> {
+        self.check_range(read).inspect_err(|failure| self.driver.refuse(failure.code, 1))?;
+        self.driver.read_range(read, self.caller.as_deref(), serve, items).await
+    }
+
+    /// Fails unless the caller may make a range read.
+    pub(crate) fn check_range(&self, read: &RangeRead<'_>) -> Result<(), Failure> {
+        let Some(caller) = &self.caller else { return Ok(()) };
+        let bucket = match read.request.target {
+            Target::Key(address) => Some(address.name().bucket),
+            Target::Group { bucket, .. } => Some(bucket),
+            Target::Keys { bucket, .. } => bucket,
+        };
+        if read.request.asked.kind == Kind::Feed { caller.check_feed(bucket) } else { caller.check_page(bucket) }
     }
 
     /// Counts what the caller has read. `buckets` are those of [`Begun`].

@@ -1,17 +1,18 @@
-//! Feeds the node's load history from the counters that the workers keep for metrics, so requests pay nothing for it.
+//! Feeds the node's load history and the rates of its clients from their counters, so requests pay nothing for either.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use dynamo::operation::Failure;
 use reports::load::{LoadCounts, LoadRequest, NodeLoad, SAMPLE_INTERVAL, Sample};
 
-use super::{NodeParts, OperationMetrics};
+use super::{Kind, NodeParts, OperationMetrics};
 
 /// Samples the node's load until its worker stops.
 pub(crate) async fn run(node: Arc<NodeParts>) {
     loop {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
         node.load_history.record(sample(&node));
+        node.access.clients.sample(Instant::now());
     }
 }
 
@@ -30,15 +31,18 @@ fn totals(workers: &[OperationMetrics]) -> LoadCounts {
     let mut totals = LoadCounts { refused, ..LoadCounts::default() };
     for ended in OperationMetrics::add_up(workers) {
         let total = match ended.kind {
-            _ if !matches!(ended.outcome, "found" | "siblings" | "not_found" | "stored") => &mut totals.failed,
-            "get" => &mut totals.gets,
-            "put" => &mut totals.puts,
-            _ => &mut totals.deletes,
+            _ if ended.is_failure => &mut totals.failed,
+            Kind::Get => &mut totals.gets,
+            Kind::Put => &mut totals.puts,
+            Kind::Delete => &mut totals.deletes,
+            Kind::List | Kind::Ranking | Kind::Scan => &mut totals.lists,
+            // These also poll an idle cluster.
+            Kind::Watch | Kind::Feed => continue,
         };
         *total += ended.count;
     }
     for (kind, durations) in OperationMetrics::durations(workers) {
-        let latencies = if kind == "get" { &mut totals.reads } else { &mut totals.writes };
+        let latencies = if matches!(kind, Kind::Put | Kind::Delete) { &mut totals.writes } else { &mut totals.reads };
         let cumulative = durations.counts.iter().map(|(_, count)| *count).chain([durations.count]);
         let mut below = 0;
         for (bucket, count) in latencies.0.iter_mut().zip(cumulative) {
@@ -56,7 +60,7 @@ mod tests {
     use dynamo::operation::{Action, Address, Consistency, ErrorCode, Failure, Operation, Outcome};
 
     use super::{OperationMetrics, totals};
-    use crate::worker::operation_metrics::Asked;
+    use crate::worker::operation_metrics::{Asked, Ending};
 
     #[test]
     fn the_load_history_has_the_latency_buckets_of_the_metrics() {
@@ -64,7 +68,7 @@ mod tests {
         let get = Asked::of(&Operation { address, consistency: Consistency::default(), action });
         let (workers, failed) = ([OperationMetrics::default()], Outcome::Failed(Failure::new(ErrorCode::Internal, "")));
         for millis in [3, 60_000] {
-            workers[0].note(get, &failed, Duration::from_millis(millis));
+            workers[0].note(get, Ending::of(get.kind, &failed), Duration::from_millis(millis));
         }
         let totals = totals(&workers);
         assert_eq!((totals.gets, totals.failed, totals.reads.0.last()), (0, 2, Some(&1)));

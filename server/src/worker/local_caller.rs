@@ -2,7 +2,7 @@
 //! identity and address, and pass the same admission control, rights and metrics as those of RPC.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     net::SocketAddr,
     rc::Rc,
     sync::{Arc, PoisonError},
@@ -54,6 +54,8 @@ pub struct LocalCaller {
     origin: Origin,
     /// What serves the connection.
     interface: &'static str,
+    /// The name that the caller gave in its first request.
+    agent: OnceCell<String>,
     known: RefCell<Option<Known>>,
     /// Until when this node is left alone, because it was overloaded.
     refused_until: Cell<Option<Instant>>,
@@ -141,6 +143,7 @@ impl WorkerHandle {
             quota,
             origin,
             interface,
+            agent: OnceCell::new(),
             known: RefCell::default(),
             refused_until: Cell::default(),
             end: Rc::default(),
@@ -164,6 +167,19 @@ impl LocalCaller {
             self.driver.node.seen_clocks.observe(&operation.address, &reply.outcome, &layout);
         }
         replies
+    }
+
+    /// Names the caller for `quorate clients` and `quorate slow`. Only the first name counts.
+    pub fn introduce(&self, agent: impl FnOnce() -> String) {
+        self.agent.get_or_init(agent);
+    }
+
+    /// Counts a request toward the caller's rate, if another client executes it on the caller's behalf.
+    pub fn count_request(&self, token: &[u8]) -> Result<(), Failure> {
+        self.with_caller(token, |caller| {
+            caller.count_request();
+            Ok(())
+        })
     }
 
     /// Fails unless the cluster serves the holder of this token.
@@ -348,7 +364,8 @@ impl LocalCaller {
             }
             return Err(failure);
         }
-        let caller = Caller::recognise(access, &self.origin, token, self.interface)?;
+        let agent = self.agent.get().map_or("", String::as_str);
+        let caller = Caller::recognise_agent(access, &self.origin, token, self.interface, agent)?;
         let (ended, end) = (caller.ended(), Rc::clone(&self.end));
         let watch = spawn_local(async move {
             ended.await;

@@ -14,8 +14,8 @@ use store::Store;
 use super::{
     admission::AdmissionLimit, backlog::Backlog, hot_keys::HotKeyCounts, local_writes::WriteIds,
     operation_metrics::OperationMetrics, pacing::Pacing, record_memory::RecordMemory, refusal_log::RefusalLog,
-    region_handle::RegionHandle, sharing::LastCalls, stalls::Stalls, worker_tasks::WorkerTasks,
-    writes_in_flight::WritesInFlight,
+    region_handle::RegionHandle, sharing::LastCalls, slow_requests::RecentSlowRequests, stalls::Stalls,
+    worker_tasks::WorkerTasks, writes_in_flight::WritesInFlight,
 };
 use crate::{
     access::Access,
@@ -62,6 +62,7 @@ pub struct NodeParts {
     pub(super) load_history: LoadHistory,
     /// What clients ask for most, counted on request.
     pub hot_keys: HotKeyCounts,
+    pub slow_requests: RecentSlowRequests,
     /// Latencies of clients' calls and of the replica requests that they cause, by worker.
     pub(crate) client_latencies: Arc<[LatencyHistogram]>,
     /// Limits what clients may have in flight.
@@ -98,6 +99,7 @@ impl NodeParts {
             operation_metrics: (0..workers).map(|_| OperationMetrics::default()).collect(),
             load_history: LoadHistory::default(),
             hot_keys: HotKeyCounts::new(workers),
+            slow_requests: RecentSlowRequests::default(),
             client_limit: Arc::new(AdmissionLimit::new(config.admission.operations_max, config.admission.bytes_max)),
             peer_limit: Arc::new(AdmissionLimit::new(
                 config.memory.scale(PEER_OPERATIONS_MAX),

@@ -5,6 +5,7 @@ pub(crate) mod cold_reads;
 mod compaction_schedule;
 pub(crate) mod compactor;
 mod compression;
+pub(crate) mod disk_contents;
 pub(crate) mod disk_usage;
 mod feed;
 pub(crate) mod listing;

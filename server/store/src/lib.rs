@@ -18,7 +18,7 @@
 //! | `merkle`, `index`, `feed`, `directory` | a shard's Merkle trees and their change log; its indexes and rankings; its logs of changed keys; creating and identifying the data directory |
 //! | `wal` | the commit log, checkpoints, overlays, the record cache, consistent reads, prefetching, and compaction |
 //! | `lmdb` | tables, the page reader, the checks before a write, space accounting |
-//! | `group_commit`, `recent_writes` | the queue in front of a writer and its replies; the log that watches read |
+//! | `group_commit`, `recent_writes`, `recent_reads` | the queue in front of a writer and its replies; the log that watches read; the reads that eviction considers |
 //! | `disk`, `format`, `config` | the file system and the read pool; byte formats without I/O; [`StoreConfig`] |
 //! | `error`, `limits`, `bug` | errors, shared limits, failpoints |
 //!
@@ -48,6 +48,7 @@ mod index;
 mod limits;
 mod lmdb;
 mod merkle;
+mod recent_reads;
 mod recent_writes;
 mod scrub;
 mod shard;
@@ -57,6 +58,7 @@ pub mod wall_clock;
 pub use api::{
     cold_reads::{disk_is_busy, is_deferred},
     compactor::{CompactionScope, CompactionStatus, Compactor},
+    disk_contents::{BucketContents, DiskContents},
     disk_usage::DiskUsage,
     listing::GroupWalk,
     scan::{ScanChunk, ScanError, VisitedChunk},
@@ -84,6 +86,7 @@ pub use hints::{
 pub use index::ranking::Ranked;
 pub use limits::{GROUP_BYTES_MAX, GROUP_WRITES_MAX, SCAN_BYTES_MAX, SCAN_RECORDS_MAX, SCAN_TIME_MAX};
 pub use lmdb::{raw::RawEngine, space::Pressure};
+pub use recent_reads::RecentReads;
 pub use recent_writes::{RecentWrite, RecentWrites};
 pub use scrub::{full::ScrubReport, incremental::ScrubStep, progress::ScrubProgress};
 pub use shard::view_feed::ViewFeed;

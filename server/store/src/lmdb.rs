@@ -13,6 +13,7 @@ pub(crate) mod guard;
 mod header;
 mod lock_file;
 pub(crate) mod mapping;
+mod outline;
 pub(crate) mod packing;
 pub(crate) mod packing_writer;
 mod page;

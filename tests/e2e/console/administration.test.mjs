@@ -163,6 +163,42 @@ describe('administration in the console', { timeout: 600_000 }, () => {
     await heading(HOSTILE);
   });
 
+  it('shows the feed, the protection and the disk use of a bucket', async () => {
+    const url = `${cluster.url('n2')}/v1/buckets/logs`;
+    const configure = (data) => page.request.patch(url, { headers: { Authorization: `Bearer ${tokens.root}` }, data });
+    assert.ok((await configure({ feed: '2h', deletion_protection: true })).ok());
+    await open('buckets');
+    await cell('logs', 'Feed', /^2 h/);
+    await cell('logs', 'Protected', 'yes');
+    await open('disk');
+    await cell('logs', 'Feed', /^2 h/);
+    await cell('n3', 'Data', /[1-9]/);
+    await inspect('disk');
+    assert.ok((await configure({ deletion_protection: false })).ok());
+  });
+
+  it('shows the names of clients and slow requests as text', async () => {
+    const headers = { Authorization: `Bearer ${tokens.root}`, 'User-Agent': HOSTILE };
+    const named = page.getByRole('cell', { name: HOSTILE }).first();
+    await open('load');
+    while (!(await named.isVisible())) {
+      await page.request.get(`${cluster.url('n3')}/v1/buckets/logs/groups/g/count`, { headers });
+    }
+    await inspect('clients');
+    const timing = { queue_ms: 3, replicas: [{ node: 'n2', answered_ms: 880 }] };
+    const names = { node: 'n1', bucket: 'logs', group: HOSTILE, user: 'root', client: HOSTILE, address: '[::1]:1' };
+    const request = { ...names, at_ms: 1, took_ms: 900, operation: 'list', outcome: 'found', items: 9, timing };
+    await page.route('**/v1/slow*', async (route) => {
+      const report = await (await route.fetch()).json();
+      await route.fulfill({ json: { ...report, requests: [{ ...request, says: 'disk of n2' }] } });
+    });
+    await open('slow');
+    await cell('0', 'Cause', 'disk of n2');
+    await cell('0', 'Key', HOSTILE);
+    await inspect('slow');
+    await page.unrouteAll({ behavior: 'wait' });
+  });
+
   it('enables, pauses and resumes the autopilot', async () => {
     await open('autopilot');
     await button('Enable…').click();

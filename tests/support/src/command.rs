@@ -16,17 +16,19 @@ use crate::wait_until;
 const COMMAND_TIMEOUT: &str = "60s";
 
 /// The subcommands that talk to a cluster, and so take `--timeout`.
-const REMOTE: [&str; 13] = [
+const REMOTE: [&str; 15] = [
     "auth",
     "autopilot",
     "bucket",
     "clients",
+    "disk",
     "kv",
     "node",
     "reap",
     "repair",
     "ring",
     "settings",
+    "slow",
     "status",
     "top",
     "upgrade",

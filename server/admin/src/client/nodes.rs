@@ -24,6 +24,32 @@ pub struct NodeReply<T> {
     pub answer: Result<T, Error>,
 }
 
+/// The answers to a request that several nodes were asked, with the names of the nodes.
+#[derive(Debug)]
+pub struct Answers<T> {
+    pub answers: Vec<(String, T)>,
+    /// The nodes that did not answer, with the reason.
+    pub failures: Vec<(String, Error)>,
+}
+
+impl<T> Answers<T> {
+    /// Fails if no node has answered.
+    pub(crate) fn of(replies: Vec<NodeReply<T>>) -> Result<Self, AdminError> {
+        let (mut answers, mut failures) = (Vec::new(), Vec::new());
+        for NodeReply { name, answer, .. } in replies {
+            match answer {
+                Ok(answer) => answers.push((name, answer)),
+                Err(error) => failures.push((name, error)),
+            }
+        }
+        // That a node is down explains less than the refusal of another.
+        match failures.iter().min_by_key(|(_, error)| error.retryable()) {
+            Some((_, error)) if answers.is_empty() => Err(error.clone().into()),
+            Some(_) | None => Ok(Self { answers, failures }),
+        }
+    }
+}
+
 impl ClusterConnection {
     /// Like [`Self::nodes`], with an error for an unknown name.
     pub fn find_nodes(&self, names: &[String]) -> Result<Vec<NodeIndex>, AdminError> {

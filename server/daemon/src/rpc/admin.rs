@@ -3,6 +3,7 @@
 mod autopilot;
 mod backups;
 mod bucket_options;
+mod diagnosis;
 mod reaping;
 mod regions;
 mod ring_changes;
@@ -57,7 +58,7 @@ pub(super) struct Admin {
     connection: ConnectionHandle,
     /// `None` for another node.
     caller: Option<Rc<Caller>>,
-    /// Held during an inspection or an export.
+    /// Held during an inspection, an export or a diagnosis.
     turn: Mutex<()>,
     /// Whether the audit log says that this connection exports records.
     has_exported: Cell<bool>,
@@ -378,6 +379,7 @@ impl admin::Server for Admin {
         bucket_options(BucketOptionsParams, BucketOptionsResults): decode_json_request => answer_bucket_options,
         bucket_usage(BucketUsageParams, BucketUsageResults): decode_json_request => buckets.count,
         compact(CompactParams, CompactResults): decode_json_request => answer_compact,
+        diagnose(DiagnoseParams, DiagnoseResults): decode_json_request => answer_diagnose,
         drop_bucket(DropBucketParams, DropBucketResults): decode_json_request => buckets.delete,
         load(LoadParams, LoadResults): decode_json_request => answer_load,
         reaping(ReapingParams, ReapingResults): decode_json_request => answer_reaping,

@@ -4,7 +4,7 @@
 
 import { isOperator, isOwner, owned, owns } from './access.js';
 import { Problem, send } from './api.js';
-import { action, bytes, clockTime, count, el, several } from './charts.js';
+import { action, bytes, clockTime, count, duration, el, several } from './charts.js';
 import { NAME, choice, dialog, fetchOnce, field, filtered, rowAction, segment } from './forms.js';
 import { NO_LIMITS, limitFields, limitsCell, limitsFrom } from './limits.js';
 import { byName, card, note, notify, part, table } from './views.js';
@@ -19,6 +19,7 @@ const LEVELS = { one: 'one', available: 'available', quorum: 'quorum', all: 'all
 /** @type {Properties} */
 const DEFAULTS = { conflict_rule: 'siblings', level: 'available', r: 0, w: 0 };
 const STORAGE = { when_full: 'reject', compression: 'none' };
+const NO_FEED_OR_PROTECTION = { feed_ms: 0, deletion_protection: false };
 
 /** @type {View} */
 export const buckets = { title: 'Buckets', needs: (app) => (isOwner(app) ? ['bucketSettings'] : []), draw };
@@ -69,7 +70,7 @@ function recount(app) {
 function merged({ feeds, local }) {
   const settings = feeds.bucketSettings.data;
   // A bucket is not among the settings if they have been reset since it was counted.
-  const reset = settings && { ...DEFAULTS, ...STORAGE, limits: NO_LIMITS };
+  const reset = settings && { ...DEFAULTS, ...STORAGE, ...NO_FEED_OR_PROTECTION, limits: NO_LIMITS };
   const all = new Map(local.counts?.data?.map((one) => [one.bucket, { ...one, ...reset }]));
   for (const one of settings ?? []) {
     all.set(one.bucket, { ...all.get(one.bucket), ...one });
@@ -91,6 +92,8 @@ function columns(app) {
     ['Level', ({ level, r, w }) => [level, r > 0 && ` r=${r}`, w > 0 && ` w=${w}`]],
     ['Conflicts', (one) => RULES[one.conflict_rule]],
     ['Storage', storageCell],
+    ['Feed', (one) => (one.feed_ms > 0 ? duration(one.feed_ms / 1_000) : '–')],
+    ['Protected', (one) => (one.deletion_protection ? 'yes' : '–')],
   ];
   if (isOwner(app)) {
     shown.push(

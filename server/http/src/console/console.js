@@ -11,9 +11,11 @@ import { autopilot } from './autopilot.js';
 import { backups } from './backups.js';
 import { COUNTED_MAX, buckets } from './buckets.js';
 import { action, bytes, clockTime, count, duration, el, entry, facts, patch, prose, several } from './charts.js';
+import { disk } from './disk.js';
 import { hotKeys } from './hot-keys.js';
 import { load as loadView } from './load.js';
 import { regions } from './regions.js';
+import { slow } from './slow.js';
 import { users } from './users.js';
 import { versions } from './versions.js';
 import { STATES, VIEWS, ask, badge, note, notify, part } from './views.js';
@@ -33,6 +35,8 @@ const FEEDS = {
   history: ['/v1/ring/history', 10_000],
   repair: ['/v1/repair', 2_000],
   clients: ['/v1/clients', 5_000],
+  slow: ['/v1/slow?limit=100', 5_000],
+  disk: ['/v1/disk', 10_000],
   bucketSettings: ['/v1/bucket-settings', 5_000],
   users: ['/v1/users', 5_000],
   upgrade: ['/v1/upgrade', 3_000],
@@ -56,8 +60,8 @@ const HIDDEN_FACTOR = 5;
 const { overview, ring, changes, repairs } = VIEWS;
 
 const views = {
-  overview, load: loadView, 'hot-keys': hotKeys, keys: { title: 'Keys', needs: [], draw: drawKeys }, buckets, users,
-  ring, regions, changes, autopilot, repairs, backups, versions,
+  overview, load: loadView, 'hot-keys': hotKeys, slow, disk, keys: { title: 'Keys', needs: [], draw: drawKeys }, buckets,
+  users, ring, regions, changes, autopilot, repairs, backups, versions,
 };
 
 const isAllowed = (view) => view.isAllowed?.(app) ?? true;

@@ -3,9 +3,10 @@
 /** @import { App, Column, HotKey, HotKeys, View } from './types.js' */
 
 import { isOperator } from './access.js';
-import { bytesOf, encodeKey, fromBase64, hexOf, send, textOf } from './api.js';
+import { send } from './api.js';
 import { bar, clockTime, el, perSecond } from './charts.js';
 import { fetchOnce } from './forms.js';
+import { nameCell } from './names.js';
 import { card, note, part, table } from './views.js';
 
 const SECONDS = /** @type {const} */ ([2, 10, 30]);
@@ -52,7 +53,7 @@ function draw(app) {
 }
 
 /** @param {HotKeys} data */
-function report({ seconds, keys, buckets, missing }) {
+function report({ seconds, keys, groups, buckets, missing, outdated }) {
   /** @type {(title: string, first: Column<HotKey>, rows: HotKey[]) => HTMLElement} */
   const ranking = (title, first, rows) => {
     const most = Math.max(...rows.map(({ reads, writes }) => reads + writes));
@@ -71,28 +72,13 @@ function report({ seconds, keys, buckets, missing }) {
   };
   return [
     missing.length > 0 && note('warning', `No counts from ${missing.join(', ')}.`),
+    outdated.length > 0 && note('warning', `No groups or lists from ${outdated.join(', ')}: the release is too old.`),
     el(
       'div.charts.rankings',
       {},
-      ranking('Busiest keys', ['Key', keyCell, 'name'], keys),
-      ranking('Busiest buckets', ['Bucket', ({ bucket }) => el('b', {}, bucket), 'name'], buckets),
+      ranking('Busiest keys', ['Key', nameCell, 'name'], keys),
+      groups.length > 0 && ranking('Busiest groups and rankings', ['Group', nameCell, 'name'], groups),
+      ranking('Busiest buckets', ['Bucket', nameCell, 'name'], buckets),
     ),
-  ];
-}
-
-/** @param {HotKey} hot */
-function keyCell(hot) {
-  /** @param {'key' | 'group'} name */
-  const decode = (name) => (name in hot ? bytesOf(hot[name]) : fromBase64(hot[`${name}_base64`] ?? ''));
-  /** @param {Uint8Array | null} name */
-  const shown = (name) => (textOf(name)?.trim() ? textOf(name) : `hex ${hexOf(name)}`);
-  const [key, group] = [decode('key'), decode('group')];
-  if (group?.length) {
-    const href = `#keys/${encodeURIComponent(hot.bucket)}:${encodeKey(group)}/${encodeKey(key)}`;
-    return [el('a.text', { href }, shown(key)), el('small', {}, `${hot.bucket}, group ${shown(group)}`)];
-  }
-  return [
-    el('a.text', { href: `#keys/${encodeURIComponent(hot.bucket)}/${encodeKey(key)}` }, shown(key)),
-    el('small', {}, hot.bucket),
   ];
 }

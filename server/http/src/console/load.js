@@ -4,7 +4,8 @@
 
 import { isOperator } from './access.js';
 import { action, clockTime, duration, el, latency, lineChart, perSecond } from './charts.js';
-import { byName, card, clientsCard, note, part, table } from './views.js';
+import { clientsCard } from './clients.js';
+import { byName, card, note, part, table } from './views.js';
 
 const WINDOWS = /** @type {const} */ ([
   ['load', '5 min'],
@@ -88,7 +89,7 @@ function charts(app, { points, nodes, from_ms: from, to_ms: to, step_ms: step })
     el(
       'div.charts',
       {},
-      rates('Operations', ['gets', 'puts', 'deletes']),
+      rates('Operations', ['gets', 'puts', 'deletes', 'lists']),
       rates('Errors', ['failed', 'refused']),
       latencies('Read latency', 'read_seconds'),
       latencies('Write latency', 'write_seconds'),
@@ -118,6 +119,7 @@ function nodesCard({ nodes, step_ms: step }) {
     rate('Gets', 'gets'),
     rate('Puts', 'puts'),
     rate('Deletes', 'deletes'),
+    rate('Lists', 'lists'),
     rate('Failed', 'failed'),
     rate('Refused', 'refused'),
     p99('Read p99', 'read_seconds'),

@@ -13,6 +13,8 @@ export interface Bucket extends Properties {
   limits: Limits;
   when_full: string;
   compression: string;
+  feed_ms: number;
+  deletion_protection: boolean;
   compression_ratio?: number | null;
   keys?: number;
   live_bytes?: number | null;
@@ -20,18 +22,67 @@ export interface Bucket extends Properties {
   dead_bytes?: number | null;
 }
 
-export type Rate = 'gets' | 'puts' | 'deletes' | 'failed' | 'refused';
+export type Rate = 'gets' | 'puts' | 'deletes' | 'lists' | 'failed' | 'refused';
 export type Latency = 'read_seconds' | 'write_seconds';
 export type Point = Record<'at_ms' | 'nodes' | Rate, number> & Record<Latency, Record<'p50' | 'p99', number | null>>;
 export type NodeLoad = { node: string; error?: string; started_ms?: number; latest?: Point | null };
 export type Load = { from_ms: number; to_ms: number; step_ms: number; points: Point[]; nodes: NodeLoad[] };
 
-export interface HotKey extends Partial<Record<'key' | 'key_base64' | 'group' | 'group_base64', string>> {
+/** A bucket, a group or a key. */
+export interface Named extends Partial<Record<'key' | 'key_base64' | 'group' | 'group_base64', string>> {
   bucket: string;
+}
+
+export interface HotKey extends Named {
   reads: number;
   writes: number;
 }
-export type HotKeys = { seconds: number; keys: HotKey[]; buckets: HotKey[]; missing: string[] };
+
+export interface HotKeys extends Record<'keys' | 'groups' | 'buckets', HotKey[]> {
+  seconds: number;
+  missing: string[];
+  outdated: string[];
+}
+
+/** The rates are null if a node of an older release can't provide them. */
+export interface Client extends Record<'operations_per_second' | 'bytes_per_second', number | null> {
+  client: string;
+  agent: string;
+  user: string;
+  tls: boolean;
+}
+
+export interface NodeClients {
+  node: string;
+  clients?: (Client & { address: string; seconds: number; operations: number })[];
+  closed?: (Client & { host: string })[];
+}
+
+export interface SlowRequest extends Named {
+  node: string;
+  at_ms: number;
+  took_ms: number;
+  operation: string;
+  outcome: string;
+  items: number;
+  user: string;
+  client: string;
+  address: string;
+  says: string;
+  timing: { queue_ms: number; replicas: { node: string; answered_ms: number | null }[] };
+}
+
+export interface Slow {
+  requests: SlowRequest[];
+  omitted: number;
+  nodes: { node: string; error?: string; threshold_ms?: number }[];
+}
+
+type BucketKind = 'total' | 'data' | 'tombstones' | 'logs';
+export type DiskKind = BucketKind | 'indexes' | 'hints' | 'journals' | 'unused' | 'disk_free';
+export type BucketDisk = { bucket: string; feed_ms: number } & Record<`${BucketKind}_bytes`, number>;
+export type NodeDisk = { node: string; error?: string } & Partial<Record<`${DiskKind}_bytes` | 'disk_wait_ms', number>>;
+export type Disk = { nodes: NodeDisk[]; buckets: BucketDisk[] };
 
 export interface Upgrade {
   state: 'complete' | 'mixed' | 'pending' | 'finalizing';
@@ -110,7 +161,9 @@ interface Answers {
   load: Load;
   loadQuarter: Load;
   loadHour: Load;
-  clients: unknown;
+  clients: NodeClients[];
+  slow: Slow;
+  disk: Disk;
   history: { author: string | null }[];
   bucketSettings: Bucket[];
   users: { users: User[] };

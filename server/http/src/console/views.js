@@ -1,5 +1,5 @@
 /**
- * The views of the cluster: its state, its ring and changes of it, repairs, and clients. Each one draws what the page knows at the moment, and
+ * The views of the cluster: its state, its ring and changes of it, and repairs. Each one draws what the page knows at the moment, and
  * is drawn again with every answer. The keys have a module of their own.
  */
 
@@ -145,7 +145,7 @@ function stateCard({ state, says, staged, moving, waiting, clocks_off: clocksOff
 
 const sum = (list, read) => list.reduce((total, one) => total + (read(one) || 0), 0);
 
-const operations = ({ gets, puts, deletes, failed }) => gets + puts + deletes + failed;
+const operations = ({ gets, puts, deletes, lists = 0, failed }) => gets + puts + deletes + lists + failed;
 
 function tiles({ feeds }) {
   const answering = feeds.status.data.nodes.filter((node) => node.peers);
@@ -595,39 +595,6 @@ function repairs(app) {
         ], hints)),
     ];
   });
-}
-
-// Clients.
-
-/** Clients have a connection to each node, and some have several: one line for all of them. */
-export function clientsCard(nodes) {
-  const clients = new Map();
-  for (const { node, clients: connected = [] } of nodes) {
-    for (const { client, user, address, tls, seconds, operations, bytes: size } of connected) {
-      const host = address.slice(0, address.lastIndexOf(':'));
-      const name = JSON.stringify([client, user, host, tls]);
-      const none = { nodes: new Set(), connections: 0, seconds: 0, operations: 0, size: 0 };
-      const known = clients.get(name) ?? { name, client, user, host, tls, ...none };
-      known.nodes.add(node);
-      known.connections += 1;
-      known.seconds = Math.max(known.seconds, seconds);
-      known.operations += operations;
-      known.size += size;
-      clients.set(name, known);
-    }
-  }
-  const rows = [...clients.values()].sort((one, other) => other.operations - one.operations);
-  return card('Connected clients', {}, rows.length === 0
-    ? el('p.quiet', {}, 'No clients are connected.')
-    : table('Connected clients', [
-      ['Client', (row) => [el('b', {}, row.client || 'unnamed'), el('small', {}, `from ${row.host}`)], 'name'],
-      ['User', (row) => row.user || '–'],
-      ['TLS', (row) => (row.tls ? 'yes' : 'no')],
-      ['Connections', (row) => `${count(row.connections)} to ${several(row.nodes.size, 'node')}`, 'number'],
-      ['Longest', (row) => duration(row.seconds), 'number'],
-      ['Operations', (row) => count(row.operations), 'number'],
-      ['Bytes', (row) => bytes(row.size), 'number'],
-    ], rows));
 }
 
 /** The views by the part of the address that selects them, with the answers that they need besides those that are always fetched. */

@@ -1,8 +1,8 @@
-//! The load on the cluster: its recent history, and the busiest keys as `quorate top` finds them.
+//! The load on the cluster: its recent history, and what `quorate top`, `slow` and `disk` show.
 
 use std::{num::NonZeroUsize, time::Duration};
 
-use admin::{hot_keys, load};
+use admin::{disk_use, hot_keys, load, slow_requests};
 use axum::{
     body::Body,
     extract::State,
@@ -16,6 +16,7 @@ use crate::parameters::Parameters;
 const WINDOW_DEFAULT: Duration = Duration::from_secs(300);
 const MEASUREMENT_DEFAULT: Duration = Duration::from_secs(2);
 const KEYS_DEFAULT: usize = 20;
+const SLOW_REQUESTS_DEFAULT: usize = 20;
 
 /// The response must arrive within the timeout of queries, and that of common proxies.
 const MEASUREMENT_MAX: Duration = Duration::from_secs(30);
@@ -31,6 +32,23 @@ pub(crate) async fn history(State(gateway): Node, origin: Caller, uri: Uri, head
     let window = Parameters::of(&uri, &["window"])?.window.unwrap_or(WINDOW_DEFAULT);
     query(&gateway, &origin, (&Uri::default(), &headers), move |connection| async move {
         Ok(load::query(&connection, window).await?.as_json())
+    })
+    .await
+}
+
+pub(crate) async fn slow(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
+    let limit = Parameters::of(&uri, &["limit"])?.limit.unwrap_or(SLOW_REQUESTS_DEFAULT);
+    query(&gateway, &origin, (&Uri::default(), &headers), move |connection| async move {
+        connection.refresh_overview().await;
+        Ok(slow_requests::query(&connection, &connection.present(), None, limit).await?.as_json())
+    })
+    .await
+}
+
+pub(crate) async fn disk(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
+    query(&gateway, &origin, (&uri, &headers), |connection| async move {
+        connection.refresh_overview().await;
+        Ok(disk_use::query(&connection, &connection.present()).await?.as_json())
     })
     .await
 }

@@ -2,6 +2,7 @@
 
 use std::{
     rc::Rc,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -11,7 +12,7 @@ use dynamo::{
 };
 use tokio::{sync::oneshot, task::spawn_local, time::sleep};
 
-use super::{Admitted, Driver, Results, Terms};
+use super::{Admitted, Driver, Identity, Results, Terms};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -21,6 +22,7 @@ impl Driver {
         operations: Vec<Result<Command, Failure>>,
         terms: Terms,
         admitted: Admitted,
+        identity: Option<Arc<Identity>>,
     ) -> Results<Reply> {
         let (driver, began, (answer, answered)) = (Rc::clone(self), Instant::now(), oneshot::channel());
         // The writes need the rest of their time limit, and may wait again at the node that they are forwarded to.
@@ -29,7 +31,7 @@ impl Driver {
             while began.elapsed() < longest && driver.node.access.awaits_eviction(&operations, &driver.node.reaping) {
                 sleep(POLL_INTERVAL).await;
             }
-            let replies = match driver.execute_here(operations, terms, began, Some(admitted)) {
+            let replies = match driver.execute_here(operations, terms, began, Some(admitted), identity) {
                 Results::Now(replies) => Ok(replies),
                 Results::Later(replies) => replies.await,
             };

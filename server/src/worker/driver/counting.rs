@@ -1,63 +1,112 @@
-//! A worker's counters: the results of clients' operations, and what its coordinator counts.
+//! Counts every operation of a client, for `top`, the metrics and `slow`, and publishes the coordinator's counters.
+//!
+//! Operations on keys reach the driver through `Intake::begin`, and range reads through `Intake::read_range`. Those two
+//! also check the caller's rights, so an operation that bypasses the counting would bypass authorization too.
 
-use std::time::Duration;
+use std::{
+    cell::Cell,
+    time::{Duration, Instant},
+};
 
 use dynamo::{
-    command::Command,
     coordinator::Coordinator,
-    operation::{Action, ErrorCode, Failure, Outcome},
+    operation::{ErrorCode, Failure, Outcome},
 };
 
 use super::Driver;
-use crate::worker::operation_metrics::Asked;
+use crate::{
+    access::Caller,
+    worker::{
+        operation_metrics::{Asked, Ending, Kind},
+        request::{Request, Target},
+    },
+};
 
-/// The kind of a client's operation, to count its result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Get(Asked),
-    Put(Asked),
-    Delete(Asked),
-    Invalid,
+/// A request for many keys of this node's own replica.
+#[derive(Debug)]
+pub struct RangeRead<'r> {
+    pub(crate) request: Request<'r>,
+    pub(super) arrived: Instant,
+    /// How long it may wait for changes without being slow.
+    pub(super) patience: Duration,
+    /// How long it has waited for a ranking to be built.
+    pub(crate) index_wait: Cell<Duration>,
 }
 
-impl Kind {
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Get(_) => "get",
-            Self::Put(_) => "put",
-            Self::Delete(_) => "delete",
-            Self::Invalid => "operation",
-        }
+/// Counts a range read when it is dropped. Callers give up on the slowest reads, which then never return.
+struct RunningRead<'r> {
+    driver: &'r Driver,
+    read: &'r RangeRead<'r>,
+    caller: Option<&'r Caller>,
+    started: Instant,
+    /// `None` if it was refused.
+    ending: Option<Ending>,
+    items: usize,
+}
+
+impl<'r> RangeRead<'r> {
+    pub fn new(kind: Kind, target: Target<'r>, arrived: Instant) -> Self {
+        let request = Request { asked: Asked::range(kind), target };
+        Self { request, arrived, patience: Duration::ZERO, index_wait: Cell::default() }
+    }
+
+    /// For a long poll.
+    pub(crate) fn waiting_up_to(self, wait_ms: u32) -> Self {
+        Self { patience: Duration::from_millis(wait_ms.into()), ..self }
     }
 }
 
 impl Driver {
-    /// Counts the result of a client's operation.
-    pub(super) fn count(&self, kind: Kind, outcome: &Outcome, took: Duration, is_forwarded: bool) {
+    /// Runs and counts a range read that the caller may make. `items` gives the size of its result.
+    pub async fn read_range<T>(
+        &self,
+        read: &RangeRead<'_>,
+        caller: Option<&Caller>,
+        serve: impl Future<Output = Result<T, Failure>>,
+        items: impl FnOnce(&T) -> usize,
+    ) -> Result<T, Failure> {
+        caller.inspect(|caller| caller.count_request());
+        self.count_arrivals([read.request]);
+        let ending = Some(Ending::CANCELED);
+        let mut running = RunningRead { driver: self, read, caller, started: Instant::now(), ending, items: 0 };
+        let result = serve.await;
+        match result.as_ref().map(items) {
+            Err(failure) if is_refusal(failure) => {
+                self.refuse(failure.code, 1);
+                running.ending = None;
+            }
+            items => (running.ending, running.items) = (Some(Ending::of_range(items)), items.unwrap_or(0)),
+        }
+        result
+    }
+
+    /// Counts requests for `top`, while that is running.
+    pub(super) fn count_arrivals<'r>(&self, requests: impl IntoIterator<Item = Request<'r>>) {
+        if self.node.hot_keys.is_counting() {
+            self.node.hot_keys.note(self.number, self.now(), requests);
+        }
+    }
+
+    /// Counts the result of an operation on a key. `asked` is `None` if it was refused before it started.
+    pub(super) fn count(&self, asked: Option<Asked>, outcome: &Outcome, took: Duration, is_forwarded: bool) {
         let counters = &self.counters;
-        // An increment is a put that is answered with its sum.
-        let stored = Outcome::Stored { context: None, siblings: 1, clock: 0 };
-        let outcome = if matches!((kind, outcome), (Kind::Put(_), Outcome::Found { .. })) { &stored } else { outcome };
-        if !is_forwarded && let Kind::Get(asked) | Kind::Put(asked) | Kind::Delete(asked) = kind {
-            self.node.operation_metrics[self.number].note(asked, outcome, took);
+        let Some(asked) = asked else {
+            return match outcome {
+                Outcome::Failed(failure) => self.refuse(failure.code, 1),
+                _ => counters.operations_invalid.one(),
+            };
+        };
+        if !is_forwarded {
+            self.node.operation_metrics[self.number].note(asked, Ending::of(asked.kind, outcome), took);
         }
-        if let (Kind::Invalid, Outcome::Failed(failure)) = (kind, outcome) {
-            self.refuse(failure.code, 1);
-            return;
-        }
-        let counter = match (kind, outcome) {
-            (Kind::Invalid, _) => &counters.operations_invalid,
-            (Kind::Get(_), Outcome::Found { .. }) => &counters.gets_found,
-            (Kind::Get(_), Outcome::NotFound { .. }) => &counters.gets_not_found,
-            (Kind::Get(_), Outcome::Stored { .. } | Outcome::Failed(_)) => &counters.gets_failed,
-            (Kind::Put(_), Outcome::Stored { .. }) => &counters.puts_stored,
-            (Kind::Put(_), Outcome::Found { .. } | Outcome::NotFound { .. } | Outcome::Failed(_)) => {
-                &counters.puts_failed
-            }
-            (Kind::Delete(_), Outcome::Stored { .. }) => &counters.deletes_stored,
-            (Kind::Delete(_), Outcome::Found { .. } | Outcome::NotFound { .. } | Outcome::Failed(_)) => {
-                &counters.deletes_failed
-            }
+        let counter = match (asked.kind, outcome) {
+            (Kind::Put, Outcome::Stored { .. } | Outcome::Found { .. }) => &counters.puts_stored,
+            (Kind::Put, _) => &counters.puts_failed,
+            (Kind::Delete, Outcome::Stored { .. }) => &counters.deletes_stored,
+            (Kind::Delete, _) => &counters.deletes_failed,
+            (_, Outcome::Found { .. }) => &counters.gets_found,
+            (_, Outcome::NotFound { .. }) => &counters.gets_not_found,
+            (_, Outcome::Stored { .. } | Outcome::Failed(_)) => &counters.gets_failed,
         };
         counter.one();
     }
@@ -95,19 +144,19 @@ impl Driver {
     }
 }
 
-/// The kind of an operation, or of one that could not be decoded.
-pub(crate) fn kind(operation: &Result<Command, Failure>) -> Kind {
-    match operation {
-        Err(_) => Kind::Invalid,
-        Ok(operation) => {
-            let asked = Asked::of(operation);
-            match operation.action {
-                Action::Get { .. } | Action::Touch { .. } => Kind::Get(asked),
-                Action::Put { .. } | Action::PutIfAbsent { .. } | Action::Increment { .. } | Action::Update { .. } => {
-                    Kind::Put(asked)
-                }
-                Action::Delete { .. } => Kind::Delete(asked),
-            }
+impl Drop for RunningRead<'_> {
+    fn drop(&mut self) {
+        let Self { driver, read, caller, started, ending: Some(ending), items } = *self else { return };
+        let took = read.arrived.elapsed().saturating_sub(read.patience);
+        driver.node.operation_metrics[driver.number].note(read.request.asked, ending, took);
+        if driver.is_slow(took) {
+            driver.note_slow_range(read, caller.map(|caller| &**caller.identity()), (started, took), (ending, items));
         }
     }
+}
+
+/// Whether a range read was turned away rather than failed. During a rebalance, owners routinely refer to others.
+fn is_refusal(failure: &Failure) -> bool {
+    !failure.owners.is_empty()
+        || !matches!(failure.code, ErrorCode::Unavailable | ErrorCode::Corrupt | ErrorCode::Internal)
 }

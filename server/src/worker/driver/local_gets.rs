@@ -10,7 +10,7 @@ use dynamo::{
     operation::{Address, Failure, Reply},
 };
 
-use super::{Client, Driver, Terms, features::needed_feature, slow::LateAnswer};
+use super::{Asked, Client, Driver, Request, Terms, features::needed_feature, slow::LateAnswer};
 use crate::{maintenance::read_warm, process::clock::wall_ms};
 
 impl Driver {
@@ -57,13 +57,15 @@ impl Driver {
         let ended = Instant::now();
         self.busy_poll.note_event(ended);
         let took = ended.saturating_duration_since(client.began);
-        let is_slow = !client.is_forwarded && self.slow_from().is_some_and(|slow| took >= slow);
-        for (at, reply) in replies.iter().enumerate() {
-            self.count(client.kinds[at].0, &reply.outcome, took, client.is_forwarded);
-            if is_slow {
-                client.late_answers.push(LateAnswer { operation: at, node: None, after: took });
-                self.note_slow(client, at, reply, took);
-            }
+        for (operation, reply) in operations.iter().flatten().zip(&replies) {
+            self.count(Some(Asked::of(operation)), &reply.outcome, took, client.is_forwarded);
+        }
+        if !client.is_forwarded
+            && self.is_slow(took)
+            && let (Some(Ok(first)), Some(reply)) = (operations.first(), replies.first())
+        {
+            client.late_answers.push(LateAnswer { operation: 0, node: None, after: took });
+            self.note_slow(client, (0, Request::of(first)), reply, took);
         }
         Some(replies)
     }

@@ -14,7 +14,7 @@ use dynamo::{
 };
 use tokio::{sync::oneshot, task::spawn_local};
 
-use super::{Client, Driver, Results, Terms, Ticket, TracedWrites};
+use super::{Client, Driver, Results, Terms, Ticket};
 use crate::process::clock::wall_ms;
 
 /// Writes for other workers, by worker.
@@ -56,18 +56,7 @@ impl Driver {
     fn propose_for_other(self: &Rc<Self>, operations: Vec<Command>, terms: Terms) -> Results<super::Reply> {
         self.catch_up();
         let operations: Vec<_> = operations.into_iter().map(Ok).collect();
-        let client = Client {
-            kinds: Vec::new(),
-            began: Instant::now(),
-            late_answers: Vec::new(),
-            is_forwarded: true,
-            span: self.span(&operations, terms),
-            traced_writes: TracedWrites::default(),
-            admitted: None,
-            write_call: None,
-            background: None,
-            reserved: Vec::new(),
-        };
+        let client = Client::new(operations.len(), Instant::now(), true, self.span(&operations, terms));
         let call = self.state.borrow_mut().clients.begin(operations.len(), client);
         self.start(call, 0, operations, terms);
         self.state.borrow_mut().clients.results(call)

@@ -1,5 +1,7 @@
-//! The log of slow operations: what was asked, how long it took, when each owner of the key answered, and how long its disk and the way to it
-//! take at this moment. Most slow operations are explained by one disk or one connection.
+//! Describes slow requests for the log and for `quorate slow`: what was asked and by whom, when each owner of the key answered, and how
+//! long its disk and its connection take at this moment. Most slow operations are explained by one disk or one connection.
+//!
+//! The log has no keys, because it has other readers than the cluster's operators.
 
 use std::{
     cell::Cell,
@@ -9,13 +11,23 @@ use std::{
 
 use dynamo::{
     coordinator::CallId,
-    ident::StoreKey,
+    ident::{StoreKey, user_key},
     layout::NodeIndex,
     operation::{Outcome, Reply},
 };
+use reports::diagnosis::{Cause, ReplicaTiming, SlowRequest, Timing};
 
-use super::{Client, Driver, State, Ticket};
-use crate::membership::PeerGauge;
+use super::{Client, Driver, State, Ticket, counting::RangeRead};
+use crate::{
+    access::Identity,
+    membership::PeerGauge,
+    process::clock::wall_ms,
+    range_reads::FOR_CLIENTS,
+    worker::{
+        operation_metrics::Ending,
+        request::{Request, Target},
+    },
+};
 
 /// Lines of one worker in a second: when everything is slow, a few operations say why.
 const LINES_PER_SECOND: u32 = 5;
@@ -74,73 +86,172 @@ impl Driver {
     }
 
     /// How long an operation takes that is slow, if such are logged.
-    pub(super) fn slow_from(&self) -> Option<Duration> {
+    fn slow_from(&self) -> Option<Duration> {
         let slow_ms = self.node.config.log.slow_ms;
         (slow_ms > 0).then(|| Duration::from_millis(u64::from(slow_ms)))
     }
 
-    /// Logs an operation of a client's call that took longer than `log.slow_ms`.
-    pub(super) fn note_slow(&self, client: &Client, operation: usize, reply: &Reply, took: Duration) {
-        let Some(slow) = self.slow_from().filter(|slow| took >= *slow) else { return };
-        let (kind, store_key, bucket) = &client.kinds[operation];
-        let Some(left_out) = self.slow_log.take(Instant::now()) else { return };
-        let outcome = match &reply.outcome {
-            Outcome::Found { .. } => "found",
-            Outcome::NotFound { .. } => "not found",
-            Outcome::Stored { .. } => "stored",
-            Outcome::Failed(failure) => &failure.message,
-        };
-        tracing::warn!(
-            target: "slow",
-            took_ms = took.as_millis() as u64,
-            id = %store_key.id(),
-            need = reply.receipt.need,
-            left_out,
-            "slow {} in bucket {}: {outcome}; {}",
-            kind.name(),
-            String::from_utf8_lossy(dynamo::layout::bucket_of(bucket)),
-            self.waits(store_key, reply, |node| {
-                let mut late = client.late_answers.iter().filter(|late| late.operation == operation).peekable();
-                // Another node has coordinated it, and knows.
-                late.peek()?;
-                Some(late.find(|late| late.node == node).map_or(slow / 2, |late| late.after))
-            })
-        );
+    pub(super) fn is_slow(&self, took: Duration) -> bool {
+        self.slow_from().is_some_and(|slow| took >= slow)
     }
 
-    /// When each owner of a key has answered, and what its disk and the way to it take at this moment.
-    fn waits(
+    /// Records a slow call by the operation that finished last, which has this number in it.
+    pub(super) fn note_slow(
+        &self,
+        client: &Client,
+        (at, request): (usize, Request<'_>),
+        reply: &Reply,
+        took: Duration,
+    ) {
+        let Target::Key(address) = request.target else { return };
+        let known = self.ring_snapshot();
+        let forwarded_to = client.forwards.iter().find(|(operation, _)| *operation == at);
+        let timing = Timing {
+            queue_ms: client.started.map_or(0, |started| started.since(self.node.clock.tick_of(client.began))),
+            index_ms: 0,
+            stall_ms: self.stall_ms(client.began),
+            forwarded_to: forwarded_to.and_then(|(_, to)| known.layout().member(*to)).map(|member| member.name.clone()),
+            replicas: self.replica_timings(&address.store_key, reply, |node| {
+                client.late_answers.iter().find(|late| (late.operation, late.node) == (at, node)).map(|late| late.after)
+            }),
+        };
+        let ending = Ending::of(request.asked.kind, &reply.outcome);
+        let slow = self.describe_slow(request, client.identity.as_deref(), (took, timing), (ending, client.operations));
+        if let Some(left_out) = self.slow_log.take(Instant::now()) {
+            let outcome = match &reply.outcome {
+                Outcome::Found { .. } => "found",
+                Outcome::NotFound { .. } => "not found",
+                Outcome::Stored { .. } => "stored",
+                Outcome::Failed(failure) => &failure.message,
+            };
+            tracing::warn!(
+                target: "slow",
+                took_ms = slow.took_ms,
+                id = %address.store_key.id(),
+                need = reply.receipt.need,
+                left_out,
+                "slow {} in bucket {}: {outcome}; {}",
+                slow.operation,
+                slow.bucket,
+                describe_owners(&slow.timing.replicas),
+            );
+        }
+        self.node.slow_requests.add(slow);
+    }
+
+    pub(super) fn note_slow_range(
+        &self,
+        read: &RangeRead<'_>,
+        identity: Option<&Identity>,
+        (started, took): (Instant, Duration),
+        result: (Ending, usize),
+    ) {
+        let timing = Timing {
+            queue_ms: milliseconds(started.saturating_duration_since(read.arrived)),
+            index_ms: milliseconds(read.index_wait.get()),
+            stall_ms: self.stall_ms(read.arrived + read.patience),
+            ..Timing::default()
+        };
+        let mut slow = self.describe_slow(read.request, identity, (took, timing), result);
+        if slow.cause == Cause::Read && FOR_CLIENTS.waits.is_cold() {
+            slow.cause = Cause::Disk;
+        }
+        if let Some(left_out) = self.slow_log.take(Instant::now()) {
+            tracing::warn!(
+                target: "slow",
+                took_ms = slow.took_ms,
+                items = slow.items,
+                left_out,
+                "slow {} in bucket {}: {}; {}",
+                slow.operation,
+                slow.bucket.escape_debug(),
+                slow.outcome,
+                slow.cause.describe(&slow.cause_node),
+            );
+        }
+        self.node.slow_requests.add(slow);
+    }
+
+    fn describe_slow(
+        &self,
+        Request { asked, target }: Request<'_>,
+        identity: Option<&Identity>,
+        (took, timing): (Duration, Timing),
+        (ending, items): (Ending, usize),
+    ) -> SlowRequest {
+        let (known, took_ms) = (self.ring_snapshot(), milliseconds(took));
+        let own = known.me.and_then(|me| known.layout().member(me)).map_or(&self.node.config.name, |me| &me.name);
+        let (cause, cause_node) = timing.cause(own, took_ms, asked.is_write, ending.is_failure());
+        SlowRequest {
+            at_ms: wall_ms(),
+            took_ms,
+            operation: asked.kind.name().to_owned(),
+            outcome: ending.name().to_owned(),
+            bucket: String::from_utf8_lossy(target.bucket()).into_owned(),
+            group: target.group().map(<[u8]>::to_vec),
+            key: match target {
+                Target::Key(address) => Some(user_key(&address.bucket, &address.key).to_vec()),
+                Target::Group { .. } | Target::Keys { .. } => None,
+            },
+            items: items as u64,
+            user: identity.map(|identity| identity.user.clone()).unwrap_or_default(),
+            client: identity.map(Identity::name).unwrap_or_default(),
+            address: identity.map(|identity| identity.address.to_string()).unwrap_or_default(),
+            cause,
+            cause_node: cause_node.to_owned(),
+            timing,
+        }
+    }
+
+    fn stall_ms(&self, since: Instant) -> u64 {
+        self.node.stalls.log(self.number).longest_ms(self.node.clock.tick_of(since), self.now())
+    }
+
+    /// When each owner of a key has answered, and what its disk and its connection take at this moment.
+    fn replica_timings(
         &self,
         store_key: &StoreKey,
         reply: &Reply,
         answered_after: impl Fn(Option<NodeIndex>) -> Option<Duration>,
-    ) -> String {
+    ) -> Vec<ReplicaTiming> {
         let known = self.ring_snapshot();
         let layout = known.layout();
-        let mut text = String::from("owners:");
-        for owner in layout.owners(layout.partition(&store_key.id())) {
-            let name = layout.member(owner).map_or("?", |member| &member.name);
-            let (disk_ms, round_trip_us) = match Some(owner) == known.me {
-                true => (self.node.store.disk_wait_ms(), 0),
-                false => (
-                    known.gauges(owner).map(PeerGauge::disk_wait_ms).max().unwrap_or_default(),
-                    known.gauges(owner).map(PeerGauge::round_trip_micros).max().unwrap_or_default(),
+        let timing = |owner: NodeIndex| {
+            let peer = Some(owner).filter(|owner| Some(*owner) != known.me);
+            let (disk_ms, round_trip_us) = match peer {
+                None => (self.node.store.disk_wait_ms(), 0),
+                Some(peer) => (
+                    known.gauges(peer).map(PeerGauge::disk_wait_ms).max().unwrap_or_default(),
+                    known.gauges(peer).map(PeerGauge::round_trip_micros).max().unwrap_or_default(),
                 ),
             };
-            let _ = match reply.receipt.answered.contains(&owner) {
-                true => {
-                    let after = answered_after(Some(owner).filter(|owner| Some(*owner) != known.me));
-                    match after {
-                        Some(after) => write!(text, " {name} answered within {} ms", after.as_millis()),
-                        None => write!(text, " {name} answered"),
-                    }
-                }
-                false => write!(text, " {name} has not answered"),
-            };
-            let _ = write!(text, " (now disk {disk_ms} ms, round trip {} ms);", round_trip_us / 1_000);
-        }
-        text
+            ReplicaTiming {
+                node: layout.member(owner).map_or("?", |member| &member.name).to_owned(),
+                answered: reply.receipt.answered.contains(&owner),
+                answered_ms: answered_after(peer).map(milliseconds),
+                disk_ms: disk_ms.into(),
+                round_trip_ms: (round_trip_us / 1_000).into(),
+            }
+        };
+        layout.owners(layout.partition(&store_key.id())).map(timing).collect()
     }
+}
+
+fn describe_owners(replicas: &[ReplicaTiming]) -> String {
+    let mut text = String::from("owners:");
+    for ReplicaTiming { node, answered, answered_ms, disk_ms, round_trip_ms } in replicas {
+        let _ = match (answered, answered_ms) {
+            (true, Some(ms)) => write!(text, " {node} answered within {ms} ms"),
+            (true, None) => write!(text, " {node} answered"),
+            (false, _) => write!(text, " {node} has not answered"),
+        };
+        let _ = write!(text, " (now disk {disk_ms} ms, round trip {round_trip_ms} ms);");
+    }
+    text
+}
+
+fn milliseconds(duration: Duration) -> u64 {
+    duration.as_millis() as u64
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use dynamo::{
 };
 use schema::convert::TraceContext;
 
-use super::{Driver, State, Terms, Ticket, counting::kind};
+use super::{Asked, Driver, State, Terms, Ticket};
 use crate::{
     peer::LinkOwner,
     process::traces::{Kind, TraceSpan},
@@ -32,7 +32,11 @@ impl Driver {
             return None;
         }
         let first = operations.first()?;
-        let name = if operations.len() == 1 { kind(first).name() } else { "batch" };
+        let name = match first {
+            _ if operations.len() > 1 => "batch",
+            Ok(operation) => Asked::of(operation).kind.name(),
+            Err(_) => "operation",
+        };
         let mut span = traces.arrived(name.to_owned(), terms.trace)?;
         span.describe("db.system.name", "quorate".to_owned());
         span.describe("db.operation.name", name.to_owned());

@@ -47,7 +47,7 @@ use crate::{
 };
 
 /// The folder of the journal, beside the tables' file.
-pub(super) const FOLDER: &str = "journal";
+pub(crate) const FOLDER: &str = "journal";
 
 /// The position up to which the tables contain the journal.
 pub(super) const STAMP_JOURNAL: &str = "journal";

@@ -1,0 +1,73 @@
+/** The Disk view: what `quorate disk` shows. */
+
+/** @import { App, BucketDisk, Column, Disk, DiskKind, NodeDisk, View } from './types.js' */
+
+import { isOperator } from './access.js';
+import { bytes, count, duration, el } from './charts.js';
+import { filtered } from './forms.js';
+import { nameCell } from './names.js';
+import { byName, card, part, table } from './views.js';
+
+/** @type {(title: string, kind: DiskKind) => Column<Partial<Record<`${DiskKind}_bytes`, number>>>} */
+const size = (title, kind) => [
+  title,
+  (one) => (one[`${kind}_bytes`] === undefined ? '–' : bytes(one[`${kind}_bytes`])),
+  'number',
+];
+
+/** @type {Column<NodeDisk>[]} */
+const NODE_COLUMNS = [
+  ['Node', ({ node, error }) => [el('b', {}, node), error && el('small', {}, error)], 'name'],
+  size('Total', 'total'),
+  size('Data', 'data'),
+  size('Tombstones', 'tombstones'),
+  size('Indexes', 'indexes'),
+  size('Logs', 'logs'),
+  size('Hints', 'hints'),
+  size('Journals', 'journals'),
+  size('Unused', 'unused'),
+  size('Disk free', 'disk_free'),
+  ['Disk wait', ({ disk_wait_ms: wait }) => (wait === undefined ? '–' : `${count(wait)} ms`), 'number'],
+];
+
+/** @type {Column<BucketDisk>[]} */
+const BUCKET_COLUMNS = [
+  ['Bucket', nameCell, 'name'],
+  size('Total', 'total'),
+  size('Data', 'data'),
+  size('Tombstones', 'tombstones'),
+  size('Log', 'logs'),
+  ['Feed', ({ feed_ms: retention }) => (retention > 0 ? duration(retention / 1_000) : '–')],
+];
+
+/** @type {View} */
+export const disk = {
+  title: 'Disk',
+  needs: ['disk'],
+  isAllowed: isOperator,
+  draw: (app) => part(app.feeds.disk, (/** @type {Disk} */ data) => draw(app, data)),
+};
+
+/**
+ * @param {App} app
+ * @param {Disk} report
+ */
+function draw(app, { nodes, buckets }) {
+  const named = buckets.map((one) => ({ ...one, name: one.bucket }));
+  const { rows, filter, omitted } = filtered(app, named);
+  return [
+    card(
+      'By node',
+      {},
+      el('p.quiet', {}, 'Logs are those of change feeds. Unused space is inside the files: free pages and reserves.'),
+      table('Disk use by node', NODE_COLUMNS, byName(nodes)),
+    ),
+    card(
+      'By bucket',
+      { aside: filter },
+      el('p.quiet', {}, 'Largest first, with all replicas.'),
+      rows.length > 0 && table('Disk use by bucket', BUCKET_COLUMNS, rows),
+      omitted,
+    ),
+  ];
+}

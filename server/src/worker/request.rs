@@ -1,0 +1,58 @@
+//! What a client asks for, in the terms in which it is counted.
+
+use dynamo::{
+    feed::log::ALL_BUCKETS,
+    ident::{BUCKET_BYTES_MAX, split_item},
+    layout::bucket_of,
+    operation::{Address, Operation},
+};
+
+use super::operation_metrics::Asked;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Request<'r> {
+    pub(crate) asked: Asked,
+    pub(crate) target: Target<'r>,
+}
+
+/// What an operation reads or writes.
+#[derive(Clone, Copy, Debug)]
+pub enum Target<'r> {
+    Key(&'r Address),
+    Group {
+        bucket: &'r str,
+        group: &'r [u8],
+    },
+    /// The keys that begin with `prefix`. Both are stored names, and `None` stands for all buckets.
+    Keys {
+        bucket: Option<&'r str>,
+        prefix: &'r [u8],
+    },
+}
+
+impl<'r> Request<'r> {
+    pub(crate) fn of(operation: &'r Operation) -> Self {
+        Self { asked: Asked::of(operation), target: Target::Key(&operation.address) }
+    }
+}
+
+impl<'r> Target<'r> {
+    /// The bucket as users know it, or [`ALL_BUCKETS`].
+    pub(crate) fn bucket(self) -> &'r [u8] {
+        let name = match self {
+            Self::Key(address) => address.bucket_name(),
+            Self::Group { bucket, .. } => bucket.as_bytes(),
+            Self::Keys { bucket, .. } => bucket_of(bucket.unwrap_or(ALL_BUCKETS).as_bytes()),
+        };
+        // Not every method validates the name.
+        &name[..name.len().min(BUCKET_BYTES_MAX)]
+    }
+
+    pub(crate) fn group(self) -> Option<&'r [u8]> {
+        match self {
+            Self::Key(address) => split_item(&address.bucket, &address.key).map(|(group, _)| group),
+            Self::Group { group, .. } => Some(group),
+            Self::Keys { bucket, prefix } => split_item(bucket?.as_bytes(), prefix).map(|(group, _)| group),
+        }
+    }
+}
