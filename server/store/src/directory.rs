@@ -99,8 +99,8 @@ const _: () = assert!(1 << dynamo::planner::PARTITION_BITS_MIN_CHOSEN >= SHARDS_
 /// and gone, and what copy-on-write keeps of them. The file takes only what is used.
 const NODE_MAP_BYTES: u64 = 2 << 30;
 
-/// Disk space for the node's stamps is reserved in steps of this, so that they can still be stored when the disk fills
-/// up later.
+/// Disk space for the node's stamps is reserved in steps of this, and at least half a step ahead, so that they can still
+/// be stored when the disk fills up later.
 const NODE_STEP_BYTES: u64 = 1 << 20;
 
 /// Pages that storing a stamp may take besides its own: copies of the pages above it, and LMDB's list of free pages.
@@ -422,7 +422,9 @@ impl Directory {
         let page_bytes = u64::from(node.env.unnamed_database_stat().page_size);
         let end = (node.env.info().last_page_number as u64 + 1 + NODE_OVERHEAD_PAGES) * page_bytes + bytes;
         let is_had = |end| filesystem::allocate(&node.file, 0, end);
-        is_had(end.next_multiple_of(NODE_STEP_BYTES)).or_else(|_| is_had(end)).map_err(io::Error::from)?;
+        is_had((end + NODE_STEP_BYTES / 2).next_multiple_of(NODE_STEP_BYTES))
+            .or_else(|_| is_had(end))
+            .map_err(io::Error::from)?;
         Ok(())
     }
 }

@@ -84,7 +84,7 @@ impl OpenError {
     }
 
     /// Whether the disk was full.
-    pub(crate) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         match self {
             Self::Io { source, .. } | Self::Engine { source: heed::Error::Io(source), .. } => {
                 is_out_of_space(source) || source.kind() == io::ErrorKind::StorageFull

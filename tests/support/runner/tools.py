@@ -43,6 +43,7 @@ ALL = {
     "etcd": "etcd-server",
     "lintian": "lintian",
     "mkfs.btrfs": "btrfs-progs",
+    "mkfs.xfs": "xfsprogs",
     "prometheus": "prometheus",
     "runc": "runc",
     "spin": "spin",

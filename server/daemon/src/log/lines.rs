@@ -21,6 +21,9 @@ const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// The backoff after `WouldBlock`.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The backoff while the log's disk is full.
+const FULL_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
 /// The buffer; each `write` is one line.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Lines(Arc<Shared>);
@@ -86,13 +89,17 @@ impl Lines {
     }
 }
 
-/// Blocks until everything is written. Errors are ignored, because there is nowhere to report them.
+/// Blocks until everything is written. Permanent errors are ignored, because there is nowhere to report them.
 fn write(out: &mut impl Write, mut bytes: &[u8]) {
     while !bytes.is_empty() {
         match out.write(bytes) {
             Ok(written) if written > 0 => bytes = &bytes[written..],
             // Another process that shares the output has made it non-blocking; this thread can wait.
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => thread::sleep(RETRY_INTERVAL),
+            // The lines about a full disk are the ones that the operator will look for.
+            Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+                thread::sleep(FULL_RETRY_INTERVAL);
+            }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Ok(_) | Err(_) => return,
         }

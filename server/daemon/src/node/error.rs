@@ -87,6 +87,10 @@ impl From<OpenError> for ServeError {
                  fs.file-max) and start the node again",
             ));
         }
+        if error.is_full() {
+            let advice = "The disk is full; free a few megabytes and start the node again";
+            return Self::System(io::Error::other(format!("{error}. {advice}")));
+        }
         Self::Store(error)
     }
 }

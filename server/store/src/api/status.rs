@@ -30,7 +30,10 @@ pub struct StoreStatus {
     pub cache_bytes: u64,
     /// The free space of the file system, which journals, hints and other programs use too.
     pub disk_free_bytes: u64,
+    /// Ample also if the data files have enough free pages to make up for the disk.
     pub disk_level: SpaceLevel,
+    /// The level of the free space alone.
+    pub free_space_level: SpaceLevel,
     pub inode_level: SpaceLevel,
 }
 
@@ -99,9 +102,11 @@ impl StoreStatus {
         let (snapshots, oldest_snapshot) = store.oldest_reader();
         let disks = store.shards().map(|shard| {
             let tables = shard.tables.current();
-            (filesystem::available_bytes(&tables.file), filesystem::space_levels(&tables.file))
+            (filesystem::available_bytes(&tables.file), filesystem::space_levels(&tables.file, 0))
         });
-        let (disk_free_bytes, (disk_level, inode_level)) = disks.min().unwrap_or_default();
+        let (disk_free_bytes, (free_space_level, inode_level)) = disks.min().unwrap_or_default();
+        let is_made_up = free_space_level > SpaceLevel::Ample
+            && store.shards().all(|shard| has_ample_pages(shard, store.shards.len()));
         Self {
             shards: store.shards().map(ShardStatus::of).collect(),
             snapshots,
@@ -110,10 +115,19 @@ impl StoreStatus {
             cache_misses: store.cache_counts.misses.load(Ordering::Relaxed),
             cache_bytes: store.shards().map(|shard| shard.tables.overlays.cached_bytes()).sum(),
             disk_free_bytes,
-            disk_level,
+            disk_level: if is_made_up { SpaceLevel::Ample } else { free_space_level },
+            free_space_level,
             inode_level,
         }
     }
+}
+
+/// Whether the disk would have ample space if each of `count` shards returned as many free pages as this one has. An
+/// emptied file keeps its size until it is compacted, for which a full disk has no room.
+fn has_ample_pages(shard: &Shard, count: usize) -> bool {
+    let (tables, reusable_bytes) = (shard.tables.current(), shard.gauges.space().usage.reusable_bytes());
+    filesystem::is_overwritten_in_place(&tables.file)
+        && filesystem::space_levels(&tables.file, reusable_bytes * count as u64).0 == SpaceLevel::Ample
 }
 
 impl ShardStatus {

@@ -112,11 +112,14 @@ pub enum SpaceLevel {
     ReadOnly,
 }
 
-/// The levels of a file system's blocks and of its inodes.
-pub(crate) fn space_levels(file: &File) -> (SpaceLevel, SpaceLevel) {
+/// The levels of a file system's blocks and of its inodes, if it had `extra_bytes` more free space.
+pub(crate) fn space_levels(file: &File, extra_bytes: u64) -> (SpaceLevel, SpaceLevel) {
     let Ok(found) = rustix::fs::fstatvfs(file) else { return Default::default() };
     let [free, total] = [found.f_bavail, found.f_blocks].map(|blocks| blocks.saturating_mul(found.f_frsize));
-    (space_level(free, total, FREE_BYTES_MIN), space_level(found.f_favail, found.f_files, FREE_INODES_MIN))
+    (
+        space_level(free.saturating_add(extra_bytes), total, FREE_BYTES_MIN),
+        space_level(found.f_favail, found.f_files, FREE_INODES_MIN),
+    )
 }
 
 /// The thresholds scale down on small file systems. Those without a fixed total report 0, and are never short.
@@ -156,14 +159,22 @@ pub(crate) fn occupied_bytes(file: &File) -> u64 {
 pub(crate) fn allocate(file: &File, from: u64, to: u64) -> Result<bool, Errno> {
     // Some file systems keep the part they could reserve of a request that was too large, and leave no space for any
     // other file.
-    if to.saturating_sub(from.max(occupied_bytes(file))) > takeable_bytes(file) {
+    let unreserved_from = from.max(occupied_bytes(file));
+    if to.saturating_sub(unreserved_from) > takeable_bytes(file) {
         return Err(Errno::NOSPC);
     }
     // On macOS, rustix emulates the call with `ftruncate`, which would cut off the file after `to`.
     if cfg!(target_vendor = "apple") {
         return Ok(false);
     }
-    match rustix::fs::fallocate(file, FallocateFlags::empty(), from, to.saturating_sub(from)) {
+    let reserve = |from: u64| rustix::fs::fallocate(file, FallocateFlags::empty(), from, to.saturating_sub(from));
+    let reserved = match reserve(from) {
+        // XFS demands free space for the whole range, even for the part that the file already has.
+        Err(Errno::NOSPC | Errno::DQUOT) if unreserved_from >= to => Ok(()),
+        Err(Errno::NOSPC | Errno::DQUOT) if unreserved_from > from => reserve(unreserved_from),
+        reserved => reserved,
+    };
+    match reserved {
         Ok(()) => Ok(true),
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(false),
         Err(errno) => Err(errno),

@@ -390,16 +390,24 @@ impl SpaceGauge {
     }
 
     pub(crate) fn level(&self, now: Instant) -> SpaceLevel {
-        // Every checkpoint changes the spare space a little, so only twice as much counts as recovery.
-        let refusal = self.refusal.filter(|refusal| {
-            now < refusal.at + REFUSAL_REPORTED_FOR && self.usage.spare_bytes() / 2 <= refusal.spare_bytes
-        });
+        let refusal = self.unrelieved_refusal().filter(|refusal| now < refusal.at + REFUSAL_REPORTED_FOR);
         match (self.usage.used_percent(), refusal) {
             (SOFT_PERCENT.., _) | (_, Some(Refusal { has_stored_since: false, .. })) => SpaceLevel::ReadOnly,
             (_, Some(_)) => SpaceLevel::Full,
             (LOW_PERCENT.., None) => SpaceLevel::Low,
             (_, None) => SpaceLevel::Ample,
         }
+    }
+
+    /// Whether values are being refused. Unlike the level, this does not end merely because clients have given up.
+    pub(crate) fn is_refusing(&self, now: Instant) -> bool {
+        self.level(now) >= SpaceLevel::Full || self.unrelieved_refusal().is_some_and(|it| !it.has_stored_since)
+    }
+
+    /// The last refusal, unless space was freed since. Every checkpoint changes the spare space a little, so only twice
+    /// as much counts.
+    fn unrelieved_refusal(&self) -> Option<Refusal> {
+        self.refusal.filter(|refusal| self.usage.spare_bytes() / 2 <= refusal.spare_bytes)
     }
 }
 
@@ -425,6 +433,11 @@ impl SpaceUsage {
             self.capacity_bytes.saturating_sub(self.delete_reserve_bytes() + self.worst_bytes(1, GROUP_BYTES_MIN));
         let share = |percent: u64, of: u64| self.live_bytes.saturating_mul(percent) / of.max(1);
         share(100, self.capacity_bytes).max(share(SOFT_PERCENT, usable)).min(100)
+    }
+
+    /// The free pages inside the file that writes may use.
+    pub(crate) fn reusable_bytes(&self) -> u64 {
+        self.end_bytes.min(self.capacity_bytes).saturating_sub(self.live_bytes)
     }
 
     fn spare_bytes(&self) -> u64 {
@@ -520,6 +533,18 @@ mod tests {
         assert_eq!(gauge.level(now), SpaceLevel::Full);
         gauge.usage = usage(1 << 20, 8 << 20);
         assert_eq!(gauge.level(now), SpaceLevel::Ample);
+    }
+
+    #[test]
+    fn refusing_ends_with_a_stored_value_or_freed_space_and_not_with_time() {
+        let (now, mut gauge) = (Instant::now(), SpaceGauge { usage: usage(1 << 20, 4 << 20), refusal: None });
+        let later = now + REFUSAL_REPORTED_FOR;
+        assert!(!gauge.is_refusing(now));
+        gauge.refused(now);
+        assert!(gauge.is_refusing(later));
+        assert!(!SpaceGauge { usage: usage(1 << 20, 8 << 20), ..gauge }.is_refusing(now));
+        gauge.stored();
+        assert!(gauge.is_refusing(now) && !gauge.is_refusing(later));
     }
 
     #[test]

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     config::StoreConfig,
-    disk::ballast::Ballast,
+    disk::{ballast::Ballast, filesystem},
     error::{self, OpenError},
     group_commit::{
         polling::Polling,
@@ -52,6 +52,16 @@ const GROUP_FLUSHES: usize = 4;
 
 /// How often an idle writer checks the disk space.
 const IDLE: Duration = Duration::from_secs(5);
+
+/// The least time between two log lines about refused writes. A store at its limit can cross it with every group.
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Logs when a shard begins and stops refusing writes for lack of space.
+#[derive(Default)]
+struct RefusalLog {
+    is_refusing: bool,
+    logged_at: Option<Instant>,
+}
 
 /// Starts the writer of one of `count` shards.
 pub(crate) fn start(
@@ -118,6 +128,7 @@ impl Writer {
         self.note_inexact(shard.views().values());
         self.find_bucket_sizes();
         let (mut expiry, mut timeout) = (ExpiryUpkeep::new(), Duration::ZERO);
+        let mut refusals = RefusalLog::default();
         loop {
             let writes = writes_max.min(self.fitting).min(GROUP_FLUSHES * shared_writes);
             let take = || shard.queue.take(GroupLimits { writes, bytes: GROUP_BYTES_MAX, shared_writes }, timeout);
@@ -128,6 +139,7 @@ impl Writer {
             let committing_us = shard.gauges.commit_us.load(Ordering::Relaxed);
             shard.tables.is_shared.store(group.is_shared, Ordering::Relaxed);
             self.serve(group);
+            refusals.update(&shard, began);
             let flush_us = shard.gauges.commit_us.load(Ordering::Relaxed) - committing_us;
             if writes > GROUP_WRITES_MIN / 2 {
                 // A single flush may wait for that of a checkpoint.
@@ -194,5 +206,25 @@ impl Writer {
             Err(AbortReason::Full) => self.commit_deletes(&mut replies, operations),
             Err(aborted) => replies.end_rest(&self.outcome_of(aborted)),
         }
+    }
+}
+
+impl RefusalLog {
+    fn update(&mut self, shard: &Shard, now: Instant) {
+        let gauge = *shard.gauges.space();
+        if gauge.is_refusing(now) == self.is_refusing
+            || self.logged_at.is_some_and(|at| now < at + REFUSAL_LOG_INTERVAL)
+        {
+            return;
+        }
+        *self = Self { is_refusing: !self.is_refusing, logged_at: Some(now) };
+        let disk_free_bytes = filesystem::available_bytes(&shard.tables.current().file);
+        let (shard, used_percent) = (shard.number, gauge.usage.used_percent());
+        // Both are warnings, so that a log which has the beginning also has the end.
+        let message = match self.is_refusing {
+            true => "refusing writes because storage is full; reads and deletes still work. See `quorate status`",
+            false => "accepting writes again; storage has free space",
+        };
+        tracing::warn!(shard, used_percent, disk_free_bytes, "{message}");
     }
 }

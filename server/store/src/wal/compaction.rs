@@ -55,6 +55,10 @@ const BATCH_BYTES: usize = 2 << 20;
 /// A compaction fails rather than leave the writers less free disk space than this.
 const SPARE_BYTES: u64 = 4 << 20;
 
+/// The file's free pages count toward that, so that an emptied file which holds the whole disk can shrink. This much
+/// must remain for the copy's lock file and empty tables.
+const SPARE_BYTES_MIN: u64 = 1 << 20;
+
 /// The writer is asked to pause once catching up with it takes at most this long.
 const CATCH_UP_MAX: Duration = Duration::from_millis(250);
 
@@ -420,7 +424,8 @@ fn check_running(owner: &impl Compactable, control: &Control) -> Outcome<()> {
 }
 
 fn check_space(tables: &impl Journalled, bytes: u64) -> Outcome<()> {
-    let (needed, available) = (bytes + SPARE_BYTES, filesystem::available_bytes(tables.file()));
+    let spare_bytes = SPARE_BYTES.saturating_sub(size_of_file(tables)?.free_bytes).max(SPARE_BYTES_MIN);
+    let (needed, available) = (bytes + spare_bytes, filesystem::available_bytes(tables.file()));
     if available >= needed {
         return Ok(());
     }

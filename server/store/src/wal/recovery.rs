@@ -1,6 +1,6 @@
 //! Replays a journal at startup. The result normally becomes the overlay, so the store serves without waiting for a
 //! checkpoint. It is written to the tables first only if it exceeds the memory limit, if space for its checkpoint can't
-//! be reserved, or if the tables must be verified.
+//! be reserved, or if the tables must be verified. If the disk is too full for that, it becomes the overlay after all.
 
 use std::{path::Path, sync::Arc};
 
@@ -10,6 +10,7 @@ use super::{
     checkpoint_policy::ENTRY_BYTES,
     commit_log::{FOLDER, STAMP_JOURNAL, part_entries, settings, store_part},
     read_view::{Value, View},
+    shared_tables::has_failed,
 };
 use crate::{
     bug::{self, Bug},
@@ -89,7 +90,8 @@ pub(super) fn open_with<T: Journalled, D: Disk>(
         visited.map(|()| journal)
     };
     let damage = tables.mapping().state.findings.damage.as_ref().map(ToString::to_string);
-    let mut replay = Replay { tables, path, limits, changes: Changeset::default(), damage, has_spilled: false };
+    let changes = Changeset::default();
+    let mut replay = Replay { tables, path, limits, changes, damage, has_spilled: false, is_disk_full: false };
     let mut journal = read(&mut |_, record| if replay.exceeds_memory() { Ok(()) } else { replay.add(record) })?;
     if replay.exceeds_memory() {
         // This takes a second pass, because records are known to be complete and durable only after the first.
@@ -104,7 +106,7 @@ pub(super) fn open_with<T: Journalled, D: Disk>(
         if !in_background {
             replay.store(Some(journal.end()))?;
         }
-        if !in_background && replay.damage.is_none() || bug::is_on(Bug::ReleaseReplayed) {
+        if !in_background && replay.can_store() || bug::is_on(Bug::ReleaseReplayed) {
             journal.release(journal.end());
         }
     }
@@ -130,6 +132,8 @@ struct Replay<'r, T> {
     damage: Option<String>,
     /// Whether earlier changes were moved to the tables to free memory.
     has_spilled: bool,
+    /// Whether the tables have run out of disk space.
+    is_disk_full: bool,
 }
 
 impl<T: Journalled> Replay<'_, T> {
@@ -159,7 +163,7 @@ impl<T: Journalled> Replay<'_, T> {
 
     /// Whether the checkpoint can run in the background. Reserves its space if so.
     fn can_defer(&self) -> bool {
-        if self.has_spilled || self.tables.env().path().join(DAMAGE_MARKER).exists() {
+        if self.has_spilled || self.is_marked_damaged() {
             return false;
         }
         let mut space = Space::new(Arc::clone(self.tables.file()), Some(self.limits.file_bytes), self.limits.shards);
@@ -167,9 +171,18 @@ impl<T: Journalled> Replay<'_, T> {
             || bug::is_on(Bug::ReplayIgnoresSpace)
     }
 
-    /// Moves the changes to the tables. If those are damaged, the changes stay in memory for reads and for the salvage.
+    fn is_marked_damaged(&self) -> bool {
+        self.tables.env().path().join(DAMAGE_MARKER).exists()
+    }
+
+    fn can_store(&self) -> bool {
+        self.damage.is_none() && !self.is_disk_full
+    }
+
+    /// Moves the changes to the tables. If those are damaged or the disk is full, the changes stay in memory for reads,
+    /// and for the salvage or a later checkpoint.
     fn store(&mut self, end: Option<Position>) -> Result<(), OpenError> {
-        if self.damage.is_some() {
+        if !self.can_store() {
             return Ok(());
         }
         match store_in_batches(self.tables, &self.changes, end) {
@@ -177,7 +190,27 @@ impl<T: Journalled> Replay<'_, T> {
             Err(error) if StorageErrorKind::of(&error) == StorageErrorKind::Damage => {
                 self.damage = Some(error.to_string());
             }
-            Err(error) => return Err(OpenError::of_write(self.path, self.tables.file(), "replay the journal")(error)),
+            Err(error) => match OpenError::of_write(self.path, self.tables.file(), "replay the journal")(error) {
+                error if error.is_full() && !has_failed(self.tables.env()) => self.wait_for_space()?,
+                error => return Err(error),
+            },
+        }
+        Ok(())
+    }
+
+    /// Leaves the changes to a checkpoint, which the writer retries until the disk has space.
+    fn wait_for_space(&mut self) -> Result<(), OpenError> {
+        let info = self.tables.env().info();
+        let end_bytes = (info.last_page_number + 1) * self.tables.mapping().page_bytes;
+        if end_bytes + 2 * self.changes.bytes() > info.map_size {
+            // Once the store serves, its map can't grow. `with_space` starts over with a larger one.
+            return Err(OpenError::engine(self.path, "replay the journal")(heed::MdbError::MapFull.into()));
+        }
+        tracing::warn!(path = %self.path.display(), "the disk is full; the journal stays in memory until there is space");
+        self.is_disk_full = true;
+        if self.is_marked_damaged() {
+            let what = "earlier damage can't be checked while the disk is full; free space before the restart";
+            self.damage = Some(what.to_owned());
         }
         Ok(())
     }

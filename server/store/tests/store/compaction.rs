@@ -287,6 +287,21 @@ fn without_space_for_the_copy_nothing_changes_and_with_it_the_new_file_gets_its_
 }
 
 #[test]
+fn a_mostly_free_file_shrinks_with_little_more_space_than_its_copy_takes() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(disk) = Disk::mount(directory.path(), 96) else {
+        crate::harness::skip("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
+        return;
+    };
+    let store = mostly_free(&one_shard(&disk.path().join("node")));
+    // Root may fill more of a disk than the store counts as available.
+    let (hog, left_bytes) = (disk.path().join("hog"), 3 << 20);
+    fs::write(&hog, vec![1; (store.status().disk_free_bytes - left_bytes) as usize]).unwrap();
+    assert!(compact_all(&store) > 6 << 20);
+    check(&store, 0..KEPT, 0);
+}
+
+#[test]
 fn a_file_that_stays_mostly_free_shrinks_by_itself() {
     let directory = tempfile::tempdir().unwrap();
     let config = StoreConfig { compact_after: Some(Duration::from_millis(1)), ..one_shard(directory.path()) };

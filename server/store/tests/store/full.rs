@@ -4,14 +4,19 @@
 use std::{
     collections::BTreeMap,
     fs::{self, File},
+    path::Path,
     process::Command,
+    thread,
+    time::{Duration, Instant},
 };
 
 use dynamo::{operation::ErrorCode, replica::ReplicaReply};
 use store::{Health, Pressure, Store, StoreConfig};
 
 use crate::{
-    disk::{Disk, fill_file},
+    damage::copy_directory,
+    disk::{Disk, Hog, fill_file},
+    harness::TEST_TIMEOUT,
     support::{Worker, config, delete, is_stored, open, open_compressed, put, values},
 };
 
@@ -295,4 +300,111 @@ fn where_every_page_is_written_anew_a_full_disk_ends_no_reader() {
     let store = open(&config);
     assert!(is_stored(&Worker::new(&store).one(put(&name(0), content(0)))));
     (0..100).for_each(|number| assert_eq!(values(&store, &name(number)), Ok(vec![content(number).into()])));
+}
+
+const JOURNALED: usize = 60;
+
+fn long_content(number: usize) -> Vec<u8> {
+    content(number).repeat(40)
+}
+
+/// Copies a running store to `root`, as a crash would leave it: with more in its journal than its data file has room for.
+fn crashed_copy(root: &Path) -> StoreConfig {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(&StoreConfig { shards: Some(1), ..config(directory.path()) });
+    // A checkpoint that runs during the copy could tear the file, so that is taken from before the writes.
+    assert!(store.verify().is_sound());
+    let file = fs::read(directory.path().join("data/shard-0/data.mdb")).unwrap();
+    let writes = (0..JOURNALED).map(|number| put(&name(number), long_content(number))).collect();
+    assert!(Worker::new(&store).run(writes).iter().all(is_stored));
+    fs::create_dir(root).unwrap();
+    copy_directory(directory.path(), root);
+    fs::write(root.join("data/shard-0/data.mdb"), &file[..file.len().min(1 << 20)]).unwrap();
+    for part in ["node", "hints", "shard-0"] {
+        fs::write(root.join("data").join(part).join("lock.mdb"), vec![0; 256 << 10]).unwrap();
+    }
+    config(root)
+}
+
+#[track_caller]
+fn check_journaled(store: &Store) {
+    for number in 0..JOURNALED {
+        assert!(values(store, &name(number)) == Ok(vec![long_content(number).into()]), "{number}");
+    }
+}
+
+/// Restarts twice on a disk without a free byte, and recovers without a restart once there is space.
+fn restart_without_space(disk: &Disk, config: &StoreConfig) {
+    let hog = Hog::fill(disk);
+    drop(open(config));
+    let store = open(config);
+    check_journaled(&store);
+    let refused = Worker::new(&store).one(put("refused", long_content(0)));
+    assert!(matches!(&refused, ReplicaReply::Failed(it) if it.code == ErrorCode::StorageFull), "{refused:?}");
+    assert!(store.status().is_sound(), "{:?}", store.status());
+
+    drop(hog);
+    let began = Instant::now();
+    // XFS frees a deleted file in the background.
+    while !is_stored(&Worker::new(&store).one(put("accepted", "again"))) {
+        assert!(began.elapsed() < TEST_TIMEOUT, "{:?}", store.status());
+        thread::sleep(Duration::from_millis(20));
+    }
+    let report = store.verify();
+    assert!(report.is_sound() && report.sound == JOURNALED as u64 + 1, "{report:?}");
+    drop(store);
+    check_journaled(&open(config));
+}
+
+#[test]
+fn a_journal_that_fits_nowhere_is_served_from_memory_until_there_is_space() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(disk) = Disk::mount(directory.path(), 64) else {
+        crate::harness::skip("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
+        return;
+    };
+    let root = disk.path().join("node");
+    // As it was written, beyond the memory limit, and beyond a lowered size limit.
+    for (overlay_bytes_max, max_bytes) in [(u64::MAX, None), (16 << 10, None), (u64::MAX, Some(6 << 20))] {
+        restart_without_space(&disk, &StoreConfig { overlay_bytes_max, max_bytes, ..crashed_copy(&root) });
+        fs::remove_dir_all(&root).unwrap();
+    }
+}
+
+#[test]
+fn a_shard_that_cannot_be_verified_on_a_full_disk_stays_damaged_and_readable() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(disk) = Disk::mount(directory.path(), 64) else {
+        crate::harness::skip("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
+        return;
+    };
+    let config = crashed_copy(&disk.path().join("node"));
+    fs::write(config.directory.join("data/shard-0/DAMAGED"), "earlier").unwrap();
+    let hog = Hog::fill(&disk);
+    let store = open(&config);
+    assert!(matches!(&store.status().shards[0].health, Health::Damaged(what) if what.contains("disk is full")));
+    check_journaled(&store);
+    drop((store, hog));
+    assert!(open(&config).status().is_sound());
+}
+
+#[test]
+fn on_a_full_xfs_the_space_that_files_already_have_is_used() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(disk) = Disk::mount_made(directory.path(), 300, Command::new("mkfs.xfs").arg("-q")) else {
+        crate::harness::skip("a loop-mounted XFS needs root, xfsprogs and a kernel that has it");
+        return;
+    };
+    let config = StoreConfig { shards: Some(1), ..config(&disk.path().join("node")) };
+    let store = open(&config);
+    store.put_known_peers(b"before").unwrap();
+    assert!(is_stored(&Worker::new(&store).one(put(&name(0), content(0)))));
+    drop(store);
+    fs::remove_file(config.directory.join("ballast")).unwrap();
+    let _hog = Hog::fill(&disk);
+    let store = open(&config);
+    // Every start of a node stores this.
+    store.put_known_peers(b"after").unwrap();
+    check_held(&store, &[(0, true)].into());
+    assert!(is_stored(&Worker::new(&store).one(delete(&name(0)))));
 }
