@@ -1,6 +1,7 @@
 //! The ring: its layout, staged changes and their plan, commits, and the rebalance that follows.
 
 pub mod commit;
+pub mod force_remove;
 pub mod members;
 pub mod names;
 pub mod plan;

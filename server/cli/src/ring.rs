@@ -1,6 +1,7 @@
 //! `quorate ring`: shows which nodes own which data, and changes it: stage, plan, commit, and follow the rebalance.
 
 mod commit;
+mod force_remove;
 mod plan;
 mod show;
 mod stage;
@@ -28,6 +29,7 @@ pub enum Ring {
     Commit(commit::CommitCommand),
     Clear(commit::Clear),
     Abort(commit::Abort),
+    ForceRemove(force_remove::ForceRemove),
     Transfers(transfers::TransfersCommand),
     History(commit::History),
 }
@@ -42,6 +44,7 @@ impl Ring {
             Self::Commit(command) => command.run(),
             Self::Clear(command) => command.run(),
             Self::Abort(command) => command.run(),
+            Self::ForceRemove(command) => command.run(),
             Self::Transfers(command) => command.run(),
             Self::History(command) => command.run(),
         }

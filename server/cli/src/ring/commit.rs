@@ -74,14 +74,21 @@ pub struct Clear {
 impl CommitCommand {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         let commit = CommitRequest { epoch: self.epoch, plan: self.plan, accept_loss: self.accept_loss };
-        let timeout = self.wait.then_some(self.wait_timeout);
-        if !self.without_acceptors {
-            return client::block_on(commit_and_wait(&self.cluster, commit, timeout));
-        }
-        let decision =
-            client::with_connection(&self.cluster, async |connection| Ok(recover(connection, commit).await?))?;
-        client::block_on(print_and_wait(&self.cluster, decision, timeout))
+        commit_or_recover(&self.cluster, commit, self.without_acceptors, self.wait.then_some(self.wait_timeout))
     }
+}
+
+pub(super) fn commit_or_recover(
+    cluster: &Cluster,
+    commit: CommitRequest,
+    without_acceptors: bool,
+    timeout: Option<Duration>,
+) -> Result<Exit, CommandError> {
+    if !without_acceptors {
+        return client::block_on(commit_and_wait(cluster, commit, timeout));
+    }
+    let decision = client::with_connection(cluster, async |connection| Ok(recover(connection, commit).await?))?;
+    client::block_on(print_and_wait(cluster, decision, timeout))
 }
 
 /// Has a plan decided, prints the decision, and waits until the rebalance has finished if a timeout is given.
