@@ -62,6 +62,7 @@ mod ring {
     mod founding;
     mod growing;
     mod init;
+    mod joiners;
     mod pulling;
     mod replacing;
 }

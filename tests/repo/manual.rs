@@ -144,6 +144,21 @@ fn pages_use_standard_terms() {
 }
 
 #[test]
+fn status_warnings_and_their_page_need_no_knowledge_of_the_reaping_protocol() {
+    for file in [
+        "docs/guides/troubleshooting.md",
+        "server/admin/src/status/health.rs",
+        "server/admin/src/status/membership.rs",
+        "server/admin/src/status/warnings.rs",
+        "server/daemon/src/rpc/status/warnings.rs",
+    ] {
+        for line in repository::read(file).lines().filter(|line| !line.trim_start().starts_with("//")) {
+            assert!(!line.contains("custodian") && !line.contains("audit"), "{file}: {line}");
+        }
+    }
+}
+
+#[test]
 fn anchors_are_derived_from_headings_outside_code() {
     let found = anchors("# C++\n## `one` and `all`\n```sh\n# comment\n```\n## C\n#hashtag\n");
     assert_eq!(found.into_iter().collect::<Vec<_>>(), ["c", "c-1", "one-and-all"]);

@@ -3,6 +3,7 @@
 mod clocks;
 mod health;
 mod isolation;
+pub mod membership;
 mod progress;
 pub mod warnings;
 
@@ -10,7 +11,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use dynamo::{
     ident::NodeId,
-    layout::{Layout, MemberState},
+    layout::{Layout, MemberState, NodeIndex},
     ring::topology::LISTED_PEERS_MAX,
 };
 use futures_util::future::join3;
@@ -44,6 +45,8 @@ pub struct ClusterReport {
     pub departed: Vec<NodeId>,
     /// The names of the replaced nodes that are down, and stay in the ring until they are locked out.
     pub replaced: Vec<String>,
+    /// The members that died while they were joining.
+    dead_joiners: Vec<NodeIndex>,
     pub upgrade: UpgradeState,
     /// `None` if it is off.
     pub autopilot: Option<AutopilotReport>,
@@ -66,14 +69,15 @@ pub async fn query(connection: &ClusterConnection) -> ClusterReport {
         omit_departed(&layout, &mut nodes);
     }
     let losses = OwnerCoverage::query(connection, &layout, &nodes).await;
+    let dead_joiners = membership::query_dead_joiners(connection, &layout, &nodes, staging.as_ref()).await;
     let departed = overview.iter().flat_map(|(overview, _)| &overview.nodes).filter(|node| node.departure.is_some());
     let departed = departed.map(|node| node.id).collect();
     let replaced = connection.replaced().into_iter().filter_map(|id| layout.member(layout.index_of(id)?));
     let replaced = replaced.map(|member| member.name.clone()).collect();
     let deviations = overview.map(|(overview, here_ms)| clocks::deviations(&layout, &overview, here_ms));
     let upgrade = upgrade::state(connection, &nodes);
-    let staged = staging.as_ref().map_or(&[][..], |staging| &staging.staged);
-    let health = Health::new(&layout, &nodes, &losses, apart.as_ref(), staged);
+    let staged = staging.as_ref().map(membership::viable_changes).unwrap_or_default();
+    let health = Health::new(&layout, &nodes, &losses, apart.as_ref(), &staged);
     ClusterReport {
         layout,
         nodes,
@@ -83,6 +87,7 @@ pub async fn query(connection: &ClusterConnection) -> ClusterReport {
         deviations: deviations.unwrap_or_default(),
         departed,
         replaced,
+        dead_joiners,
         upgrade,
         autopilot,
     }
@@ -187,6 +192,9 @@ pub fn summary(report: &ClusterReport) -> Value {
     object["upgrade"] = upgrade::summary(&report.upgrade);
     object["autopilot"] = json!(report.autopilot);
     object["reaping"] = json!({"waiting_for": reaping_waits_for(&report.nodes)});
+    let clocks = report.deviations.iter().map(warnings::of_clock);
+    let findings = membership::findings(report).into_iter().chain(clocks).chain(warnings::findings(&report.nodes));
+    object["coded_warnings"] = findings.map(|finding| finding.as_json()).collect();
     object
 }
 
@@ -211,6 +219,7 @@ fn node_as_json(node: &NodeStatus) -> Value {
             "resident_bytes": answer.resident_bytes,
             "connections": answer.connections,
             "warnings": answer.warnings,
+            "coded_warnings": warnings::of_node_as_json(node),
             "unreachable_warnings": node.warnings.iter().filter(|it| it.code == WarningCode::PeerUnreachable)
                 .map(|it| json!({"node": it.node, "text": it.text})).collect::<Vec<_>>(),
             "unreadable": node.repair.as_ref().map(|repair| repair.unreadable),

@@ -4,10 +4,12 @@ mod table;
 
 use admin::{
     ring::names::Names,
-    status::{self, ClusterReport, Health, Progress, are_all_serving, is_serving, warnings},
+    status::{
+        self, ClusterReport, Health, Progress, are_all_serving, is_serving, membership,
+        warnings::{self, Finding},
+    },
 };
 use clap::Args;
-use dynamo::{layout::MemberState, staging::Change};
 use reports::{names::list, upgrade::Stage};
 
 use super::{
@@ -16,6 +18,9 @@ use super::{
     exit::{CommandError, Exit},
     output::{self, Output},
 };
+
+/// A large scale-up stages hundreds of joins, and a line for each would bury the rest of the output.
+const JOINERS_LISTED_MAX: usize = 5;
 
 /// Show the cluster's health and the state of every node.
 #[derive(Debug, Args)]
@@ -103,7 +108,7 @@ impl Status {
             Output::Json => output::print_json(&status::nodes_as_json(&nodes))?,
             Output::Table => {
                 table::nodes(&nodes).print()?;
-                warnings::of(&nodes).iter().try_for_each(output::print_line)?;
+                warnings::findings(&nodes).iter().try_for_each(output::print_line)?;
                 if self.counters {
                     table::counters(&nodes).print_below()?;
                 }
@@ -137,8 +142,8 @@ impl Status {
         output::print_line("")?;
         table::nodes(&found.nodes).print()?;
         table::hints(&found.layout, &found.nodes).print_below()?;
-        found.deviations.iter().try_for_each(|deviation| output::say!("warning: {deviation}"))?;
-        warnings::of(&found.nodes).iter().try_for_each(output::print_line)?;
+        found.deviations.iter().map(warnings::of_clock).try_for_each(output::print_line)?;
+        warnings::findings(&found.nodes).iter().try_for_each(output::print_line)?;
         if self.counters {
             table::counters(&found.nodes).print_below()?;
         }
@@ -156,40 +161,21 @@ fn print_progress(report: &ClusterReport) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Staged changes, moves, and nodes that stopped before they had left; each line with the next step.
+/// Staged changes, moves, and nodes that died during one; each line with the next step.
 fn moves(found: &ClusterReport) -> Vec<String> {
-    let is_leaving = |node: &&NodeStatus| {
-        let member = found.layout.member(node.index).filter(|member| member.state == MemberState::Leaving);
-        member.is_some_and(|member| !found.departed.contains(&member.id))
-    };
-    let unfinished = found.nodes.iter().filter(|node| node.answer.is_err()).filter(is_leaving);
-    let mut lines: Vec<String> = unfinished
-        .map(|NodeStatus { name, .. }| {
-            format!(
-                "leaving: {name} is not responding and has not confirmed its handover. Start it and let it finish \
-                 or, if it is permanently lost, run quorate ring stage force-remove {name}"
-            )
-        })
-        .collect();
-    // A single one is locked out automatically, unless reaping is off or waits for another node too.
-    if !found.replaced.is_empty()
-        && (found.replaced.len() > 1 || status::reaping_waits_for(&found.nodes) != found.replaced)
-    {
-        lines.push(format!(
-            "replaced: {} will stay in the ring until locked out. If their data is permanently lost, run quorate reap \
-             --yes --only-lock-out once all other nodes respond",
-            list(&found.replaced)
-        ));
-    }
+    let mut lines: Vec<String> = membership::findings(found).iter().map(Finding::without_code).collect();
     let Some(staging) = &found.staging else { return lines };
+    let has_dead_joiner = !membership::dead_staged_joiners(found).is_empty();
     if !staging.staged.is_empty() {
         let names = Names::new(&found.layout, &staging.staged);
         let changes: Vec<String> = staging.staged.iter().map(|change| names.describe(change)).collect();
-        let next = if found.autopilot.is_some() { "" } else { "; next: quorate ring plan" };
+        let next = if found.autopilot.is_some() || has_dead_joiner { "" } else { "; next: quorate ring plan" };
         lines.push(format!("staged: {}{next}", changes.join("; ")));
     }
-    if staging.staged.iter().any(|change| matches!(change, Change::Join(_))) {
-        lines.push("joining: if a new node is gone, cancel its join with quorate ring stage undo NAME".to_owned());
+    // A node that hangs still accepts connections, and changes that conflict have no plan that would probe it.
+    for member in membership::staged_joiners(found).filter(|_| !has_dead_joiner).take(JOINERS_LISTED_MAX) {
+        let command = membership::undo_command(found, member);
+        lines.push(format!("joining: if {} is gone, cancel its join with {command}", member.name));
     }
     if staging.moving > 0 {
         lines.push(format!(

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use reports::warnings::{Code, CodedWarning};
 use server::config::Config;
 use wire::{Certificate, DefectKind, Tls};
 
@@ -47,14 +48,17 @@ pub fn check(config: &Config) -> Findings {
 }
 
 /// The warnings of a running node.
-pub(crate) fn warnings(tls: &Tls) -> Vec<String> {
+pub(crate) fn warnings(tls: &Tls) -> Vec<CodedWarning> {
     let chain = tls.chain();
-    let mut warnings: Vec<String> = tls.defects().iter().map(ToString::to_string).collect();
-    warnings.extend(expired_cas(&chain));
-    warnings.extend(expiring(&chain));
+    let mut warnings = Vec::from_iter(tls.defects().iter().map(|it| Code::CertificateInvalid.warning(it.to_string())));
+    warnings.extend(expired_cas(&chain).into_iter().map(|text| Code::CaExpired.warning(text)));
+    warnings.extend(expiring_own(&chain).map(|text| Code::CertificateExpiring.warning(text)));
+    warnings.extend(expiring_cas(&chain).map(|text| Code::CaExpiring.warning(text)));
     if let Some(problem) = tls.problem() {
-        warnings
-            .push(format!("the changed TLS files can't be used, so the previous certificate stays in use: {problem}"));
+        warnings.push(Code::CertificateNotReloaded.warning(format!(
+            "the changed TLS files can't be used, so the previous certificate stays in use: {problem}. Correct the \
+             files; `quorate config check` tests them"
+        )));
     }
     warnings
 }
@@ -62,12 +66,12 @@ pub(crate) fn warnings(tls: &Tls) -> Vec<String> {
 /// Logs each new warning, because `status` can't reach a node whose certificate is rejected. Never returns.
 /// `peer_address` returns the advertised address if the node has peers.
 pub(crate) async fn monitor(tls: &Tls, peer_address: impl Fn() -> Option<String>) {
-    let mut logged: Vec<String> = Vec::new();
+    let mut logged: Vec<CodedWarning> = Vec::new();
     loop {
         tls.set_peer_address(peer_address());
         let current = warnings(tls);
         for warning in current.iter().filter(|warning| !logged.contains(warning)) {
-            tracing::warn!(target: "server::certificates", "{warning}");
+            tracing::warn!(target: "server::certificates", "{}", warning.text);
         }
         logged = current;
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -81,18 +85,25 @@ fn expired_cas(chain: &[Certificate]) -> Vec<String> {
 }
 
 fn expiring(chain: &[Certificate]) -> Vec<String> {
-    let Some((own, cas)) = chain.split_first() else { return Vec::new() };
-    let days = |certificate: &Certificate, left_min: Duration| {
-        let left = certificate.left();
-        (!left.is_zero() && left < left_min).then_some(left.as_secs() / DAY_SECONDS)
-    };
-    let own = days(own, CERTIFICATE_LEFT_MIN)
-        .map(|days| format!("the node's certificate expires in {days} day(s); replace the certificate and key files"));
-    let cas = cas.iter().filter_map(|ca| {
-        let days = days(ca, CA_LEFT_MIN)?;
+    expiring_own(chain).into_iter().chain(expiring_cas(chain)).collect()
+}
+
+fn expiring_own(chain: &[Certificate]) -> Option<String> {
+    let days = days_left(chain.first()?, CERTIFICATE_LEFT_MIN)?;
+    Some(format!("the node's certificate expires in {days} day(s); replace the certificate and key files"))
+}
+
+fn expiring_cas(chain: &[Certificate]) -> impl Iterator<Item = String> {
+    chain.iter().skip(1).filter_map(|ca| {
+        let days = days_left(ca, CA_LEFT_MIN)?;
         Some(format!("the certificate of the CA {:?} expires in {days} day(s); replace it", ca.name))
-    });
-    own.into_iter().chain(cas).collect()
+    })
+}
+
+/// `None` unless the certificate is valid, but for less than `left_min`.
+fn days_left(certificate: &Certificate, left_min: Duration) -> Option<u64> {
+    let left = certificate.left();
+    (!left.is_zero() && left < left_min).then_some(left.as_secs() / DAY_SECONDS)
 }
 
 #[cfg(test)]

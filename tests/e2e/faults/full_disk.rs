@@ -5,12 +5,13 @@ use std::{
     io::{Read, Write},
     net::TcpStream,
     os::unix::fs::symlink,
+    path::Path,
     process::Command,
 };
 
 use quorate_tests::{
     cluster::{Cluster, Options},
-    disk::{Disk, fill_file},
+    disk::{Disk, Hog, fill_file},
     ports::free_port,
     run, skip, wait_until,
 };
@@ -37,6 +38,77 @@ fn get(address: &str, path: &str) -> String {
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").unwrap();
     stream.read_to_string(&mut response).unwrap();
     response
+}
+
+/// One node with its data and its log on this disk.
+fn node_on(disk: &Disk, folder: &Path) -> Cluster {
+    fs::create_dir(disk.path().join("data")).unwrap();
+    symlink(disk.path().join("data"), folder.join("n1")).unwrap();
+    symlink(disk.path().join("log"), folder.join("n1.log")).unwrap();
+    Cluster::start_with(&Options { nodes: 1, directory: Some(folder.to_owned()), ..Options::default() })
+}
+
+fn ext4(folder: &Path, mebibytes: u64) -> Option<Disk> {
+    Disk::mount_made(folder, mebibytes, Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]))
+}
+
+#[test]
+fn a_node_on_a_full_disk_restarts_serves_reads_and_logs_the_outage_once_it_can() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(disk) = ext4(folder.path(), 64) else {
+        return skip("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
+    };
+    let mut cluster = node_on(&disk, folder.path());
+    assert!(put(&cluster, 0, 50_000));
+    // The ballast may be gone after an earlier shortage.
+    cluster.kill(0);
+    fs::remove_file(cluster.data(0).join("ballast")).unwrap();
+    let hog = Hog::fill(&disk);
+    // The last block of the log has room for some lines.
+    let mut log = File::options().append(true).open(disk.path().join("log")).unwrap();
+    while log.write_all(b"\n").is_ok() {}
+
+    cluster.restart(0);
+    let stored = (1..1_000).find(|key| !put(&cluster, *key, 50_000)).unwrap();
+    for is_crash in [true, false] {
+        if !is_crash {
+            assert!(cluster.stop(0).success());
+        }
+        cluster.restart(0);
+        let found = run(async { cluster.client().await.get_many((0..stored).map(|key| key.to_string())).await });
+        assert!(found.into_iter().all(|found| found.unwrap().is_some()));
+    }
+    assert!((stored..1_000).any(|key| !put(&cluster, key, 50_000)));
+    assert!(first_node(&cluster)["coded_warnings"].to_string().contains("writes_refused\""));
+
+    drop(hog);
+    wait_until("it accepts writes", || put(&cluster, 0, 50_000));
+    cluster.node(0).wait_for_log("accepting writes again");
+    assert_eq!(cluster.node(0).said().matches("refusing writes").count(), 1, "{}", cluster.node(0).said());
+    assert_status(&cluster, 0, "OK", "CAPACITY");
+}
+
+#[test]
+fn an_emptied_store_is_ok_although_its_file_keeps_the_whole_disk() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(disk) = ext4(folder.path(), 64) else {
+        return skip("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
+    };
+    let cluster = node_on(&disk, folder.path());
+    assert!((0..1_000).any(|key| !put(&cluster, key, 400_000)));
+    cluster.node(0).wait_for_log("refusing writes");
+    let hog = Hog::fill(&disk);
+    cluster.run(&["bucket", "empty", "default", "--yes"]).expect(0);
+    // Deletes may have released the ballast.
+    fill_file(&disk.path().join("rest"));
+    wait_until("status is OK", || cluster.run(&["status"]).text().starts_with("OK"));
+    wait_until("the store is no longer low", || first_node(&cluster)["storage"]["low"] == false);
+    assert_status(&cluster, 0, "OK", "`quorate node compact`");
+    assert!(put(&cluster, 0, 400_000));
+
+    drop(hog);
+    fs::remove_file(disk.path().join("rest")).unwrap();
+    assert!(!cluster.run(&["status"]).text().contains("`quorate node compact`"));
 }
 
 #[test]

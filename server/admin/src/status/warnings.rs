@@ -1,47 +1,123 @@
-//! The warnings of nodes. One that several nodes report is listed once, with their names.
+//! The warnings of `quorate status`: those that nodes report, and those that the command derives from their answers.
+//! One that several nodes report is listed once, with their names.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, fmt};
 
-use reports::{names::list, warnings::WarningCode};
+use reports::{
+    names::list,
+    warnings::{Code, CodedWarning, Warning, WarningCode},
+};
+use serde_json::{Value, json};
 
+use super::ClockOffset;
 use crate::{client::NodeStatus, format};
 
-pub fn of(nodes: &[NodeStatus]) -> Vec<String> {
-    let mut texts: Vec<(String, Vec<String>)> = Vec::new();
-    let mut tell = |text: String, name: &str| match texts.iter_mut().find(|(known, _)| *known == text) {
-        Some((_, names)) => names.push(name.to_owned()),
-        None => texts.push((text, vec![name.to_owned()])),
-    };
+/// A warning as the command shows it.
+#[derive(Debug)]
+pub struct Finding {
+    /// `None` only for a warning from a node of another release.
+    code: Option<Code>,
+    /// The node that it concerns, unless that is the one that reports it.
+    node: String,
+    text: String,
+    /// The nodes that report it.
+    reporters: Vec<String>,
+    /// What precedes the text in a terminal.
+    label: String,
+}
+
+impl Finding {
+    pub(super) fn new(label: &str, CodedWarning { code, node, text }: CodedWarning) -> Self {
+        Self { code: Some(code), node, text, reporters: Vec::new(), label: label.to_owned() }
+    }
+
+    fn reported(Warning { code, node, text }: &Warning) -> Self {
+        let (code, node, text) = (Code::from_wire(*code), node.clone(), text.clone());
+        Self { code, node, text, reporters: Vec::new(), label: String::new() }
+    }
+
+    /// The line without its code, for one that ends with a command to copy.
+    pub fn without_code(&self) -> String {
+        format!("{}{}", self.label, self.text)
+    }
+
+    pub(super) fn as_json(&self) -> Value {
+        json!({
+            "code": self.code.map_or("other", Code::name),
+            "node": Some(&self.node).filter(|node| !node.is_empty()),
+            "text": self.text,
+            "reported_by": self.reporters,
+        })
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.without_code())?;
+        self.code.map_or(Ok(()), |code| write!(formatter, " [{}]", code.name()))
+    }
+}
+
+pub fn of_clock(offset: &ClockOffset) -> Finding {
+    Finding::new("warning: ", Code::ClockOffset.warning_about(&offset.name, offset.to_string()))
+}
+
+/// The entries of a node's `warnings` with their codes, as JSON.
+pub(super) fn of_node_as_json(node: &NodeStatus) -> Value {
+    let finding = |warning: &Warning| Finding { reporters: vec![node.name.clone()], ..Finding::reported(warning) };
+    node.warnings.iter().map(|warning| finding(warning).as_json()).collect()
+}
+
+/// The warnings about these nodes.
+pub fn findings(nodes: &[NodeStatus]) -> Vec<Finding> {
+    nodes.iter().filter_map(not_responding).chain(reported(nodes)).chain(throttled(nodes)).collect()
+}
+
+fn not_responding(node: &NodeStatus) -> Option<Finding> {
+    let (name, reason) = (&node.name, node.answer.as_ref().err()?);
+    let text = format!("{name} is not responding: {reason}. Check its process, its log and the network");
+    Some(Finding::new("", Code::NodeNotResponding.warning_about(name, text)))
+}
+
+fn reported(nodes: &[NodeStatus]) -> Vec<Finding> {
     let silent = nodes.iter().filter(|node| node.answer.is_err());
     let silent: BTreeSet<&String> = silent.map(|node| &node.name).collect();
+    // If a node does not answer here either, a peer's warning about it repeats the same fact.
+    let is_new = |warning: &&Warning| warning.code != WarningCode::PeerUnreachable || !silent.contains(&warning.node);
+    let mut findings: Vec<Finding> = Vec::new();
     for node in nodes {
-        if let Some(repair) = node.repair.as_ref().filter(|repair| repair.unreadable > 0) {
-            let text = format!(
-                "{} unreadable record(s) can't be served; `quorate repair status` shows the rebuild's progress",
-                format::grouped(repair.unreadable)
-            );
-            tell(text, &node.name);
-        }
-        for warning in &node.warnings {
-            // If a node does not answer here either, a peer's warning about it repeats the same fact.
-            if warning.code != WarningCode::PeerUnreachable || !silent.contains(&warning.node) {
-                tell(warning.text.clone(), &node.name);
+        for finding in unreadable(node).into_iter().chain(node.warnings.iter().filter(is_new).map(Finding::reported)) {
+            match findings.iter_mut().find(|known| known.text == finding.text) {
+                Some(known) => {
+                    // A node of an older release sends the same text without its code.
+                    known.code = known.code.or(finding.code);
+                    known.reporters.push(node.name.clone());
+                }
+                None => findings.push(Finding { reporters: vec![node.name.clone()], ..finding }),
             }
         }
     }
     let answering = nodes.iter().filter(|node| node.answer.is_ok()).count();
-    let whose = |names: &[String]| match names.len() {
-        count if count > 2 && count == answering => "every node".to_owned(),
-        _ => list(names),
-    };
-    let silent = nodes.iter().filter_map(|node| Some((node, node.answer.as_ref().err()?)));
-    let silent = silent.map(|(node, reason)| format!("{} is not responding: {reason}", node.name));
-    let warnings = texts.iter().map(|(text, names)| format!("warning: {}: {text}", whose(names)));
-    silent.chain(warnings).chain(slow(nodes)).collect()
+    for finding in &mut findings {
+        finding.label = match finding.reporters.len() {
+            count if count > 2 && count == answering => "warning: every node: ".to_owned(),
+            _ => format!("warning: {}: ", list(&finding.reporters)),
+        };
+    }
+    findings
+}
+
+fn unreadable(node: &NodeStatus) -> Option<Finding> {
+    let repair = node.repair.as_ref().filter(|repair| repair.unreadable > 0)?;
+    let text = format!(
+        "{} unreadable record(s) can't be served; `quorate repair status` shows the rebuild's progress",
+        format::grouped(repair.unreadable)
+    );
+    Some(Finding::new("", Code::UnreadableRecords.warning(text)))
 }
 
 /// The nodes that throttle their repairs, in one line.
-fn slow(nodes: &[NodeStatus]) -> Option<String> {
+fn throttled(nodes: &[NodeStatus]) -> Option<Finding> {
     let speed = |node: &NodeStatus| node.repair.as_ref().map(|repair| repair.throttle).filter(|speed| *speed > 0.0);
     let slow: Vec<(f32, String)> = nodes
         .iter()
@@ -49,12 +125,13 @@ fn slow(nodes: &[NodeStatus]) -> Option<String> {
         .filter(|(speed, _)| *speed < 1.0)
         .collect();
     let least = slow.iter().map(|(speed, _)| *speed).reduce(f32::min)?;
-    let names: Vec<String> = slow.into_iter().map(|(_, name)| name).collect();
-    Some(format!(
-        "{}: background repair is throttled to as low as {:.0} % to prioritize clients",
-        list(&names),
+    let reporters: Vec<String> = slow.into_iter().map(|(_, name)| name).collect();
+    let text = format!(
+        "background repair is throttled to as low as {:.0} % to prioritize clients; `quorate slow` shows what delays them",
         least * 100.0
-    ))
+    );
+    let label = format!("{}: ", list(&reporters));
+    Some(Finding { reporters, ..Finding::new(&label, Code::RepairThrottled.warning(text)) })
 }
 
 #[cfg(test)]
@@ -65,8 +142,12 @@ mod tests {
     };
     use reports::warnings::resolve;
 
-    use super::of;
+    use super::{Code, Finding, findings, json};
     use crate::client::{Error, NodeStatus, StatusAnswer};
+
+    fn of(nodes: &[NodeStatus]) -> Vec<String> {
+        findings(nodes).iter().map(Finding::without_code).collect()
+    }
 
     fn node(number: u16, warnings: &[&str]) -> NodeStatus {
         NodeStatus {
@@ -87,6 +168,16 @@ mod tests {
             assert_eq!(texts.len(), 2, "{texts:?}");
             assert!(texts[0].starts_with("n9 is not responding: ") && texts[1] == "warning: n1: own", "{texts:?}");
         }
+    }
+
+    #[test]
+    fn a_line_ends_with_its_code_unless_an_older_node_sent_none() {
+        let mut nodes = [node(1, &["common", "own"]), node(2, &[])];
+        nodes[1].warnings.push(Code::SlowDisk.warning("common").into());
+        let lines = Vec::from_iter(findings(&nodes).iter().map(ToString::to_string));
+        assert_eq!(lines, ["warning: n1 and n2: common [slow_disk]", "warning: n1: own"]);
+        let expected = json!({"code": "other", "node": null, "text": "own", "reported_by": ["n1"]});
+        assert_eq!(findings(&nodes)[1].as_json(), expected);
     }
 
     #[test]
