@@ -21,7 +21,9 @@ use crate::{
     ident::{Id, NodeId, OpId, StoreKey},
     layout::{Layout, MemberState, NodeIndex, View},
     quorum::ReplicaIndex,
+    reap::{Clearances, custody_term},
     replica::{self, ReplicaAction, ReplicaReply, ReplicaRequest},
+    settings::Settings,
     tick::Tick,
 };
 
@@ -44,6 +46,8 @@ pub(super) struct Checkpoints {
     calls: BTreeMap<CallId, StoreKey>,
     /// Nodes that have handed everything over, although the layout still lists them.
     departed: Vec<NodeId>,
+    /// With the custody term, if the ring has one.
+    clearances: Option<(u64, Clearances)>,
 }
 
 #[derive(Debug)]
@@ -79,6 +83,16 @@ impl Coordinator {
         if !departed().eq(checkpoints.departed.iter().copied()) {
             checkpoints.departed = departed().collect();
             checkpoints.clear();
+        }
+    }
+
+    /// To be called regularly. The settings say what a node that was down may still hold from forgotten layouts.
+    pub fn set_clearances(&mut self, settings: &Settings) {
+        let term = custody_term(self.shared.layout(), settings, self.shared.role);
+        let clearances = term.map(|term| (term, Clearances::of(settings).unwrap_or_default()));
+        if clearances != self.shared.checkpoints.clearances {
+            self.shared.checkpoints.clearances = clearances;
+            self.shared.checkpoints.clear();
         }
     }
 }
@@ -204,7 +218,8 @@ impl Shared {
         self.checkpoints.insert(key, entry);
     }
 
-    /// The custodians of a key under all known layouts, unless they have left the ring or have always been owners.
+    /// The custodians of a key under all known layouts, and the nodes that no audit has cleared of its partition, unless
+    /// they have left the ring or have always been owners.
     fn holders(&self, id: &Id) -> Vec<Holder> {
         let (ring, newest) = (&self.config.ring, self.layout());
         let owns = |layout: &Layout, node| layout.owners(layout.partition(id)).any(|owner| owner == node);
@@ -217,6 +232,11 @@ impl Shared {
             if custodians.len() >= newest.members.len() {
                 break;
             }
+        }
+        if let Some((term, clearances)) = &self.checkpoints.clearances {
+            let nodes = (0..).map(NodeIndex).take(newest.members.len());
+            custodians
+                .extend(nodes.filter(|node| clearances.may_have_strays(*term, ring, *node, newest.partition(id))));
         }
         let mut holders = Vec::new();
         for (node, member) in custodians.into_iter().filter_map(|node| Some((node, newest.member(node)?))) {

@@ -136,6 +136,11 @@ impl Clearances {
         reader.whole(Self { term, epoch, number, exceptions })
     }
 
+    /// Whether a node may have records of a partition although none of the ring's layouts makes it a custodian.
+    pub fn may_have_strays(&self, term: u64, ring: &Ring, node: NodeIndex, partition: u32) -> bool {
+        self.get(term, ring, node).and_then(|it| it.strays).is_none_or(|strays| strays.contains(&partition))
+    }
+
     /// A node's clearance, in the indexes and partitions of the newest layout.
     pub(super) fn get(&self, term: u64, ring: &Ring, node: NodeIndex) -> Option<Clearance> {
         let newest = ring.newest();
@@ -178,5 +183,14 @@ impl Clearances {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+impl Clearances {
+    /// A table in which all nodes are cleared, and one may also hold a partition.
+    pub(crate) fn with_stray(term: u64, epoch: u64, node: NodeIndex, partition: u32) -> Self {
+        let clearance = Clearance { number: 1, epoch, strays: Some([partition].into()) };
+        Self { term, epoch, number: 2, exceptions: [(node, clearance)].into() }
     }
 }

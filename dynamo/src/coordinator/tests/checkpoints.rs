@@ -13,7 +13,11 @@ use crate::{
     custody::Custody,
     departures::{Departure, Departures},
     layout::View,
+    reap::{Clearances, custody_term},
+    region_role::RegionRole,
     replica::check_read,
+    settings::Settings,
+    upgrade::ClusterVersion,
 };
 
 const MINUTE_MS: u64 = 60_000;
@@ -126,6 +130,35 @@ fn without_a_limit_on_fallbacks_any_node_may_have_a_hint() {
             |node, request: &ReplicaRequest| if node == holder { hint(node, request) } else { nothing(node, request) };
         assert!(!desk.forgets_within(2 * MINUTE_MS, answer));
         assert!(desk.forgets_within(2 * MINUTE_MS, nothing));
+    }
+}
+
+#[test]
+fn a_node_that_was_a_custodian_in_a_forgotten_layout_is_polled_until_an_audit_clears_it() {
+    let (layout, mut settings) = (with_fallbacks(37).coordinator.shared.layout().clone(), Settings::default());
+    settings.raise(ClusterVersion::FENCES);
+    Custody::DEFAULT.found(&mut settings);
+    let (term, partition) = (
+        custody_term(&layout, &settings, RegionRole::STANDALONE).unwrap(),
+        layout.partition(&address().store_key.id()),
+    );
+    let former = (0..40).map(NodeIndex).find(|node| !Custody::DEFAULT.includes(&layout, partition, *node)).unwrap();
+    let answer =
+        |node, request: &ReplicaRequest| if node == former.0 { hint(node, request) } else { nothing(node, request) };
+    let table = |epoch, stray| Some(Clearances::with_stray(term, epoch, former, stray));
+    for (table, forgets) in [
+        (None, false),
+        (table(layout.epoch, partition), false),
+        (table(layout.epoch - 1, partition ^ 1), false),
+        (table(layout.epoch, partition ^ 1), true),
+    ] {
+        let (mut desk, mut settings) = (with_fallbacks(37), settings.clone());
+        if let Some(table) = table {
+            table.store(&mut settings);
+        }
+        desk.coordinator.set_custody(Custody::DEFAULT);
+        desk.coordinator.set_clearances(&settings);
+        assert_eq!(desk.forgets_within(2 * MINUTE_MS, answer), forgets);
     }
 }
 

@@ -26,6 +26,7 @@ impl Driver {
         loop {
             let (now, suspects_region) = (self.now(), self.node.regions.links.borrow().iter().any(|(_, it)| !it.is_up));
             self.state.borrow_mut().coordinator.set_departures(&self.node.membership.departures());
+            self.state.borrow_mut().coordinator.set_clearances(&self.node.membership.state.settings.get());
             let Heartbeat { behind, bypassed, overflowed } =
                 self.state.borrow_mut().coordinator.heartbeat(now, suspects_region);
             if !behind.is_empty() && syncing.as_ref().is_none_or(JoinHandle::is_finished) {

@@ -47,6 +47,7 @@ impl World {
         let tick = self.nodes[node].tick(self.now_us);
         let Some(process) = self.nodes[node].process.as_mut() else { return };
         process.coordinator.set_departures(&process.control.departures());
+        process.coordinator.set_clearances(&process.control.state().settings.get());
         let (beat, incarnation) = (process.coordinator.heartbeat(tick, false), process.incarnation);
         if !beat.behind.is_empty() {
             process.coordinator.note_synced(&process.scheduler.catch_up(tick, beat.behind));
