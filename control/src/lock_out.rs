@@ -4,6 +4,8 @@
 //! An audit stores its lock-outs on the custodians and on a majority of the acceptors. A node that missed it may become a
 //! custodian in a later layout, so it *refreshes* its departures from the acceptors before it trusts a leaving node.
 
+mod replacements;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::atomic::Ordering,
@@ -33,6 +35,8 @@ use crate::{
     survey::collect_reports_from,
     upgrade::exchange_settings,
 };
+
+pub(crate) use self::replacements::check_replacements;
 
 const LOG: &str = "server::reaper::leading";
 

@@ -11,7 +11,7 @@ use dynamo::{
     reap::{self, Audit, AuditPlan, Blocked, Clearances, Policy, RegionAsk, Request, Scope, Tally},
     ring::topology::LISTED_PEERS_MAX,
 };
-use futures_util::future::{join_all, join4};
+use futures_util::future::{join_all, join5};
 use reports::{
     names::list,
     reap::{AbsentNode, ReapRun},
@@ -74,7 +74,8 @@ pub(super) async fn lead(host: &impl Host) {
             host.sleep(host.tuning().reaper_poll).await;
         }
     };
-    join4(following, start_audits(host, &blocked_by), forward_pressure(host), lock_out::refresh(host)).await;
+    let (refreshing, checking) = (lock_out::refresh(host), lock_out::check_replacements(host));
+    join5(following, start_audits(host, &blocked_by), forward_pressure(host), refreshing, checking).await;
 }
 
 async fn start_audits(host: &impl Host, blocked_by: &RefCell<Vec<String>>) {

@@ -52,6 +52,12 @@ impl Departures {
         self.of(node) == Some(Departure::Rejected) || self.lock_outs.get(&node).is_some_and(LockOut::has_begun)
     }
 
+    /// Whether a replaced node has partitions that are not checked yet.
+    pub fn has_unchecked(&self) -> bool {
+        let is_checked = |node| self.lock_outs.get(&node).is_some_and(|it| it.unchecked.0.is_empty());
+        self.iter().any(|(node, departure)| departure == Departure::Replaced && !is_checked(node))
+    }
+
     /// Checks and locks out what an audit allows; `false` if that is nothing new. `absent` has every node that missed the
     /// audit, with the partitions that it may hold.
     pub fn advance_lock_outs(

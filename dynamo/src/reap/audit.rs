@@ -183,6 +183,13 @@ impl Audit {
         self.knows_all_absent().then(|| blockers.collect())
     }
 
+    /// The [blockers](Self::blockers) of an audit that these nodes would miss, without running it.
+    pub fn blockers_without(mut self, nodes: impl Iterator<Item = NodeIndex>) -> BTreeMap<NodeId, BTreeSet<u32>> {
+        self.failures = nodes.map(|node| (node, unavailable("the node is not responding"))).collect();
+        self.block();
+        self.blockers().expect("all failed nodes are blocked")
+    }
+
     fn knows_all_absent(&self) -> bool {
         self.failures.len() == self.absent.len()
     }
@@ -430,6 +437,10 @@ impl Task for Audit {
             }
         }
         if !self.tolerates_failures() {
+            // Every node was asked, so lock-outs can proceed although the audit can't.
+            if self.phase == Phase::Open && self.number.is_some() {
+                self.block();
+            }
             return self.give_up();
         }
         if self.pending.is_empty() {

@@ -227,7 +227,8 @@ impl Simulation {
         let index = newest.index_of(identity(node)).expect("only a member can be replaced");
         let member = newest.member(index).expect("an index leads to its member").clone();
         let changes = self.replacement(&newest, &member);
-        let office = (0..self.plan.nodes).find(|other| *other != node && self.is_member(*other));
+        let is_running = |other: usize| self.nodes[other].process.is_some();
+        let office = (0..self.plan.nodes).find(|other| *other != node && self.is_member(*other) && is_running(*other));
         assert_eq!(self.change_ring(office.expect("another member is left"), &changes), Outcome::Committed);
     }
 }

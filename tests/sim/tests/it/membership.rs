@@ -54,6 +54,42 @@ fn a_replaced_node_blocks_reaping_until_it_is_locked_out() {
     assert!(world.figures().sometimes.refused_senders > 0);
 }
 
+/// Five nodes and as many spares, with a deleted key.
+fn five_nodes() -> Simulation {
+    let reaping = Reaping { after_ms: Some(60_000), lock_out_after_ms: LOCK_OUT_AFTER_MS, ..Reaping::OFF };
+    let mut world = Simulation::scripted(Plan { reaping, ..Plan::quiet((10, 5), 2, 1) });
+    let owners = world.owners(0);
+    world.put_at(&owners, [0], 0);
+    world.delete_at(&owners, 0);
+    world
+}
+
+#[test]
+fn all_nodes_can_be_replaced_in_turn_between_two_audits() {
+    let mut world = five_nodes();
+    for node in 0..5 {
+        world.stop(node);
+        world.replace(node);
+        world.pass(5_000);
+    }
+    world.pass(4 * LOCK_OUT_AFTER_MS);
+    assert!((0..5).all(|node| world.departure(9, node) != Some(Departure::Replaced)));
+    assert_eq!((5..10).map(|node| world.records(node)).sum::<usize>(), 0);
+}
+
+#[test]
+fn nodes_that_failed_together_are_not_locked_out_although_they_were_replaced_in_turn() {
+    let mut world = five_nodes();
+    [3, 4].into_iter().for_each(|node| world.stop(node));
+    for node in [3, 4] {
+        world.replace(node);
+        world.pass(5_000);
+    }
+    world.pass(4 * LOCK_OUT_AFTER_MS);
+    assert_eq!([3, 4].map(|node| world.departure(0, node)), [Some(Departure::Replaced); 2]);
+    assert_eq!(world.figures().sometimes.locked_out, 0);
+}
+
 #[test]
 fn answering_an_operators_audit_restarts_the_time_until_a_lock_out() {
     let mut world = missed_delete();

@@ -1,0 +1,65 @@
+//! Records that the other nodes outlived a replacement, so that they can be replaced next without blocking its lock-out.
+//!
+//! Audits [check](dynamo::departures::lock_out) partitions too, but an operator may stop the next node, which may be their
+//! leader, as soon as the data has moved. So every acceptor surveys the ring while it moves. Nothing is locked out here.
+
+use std::{collections::BTreeSet, mem};
+
+use dynamo::{
+    departures::Departure,
+    ident::NodeId,
+    layout::Layout,
+    operation::Failure,
+    reap::{Audit, AuditPlan, Scope, participants},
+    upgrade::Feature,
+};
+
+use super::LOG;
+use crate::{ClusterState, Host, survey::collect_reports_from};
+
+/// The pause between surveys is one poll interval for this many members, which bounds the rate of their calls.
+const MEMBERS_PER_POLL: usize = 8;
+
+/// The pause is this many times as long once the data has moved, and only an absent node is left to wait for.
+const WAITING_FACTOR: u32 = 8;
+
+/// Never returns.
+pub(crate) async fn check_replacements(host: &impl Host) {
+    loop {
+        let (layout, peers, mut responded) = (host.layout(), host.fork(), BTreeSet::new());
+        let is_checker =
+            host.own_versions().cluster >= Feature::Custodians.since() && host.members().is_acceptor(host.id());
+        let pause = host.tuning().reaper_poll * layout.members.len().div_ceil(MEMBERS_PER_POLL) as u32;
+        let changed = || host.wait_for_layout(|next| next.epoch > layout.epoch);
+        while is_checker && host.ring().epoch() == layout.epoch && host.state().departures.get().has_unchecked() {
+            let has_moved = check(&peers, &layout, &mut responded).await.unwrap_or_else(|failure| {
+                tracing::debug!(target: LOG, why = %failure.message, "a replacement could not be checked");
+                true
+            });
+            host.timeout(if has_moved { pause * WAITING_FACTOR } else { pause }, changed()).await;
+        }
+        drop(peers);
+        changed().await;
+    }
+}
+
+/// Makes one survey, and updates the nodes that have `responded`. Returns whether all partitions are stable.
+async fn check(host: &impl Host, layout: &Layout, responded: &mut BTreeSet<NodeId>) -> Result<bool, Failure> {
+    // A node that has stopped since the previous survey was up until the last moments of the move.
+    let previous = mem::take(responded);
+    let survey = collect_reports_from(host, |id| host.departure_of(id) != Some(Departure::Replaced)).await?;
+    let (ring, mut departures) = (host.ring(), host.departures());
+    if ring.epoch() != layout.epoch || survey.epoch() > layout.epoch {
+        return Ok(false);
+    }
+    responded.extend(survey.answers.iter().map(|(id, _)| *id));
+    let silent = participants(layout, &departures).filter(|(_, id)| !responded.contains(id) && !previous.contains(id));
+    let plan = AuditPlan { scope: Scope::All, grace_ms: 0, is_dry_run: true, salt: 0, settle_ms: 0 };
+    let audit = Audit::new(ring, &host.state().settings.get(), host.region_role(), departures.clone(), plan);
+    let (absent, progress) =
+        (audit.blockers_without(silent.map(|(index, _)| index)), survey.rebalance_progress(layout));
+    if departures.advance_lock_outs(&absent, layout, |partition| progress.is_stable(partition), |_| false) {
+        host.blocking(move |host| host.join_departures(&departures)).await?;
+    }
+    Ok((0..layout.partitions()).all(|partition| progress.is_stable(partition)))
+}
