@@ -750,6 +750,52 @@ enum WarningCode @0xe95a3d7c18b6f420 {
   slowDisk @2;
   peerUnreachable @3;
   reapingBlocked @4;
+  # docs/guides/troubleshooting.md explains each code.
+  reapingStalled @5;
+  fallbacksUnset @6;
+  writesRefused @7;
+  largeWritesRefused @8;
+  storageNearlyFull @9;
+  diskFull @10;
+  diskNearlyFull @11;
+  diskNotCompacted @12;
+  inodesLow @13;
+  hintsNearlyFull @14;
+  shardDamaged @15;
+  shardFailed @16;
+  hintStoreFailed @17;
+  hintsDamaged @18;
+  tooFewNodes @19;
+  nodeNotJoined @20;
+  nodeLeaving @21;
+  nodeLeft @22;
+  nodeForceRemoved @23;
+  duplicateIdentity @24;
+  gossipStopped @25;
+  gossipBlocked @26;
+  promotionLimit @27;
+  ringChangeLimit @28;
+  regionClosed @29;
+  regionUnreachable @30;
+  releaseTooOld @31;
+  defaultSecret @32;
+  noTls @33;
+  noUsers @34;
+  noOperator @35;
+  concurrentGrant @36;
+  certificateInvalid @37;
+  certificateExpiring @38;
+  certificateNotReloaded @39;
+  caExpiring @40;
+  caExpired @41;
+  nodeNotResponding @42;
+  clockOffset @43;
+  unreadableRecords @44;
+  repairThrottled @45;
+  joinerDown @46;
+  leaverDown @47;
+  replacedNodeDown @48;
+  cacheTombstones @49;
 }
 
 struct PeerCount @0xa3d85f17c94e6b20 {

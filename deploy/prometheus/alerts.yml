@@ -40,11 +40,11 @@ groups:
         expr: |
           (
             sum by (job, outcome) (
-              rate(quorate_operations_total{outcome=~"internal|unavailable|quorum_timeout|overloaded|corrupt|storage_full"}[3m])
+              rate(quorate_operations_total{operation!~"watch|feed", outcome=~"internal|unavailable|quorum_timeout|overloaded|corrupt|storage_full"}[3m])
             ) > 0.05
           )
           / on (job) group_left ()
-            sum by (job) (rate(quorate_operations_total[3m]))
+            sum by (job) (rate(quorate_operations_total{operation!~"watch|feed"}[3m]))
           > 0.01
         for: 5m
         labels:
@@ -61,7 +61,7 @@ groups:
         expr: |
           histogram_quantile(0.99, sum by (job, operation, le) (rate(quorate_operation_duration_seconds_bucket[5m]))) > 0.262144
           and on (job, operation)
-            sum by (job, operation) (rate(quorate_operation_duration_seconds_count[5m])) > 1
+            sum by (job, operation) (rate(quorate_operation_duration_seconds_count{operation!="scan"}[5m])) > 1
         for: 10m
         labels:
           severity: warning

@@ -10,7 +10,7 @@ use crate::client::{ClientsRequest, ClusterConnection, ConnectedClient, Node, No
 /// The clients of one node, busiest first.
 #[derive(Debug)]
 pub struct NodeClients {
-    /// Nodes of an earlier release report no rates.
+    /// Nodes of an earlier release report no rates, and neither may an overloaded one.
     pub open: Vec<(ConnectedClient, Option<ClientRate>)>,
     /// The clients whose connections have closed in the last seconds.
     pub closed: Vec<ClientRate>,
@@ -45,11 +45,8 @@ pub async fn query(connection: &ClusterConnection, request: &ClientsRequest) -> 
 pub async fn query_with_rates(connection: &ClusterConnection, request: &ClientsRequest) -> Vec<NodeReply<NodeClients>> {
     connection.refresh_overview().await;
     let ask = async |node: Node| {
-        // First, because the request may end this very connection.
-        let rates = match node.diagnose(&DiagnosisRequest::ClientRates).await {
-            Err(error) if error.code() == "unsupported" => None,
-            rates => Some(rates?),
-        };
+        // First, because the request may end this very connection. It must be sent even if this fails.
+        let rates = node.diagnose(&DiagnosisRequest::ClientRates).await.ok();
         Ok(NodeClients::new(node.clients(request.clone()).await?, rates))
     };
     connection.ask(&connection.present(), ask).await

@@ -203,7 +203,10 @@ fn about_node(node: &NodeParts, known: &RingSnapshot, store: &StoreStatus) -> Ve
 }
 
 fn about_operations(node: &NodeParts) -> Vec<Metric> {
-    let ended = OperationMetrics::add_up(&node.operation_metrics).into_iter().map(|ended| {
+    // Dashboards count an outcome that they do not know as an error.
+    let (canceled, ended): (Vec<_>, Vec<_>) =
+        OperationMetrics::add_up(&node.operation_metrics).into_iter().partition(|ended| ended.outcome == "canceled");
+    let ended = ended.into_iter().map(|ended| {
         let labels = [("operation", ended.kind.name()), ("level", ended.level), ("outcome", ended.outcome)];
         (labels.map(|(label, value)| (label, value.to_owned())).to_vec(), ended.count as f64)
     });
@@ -218,6 +221,11 @@ fn about_operations(node: &NodeParts) -> Vec<Metric> {
             help: "Client operations completed on this node, by consistency level and outcome",
             values: Values::Counter(ended.collect()),
         },
+        Metric::counter(
+            "quorate_canceled_operations",
+            "Pages and polls that the client stopped waiting for",
+            canceled.iter().map(|ended| ended.count).sum::<u64>() as f64,
+        ),
         Metric {
             name: "quorate_operation_duration_seconds",
             help: "Time from the arrival of an operation to its reply",

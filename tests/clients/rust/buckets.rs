@@ -193,7 +193,7 @@ fn emptying_stops_when_the_call_is_dropped_or_times_out() {
     assert_eq!(late.code(), "timeout");
     run(async { tokio::time::timeout(briefly, db.empty_bucket("slow")).await.expect_err("the limit slows it down") });
     // Work that went on would keep the client open.
-    let is_connected = || cluster.run(&["clients"]).expect(0).text().contains("emptier");
+    let is_connected = || cluster.ask(&["clients"])[0]["clients"].to_string().contains("emptier");
     assert!(is_connected());
     drop(db);
     wait_until("the client has closed", || !is_connected());

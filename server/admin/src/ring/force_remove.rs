@@ -44,7 +44,9 @@ pub async fn prepare(
         }
         Some(plan) => return Ok(Some(CommitRequest { epoch: plan.epoch, plan: plan.hash, accept_loss })),
     };
-    stage(connection, |_, _, _| Ok(ids.iter().map(|id| Change::Undo(Subject::Node(*id))).collect())).await?;
+    // What was staged for these nodes before stays so.
+    let undone = || ids.iter().map(|id| Change::Undo(Subject::Node(*id)));
+    stage(connection, |_, _, _| Ok(undone().chain(before.staged.iter().cloned()).collect())).await?;
     Err(error)
 }
 
@@ -95,10 +97,12 @@ async fn check_down(
     members: &[(NodeIndex, &Member)],
 ) -> Result<(), AdminError> {
     let indexes: Vec<NodeIndex> = members.iter().map(|(index, _)| *index).collect();
-    for (status, (_, Member { name, state, .. })) in connection.status(&indexes).await.iter().zip(members) {
+    let seen = connection.overview(&[]).await.map(|overview| overview.nodes).unwrap_or_default();
+    for (status, (_, Member { id, name, state, .. })) in connection.status(&indexes).await.iter().zip(members) {
         // The cluster does not wait for a departed node, and so does not list it as away.
+        let has_departed = seen.iter().any(|node| node.id == *id && node.departure.is_some());
         let is_active = *state == MemberState::Active;
-        if status.answer.is_ok() || is_active && !staging.away.contains(name) {
+        if status.answer.is_ok() || !has_departed && !staging.away.contains(name) {
             let next = if is_active { format!("stage leave {name}") } else { "transfers".to_owned() };
             return Err(
                 refused(&format!("{name} is running, and can hand over its data")).next(format!("quorate ring {next}"))

@@ -467,7 +467,7 @@ impl admin::Server for Admin {
         let _turn = self.turn.lock().await;
         self.connection.wait_for_outgoing_space().await;
         let request = arrival.lifecycle().check_serving().and(ExportRequest::decode(params.get()?.get_request()?));
-        let page = async { self.export(request?).await }.await;
+        let page = async { self.export_counted(request?).await }.await;
         ExportPage::encode(&page, &self.header(&arrival), wire.get().init_reply());
         Ok(())
     }

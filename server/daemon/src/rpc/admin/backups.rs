@@ -4,7 +4,12 @@
 mod log;
 mod unguarded;
 
-use std::{cell::RefCell, collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    cell::RefCell,
+    collections::BTreeSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -29,7 +34,12 @@ use reports::{
     settings::{Saved, saved, saved_names},
 };
 use schema::convert::{ExportPage, ExportRequest, SetBucket};
-use server::{membership::unblocked, process::clock::wall_ms, rpc::listing::check_owner_of};
+use server::{
+    membership::unblocked,
+    process::clock::wall_ms,
+    rpc::listing::check_owner_of,
+    worker::{Kind, RangeRead, Target},
+};
 
 pub(super) use self::unguarded::PageMerger;
 use super::Admin;
@@ -65,7 +75,13 @@ impl Admin {
         if is_drop { self.record_drop(bucket.clone()).await } else { Ok(()) }
     }
 
-    pub(super) async fn export(&self, request: ExportRequest) -> Result<ExportPage, Failure> {
+    /// A backup counts as a scan of all buckets.
+    pub(super) async fn export_counted(&self, request: ExportRequest) -> Result<ExportPage, Failure> {
+        let read = RangeRead::new(Kind::Scan, Target::Keys { bucket: None, prefix: &[] }, Instant::now());
+        self.driver.read_range(&read, self.caller.as_deref(), self.export(request), |page| page.records.len()).await
+    }
+
+    async fn export(&self, request: ExportRequest) -> Result<ExportPage, Failure> {
         let (node, first) = (&self.driver.node, request.keys.first().copied().unwrap_or(request.after.successor()));
         node.membership.check_open()?;
         check_owner_of(&self.driver, request.epoch, &first)?;
