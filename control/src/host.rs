@@ -12,7 +12,7 @@ use dynamo::{
     ident::{NodeId, StoreKey},
     layout::{Layout, Member, View},
     operation::{Failure, Operation, Outcome},
-    reap::{self, Answer, AuditPlan, Blocked, Filter, Notes, RegionAsk, Tally},
+    reap::{self, Answer, AuditPlan, Blocked, CacheSize, Filter, Notes, Reads, RegionAsk, Tally},
     replica::{ReplicaReply, ReplicaRequest, WriteOperation},
     staging::Change,
     tick::Tick,
@@ -135,7 +135,7 @@ pub trait Peers {
 /// A bucket that evicts, with its size and quota on this node.
 pub struct Cache {
     pub name: String,
-    pub bytes: u64,
+    pub size: CacheSize,
     pub bytes_max: u64,
 }
 
@@ -147,14 +147,16 @@ pub trait Replica {
     /// Returns an [`Answer::Page`].
     fn scan(&self, view: &View, after: Option<StoreKey>, filter: &Filter) -> Result<Answer, Failure>;
     async fn write_all(&self, operations: Vec<WriteOperation>) -> Vec<Result<ReplicaReply, Failure>>;
-    /// Visits the next records of a bucket in a partition, and perhaps others. Returns where to continue, if anywhere.
-    fn scan_bucket(
+    /// Visits the next entries of a cache in a partition, and perhaps other records. Returns where to continue, if anywhere.
+    fn scan_cache(
         &self,
         bucket: &str,
         view: &View,
         after: Option<StoreKey>,
         visit: impl FnMut(&StoreKey, &Bytes),
     ) -> Option<StoreKey>;
+    /// What this node remembers of the reads of a cache's record.
+    fn recent_reads(&self, store_key: &StoreKey, record: &[u8]) -> Option<Reads>;
     /// Waits, as operations do, while cluster time is in doubt.
     async fn wait_for_cluster_time(&self);
     /// Executes operations as a client would, with ids and retries. Returns their outcomes in order.
@@ -164,6 +166,8 @@ pub trait Replica {
     fn full_buckets(&self) -> Vec<String>;
     /// Whether the store is nearly full, and smaller caches would help.
     fn is_store_crowded(&self) -> bool;
+    /// By how many bytes the tombstones of all caches may still grow, if they now take `tombstone_bytes`.
+    fn room_for_tombstones(&self, tombstone_bytes: u64) -> u64;
     /// In the order of their names.
     fn caches(&self) -> Vec<Cache>;
     /// Schedules anti-entropy.

@@ -1,6 +1,7 @@
 //! Drives [`dynamo::reap`]: runs this node's jobs in audits, leads audits if it is the leader, strips expired
 //! values while audits can't complete, and evicts from cache buckets.
 
+mod backlog;
 mod eviction;
 mod hints;
 mod jobs;

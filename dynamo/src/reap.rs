@@ -38,7 +38,7 @@ mod sweep;
 pub use audit::{Audit, AuditPlan, Blocked};
 pub use clearances::{Clearances, Held, custody_term};
 pub use codec::MESSAGE_BYTES_MAX;
-pub use eviction::{Entry, Sample, needs_eviction, overflows};
+pub use eviction::{CacheSize, Entry, ReadCoverage, Reads, Sample, needs_eviction, overflows};
 pub use filter::{Candidate, Demotion, FENCE_AHEAD_MAX, Filter, Horizon, Purpose, Scope, confirms};
 pub use notes::Notes;
 pub use participant::{Job, JobResult, NodeState, Participant, reserve_mark};

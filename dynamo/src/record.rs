@@ -38,8 +38,8 @@ mod encode;
 mod packed;
 
 pub use decode::{
-    bucket, claimed_key, dead_since, decode, due_since, has_overflowed, is_settled, names, newest_clock, origin,
-    outline, summary, verify,
+    bucket, claimed_key, dead_since, decode, due_since, has_overflowed, is_settled, is_tombstone, names, newest_clock,
+    origin, outline, summary, verify,
 };
 pub(crate) use decode::{dead_or_pinned_since, read, read_versions};
 pub use encode::encode;

@@ -15,7 +15,7 @@ pub enum WhenFull {
     /// Writes fail with `storage_full`.
     #[default]
     Reject,
-    /// Nodes delete entries, starting with those nearest to expiry. The bucket refuses locks.
+    /// Nodes delete entries, starting with the expired and the least used. The bucket refuses locks.
     Evict,
 }
 

@@ -27,7 +27,7 @@ pub use self::{
     reading::read_all,
 };
 
-pub(crate) use self::reading::{prefetch, read_warm};
+pub(crate) use self::reading::{prefetch, read_prefetched, read_warm};
 
 use control::state::reaping::ReapState;
 

@@ -115,7 +115,7 @@ def test_a_full_cache_that_does_not_evict_skips_all_writes_but_increments(nodes_
 @long
 def test_a_cache_that_is_full_of_tombstones_skips_writes_until_the_node_returns(caplog):
     with Regions() as world:
-        ring, quota, page = world.start("eu", 3), 40_000, bytes(200)
+        ring, quota, page = world.start("eu", 3, {"max_bytes": 2 << 20}), 40_000, bytes(200)
         url = f"quorate://{ring.cluster.endpoints}/pages?timeout=30s"
         cache = quorate.django.Cache(url, {"OPTIONS": {"max_bytes": quota}})
         wait_for(lambda: ring.metric("cluster_version") >= 4 * len(ring.nodes))

@@ -48,6 +48,17 @@ import released from './vitest.config.ts';
 export default { test: { ...released.test, setupFiles: './strict-writes.js' } };
 """
 
+# One test of 0.3.0 needs a cache that is full of tombstones. They may now fill a share of the store, so it gets a small one.
+SMALL_STORE_PLUGIN = """
+import pytest
+
+@pytest.fixture(autouse=True)
+def small_store(request, monkeypatch):
+    if "full_of_tombstones" in request.node.name:
+        import cluster
+        monkeypatch.setitem(cluster.SETTINGS, "max_bytes", 2 << 20)
+"""
+
 adapter_releases = pytest.mark.parametrize(
     ("source", "strict_writes"), [(release, release == "bab6b04b") for release in RELEASES], indirect=["source"]
 )
@@ -118,7 +129,8 @@ def test_the_node_suite_passes_with_the_npm_packages(source: Path, project: Path
 
 @adapter_releases
 def test_the_released_python_adapter_suites_pass(source: Path, strict_writes: bool, python: Path) -> None:
-    options = ["-q", "-p", "no:cacheprovider"]
+    (source / "small_store.py").write_text(SMALL_STORE_PLUGIN)
+    options = ["-q", "-p", "no:cacheprovider", "-p", "small_store"]
     if strict_writes:
         (source / "strict_writes.py").write_text(STRICT_WRITES_PLUGIN)
         options += ["-p", "strict_writes"]

@@ -3,7 +3,7 @@
 //! An eviction is a read and a delete at `quorum`, like those of any client. Removing a record locally would let repair
 //! bring it back, or an older value from another replica.
 
-use std::{collections::BTreeMap, mem, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use dynamo::{
     bug::{self, Bug},
@@ -11,19 +11,18 @@ use dynamo::{
     ident::{OpId, StoreKey},
     layout::{ConflictRule, Level, View, bucket_of},
     operation::{Action, Basis, Consistency, Operation, Outcome},
-    reap::{Entry, Sample, needs_eviction, overflows},
+    reap::{Entry, ReadCoverage, Sample, overflows},
     record,
     region_role::RegionRole,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
 };
 use futures_util::future::join_all;
 
-use super::tasks::{BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, PAUSE_MIN, is_first};
+use super::{
+    backlog::Backlog,
+    tasks::{BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, PAUSE_MIN, is_first},
+};
 use crate::{Cache, ClusterState, Host};
-
-/// How long a cache that the store has no room for waits for an audit before it gives up its remaining entries. Other
-/// caches wait without a limit: a slow disk or region can prolong a successful audit to minutes.
-const AUDIT_WAIT: Duration = Duration::from_secs(30);
 
 /// How long clients retry at an overflowing cache before it is full. Less than their default timeout, so that cache
 /// adapters get the error on which they skip a write.
@@ -49,11 +48,11 @@ const IDLE_MIN: Duration = Duration::from_millis(50);
 struct Evictor {
     /// Where the next sample begins: a partition, and a key in it.
     cursor: (u32, Option<StoreKey>),
-    /// This node's mark at the last pass. Each audit that removes records raises it.
-    mark: u64,
     overflowing_since: Option<Duration>,
-    /// When its [`AUDIT_WAIT`] began.
-    stalled_since: Option<Duration>,
+    /// The last pass should have evicted something, and could not.
+    has_failed: bool,
+    /// Of the last sample.
+    coverage: ReadCoverage,
     /// When its limit last fell and grew.
     shrunk_at: Duration,
     grown_at: Duration,
@@ -63,11 +62,15 @@ struct Evictor {
 /// Never returns.
 pub(super) async fn evict(host: &impl Host) {
     let (mut evictors, mut checked_at) = (BTreeMap::<String, Evictor>::new(), host.uptime());
+    let mut backlog = Backlog::default();
     loop {
         let caches = host.caches();
         evictors = caches.iter().map(|it| (it.name.clone(), evictors.remove(&it.name).unwrap_or_default())).collect();
         host.reaping().progress().caches.retain(|name, _| evictors.contains_key(name));
-        if !caches.is_empty() && host.elapsed(checked_at) >= IDLE_MIN {
+        if caches.is_empty() {
+            host.reaping().progress().tombstone_backlog = None;
+        } else if host.elapsed(checked_at) >= IDLE_MIN {
+            backlog.update(host, &caches);
             let is_crowded = host.is_store_crowded();
             evictors.values_mut().zip(&caches).for_each(|(evictor, cache)| evictor.resize(host, cache, is_crowded));
             checked_at = host.uptime();
@@ -86,7 +89,7 @@ impl Evictor {
         let (now, mut progress) = (host.uptime(), host.reaping().progress());
         let limit = &mut progress.cache(&cache.name).limit;
         if is_crowded && (limit.is_none() || now >= self.shrunk_at + RESIZE_INTERVAL) {
-            *limit = Some(cache.bytes.min(limit.unwrap_or(u64::MAX)).max(LIMIT_BYTES_MIN));
+            *limit = Some(cache.size.entry_bytes.min(limit.unwrap_or(u64::MAX)).max(LIMIT_BYTES_MIN));
             (self.shrunk_at, self.grown_at) = (now, now);
         } else if !is_crowded && now >= self.grown_at + RESIZE_INTERVAL {
             *limit = limit.map(|bytes| bytes + bytes / GROWTH_DIVISOR).filter(|bytes| *bytes < cache.bytes_max);
@@ -95,45 +98,40 @@ impl Evictor {
     }
 
     /// Returns whether it has deleted anything.
-    async fn pass(&mut self, host: &impl Host, mut cache: Cache) -> bool {
-        let (began, mark, quota) = (host.uptime(), host.reaping().mark(), cache.bytes_max);
-        cache.bytes_max = host.reaping().cache_limit(&cache.name, quota);
-        let is_due = needs_eviction(cache.bytes, cache.bytes_max);
-        if mem::replace(&mut self.mark, mark) != mark || !is_due {
-            host.reaping().progress().cache(&cache.name).is_exhausted = false;
-            self.stalled_since = None;
+    async fn pass(&mut self, host: &impl Host, Cache { name, size, bytes_max: quota }: Cache) -> bool {
+        let (began, reaping) = (host.uptime(), host.reaping());
+        let (limit, counted, can_reap) =
+            (reaping.cache_limit(&name, quota), reaping.counted_bytes(size), reaping.can_reap());
+        let is_out_of_room = reaping.progress().lacks_room_for_tombstones && size.has_many_tombstones(limit);
+        if is_out_of_room || size.needs_audit(limit) {
+            reaping.hurry(Vec::new());
         }
-        self.overflowing_since =
-            self.overflowing_since.or(Some(began)).filter(|_| overflows(cache.bytes, cache.bytes_max, quota));
+        let is_due = self.coverage.is_due(size, limit);
+        self.has_failed &= is_due;
+        self.overflowing_since = self.overflowing_since.or(Some(began)).filter(|_| overflows(counted, limit, quota));
         let is_full = self.overflowing_since.is_some_and(|since| began >= since + OVERFLOW_WAIT);
-        if is_full {
-            host.reaping().progress().cache(&cache.name).is_exhausted = true;
-        }
+        reaping.progress().cache(&name).is_exhausted = is_full || !can_reap && self.has_failed;
+        reaping.progress().cache(&name).refuses_new_keys = is_out_of_room && !can_reap;
         if !is_due || began < self.next_pass {
             return false;
         }
-        let can_audit = host.reaping().can_audit();
-        let can_audit = can_audit && !host.reaping().progress().is_mostly_blocked;
         let rows = host.partition_statuses();
         let views = rows.iter().filter(|row| !row.is_moved).map(|row| (row.view.prefix, row.view)).collect();
-        let (sample, took) = (self.sample(host, &cache.name, &views).await, host.elapsed(began));
-        if sample.needs_audit() {
-            host.reaping().hurry(Vec::new());
+        let (mut sample, took) = (self.sample(host, &name, &views).await, host.elapsed(began));
+        self.coverage = sample.coverage();
+        if !self.coverage.is_due(size, limit) {
+            return false;
         }
-        let lacks_room = cache.bytes_max < quota && self.overflowing_since.is_some();
-        // Without tombstones, no audit would end the stall, and short values would never be evicted.
-        let is_stalled = can_audit && lacks_room && sample.has_many_tombstones();
-        self.stalled_since = self.stalled_since.or(Some(began)).filter(|_| is_stalled);
-        let can_reap = can_audit && self.stalled_since.is_none_or(|since| began < since + AUDIT_WAIT);
-        let is_hopeless = sample.is_full_of_tombstones(cache.bytes, cache.bytes_max);
-        let victims = sample.victims(cache.bytes, cache.bytes_max, can_reap, dating_ms(host, &cache.name));
-        let has_evicted = evict_all(host, &cache.name, victims, &views).await;
-        let is_stuck = !can_reap && (is_hopeless || !has_evicted);
-        host.reaping().progress().cache(&cache.name).is_exhausted = is_full || is_stuck;
-        if !has_evicted {
+        // The store is short of space, and their tombstones would stay.
+        if limit < quota && !can_reap {
+            sample.spare_short_values();
+        }
+        let victims = sample.victims(size, limit, host.wall_ms(), dating_ms(host, &name));
+        self.has_failed = !evict_all(host, &name, victims, &views).await;
+        if self.has_failed {
             self.next_pass = host.uptime() + IDLE_MIN.max(took * IDLE_FACTOR);
         }
-        has_evicted
+        !self.has_failed
     }
 
     /// Reads on from the cursor, at most once around the node's partitions.
@@ -142,10 +140,10 @@ impl Evictor {
         for (&partition, view) in views.range(first..).chain(views.range(..first)) {
             let mut after = resumed.filter(|_| partition == first);
             loop {
-                after = host.scan_bucket(name, view, after, |store_key, stored| {
+                after = host.scan_cache(name, view, after, |store_key, stored| {
                     let is_own = record::bucket(stored).map(bucket_of) == Some(name.as_bytes());
                     if is_own || bug::is_on(Bug::EvictOtherBuckets) {
-                        sample.add(store_key, stored);
+                        sample.add(store_key, stored, || host.recent_reads(store_key, stored));
                     }
                 });
                 self.cursor = (partition + u32::from(after.is_none()), after);
@@ -173,8 +171,8 @@ fn dating_ms(host: &impl Host, name: &str) -> u64 {
     if is_lww && !is_alone { u64::MAX } else { host.wall_ms() }
 }
 
-/// Returns whether any of the entries is gone here. The other owners tend to choose the same ones at the same time, so
-/// this node takes its own share first, and then what they have left.
+/// Evicts victims until the cache is small enough. Returns whether it is, or any of them is gone here. The other owners
+/// evict at the same time, so this node starts with the partitions that it leads, of which it also sees the most reads.
 async fn evict_all(host: &impl Host, name: &str, victims: Vec<Entry>, views: &BTreeMap<u32, View>) -> bool {
     let layout = host.layout();
     let partition = |entry: &Entry| layout.partition(&entry.address.store_key.id());
@@ -190,22 +188,29 @@ async fn evict_all(host: &impl Host, name: &str, victims: Vec<Entry>, views: &BT
             }
     };
     for share in [&own, &others].into_iter().filter(|share| !share.is_empty()) {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        for entry in share.iter().filter(|entry| !is_gone(entry)) {
-            bytes += entry.bytes;
-            batch.push(entry);
-            if batch.len() >= BATCH_OPERATIONS_MAX || bytes >= BATCH_BYTES_MAX {
-                // Without a majority, every batch would wait for its timeout. The next pass takes another sample.
-                if !evict_batch(host, name, mem::take(&mut batch), is_gone).await {
-                    break;
-                }
-                bytes = 0;
+        let mut left = share.iter().filter(|entry| !is_gone(entry)).peekable();
+        while left.peek().is_some() {
+            let Some(bytes_max) = next_batch_bytes(host, name) else { return true };
+            let (mut batch, mut bytes) = (Vec::new(), 0);
+            while let Some(entry) = left.next_if(|_| batch.len() < BATCH_OPERATIONS_MAX && bytes <= bytes_max) {
+                bytes += entry.bytes;
+                batch.push(entry);
+            }
+            // Without a majority, every batch would wait for its timeout. The next pass takes another sample.
+            if !evict_batch(host, name, batch, is_gone).await {
+                break;
             }
         }
-        evict_batch(host, name, batch, is_gone).await;
         host.sleep(PEER_WAIT).await;
     }
     own.iter().chain(&others).any(is_gone)
+}
+
+/// `None` if the cache has nothing more to evict.
+fn next_batch_bytes(host: &impl Host, name: &str) -> Option<u64> {
+    let Cache { size, bytes_max, .. } = host.caches().into_iter().find(|cache| cache.name == name)?;
+    let (limit, owners) = (host.reaping().cache_limit(name, bytes_max), host.layout().owners(0).count() as u64);
+    (size.excess(limit) > 0).then(|| size.batch_bytes(limit, owners).min(BATCH_BYTES_MAX))
 }
 
 /// Returns whether to go on.

@@ -9,7 +9,7 @@ use std::{
 
 use dynamo::{
     operation::{ErrorCode, Failure},
-    reap::{Filter, Job, Notes, Participant, Policy, Scope, Ticket},
+    reap::{CacheSize, Filter, Job, Notes, Participant, Policy, Scope, Ticket},
     settings::Settings,
 };
 use reports::{
@@ -66,6 +66,18 @@ pub struct Progress {
     /// A request for an audit with [`Scope::Pressure`], as its full buckets.
     pub(crate) pressure: Option<BTreeSet<String>>,
     pub caches: BTreeMap<String, CacheProgress>,
+    /// The store has no room for tombstones beyond the caches' quotas.
+    pub(crate) lacks_room_for_tombstones: bool,
+    pub tombstone_backlog: Option<TombstoneBacklog>,
+}
+
+/// The tombstones that keep caches above their quotas on this node, or that it has no room for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TombstoneBacklog {
+    pub caches: Vec<String>,
+    pub bytes: u64,
+    /// Until the store has no room for more, at their recent rate. `None` if they are not growing.
+    pub time_left: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -75,6 +87,8 @@ pub struct CacheProgress {
     pub evicted_bytes: u64,
     /// Neither eviction nor an audit is about to make room.
     pub is_exhausted: bool,
+    /// Its tombstones can't be reaped, and the store has no room for more.
+    pub(crate) refuses_new_keys: bool,
     /// What the store has room for, if that is less than the quota.
     pub(crate) limit: Option<u64>,
 }
@@ -170,9 +184,25 @@ impl ReapState {
         progress.policy.is_some() && progress.waiting_for.is_empty()
     }
 
+    /// Whether audits can remove most of this node's tombstones, as far as it knows.
+    pub(crate) fn can_reap(&self) -> bool {
+        self.can_audit() && !self.progress().is_mostly_blocked
+    }
+
     /// The size that a cache with this quota may have now.
     pub fn cache_limit(&self, bucket: &str, quota: u64) -> u64 {
         self.progress().caches.get(bucket).and_then(|cache| cache.limit).map_or(quota, |limit| limit.min(quota))
+    }
+
+    /// The part of a cache that counts against its limit when a write arrives.
+    pub fn counted_bytes(&self, size: CacheSize) -> u64 {
+        // Writers wait for an audit only if one can help.
+        let lacks_room = self.progress().lacks_room_for_tombstones;
+        if lacks_room && self.can_reap() { size.bytes() } else { size.entry_bytes }
+    }
+
+    pub fn refuses_new_keys(&self, bucket: &str) -> bool {
+        self.progress().caches.get(bucket).is_some_and(|cache| cache.refuses_new_keys)
     }
 
     /// Wakes the evictor, and returns whether it can make room in this cache.

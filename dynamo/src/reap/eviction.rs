@@ -1,13 +1,13 @@
-//! Chooses the entries that a cache bucket evicts: of a sample, those nearest to expiry, and then the oldest.
+//! Chooses the entries that a cache bucket evicts: of a sample, the expired ones, and then the least used.
 //!
-//! Store keys are hashes, so any range of them is a fair sample. Reads do not count, and nothing is stored. The reaper
-//! removes the chosen entries by ordinary deletes.
+//! Store keys are hashes, so any range of them is a fair sample. The quota applies to *entries*, the records that have a
+//! value, so tombstones displace nothing. The reaper removes the chosen entries by ordinary deletes.
 
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 
 use bytes::Bytes;
 
-use super::filter::STRIP_BYTES_MIN;
 use crate::{
     bug::{self, Bug},
     hlc,
@@ -18,23 +18,57 @@ use crate::{
 
 /// Eviction starts at the first share of the quota and aims for the second, so that writes rarely wait for it.
 const START_PERCENT: u64 = 90;
-const TARGET_PERCENT: u64 = 80;
+const TARGET_PERCENT: u64 = 85;
 
-/// The share of the quota that entries keep while an audit is about to remove the tombstones.
-const KEPT_PERCENT: u64 = 40;
+/// An owner that has seen no reads starts only at this share.
+const LATE_START_PERCENT: u64 = 95;
 
-/// From this share of a bucket on, its tombstones are worth an audit.
-const AUDIT_PERCENT: u64 = 10;
+/// Tombstones that take this share of a full cache's quota are worth an audit.
+const AUDIT_PERCENT: u64 = 5;
 
-/// A cache may overshoot by its quota, or by this much: the tombstones of the seconds that an audit takes.
+/// With fewer tombstones than this, a cache that is below its quota does not contribute to a shortage of space.
+const MANY_TOMBSTONE_BYTES: u64 = 256 << 10;
+
+/// An entry may stay idle this many times longer for each of its counted reads. An owner sees only some of the reads, so
+/// recency alone would do worse than LRU on one server.
+const READ_WEIGHT: u64 = 4;
+
+/// A cache may overshoot by its quota, or by this much: the writes of the seconds that an audit takes.
 const OVERSHOOT_BYTES_MIN: u64 = 4 << 20;
 
 /// A sample ends at either bound. Reading it takes some milliseconds, for which writes may wait.
 const SAMPLE_ENTRIES_MAX: usize = 4_096;
 const SAMPLE_BYTES_MAX: u64 = 64 << 20;
 
+/// A tombstone also needs an entry in the expiry index, so deleting a shorter value frees no space.
+const FREEING_BYTES_MIN: u64 = 128;
+
 /// With correct clocks, only a retry is dated in the future, and by at most about half of this.
 const MISDATED_MS: u64 = 120_000;
+
+/// What a cache takes on one node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CacheSize {
+    pub entry_bytes: u64,
+    pub tombstone_bytes: u64,
+}
+
+/// What a node has seen of the reads of an entry since its last write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Reads {
+    /// The time since the last one.
+    pub idle_ms: u64,
+    /// From 1 to [`Self::COUNT_MAX`].
+    pub count: u8,
+}
+
+/// The share of a cache's entries of which a node has seen a read. Clients may prefer one owner, and the others would
+/// evict hot entries, so the best informed owner starts first.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReadCoverage {
+    /// By how many thousandths of the quota this node starts late.
+    delay: u64,
+}
 
 #[derive(Debug, Default)]
 pub struct Sample {
@@ -53,6 +87,7 @@ pub struct Entry {
     /// The latest of its values; [`u64::MAX`] for never.
     expires: u64,
     pub clock: u64,
+    reads: Option<Reads>,
 }
 
 pub fn needs_eviction(bytes: u64, bytes_max: u64) -> bool {
@@ -65,59 +100,95 @@ pub fn overflows(bytes: u64, limit: u64, quota: u64) -> bool {
     bytes >= if limit < quota { limit } else { quota.saturating_add(quota.max(OVERSHOOT_BYTES_MIN)) }
 }
 
+impl CacheSize {
+    pub fn bytes(self) -> u64 {
+        self.entry_bytes + self.tombstone_bytes
+    }
+
+    /// The bytes of entries that a cache with this limit has yet to evict, once it has started.
+    pub fn excess(self, limit: u64) -> u64 {
+        self.entry_bytes.saturating_sub(share(limit, TARGET_PERCENT, 100))
+    }
+
+    /// How much one of a cache's `owners` may evict before it checks the size again. They all evict at the same time, and
+    /// together must not go far below the target.
+    pub fn batch_bytes(self, limit: u64, owners: u64) -> u64 {
+        self.excess(limit).max(share(limit, START_PERCENT - TARGET_PERCENT, 100)) / owners.max(1)
+    }
+
+    pub fn needs_audit(self, limit: u64) -> bool {
+        needs_eviction(self.bytes(), limit) && self.tombstone_bytes > share(limit, AUDIT_PERCENT, 100)
+    }
+
+    pub fn has_many_tombstones(self, limit: u64) -> bool {
+        self.tombstone_bytes >= MANY_TOMBSTONE_BYTES || self.tombstone_bytes > 0 && self.bytes() >= limit
+    }
+}
+
+impl ReadCoverage {
+    /// Whether this node should evict now.
+    pub fn is_due(self, size: CacheSize, limit: u64) -> bool {
+        size.entry_bytes >= share(limit, 10 * START_PERCENT + self.delay, 1_000).max(1)
+    }
+}
+
+impl Reads {
+    /// With more, entries that were once popular would outstay those that are in use now.
+    pub const COUNT_MAX: u8 = 3;
+}
+
 impl Sample {
-    /// Skips a damaged record.
-    pub fn add(&mut self, store_key: &StoreKey, stored: &Bytes) {
-        let Ok(Record { bucket, key, object, digest, .. }) = record::decode(store_key, stored) else { return };
-        let (values, bytes) = (object.live().filter(|version| !version.is_emptied()), stored.len() as u64);
-        let Some(expires) = values.map(|version| end_of_life(version.expires)).max() else {
+    /// Skips a damaged record. `reads` is only called for an entry.
+    pub fn add(&mut self, store_key: &StoreKey, stored: &Bytes, reads: impl FnOnce() -> Option<Reads>) {
+        let bytes = stored.len() as u64;
+        if record::is_tombstone(stored) {
             self.tombstone_bytes += bytes;
             return;
-        };
+        }
+        let Ok(Record { bucket, key, object, digest, .. }) = record::decode(store_key, stored) else { return };
+        let Some(expires) = object.live().map(|version| end_of_life(version.expires)).max() else { return };
         // Copies, so that the value is not kept in memory.
         let (bucket, key) = (Bytes::copy_from_slice(&bucket), Bytes::copy_from_slice(&key));
         let (address, clock) =
             (Address { store_key: *store_key, bucket, key }, record::newest_clock(stored).unwrap_or(0));
+        let (value_bytes, reads) = (object.value_bytes(), reads());
         self.entry_bytes += bytes;
-        self.entries.push(Entry { address, digest, bytes, value_bytes: object.value_bytes(), expires, clock });
+        self.entries.push(Entry { address, digest, bytes, value_bytes, expires, clock, reads });
     }
 
     pub fn is_complete(&self) -> bool {
-        self.entries.len() >= SAMPLE_ENTRIES_MAX || self.bytes() >= SAMPLE_BYTES_MAX
+        self.entries.len() >= SAMPLE_ENTRIES_MAX || self.entry_bytes + self.tombstone_bytes >= SAMPLE_BYTES_MAX
     }
 
-    /// Whether it has many tombstones, or values so short that deleting them frees little.
-    pub fn needs_audit(&self) -> bool {
-        let value_bytes: u64 = self.entries.iter().map(|entry| entry.value_bytes).sum();
-        self.has_many_tombstones() || value_bytes < self.entry_bytes / 2
+    /// Half of the entries count as full coverage, since many are never read.
+    pub fn coverage(&self) -> ReadCoverage {
+        let count = self.entries.len() as u64;
+        let read = self.entries.iter().filter(|entry| entry.reads.is_some()).count() as u64;
+        ReadCoverage {
+            delay: share(10 * (LATE_START_PERCENT - START_PERCENT), count.saturating_sub(2 * read), count.max(1)),
+        }
     }
 
-    pub fn has_many_tombstones(&self) -> bool {
-        self.tombstone_bytes > share(self.bytes(), AUDIT_PERCENT, 100)
+    /// Leaves out the entries whose tombstones could take as many pages as they do.
+    pub fn spare_short_values(&mut self) {
+        self.entries.retain(|entry| entry.value_bytes >= FREEING_BYTES_MIN.max(entry.bytes / 2));
     }
 
-    /// Whether the tombstones alone would need eviction, if the whole bucket takes `bytes`.
-    pub fn is_full_of_tombstones(&self, bytes: u64, bytes_max: u64) -> bool {
-        needs_eviction(share(bytes, self.tombstone_bytes, self.bytes().max(1)), bytes_max)
-    }
-
-    /// The entries that must go, in order, if the whole bucket takes `bytes`. Unless it `can_reap`, deleting a short
-    /// value frees nothing.
-    pub fn victims(mut self, bytes: u64, bytes_max: u64, can_reap: bool, wall_ms: u64) -> Vec<Entry> {
-        let quota = share(self.bytes(), bytes_max, bytes.max(1));
-        let room = share(quota, TARGET_PERCENT, 100).saturating_sub(self.tombstone_bytes);
-        let kept = if can_reap { room.max(share(quota, KEPT_PERCENT, 100)) } else { room };
-        self.entries.sort_unstable_by_key(|entry| (!entry.is_misdated(wall_ms), entry.expires, entry.clock));
+    /// The entries that must go, in order: the sample's share of the cache's excess. For `dating_ms`, see
+    /// [`Entry::is_misdated`].
+    pub fn victims(mut self, size: CacheSize, limit: u64, wall_ms: u64, dating_ms: u64) -> Vec<Entry> {
+        let excess = size.excess(limit);
+        let mut wanted = share(self.entry_bytes, excess, size.entry_bytes.max(1)).max(excess.min(1));
+        self.entries.sort_by_cached_key(|entry| {
+            let is_useless = entry.expires <= hlc::clock_of(wall_ms) || entry.is_misdated(dating_ms);
+            (Reverse(is_useless), Reverse(entry.disuse(wall_ms)), entry.clock)
+        });
         self.entries.retain(|entry| {
-            let goes = self.entry_bytes > kept && (can_reap || entry.value_bytes >= STRIP_BYTES_MIN);
-            self.entry_bytes -= if goes { entry.bytes } else { 0 };
+            let goes = wanted > 0;
+            wanted = wanted.saturating_sub(entry.bytes);
             goes
         });
         self.entries
-    }
-
-    fn bytes(&self) -> u64 {
-        self.entry_bytes + self.tombstone_bytes
     }
 }
 
@@ -131,6 +202,13 @@ impl Entry {
     pub fn covers(&self, found: &[Sibling]) -> bool {
         found.iter().all(|sibling| sibling.clock <= self.clock && end_of_life(sibling.expires) <= self.expires)
             || bug::is_on(Bug::EvictReplacedEntry)
+    }
+
+    /// The time since its last read or write, in microseconds, discounted for repeated reads.
+    fn disuse(&self, wall_ms: u64) -> u64 {
+        let written_ms = wall_ms.saturating_sub(hlc::wall_ms_of(self.clock));
+        let (idle_ms, count) = self.reads.map_or((written_ms, 0), |reads| (reads.idle_ms.min(written_ms), reads.count));
+        idle_ms.saturating_mul(1_000) / (1 + READ_WEIGHT * u64::from(count))
     }
 }
 

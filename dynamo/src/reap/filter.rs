@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Shorter values are not stripped: rewriting their records would cost more than it frees.
-pub(super) const STRIP_BYTES_MIN: u64 = 32;
+const STRIP_BYTES_MIN: u64 = 32;
 
 /// A record whose fence is further ahead stays. That fence comes from a wrong clock, and as the partition's floor it
 /// would cost every write there a resend.

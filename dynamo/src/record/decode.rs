@@ -14,8 +14,8 @@ use crate::{
     ident::{OpId, StoreKey},
     operation::Address,
     version::{
-        Actor, CausalContext, Content, Dot, Object, OverwrittenOperation, SPENT_RECENT_MAX, STATE_MAGICS, Version,
-        applied,
+        Actor, CausalContext, Content, Dot, EXPIRES_EMPTIED, Object, OverwrittenOperation, SPENT_RECENT_MAX,
+        STATE_MAGICS, Version, applied,
         demotion::DEMOTED_CLOCK,
         guard::{Guard, PINS_MAX, Pin},
         register::{Ballot, Register},
@@ -93,6 +93,16 @@ pub fn outline(bytes: &[u8]) -> Option<(u128, bool)> {
         is_deleted &= take_version(&mut rest)?.value.is_none();
     }
     Some((u128::from_le_bytes(chunk(&bytes[CHECKSUM_AT..COUNTS_AT])), is_deleted))
+}
+
+/// Whether a record has no value, not even an expired one. An emptied counter, set or map is a tombstone too. Does not
+/// verify the record.
+pub fn is_tombstone(bytes: &[u8]) -> bool {
+    bytes.get(..BODY_AT).and_then(|_| Parts::of(bytes)).is_some_and(|parts| {
+        let mut rest = parts.versions;
+        let mut versions = (0..parts.version_count).map_while(|_| take_version(&mut rest));
+        versions.all(|version| version.value.is_none() || version.expires == EXPIRES_EMPTIED)
+    })
 }
 
 /// The clock of the last write in a record, without verifying the record; `None` if it has no version.

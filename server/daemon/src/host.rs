@@ -11,7 +11,7 @@ use dynamo::{
     ident::{NodeId, StoreKey},
     layout::{Layout, View},
     operation::{ErrorCode, Failure, Operation, Outcome},
-    reap::{self, Answer, Filter, Notes, RegionAsk},
+    reap::{self, Answer, Filter, Notes, Reads, RegionAsk},
     replica::{ReplicaReply, ReplicaRequest, SOFT_PERCENT, WriteOperation},
     staging::Change,
 };
@@ -29,10 +29,13 @@ use tokio::sync::oneshot;
 /// Caches keep this share of a nearly full store. Emptying them would gain little.
 const CACHES_KEPT_PERCENT: u64 = 2;
 
-/// While reaping waits for a node, evicting short values can take more pages than it frees. So caches above the second
-/// share of a store stop growing when it is as full as the first.
-const UNREAPED_CROWDED_PERCENT: u64 = 60;
-const UNREAPED_KEPT_PERCENT: u64 = 20;
+/// The tombstones of all caches may take the first share of a store, until it is as full as the second. Beyond that, change
+/// logs give up their space, and then space pressure begins.
+const TOMBSTONES_PERCENT_MAX: u64 = 25;
+const TOMBSTONES_USED_PERCENT_MAX: u64 = 70;
+
+/// With its entry in the expiry index and its part of a page, a tombstone takes about this many times its size.
+const TOMBSTONE_OVERHEAD: u64 = 2;
 
 pub(crate) struct NodeHost {
     pub(crate) node: Arc<NodeParts>,
@@ -136,7 +139,7 @@ impl Replica for NodeHost {
         self.node.store.write_all(operations).await
     }
 
-    fn scan_bucket(
+    fn scan_cache(
         &self,
         bucket: &str,
         view: &View,
@@ -144,9 +147,13 @@ impl Replica for NodeHost {
         mut visit: impl FnMut(&StoreKey, &Bytes),
     ) -> Option<StoreKey> {
         // The store reports a damaged page itself.
-        let chunk = self.node.store.snapshot().scan_bucket(Some(bucket), (view.prefix, view.bits), after).ok()?;
+        let chunk = self.node.store.snapshot().scan_entries(bucket, (view.prefix, view.bits), after).ok()?;
         chunk.records.iter().for_each(|(store_key, record)| visit(store_key, record));
         chunk.next
+    }
+
+    fn recent_reads(&self, store_key: &StoreKey, record: &[u8]) -> Option<Reads> {
+        self.node.store.recent_reads().of(store_key, record)
     }
 
     async fn wait_for_cluster_time(&self) {
@@ -168,17 +175,20 @@ impl Replica for NodeHost {
 
     fn is_store_crowded(&self) -> bool {
         let shards = self.node.store.status().shards;
-        let kept_percent = if shards.iter().any(|shard| shard.space_level >= SpaceLevel::Low) {
-            CACHES_KEPT_PERCENT
-        } else if shards.iter().any(|shard| shard.used_percent >= UNREAPED_CROWDED_PERCENT)
-            && !self.node.reaping.status(self.uptime()).waiting_for.is_empty()
-        {
-            UNREAPED_KEPT_PERCENT
-        } else {
-            return false;
-        };
-        let kept_bytes = shards.iter().map(|shard| shard.capacity_bytes).sum::<u64>() / 100 * kept_percent;
-        self.caches().iter().map(|cache| cache.bytes).sum::<u64>() > kept_bytes
+        let kept_bytes = shards.iter().map(|shard| shard.capacity_bytes).sum::<u64>() / 100 * CACHES_KEPT_PERCENT;
+        shards.iter().any(|shard| shard.space_level >= SpaceLevel::Low)
+            && self.caches().iter().map(|cache| cache.size.entry_bytes).sum::<u64>() > kept_bytes
+    }
+
+    fn room_for_tombstones(&self, tombstone_bytes: u64) -> u64 {
+        let status = self.node.store.status();
+        let fullest = status.shards.iter().map(|shard| shard.used_percent).max().unwrap_or(0);
+        if status.space_level() >= SpaceLevel::Low {
+            return 0;
+        }
+        let percent = status.shards.iter().map(|shard| shard.capacity_bytes).sum::<u64>() / 100 / TOMBSTONE_OVERHEAD;
+        let free = percent * TOMBSTONES_USED_PERCENT_MAX.saturating_sub(fullest);
+        free.min((percent * TOMBSTONES_PERCENT_MAX).saturating_sub(tombstone_bytes))
     }
 
     fn full_buckets(&self) -> Vec<String> {
@@ -199,7 +209,7 @@ impl Replica for NodeHost {
         let snapshot = self.node.access.snapshot();
         let cache = |name: &str| Cache {
             name: name.to_owned(),
-            bytes: self.node.store.bucket_bytes(name).unwrap_or(0),
+            size: self.node.store.cache_size(name),
             bytes_max: snapshot.table.bucket_limits(name).stored_bytes,
         };
         let evicting = snapshot.table.bucket_storages().filter(|(_, storage)| storage.evicts);

@@ -31,9 +31,16 @@ const KNOWN_TIMES: u32 = 20;
 #[derive(Default)]
 pub(super) struct FullBuckets {
     /// Why buckets take no values, if they don't.
-    refusals: Recent<Option<Failure>>,
+    refusals: Recent<Option<Refusal>>,
     /// What the buckets of users store.
     owned_bytes: Recent<Option<u64>>,
+}
+
+#[derive(Clone)]
+struct Refusal {
+    failure: Failure,
+    /// Keys that have a record here can still be written.
+    only_new_keys: bool,
 }
 
 /// Results by name, with the time until when they count.
@@ -57,7 +64,7 @@ impl Access {
         let names = growing.map(|it| it.address.bucket_name()).filter(|name| previous.replace(*name) != Some(name));
         let is_full = |name: &str| {
             let most = reaping.cache_limit(name, snapshot.table.bucket_limits(name).stored_bytes);
-            let bytes = self.store.bucket_bytes(name).unwrap_or(0);
+            let bytes = reaping.counted_bytes(self.store.cache_size(name));
             needs_eviction(bytes, most) && reaping.request_eviction(name) && bytes >= most
         };
         snapshot.limits_storage
@@ -67,6 +74,7 @@ impl Access {
     /// Refuses writes that would grow a bucket that stores as much here as it may, if this node is an owner of their keys. Deletes
     /// of keys that have a record here go on, because they free space. Any other delete would add a tombstone. An update that
     /// only removes counts as a delete. So does a touch, which in a strong bucket stores a record even for an absent key.
+    /// A cache that is full only of tombstones refuses just the keys without a record, since only they add more.
     pub(crate) fn refuse_for_full_buckets(
         &self,
         operations: &mut [Result<Command, Failure>],
@@ -89,12 +97,13 @@ impl Access {
                 }
                 let partition = layout.partition(&address.store_key.id());
                 if layout.owners(partition).any(|owner| Some(owner) == known.me)
-                    && let Some(full) =
+                    && let Some(Refusal { failure, only_new_keys }) =
                         self.full_buckets.refusals.get(&name, || self.refusal(&snapshot.table, &name, reaping))
                     && !(snapshot.table.bucket_storage(&name).evicts && deletes_version(action))
-                    && (!adds_nothing(action) || self.is_absent(address.store_key, layout.view(partition)))
+                    && (!(only_new_keys || adds_nothing(action))
+                        || self.is_absent(address.store_key, layout.view(partition)))
                 {
-                    *operation = Err(full);
+                    *operation = Err(failure);
                 }
             }
         }
@@ -107,23 +116,46 @@ impl Access {
         matches!(self.store.snapshot().read(&request), ReplicaReply::Absent)
     }
 
-    fn refusal(&self, table: &AccessTable, bucket: &str, reaping: &ReapState) -> Option<Failure> {
-        let most = reaping.cache_limit(bucket, table.bucket_limits(bucket).stored_bytes);
-        if let Some(bytes) =
-            (most > 0).then(|| self.store.bucket_bytes(bucket)).flatten().filter(|bytes| *bytes >= most)
-        {
-            let is_own = table.own_max_bytes(bucket) == Some(table.bucket_limits(bucket).stored_bytes);
-            let command = if is_own { "bucket set --max-bytes" } else { "bucket limit" };
-            let reached = format!("has reached {most} bytes on this node, which is its");
-            if !table.bucket_storage(bucket).evicts {
-                return Some(full(&format!("bucket {bucket} {reached}"), command));
-            } else if !reaping.request_eviction(bucket) {
-                return Some(full(&format!("bucket {bucket} cannot evict enough and {reached}"), command));
-            } else if overflows(bytes, most, table.bucket_limits(bucket).stored_bytes) {
-                let message = format!("bucket {bucket} is evicting entries to make room; nothing was done. Try again");
-                return Some(Failure::with_message(ErrorCode::Unavailable, message));
-            }
+    fn refusal(&self, table: &AccessTable, bucket: &str, reaping: &ReapState) -> Option<Refusal> {
+        let by_bucket = self.bucket_refusal(table, bucket, reaping);
+        if by_bucket.as_ref().is_some_and(|refusal| !refusal.only_new_keys) {
+            return by_bucket;
         }
+        self.owner_refusal(table, bucket).map(|failure| Refusal { failure, only_new_keys: false }).or(by_bucket)
+    }
+
+    fn bucket_refusal(&self, table: &AccessTable, bucket: &str, reaping: &ReapState) -> Option<Refusal> {
+        let quota = Some(table.bucket_limits(bucket).stored_bytes).filter(|quota| *quota > 0)?;
+        let most = reaping.cache_limit(bucket, quota);
+        let command =
+            if table.own_max_bytes(bucket) == Some(quota) { "bucket set --max-bytes" } else { "bucket limit" };
+        let reached = format!("has reached {most} bytes on this node, which is its");
+        if !table.bucket_storage(bucket).evicts {
+            let failure = || full(&format!("bucket {bucket} {reached}"), command);
+            return (self.store.bucket_bytes(bucket)? >= most)
+                .then(|| Refusal { failure: failure(), only_new_keys: false });
+        }
+        let size = self.store.cache_size(bucket);
+        let (bytes, only_new_keys) = (reaping.counted_bytes(size), size.entry_bytes < most);
+        let is_exhausted = bytes >= most && !reaping.request_eviction(bucket);
+        if is_exhausted && !only_new_keys {
+            let failure = full(&format!("bucket {bucket} cannot evict enough and {reached}"), command);
+            Some(Refusal { failure, only_new_keys })
+        } else if !is_exhausted && overflows(bytes, most, quota) {
+            let message = format!("bucket {bucket} is evicting entries to make room; nothing was done. Try again");
+            Some(Refusal { failure: Failure::with_message(ErrorCode::Unavailable, message), only_new_keys })
+        } else if is_exhausted || reaping.refuses_new_keys(bucket) {
+            let message = format!(
+                "bucket {bucket} cannot evict enough and takes no new keys, because this node has no room for more \
+                 tombstones; nothing was done. See `quorate status`"
+            );
+            Some(Refusal { failure: Failure::with_message(ErrorCode::StorageFull, message), only_new_keys: true })
+        } else {
+            None
+        }
+    }
+
+    fn owner_refusal(&self, table: &AccessTable, bucket: &str) -> Option<Failure> {
         let mut owners = table.users().filter(|(_, user)| user.limits.stored_bytes > 0 && user.owns(bucket));
         let (name, owner) =
             owners.find(|(name, user)| self.owned_bytes(name, user) >= Some(user.limits.stored_bytes))?;
@@ -142,7 +174,14 @@ impl Access {
             Some(beginning) => self.store.bucket_bytes_from(beginning),
             None => self.store.bucket_bytes(buckets),
         };
-        self.full_buckets.owned_bytes.get(name, || user.owned_once().map(stored).sum())
+        self.full_buckets.owned_bytes.get(name, || {
+            // The tombstones of a cache have their own limit, and must not fill its owner's other buckets.
+            let snapshot = self.snapshot();
+            let caches =
+                snapshot.table.bucket_storages().filter(|(bucket, storage)| storage.evicts && user.owns(bucket));
+            let tombstones: u64 = caches.map(|(bucket, _)| self.store.cache_size(bucket).tombstone_bytes).sum();
+            Some(user.owned_once().map(stored).sum::<Option<u64>>()?.saturating_sub(tombstones))
+        })
     }
 
     /// The buckets that may store only so much.

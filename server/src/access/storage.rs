@@ -22,12 +22,16 @@ impl Access {
     }
 }
 
-/// Tells the store which buckets to compress and to log.
+/// Tells the store which buckets to compress and to log, and whose reads to remember.
 pub(super) fn configure(store: &Store, table: &AccessTable) {
     let compressed = table.bucket_storages().filter(|(_, storage)| storage.compresses);
     store.set_compressed_buckets(compressed.map(|(name, _)| name.to_owned()).collect());
     let feeds = table.bucket_storages().filter(|(_, storage)| storage.feed_ms > 0);
     store.set_feeds(feeds.map(|(name, storage)| (name.to_owned(), storage.feed_ms)).collect());
+    let caches = table.bucket_storages().filter(|(_, storage)| storage.evicts);
+    store
+        .recent_reads()
+        .track(caches.map(|(name, _)| (name.to_owned(), table.bucket_limits(name).stored_bytes)).collect());
 }
 
 /// Refuses to grant a lock that an eviction could take from its holder.

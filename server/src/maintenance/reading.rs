@@ -39,14 +39,23 @@ pub fn read_all(
 }
 
 /// The same for a worker: reads that may wait for the disk are [deferred](store::is_deferred). Repeat those with
-/// [`read_all`] after a [`prefetch`].
+/// [`read_prefetched`] after a [`prefetch`]. A worker reads for clients, so its reads protect entries from eviction.
 pub(crate) fn read_warm(
     store: &Store,
     maintenance: &MaintenanceHandle,
     operations: &[ReplicaRequest],
     results: &mut Vec<ReplicaReply>,
 ) {
-    read_from(store.snapshot().without_waiting(), store, maintenance, operations, results);
+    read_from(store.snapshot().without_waiting().noting_reads(), store, maintenance, operations, results);
+}
+
+pub(crate) fn read_prefetched(
+    store: &Store,
+    maintenance: &MaintenanceHandle,
+    operations: &[ReplicaRequest],
+    results: &mut Vec<ReplicaReply>,
+) {
+    read_from(store.snapshot().noting_reads(), store, maintenance, operations, results);
 }
 
 /// Brings as many records into memory as one batch may read. Fails with `overloaded` if the disk is far behind.

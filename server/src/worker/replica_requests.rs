@@ -23,7 +23,7 @@ use super::{
     pending_calls::{PendingCalls, Results, Ticket},
 };
 use crate::{
-    maintenance::{prefetch, read_all, read_warm},
+    maintenance::{prefetch, read_prefetched, read_warm},
     membership::catch_up,
     process::counters::Counters,
 };
@@ -245,7 +245,7 @@ impl ReplicaRequests {
         let (tickets, operations): (Vec<Ticket>, Vec<ReplicaRequest>) = cold.into_iter().unzip();
         let (node, mut results) = (&driver.node, Vec::with_capacity(tickets.len()));
         match prefetch(&node.store, operations.iter().map(|operation| operation.store_key)).await {
-            Ok(()) => read_all(&node.store, &node.maintenance, &operations, &mut results),
+            Ok(()) => read_prefetched(&node.store, &node.maintenance, &operations, &mut results),
             Err(failure) => results.resize(tickets.len(), ReplicaReply::Failed(failure)),
         }
         let (merges, mut waiting) = (&driver.replica_requests, driver.replica_requests.waiting.borrow_mut());

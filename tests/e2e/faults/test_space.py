@@ -33,16 +33,17 @@ def ensure(ring: Region, rule: str, quota: int, when_full: str = "evict") -> Buc
 
 
 def write_ten_quotas(cache: Bucket[bytes], quota: int, size: int, batch: int) -> None:
-    """Also checks that older entries with a longer TTL, or none, outlive them."""
-    cache.put("long", bytes(size), ttl=86_400)
+    """Also checks that an entry which is read outlives them, and that a longer TTL protects nothing."""
+    cache.put("read", bytes(size), ttl=1_800)
     cache.put("forever", bytes(size))
     for first in range(0, 10 * quota // (size + OVERHEAD), batch):
+        cache.get("read")
         if batch == 1:
             cache.put(str(first), os.urandom(size), ttl=3_600)
         else:
             results = cache.put_many({str(first + at): os.urandom(size) for at in range(batch)}, ttl=3_600)
             assert [result for result in results if isinstance(result, QuorateError)] == []
-    assert [cache.exists(key) for key in ("0", "long", "forever")] == [False, True, True]
+    assert [cache.exists(key) for key in ("0", "forever", "read")] == [False, False, True]
 
 
 def fits(write: Callable[[str], object]) -> bool:
@@ -83,7 +84,8 @@ def test_ten_quotas_pass_through_a_cache(world: Regions, quota: int, size: int, 
         ring.nodes[2].kill()
     with ThreadPoolExecutor() as pool:
         list(pool.map(lambda cache: write_ten_quotas(cache, quota, size, batch), caches))
-    wait_for(lambda: ring.metric("bucket_stored_bytes") < ring.metric("bucket_stored_limit_bytes"))
+    if not down:
+        wait_for(lambda: ring.metric("bucket_stored_bytes") < ring.metric("bucket_stored_limit_bytes"))
     assert ring.metric("bucket_evicted_bytes_total") > 8 * quota * len(caches)
 
     # Every quorum now includes the node that was down, which still has the old values.
@@ -110,33 +112,31 @@ def test_a_cache_accepts_writes_while_a_slow_disk_prolongs_its_audits(world: Reg
         time.sleep(0.5)
     wait_for(lambda: ring.metric("reap_removed_keys_total"))
 
-    # It still overshoots its quota by only about 4 MiB. Long keys make large tombstones.
-    def is_refused() -> bool:
-        results = cache.put_many({os.urandom(490).hex(): bytes(TINY) for _ in range(200)})
-        return any(isinstance(result, QuorateError) and result.code == "storage_full" for result in results)
-
-    wait_for(is_refused)
-    assert ring.metric("bucket_stored_bytes") < len(ring.nodes) * (6 << 20)
-
 
 @pytest.mark.long
 @pytest.mark.parametrize("rule", ["lww", "strong"])
-def test_a_cache_that_is_full_of_tombstones_recovers_when_the_node_returns(world: Regions, rule: str) -> None:
-    ring = world.start("eu", 3)
+def test_a_cache_without_room_for_tombstones_refuses_only_new_keys_until_the_node_returns(world: Regions, rule: str) -> None:
+    ring = world.start("eu", 3, {"max_bytes": 4 << 20})
     cache = ensure(ring, rule, SMALL_QUOTA)
+    cache.put("evicted", bytes(200))
     ring.nodes[2].kill()
     wait_for(lambda: ring.metric("reap_waiting") >= 2)
-    fill(lambda key: cache.put(key, bytes(200)))
+    fill(lambda key: cache.put(key * 10, bytes(200)))
     assert ring.metric("reap_removed_keys_total") == 0
+    assert 4 * SMALL_QUOTA < ring.metric("bucket_stored_bytes") / 2 < 1 << 20
+    assert "takes no new keys" in ring.run("status", code=None)
+    assert len(list(cache.scan())) * (200 + 160 + 2 * OVERHEAD) > 0.8 * SMALL_QUOTA
+    assert not cache.exists("evicted")
+    cache.put("evicted", "again")
+    ring.db.put("cart", bytes(LARGE))
     ring.revive()
-    wait_for(lambda: ring.metric("reap_removed_keys_total"))
-    wait_for(lambda: ring.metric("bucket_stored_bytes") < 0.9 * 3 * SMALL_QUOTA)
+    wait_for(lambda: ring.metric("bucket_stored_bytes") < 3 * SMALL_QUOTA)
     wait_for(lambda: fits(lambda key: cache.put(key, bytes(200))))
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("regions", [1, 2])
-def test_a_cache_of_short_values_recovers_from_a_long_overflow(world: Regions, regions: int) -> None:
+def test_a_cache_of_short_values_shrinks_once_reaping_is_on_again(world: Regions, regions: int) -> None:
     rings = [world.start("eu", 3)] if regions == 1 else world.linked({}, eu=1, us=1)
     cache = ensure(rings[0], "lww", 10 * QUOTA)
     for _ in range(50):
@@ -146,8 +146,8 @@ def test_a_cache_of_short_values_recovers_from_a_long_overflow(world: Regions, r
     rings[0].run("settings set reap.after off --force")
     time.sleep(5)
     rings[0].run(f"bucket set lww --max-bytes {SMALL_QUOTA}")
-    time.sleep(40)
-    assert not fits(lambda key: cache.put(key, bytes(TINY)))
+    wait_for(lambda: len(list(cache.scan())) < SMALL_QUOTA // 1_000)
+    assert fits(lambda key: cache.put(key, bytes(TINY)))
     rings[0].run("settings set reap.after 1h --force")
     wait_for(lambda: all(ring.metric("bucket_stored_bytes") < len(ring.nodes) * SMALL_QUOTA for ring in rings))
     wait_for(lambda: fits(lambda key: rings[-1].db.bucket("lww").put(key, bytes(TINY))))
@@ -164,7 +164,6 @@ def test_a_cache_evicts_from_the_partitions_that_an_absent_custodian_blocks(worl
     ring.run("settings set reap.after 1s --force", code=None)
     wait_for(lambda: "it blocks" in ring.run("status", code=None))
     write_ten_quotas(cache, quota, LARGE, 5)
-    wait_for(lambda: ring.metric("bucket_stored_bytes") < ring.metric("bucket_stored_limit_bytes"))
     wait_for(lambda: ring.metric("reap_removed_keys_total"))
     ring.revive()
     wait_for(lambda: ring.metric("store_records") == 3 * len(list(cache.scan())))

@@ -34,13 +34,12 @@ def test_evictions_apply_in_all_regions(world: Regions, rule: str) -> None:
     cache = us.db.ensure_bucket("pages", max_bytes=QUOTA, when_full="evict", compression="zstd")
     wait_for(lambda: describe(eu)["when_full"] == "evict")
     us.db.put("cart", PAGE, ttl=1_800)
-    cache.put("forever", PAGE)
     for number in range(3 * QUOTA // len(PAGE)):
         cache.put(str(number), PAGE, ttl=3_600)
     wait_for_replication(eu)
     wait_for(lambda: all(region.metric("bucket_stored_bytes") < QUOTA for region in (eu, us)))
     for region in (eu, us):
-        assert [region.db.bucket("pages").exists(key) for key in ("0", "forever")] == [False, True]
+        assert [region.db.bucket("pages").exists(key) for key in ("0", str(number))] == [False, True]
         assert region.db.get_value("cart") == PAGE
 
 

@@ -8,7 +8,7 @@ use crate::{
     ident::OpId,
     layout::{BucketProperties, ConflictRule},
     operation::Address,
-    reap::{Sample, needs_eviction},
+    reap::{CacheSize, Reads, Sample, needs_eviction},
     record,
     version::{Actor, Content, Dot, Object, Version},
 };
@@ -26,55 +26,99 @@ fn filter(scope: Scope, purpose: Purpose) -> Filter {
 }
 
 /// A sample of the keys from 0 on, and its size.
-fn sample_of(records: impl IntoIterator<Item = Bytes>) -> (Sample, u64) {
-    let (mut sample, mut bytes) = (Sample::default(), 0);
-    for (number, record) in (0..).zip(records) {
-        sample.add(&key(number), &record);
-        bytes += record.len() as u64;
+fn sample_of(records: impl IntoIterator<Item = (Bytes, Option<Reads>)>) -> (Sample, CacheSize) {
+    let (mut sample, mut size) = (Sample::default(), CacheSize::default());
+    for (number, (record, reads)) in (0..).zip(records) {
+        sample.add(&key(number), &record, || reads);
+        let sum = if record::is_tombstone(&record) { &mut size.tombstone_bytes } else { &mut size.entry_bytes };
+        *sum += record.len() as u64;
     }
-    (sample, bytes)
+    (sample, size)
+}
+
+/// An entry that was written some time ago.
+fn written(number: u32, age_ms: u64, expires_ms: u64) -> Bytes {
+    let mut entry = object_of(number, &expiring(number, expires_ms));
+    entry.versions[0].clock = clock_of(NOW_MS - age_ms);
+    record::encode(&Address::new("default".into(), number.to_string().into()), &entry).into()
+}
+
+fn object_of(number: u32, record: &Bytes) -> Object {
+    record::decode(&key(number), record).unwrap().object
+}
+
+fn assert_victims(victims: &[crate::reap::Entry], expected: &[u32]) {
+    assert!(victims.iter().map(|it| it.address.store_key).eq(expected.iter().copied().map(key)), "{victims:?}");
 }
 
 #[test]
-fn the_entries_nearest_to_expiry_are_evicted_in_proportion_to_the_excess() {
+fn expired_entries_are_evicted_first_and_then_the_least_used_whatever_their_ttls() {
+    let (soon, late, read) = (NOW_MS + 1, NOW_MS + 86_400_000, |idle_ms, count| Some(Reads { idle_ms, count }));
+    let entries = [
+        (9_000, soon, read(10, 3)),
+        (9_000, late, read(6_000, 1)),
+        (2_000, late, None),
+        (1, NOW_MS, read(0, 3)),
+        (9_000, soon, read(6_000, 3)),
+        (1_000, 0, None),
+    ];
+    let records = (0..).zip(entries).map(|(number, (age, expires, reads))| (written(number, age, expires), reads));
+    let (sample, size) = sample_of(records);
+    assert_victims(&sample.victims(size, 1, NOW_MS, u64::MAX), &[3, 2, 1, 5, 4, 0]);
+}
+
+#[test]
+fn a_sample_gives_up_its_share_of_the_excess_and_tombstones_displace_nothing() {
     assert_eq!([89, 90].map(|bytes| needs_eviction(bytes, 100)), [false, true]);
-    for (bytes, expected) in [(70, &[][..]), (95, &[3, 1]), (400, &[3, 1, 7, 2, 9, 4, 6, 8])] {
-        let records = (0..).zip([0, 2, 4, 1, 6, 9, 7, 3, 8, 5]).map(|(number, expires)| expiring(number, expires));
-        let victims = sample_of(records).0.victims(bytes << 40, 101 << 40, true, u64::MAX);
-        assert!(victims.iter().map(|it| it.address.store_key).eq(expected.iter().copied().map(key)), "{victims:?}");
+    for (entry_bytes, expected) in [(85, &[][..]), (86, &[0]), (100, &[0, 1]), (400, &[0, 1, 2, 3, 4, 5, 6, 7])] {
+        let entries = (0..10).map(|number| written(number, 100 - u64::from(number), 0));
+        let (sample, _) = sample_of(entries.chain((10..50).map(|number| tombstone(number, 1))).map(|it| (it, None)));
+        let size = CacheSize { entry_bytes: entry_bytes << 40, tombstone_bytes: 1 << 60 };
+        assert_victims(&sample.victims(size, 100 << 40, NOW_MS, u64::MAX), expected);
     }
+}
+
+#[test]
+fn the_owner_that_has_seen_the_most_reads_starts_first() {
+    let start = |read: u32| {
+        let reads = |number| (number < read).then_some(Reads { idle_ms: 0, count: 1 });
+        let coverage = sample_of((0..10).map(|number| (expiring(number, 0), reads(number)))).0.coverage();
+        (0..).find(|&entry_bytes| coverage.is_due(CacheSize { entry_bytes, tombstone_bytes: 1_000 }, 100))
+    };
+    assert_eq!([0, 2, 5, 10].map(start), [95, 93, 90, 90].map(Some));
+}
+
+#[test]
+fn the_tombstones_of_a_full_cache_ask_for_an_audit() {
+    let needs_audit = |(entry_bytes, tombstone_bytes)| CacheSize { entry_bytes, tombstone_bytes }.needs_audit(100);
+    assert_eq!([(89, 5), (85, 6), (0, 89), (0, 90)].map(needs_audit), [false, true, false, true]);
 }
 
 #[test]
 fn an_entry_dated_far_in_the_future_is_evicted_first() {
     for (ahead_ms, first) in [(120_000, 1), (120_001, 0)] {
-        let mut misdated = object(&expiring(0, 9));
+        let mut misdated = object(&expiring(0, 0));
         misdated.versions[0].clock = clock_of(NOW_MS + ahead_ms);
-        let (sample, bytes) = sample_of([encode(&misdated), expiring(1, 5)]);
-        assert_eq!(sample.victims(bytes, bytes, true, NOW_MS)[0].address.store_key, key(first));
+        let (sample, size) = sample_of([(encode(&misdated), None), (written(1, 5, 0), None)]);
+        assert_victims(&sample.victims(size, size.bytes(), NOW_MS, NOW_MS), &[first]);
     }
 }
 
 #[test]
-fn tombstones_displace_all_entries_only_if_no_audit_can_remove_them() {
-    let [short, long] = [&b"v"[..], &[0; 1_000]].map(|value| {
-        let mut entry = object(&expiring(0, 0));
-        entry.versions[0].content = Content::Value { bytes: value.into(), hash: crate::operation::value_hash(value) };
-        entry
-    });
-    assert_eq!([&short, &long].map(|entry| sample_of([encode(entry)]).0.needs_audit()), [true, false]);
-    for (can_reap, expected) in [(true, None), (false, Some(key(1)))] {
-        let tombstones = (2..50).map(|number| tombstone(number, 1));
-        let (sample, bytes) = sample_of([encode(&short), expiring(1, 0)].into_iter().chain(tombstones));
-        assert!(sample.needs_audit());
-        assert!(sample.victims(bytes, bytes, can_reap, u64::MAX).iter().map(|it| it.address.store_key).eq(expected));
-    }
+fn values_that_would_free_no_space_can_be_spared() {
+    let mut long = object(&expiring(0, 0));
+    long.versions[0].content =
+        Content::Value { bytes: vec![0; 200].into(), hash: crate::operation::value_hash(&[0; 200]) };
+    let (mut sample, size) = sample_of([(encode(&long), None), (expiring(1, 0), None)]);
+    sample.spare_short_values();
+    assert_victims(&sample.victims(size, 1, NOW_MS, u64::MAX), &[0]);
 }
 
 #[test]
 fn an_entry_that_was_replaced_or_touched_since_the_sample_is_spared() {
     assert_noticed(Bug::EvictReplacedEntry, || {
-        let entry = sample_of([expiring(0, 5)]).0.victims(9, 1, true, u64::MAX).remove(0);
+        let (sample, size) = sample_of([(expiring(0, 5), None)]);
+        let entry = sample.victims(size, 1, NOW_MS, u64::MAX).remove(0);
         let found = |expires_ms| object(&expiring(0, expires_ms)).siblings(ConflictRule::Siblings, 0);
         let mut replaced = found(5);
         replaced[0].clock += 1;

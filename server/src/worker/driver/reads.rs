@@ -16,7 +16,7 @@ use tokio::task::spawn_local;
 
 use super::{Driver, State, slow::NOTED_FROM};
 use crate::{
-    maintenance::{prefetch, read_all, read_warm},
+    maintenance::{prefetch, read_prefetched, read_warm},
     membership::catch_up,
     peer::LinkOwner,
 };
@@ -84,7 +84,7 @@ impl Driver {
         let (calls, operations): (Vec<CallId>, Vec<ReplicaRequest>) = reads.into_iter().unzip();
         let (began, mut results) = (self.trace_start(), Vec::with_capacity(calls.len()));
         match prefetch(&self.node.store, operations.iter().map(|operation| operation.store_key)).await {
-            Ok(()) => read_all(&self.node.store, &self.node.maintenance, &operations, &mut results),
+            Ok(()) => read_prefetched(&self.node.store, &self.node.maintenance, &operations, &mut results),
             Err(failure) => results.resize(calls.len(), ReplicaReply::Failed(failure)),
         }
         self.advance(|now, state, effects| {

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use dynamo::reap::CacheSize;
+
 use super::store::Store;
 use crate::{
     lmdb::space::Space,
@@ -34,7 +36,19 @@ impl Store {
         self.shards().map(|shard| shard.bucket_bytes(&name)).sum()
     }
 
-    /// The same for all buckets whose names begin alike.
+    /// [`Self::bucket_bytes`], divided into entries and tombstones. `None` while either is being counted.
+    pub fn bucket_size(&self, bucket: &str) -> Option<CacheSize> {
+        let entry_bytes: u64 = self.shards().map(|shard| shard.entry_bytes(bucket.as_bytes())).sum::<Option<_>>()?;
+        Some(CacheSize { entry_bytes, tombstone_bytes: self.bucket_bytes(bucket)?.saturating_sub(entry_bytes) })
+    }
+
+    /// The same for eviction, which can't wait for a count: meanwhile, tombstones count as entries.
+    pub fn cache_size(&self, bucket: &str) -> CacheSize {
+        let undivided = || CacheSize { entry_bytes: self.bucket_bytes(bucket).unwrap_or(0), tombstone_bytes: 0 };
+        self.bucket_size(bucket).unwrap_or_else(undivided)
+    }
+
+    /// [`Self::bucket_bytes`] for all buckets whose names begin alike.
     pub fn bucket_bytes_from(&self, beginning: &str) -> Option<u64> {
         let name = bucket_stamp_name(beginning.as_bytes());
         self.shards().map(|shard| shard.bucket_bytes_from(&name)).sum()

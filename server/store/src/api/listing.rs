@@ -37,6 +37,9 @@ const CHUNK_ENTRIES: usize = 2_048;
 /// Skipping this many dead entries or records of other buckets costs about as much as a call.
 const SKIPPED_MAX: usize = 16;
 
+/// With more, finding the entries of a cache by walking its records costs more than evicting them.
+const TOMBSTONES_PER_ENTRY_MAX: usize = 8;
+
 /// Entries are pruned this long after they expire, so that a reader with a slightly older clock can still use the index.
 const PRUNE_AFTER_MS: u64 = 1_000;
 
@@ -169,8 +172,7 @@ impl IndexWalk {
             shard.request(Job::prune(scope, range, until));
         }
         if self.deleted > SKIPPED_MAX {
-            shard.indexes.skipped.fetch_add(std::mem::take(&mut self.deleted) as u64, Ordering::Relaxed);
-            shard.queue.wake();
+            shard.note_skipped(std::mem::take(&mut self.deleted));
         }
         Ok(is_intact.then_some(self.from.is_empty()))
     }
@@ -190,8 +192,8 @@ impl Snapshot<'_> {
             return self.scan(prefix, bits, after);
         };
         let (shard, scope) = (self.store.shard(number), Scope::Bucket(Bytes::copy_from_slice(name)));
-        let from = after.filter(|after| *after >= first).map_or(first.0.to_vec(), |it| [&it.0[..], &[0]].concat());
-        let indexed = shard.read_index(&scope, u64::MAX, |view| scan_index(view, &scope, &from, last));
+        let from = start_after(first, after);
+        let indexed = shard.read_index(&scope, u64::MAX, |view| scan_index(shard, view, &scope, &from, last));
         if let Some(chunk) = indexed.or_else(|| shard.never_had(name).then(ScanChunk::default)) {
             return Ok(chunk);
         }
@@ -202,24 +204,58 @@ impl Snapshot<'_> {
         }
         Ok(chunk)
     }
+
+    /// Like [`Self::scan_bucket`], for eviction: it may leave out tombstones and damaged records.
+    pub fn scan_entries(
+        &self,
+        bucket: &str,
+        partition: (u32, u8),
+        after: Option<StoreKey>,
+    ) -> Result<ScanChunk, ScanError> {
+        let (first, last) = (first_key(partition.0, partition.1), last_key(partition.0, partition.1));
+        let (number, scope) = (self.store.shard_of(&first), Scope::Cache(Bytes::copy_from_slice(bucket.as_bytes())));
+        if number != self.store.shard_of(&last) {
+            return self.scan_bucket(Some(bucket), partition, after);
+        }
+        let (shard, from) = (self.store.shard(number), start_after(first, after));
+        if let Some(chunk) = shard.read_index(&scope, u64::MAX, |view| scan_index(shard, view, &scope, &from, last)) {
+            return Ok(chunk);
+        }
+        let chunk = self.scan_bucket(Some(bucket), partition, after)?;
+        let tombstones = chunk.records.iter().filter(|(_, record)| record::is_tombstone(record)).count();
+        if tombstones > TOMBSTONES_PER_ENTRY_MAX * (chunk.records.len() - tombstones + 1) {
+            shard.request(Job::review(scope));
+        }
+        Ok(chunk)
+    }
+}
+
+/// Where the keys of an index begin that follow `after` and are not below `first`.
+fn start_after(first: StoreKey, after: Option<StoreKey>) -> Vec<u8> {
+    after.filter(|after| *after >= first).map_or(first.0.to_vec(), |after| [&after.0[..], &[0]].concat())
 }
 
 /// `None` if an entry is damaged.
 fn scan_index(
+    shard: &Shard,
     view: &View<'_, Tables>,
     scope: &Scope,
     from: &[u8],
     last: StoreKey,
 ) -> Result<Option<ScanChunk>, ReadError> {
-    let (prefix, mut keys) = (scope.prefix(), Vec::new());
-    let is_intact = view.walk_verified(TREES, &[&prefix, from].concat(), true, is_sound, |key, _| {
+    let (prefix, mut keys, mut deleted) = (scope.prefix(), Vec::new(), 0);
+    let is_intact = view.walk_verified(TREES, &[&prefix, from].concat(), true, is_sound, |key, value| {
         let key = key.strip_prefix(&prefix[..]).and_then(|key| key.try_into().ok()).map(StoreKey);
         let Some(key) = key.filter(|key| *key <= last && keys.len() < SCAN_RECORDS_MAX) else {
             return ControlFlow::Break(());
         };
-        keys.push(key);
+        match value {
+            Some(_) => keys.push(key),
+            None => deleted += 1,
+        }
         ControlFlow::Continue(())
     })?;
+    shard.note_skipped(deleted);
     let (mut chunk, mut bytes) = (ScanChunk { next: keys.get(SCAN_RECORDS_MAX - 1).copied(), ..Default::default() }, 0);
     for key in keys {
         let Some(record) = view.get(RECORDS, &key.0)? else { continue };
@@ -238,6 +274,14 @@ fn scan_index(
 }
 
 impl Shard {
+    /// Deleted entries stay in the overlay until a checkpoint, which the writer starts early if readers skip many.
+    fn note_skipped(&self, deleted: usize) {
+        if deleted > SKIPPED_MAX {
+            self.indexes.skipped.fetch_add(deleted as u64, Ordering::Relaxed);
+            self.queue.wake();
+        }
+    }
+
     /// `None` unless the index is complete before and after `read`, which returns `None` if it meets damage.
     fn read_index<T>(
         &self,

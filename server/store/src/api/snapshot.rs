@@ -19,6 +19,7 @@ use crate::{
     error::StorageErrorKind,
     format::partitioning::{row_of, shard_of},
     lmdb::{schema::RECORDS, tables::Tables},
+    recent_reads::ReadNoter,
     shard::state::Shard,
     wal::read_view::{ReadError, View},
 };
@@ -33,6 +34,7 @@ pub struct Snapshot<'s> {
     cached: (u64, u64),
     /// Whether it looks up records while the store is cold.
     may_wait: bool,
+    noter: Option<ReadNoter>,
 }
 
 /// What was found under a key.
@@ -56,7 +58,7 @@ impl Store {
 
 impl<'s> Snapshot<'s> {
     pub(super) fn new(store: &'s Store) -> Self {
-        Self { store, open: Vec::new(), registration: None, cached: (0, 0), may_wait: true }
+        Self { store, open: Vec::new(), registration: None, cached: (0, 0), may_wait: true, noter: None }
     }
 
     /// Makes reads of [cold](Store::is_cold) records return a [deferred](crate::is_deferred) reply at once. Hints and
@@ -64,6 +66,13 @@ impl<'s> Snapshot<'s> {
     #[must_use]
     pub fn without_waiting(mut self) -> Self {
         self.may_wait = false;
+        self
+    }
+
+    /// Counts its reads in [`Store::recent_reads`]. Scans are not affected.
+    #[must_use]
+    pub fn noting_reads(mut self) -> Self {
+        self.noter = self.store.recent_reads().noter();
         self
     }
 
@@ -173,6 +182,7 @@ impl<'s> Snapshot<'s> {
         let number = shard_of(&operation.store_key, self.store.identity().shards);
         let record = self.store.shard(number).tables.overlays.cached(&operation.store_key)?;
         self.cached.0 += 1;
+        self.noter.iter().for_each(|noter| noter.note(&operation.store_key, &record));
         Some(answer(operation, record::digest(&record), || Lookup::Record(record)))
     }
 
@@ -193,7 +203,8 @@ impl<'s> Snapshot<'s> {
 
     fn look_up(&mut self, number: usize, operation: &ReplicaRequest, buffer: &mut Vec<u8>) -> heed::Result<Lookup> {
         let shard = self.store.shard(number);
-        let view = self.open(number)?;
+        self.open(number)?;
+        let view = self.open[number].as_ref().expect("it was just opened");
         let record = match view.get(RECORDS, &operation.store_key.0) {
             Ok(Some(record)) => record,
             Ok(None) => return Ok(Lookup::Absent),
@@ -206,6 +217,7 @@ impl<'s> Snapshot<'s> {
         let Ok(digest) = record::verify(&operation.store_key, &record) else {
             return Ok(Lookup::Corrupt);
         };
+        self.noter.iter().for_each(|noter| noter.note(&operation.store_key, &record));
         if shard.tables.overlays.has_cache() {
             let record = record.into_bytes();
             shard.tables.overlays.cache(&operation.store_key, &record, || view.is_current());

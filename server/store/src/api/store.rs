@@ -30,6 +30,7 @@ use crate::{
     },
     hints::handle::{Hints, create_hints},
     index::ranking::Rankings,
+    recent_reads::RecentReads,
     recent_writes::RecentWrites,
     scrub::{full::verify_if_marked, progress::ScrubProgress, salvage},
     shard::{state::Shard, view_feed::ViewFeeds, writer_loop},
@@ -39,6 +40,9 @@ use crate::{
         recovery::RecoveredJournal,
     },
 };
+
+/// The table of recent reads takes at most this fraction of the record cache's memory, in addition to it.
+const RECENT_READS_DIVISOR: u64 = 4;
 
 pub struct Store {
     pub(super) shards: Vec<Arc<Shard>>,
@@ -50,6 +54,7 @@ pub struct Store {
     pub(super) feeds: Arc<ViewFeeds>,
     pub(super) feed_changed: tokio::sync::watch::Sender<()>,
     recent: Arc<RecentWrites>,
+    recent_reads: RecentReads,
     pub(super) scrub_progress: ScrubProgress,
     /// See [`Self::resume_writers`].
     pub(super) has_resumed_writers: AtomicBool,
@@ -93,6 +98,7 @@ impl Store {
             feeds,
             feed_changed: Default::default(),
             recent,
+            recent_reads: RecentReads::new(config.cache_bytes / RECENT_READS_DIVISOR),
             scrub_progress: ScrubProgress::load(&directory.data()),
             has_resumed_writers: AtomicBool::new(false),
             directory,
@@ -278,6 +284,11 @@ impl Store {
     /// The latest writes, for watchers.
     pub fn recent_writes(&self) -> &RecentWrites {
         &self.recent
+    }
+
+    /// The latest reads of cache buckets, for eviction.
+    pub fn recent_reads(&self) -> &RecentReads {
+        &self.recent_reads
     }
 
     /// Takes no more writes, finishes those that are queued, and closes the directory. Dropping the store does the

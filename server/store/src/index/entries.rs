@@ -1,4 +1,5 @@
-//! Local indexes of large groups and small buckets (`docs/design/data-types.md`). They are derived from the records, so
+//! Local indexes of large groups, small buckets (`docs/design/data-types.md`), and caches that are mostly tombstones
+//! (`docs/design/caches.md`). They are derived from the records, so
 //! they share the table `trees`, which a salvage discards. Their keys sort behind the tree nodes:
 //!
 //! | kind | key | value, followed by a checksum of both |
@@ -6,6 +7,7 @@
 //! | marker | `0x80`, scope | is complete u8, pruned until u64 |
 //! | item with a value | scope (`0x81`, 32 bits of the id), hash of the names u64, sort key | store key, expiry u64, the whole sort key if it was cut |
 //! | record of a bucket | scope (`0x82`, name, `0x00`), store key | store key, 0 u64 |
+//! | entry of a cache | scope (`0x83`, name, `0x00`), store key | store key, 0 u64 |
 //!
 //! The writer keeps a scope's entries current whenever it has a marker. Readers use them only if that is complete.
 
@@ -26,6 +28,7 @@ use crate::{
 pub(crate) const MARKER: u8 = 0x80;
 const GROUP: u8 = 0x81;
 const BUCKET: u8 = 0x82;
+const CACHE: u8 = 0x83;
 
 /// LMDB's keys end at 511 bytes. A sort key of this length or more is cut, and followed by its store key.
 pub(crate) const CUT_BYTES: usize = 440;
@@ -39,6 +42,9 @@ pub(crate) enum Scope {
     /// The items whose ids begin with these bits: nearly always one group.
     Group(u32),
     Bucket(Bytes),
+    /// The records of a bucket that are not tombstones. Release 0.3.0 does not keep it current, and it omits damaged
+    /// records, so only eviction may read it.
+    Cache(Bytes),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -71,9 +77,13 @@ impl RecordChange {
         Some(record.slice_ref(record::bucket(record)?))
     }
 
-    /// Whether an index or a ranking may depend on it. Overwrites of plain keys concern neither.
+    /// Whether an index or a ranking may depend on it. Overwrites of plain keys concern neither, unless they
+    /// delete the key or bring it back.
     pub(crate) fn matters(before: Option<&Bytes>, after: Option<&Bytes>) -> bool {
-        before.is_none() || after.is_none_or(|after| record::bucket(after).is_some_and(is_items_name))
+        before.zip(after).is_none_or(|(before, after)| {
+            record::bucket(after).is_some_and(is_items_name)
+                || record::is_tombstone(before) != record::is_tombstone(after)
+        })
     }
 }
 
@@ -83,6 +93,7 @@ impl Scope {
         match self {
             Self::Group(bits) => [&[GROUP][..], &bits.to_be_bytes()].concat(),
             Self::Bucket(name) => [&[BUCKET][..], name, &[0]].concat(),
+            Self::Cache(name) => [&[CACHE][..], name, &[0]].concat(),
         }
     }
 
@@ -94,6 +105,7 @@ impl Scope {
         match key {
             [MARKER, GROUP, bits @ ..] => Some(Self::Group(u32::from_be_bytes(bits.try_into().ok()?))),
             [MARKER, BUCKET, name @ .., 0] => Some(Self::Bucket(Bytes::copy_from_slice(name))),
+            [MARKER, CACHE, name @ .., 0] => Some(Self::Cache(Bytes::copy_from_slice(name))),
             _ => None,
         }
     }
@@ -113,6 +125,10 @@ impl Scope {
         if let Self::Bucket(name) = self {
             let bucket = if bug::is_on(Bug::BucketOmitsItems) { record.bucket } else { bucket_of(record.bucket) };
             return (bucket == name).then(|| self.bucket_entry(store_key));
+        }
+        if let Self::Cache(name) = self {
+            let (key, value) = (bucket_of(record.bucket) == name).then(|| self.bucket_entry(store_key))?;
+            return Some((key, value.filter(|_| record.live_at(EXPIRES_EMPTIED) > 0)));
         }
         let (group, sort_key) = split_item(record.bucket, record.key)?;
         let prefix = self.group_prefix(record.bucket, group);

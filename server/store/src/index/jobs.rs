@@ -57,7 +57,7 @@ pub(crate) struct Job {
 pub(crate) enum Purpose {
     /// Builds or drops the index, as its size requires.
     Review,
-    /// Builds it again, because the clock went back and pruned items are alive.
+    /// Builds it again, because the clock went back and pruned items are alive, or an earlier release has written.
     Restore,
     Prune,
     /// Compares each index with the records, and corrects it.

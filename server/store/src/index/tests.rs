@@ -274,6 +274,27 @@ fn a_bucket_has_an_index_only_while_it_is_small() {
 }
 
 #[test]
+fn eviction_finds_the_entries_of_a_cache_without_reading_its_tombstones() {
+    let (node, scope) = (Fixture::new(), Scope::Cache("cache".into()));
+    let scan = || {
+        let partitions = (0..1 << BITS).map(|prefix| node.store.snapshot().scan_entries("cache", (prefix, BITS), None));
+        let records: Vec<_> = partitions.flat_map(|chunk| chunk.unwrap().records).collect();
+        (records.len(), records.iter().filter(|(_, it)| record::is_tombstone(it)).count())
+    };
+    node.put(keys("cache", 0..1_000), 0);
+    node.delete(keys("cache", 20..1_000));
+    assert!(scan().1 > 0);
+    node.settle();
+    assert_eq!(scan(), (20, 0));
+    node.delete(keys("cache", 0..5));
+    node.put(keys("cache", 990..1_010).chain(keys("other", 0..10)), 60_000);
+    assert_eq!(scan(), (35, 0));
+    node.put(keys("cache", 0..4_000), 0);
+    node.settle();
+    assert_eq!((node.is_complete(&scope), node.entries(&scope.prefix()).len()), (None, 0));
+}
+
+#[test]
 fn no_index_is_built_before_the_directory_is_prepared() {
     let node = Fixture::unprepared();
     node.put((0..1_000).map(item).chain(keys("small", 0..10)), 0);

@@ -8,16 +8,18 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use dynamo::ident::StoreKey;
 
 use super::{
-    bucket_sizes::{BucketSizes, CountProgress, LAST_KEY, StoredSize, bucket_stamp_name},
+    bucket_sizes::{BucketSizes, CountProgress, LAST_KEY, StoredSize, Sums, bucket_stamp_name, entries_stamp_name},
     rows::ShardRows,
     state::Shard,
     writer::{Writer, commit},
 };
 use crate::{
     format::key::Key,
+    index::{entries::Scope, jobs::Job},
     lmdb::{schema::RECORDS, space::SpaceNeeded},
     wal::abort_reason::AbortReason,
 };
@@ -27,26 +29,31 @@ const RECORDS_AT_ONCE: usize = 1_024;
 const BYTES_AT_ONCE: usize = 1 << 20;
 const TURN_MAX: Duration = Duration::from_millis(1);
 
-/// Sums that are stored in one transaction.
-const SUMS_AT_ONCE: usize = 4_096;
+/// Buckets whose sums are stored in one transaction.
+const SUMS_AT_ONCE: usize = 2_048;
 
 impl Writer {
     /// To be called before the first write: finds out whether the stored sums are those of the records.
     pub(super) fn find_bucket_sizes(&mut self) {
         let has_records = self.shard.views().values().any(|row| row.records > 0);
-        let is_current = match self.shard.counted_buckets() {
-            Ok((buckets, _)) if buckets.is_empty() => !has_records,
-            Ok((_, newest)) => newest == self.shard.position(),
-            Err(_) => false,
-        };
-        if is_current {
+        let Ok((buckets, newest)) = self.shard.counted_buckets() else { return };
+        let is_current = if buckets.is_empty() { !has_records } else { newest == self.shard.position() };
+        // Quotas stay in force while only the entries are counted.
+        self.shard.has_bucket_sizes.store(is_current, Ordering::Release);
+        if is_current && self.shard.has_current_entry_sums(&buckets) {
             self.bucket_sizes_are_stored();
+        } else if self.shard.indexes.exists.load(Ordering::Relaxed) {
+            // The release that has left the sums outdated has not kept these indexes current either.
+            for bucket in &buckets {
+                self.shard.request(Job::restore(Scope::Cache(Bytes::copy_from_slice(bucket))));
+            }
         }
     }
 
     fn bucket_sizes_are_stored(&mut self) {
         self.counted = CountProgress::All;
         self.shard.has_bucket_sizes.store(true, Ordering::Release);
+        self.shard.has_entry_sizes.store(true, Ordering::Release);
     }
 
     /// Counts the next records of a shard without sums. Returns whether more are to be counted now.
@@ -71,21 +78,25 @@ impl Writer {
     fn store_bucket_sizes(&mut self) -> Result<(), AbortReason> {
         let CountProgress::UpTo(_, sizes) = &self.counted else { return Ok(()) };
         let (stale, _) = self.shard.counted_buckets().map_err(|error| AbortReason::by(error.kind(), &error))?;
-        let mut sums: BTreeMap<Key, i64> = stale.into_iter().map(|bucket| (bucket, 0)).collect();
-        sums.extend(sizes.0.iter().map(|(bucket, bytes)| (bucket.clone(), *bytes)));
-        let sums: Vec<(Key, i64)> = sums.into_iter().collect();
+        let mut sums: BTreeMap<Key, Sums> = stale.into_iter().map(|bucket| (bucket, Sums::default())).collect();
+        sums.extend(sizes.0.iter().map(|(bucket, sums)| (bucket.clone(), *sums)));
+        let sums: Vec<(Key, Sums)> = sums.into_iter().collect();
         let shard = Arc::clone(&self.shard);
         for (at, some) in sums.chunks(SUMS_AT_ONCE).enumerate() {
             // After a crash in between, none of them has the shard's position.
             let is_last = (at + 1) * SUMS_AT_ONCE >= sums.len();
             let position = if is_last { shard.position() } else { 0 };
             let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
-            let need = SpaceNeeded { writes: some.len() as u64, bytes: 0, is_delete: false, only_frees: false };
+            let need = SpaceNeeded { writes: 2 * some.len() as u64, bytes: 0, is_delete: false, only_frees: false };
             self.log.prepare(&mut self.space, &usage, &need)?;
             let mut rows = ShardRows::begin(&shard).map_err(AbortReason::by_engine)?;
-            for (bucket, bytes) in some {
-                let (name, bytes) = (bucket_stamp_name(bucket), u64::try_from(*bytes).unwrap_or(0));
-                rows.put_stamp(&name, StoredSize { bytes, position }.encode(&name));
+            for (bucket, sums) in some {
+                for (name, bytes) in
+                    [(bucket_stamp_name(bucket), sums.bytes), (entries_stamp_name(bucket), sums.entry_bytes)]
+                {
+                    let bytes = u64::try_from(bytes).unwrap_or(0);
+                    rows.put_stamp(&name, StoredSize { bytes, position }.encode(&name));
+                }
             }
             commit(rows, &shard, &mut self.log, &self.space)?;
         }

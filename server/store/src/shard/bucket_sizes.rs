@@ -4,6 +4,9 @@
 //! A sum is a stamp, `bytes u64 | position u64`; the second is the number of the last change of a record that it knows.
 //! The highest of them is that of the shard, unless an earlier version, which has no sums, has written to the directory
 //! since. Then all records are recounted, a little at a time.
+//!
+//! A second stamp has the sum of the bucket's *entries*, the records that are not tombstones. Release 0.3.0 ignores it,
+//! so it is current only if both have the same position.
 
 use std::{collections::BTreeMap, ops::ControlFlow, sync::atomic::Ordering};
 
@@ -25,6 +28,7 @@ use crate::{
 
 /// The stamp of a bucket is named by this and the bucket.
 const PREFIX: &str = "bucket/";
+const ENTRIES_PREFIX: &str = "entries/";
 
 /// The position of a sum that was damaged: the next start recounts.
 pub(super) const UNKNOWN: u64 = u64::MAX;
@@ -33,12 +37,18 @@ pub(super) const LAST_KEY: StoreKey = StoreKey([0xff; 32]);
 
 /// What buckets take, or by how much that changes.
 #[derive(Debug, Default)]
-pub(super) struct BucketSizes(pub(super) BTreeMap<Key, i64>);
+pub(super) struct BucketSizes(pub(super) BTreeMap<Key, Sums>);
 
-/// Which records are in the sums.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Sums {
+    pub(super) bytes: i64,
+    pub(super) entry_bytes: i64,
+}
+
+/// Which records a recount has reached.
 #[derive(Debug)]
 pub(super) enum CountProgress {
-    /// All, and the sums are stored.
+    /// All, and both sums are stored.
     All,
     /// Those up to a key. Their sums are only here.
     UpTo(Option<StoreKey>, BucketSizes),
@@ -55,26 +65,33 @@ impl BucketSizes {
     /// Adds the difference between two records of one key.
     pub(super) fn replace(&mut self, before: Option<&[u8]>, after: Option<&[u8]>) {
         let bytes = |record: Option<&[u8]>| record.map_or(0, |record| record.len() as i64);
+        let entry_bytes = |record: Option<&[u8]>| bytes(record.filter(|record| !record::is_tombstone(record)));
         // A damaged record may name anything, and is in no sum then.
         let bucket = after.or(before).and_then(record::bucket).map(bucket_of);
         if let Some(bucket) = bucket.filter(|bucket| is_bucket_name(bucket)) {
-            self.add(bucket, bytes(after) - bytes(before));
+            self.add(
+                bucket,
+                Sums { bytes: bytes(after) - bytes(before), entry_bytes: entry_bytes(after) - entry_bytes(before) },
+            );
         }
     }
 
-    pub(super) fn add(&mut self, bucket: &[u8], bytes: i64) {
+    pub(super) fn add(&mut self, bucket: &[u8], added: Sums) {
         match self.0.get_mut(bucket) {
-            Some(sum) => *sum += bytes,
-            None => drop(self.0.insert(bucket.into(), bytes)),
+            Some(sums) => {
+                sums.bytes += added.bytes;
+                sums.entry_bytes += added.entry_bytes;
+            }
+            None => drop(self.0.insert(bucket.into(), added)),
         }
     }
 }
 
 impl CountProgress {
-    /// The last key that is in the sums; `None` if no record is.
+    /// The last key that a running recount has reached.
     pub(super) fn last(&self) -> Option<StoreKey> {
         match self {
-            Self::All => Some(LAST_KEY),
+            Self::All => None,
             Self::UpTo(last, _) => *last,
         }
     }
@@ -100,11 +117,20 @@ pub(crate) fn bucket_stamp_name(bucket: &[u8]) -> String {
     format!("{PREFIX}{}", String::from_utf8_lossy(bucket))
 }
 
+pub(super) fn entries_stamp_name(bucket: &[u8]) -> String {
+    format!("{ENTRIES_PREFIX}{}", String::from_utf8_lossy(bucket))
+}
+
 impl Shard {
     pub(crate) fn bucket_bytes(&self, name: &str) -> Option<u64> {
-        if !self.has_bucket_sizes.load(Ordering::Acquire) {
-            return None;
-        }
+        self.has_bucket_sizes.load(Ordering::Acquire).then(|| self.stored_sum(name)).flatten()
+    }
+
+    pub(crate) fn entry_bytes(&self, bucket: &[u8]) -> Option<u64> {
+        self.has_entry_sizes.load(Ordering::Acquire).then(|| self.stored_sum(&entries_stamp_name(bucket))).flatten()
+    }
+
+    fn stored_sum(&self, name: &str) -> Option<u64> {
         let view = self.tables.view().ok()?;
         let Some(stamp) = view.get(STAMPS, name.as_bytes()).ok()? else { return Some(0) };
         StoredSize::known_bytes(name, &stamp)
@@ -137,8 +163,16 @@ impl Shard {
         is_known && matches!(self.tables.view().map(walk), Ok(Ok(true))) && is_absent
     }
 
+    /// Whether the stored sums of these buckets' entries are as current as those of all their records.
+    pub(super) fn has_current_entry_sums(&self, buckets: &[Key]) -> bool {
+        let Ok(view) = self.tables.view() else { return false };
+        let position =
+            |name: String| Some(StoredSize::decode(&name, &view.get(STAMPS, name.as_bytes()).ok()??)?.position);
+        buckets.iter().all(|bucket| position(entries_stamp_name(bucket)) == position(bucket_stamp_name(bucket)))
+    }
+
     /// The buckets that have a stored sum, and the highest of their positions.
-    pub(super) fn counted_buckets(&self) -> Result<(Vec<Key>, u64), ReadError> {
+    pub(crate) fn counted_buckets(&self) -> Result<(Vec<Key>, u64), ReadError> {
         let (mut buckets, mut newest) = (Vec::new(), 0);
         self.tables.view()?.walk(STAMPS, PREFIX.as_bytes(), &mut |name, stamp| {
             let Some(bucket) = name.strip_prefix(PREFIX.as_bytes()) else { return ControlFlow::Break(()) };

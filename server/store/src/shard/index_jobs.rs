@@ -34,6 +34,10 @@ const JOBS_MAX: usize = 256;
 /// A bucket gets an index below this fraction of its shard's bytes, and loses it at twice that.
 const BUCKET_SHARE: u64 = 16;
 
+/// A cache gets an index when its tombstones take this many bytes and half as many as its entries, and loses it at half of
+/// either. Audits keep a healthy cache below that.
+const CACHE_TOMBSTONE_BYTES_MIN: u64 = if cfg!(test) { 16 << 10 } else { 4 << 20 };
+
 struct Step<'s> {
     shard: &'s Shard,
     view: View<'s, Tables>,
@@ -223,6 +227,12 @@ impl Step<'_> {
                 let sizes = own.zip(self.shard.bucket_bytes_from(&bucket_stamp_name(b"")));
                 Ok(sizes.map_or(exists, |(own, all)| own * (BUCKET_SHARE >> u8::from(exists)) < all))
             }
+            Scope::Cache(name) => {
+                let sizes = self.shard.entry_bytes(name).zip(self.shard.bucket_bytes(&bucket_stamp_name(name)));
+                Ok(sizes.map_or(exists, |(entries, all)| {
+                    all.saturating_sub(entries) << u8::from(exists) >= CACHE_TOMBSTONE_BYTES_MIN.max(entries / 2)
+                }))
+            }
         }
     }
 
@@ -262,6 +272,8 @@ impl Step<'_> {
             let entry = match record::summary(&store_key, record) {
                 Ok(summary) => job.scope.entry(&store_key, &summary, marker),
                 Err(_) if marker.is_complete || bug::is_on(Bug::BuildSkipsUnreadable) => None,
+                // It can't be evicted before it is rebuilt, and then the scrub adds its entry.
+                Err(_) if matches!(job.scope, Scope::Cache(_)) => None,
                 // It may belong to this bucket. With an entry, scans report it, and find it once it is rebuilt.
                 Err(_) if matches!(job.scope, Scope::Bucket(_)) && view.get(RECORDS, &store_key.0)?.is_some() => {
                     Some(job.scope.bucket_entry(&store_key))

@@ -34,8 +34,9 @@ pub(crate) fn update(shard: &Shard, edit: &mut Edit<'_, Tables>, changes: &[Reco
         let Some(bucket) = (exists || is_sampled).then(|| change.bucket()).flatten() else { continue };
         let group = is_items_name(&bucket).then(|| Scope::Group(change.key.id().prefix(GROUP_BITS)));
         let is_overwrite = change.before.is_some() && change.after.is_some();
-        let bucket = (!is_overwrite).then(|| Scope::Bucket(bucket.slice_ref(bucket_of(&bucket))));
-        for scope in group.into_iter().chain(bucket) {
+        let name = bucket.slice_ref(bucket_of(&bucket));
+        let bucket = (!is_overwrite).then(|| Scope::Bucket(name.clone()));
+        for scope in group.into_iter().chain(bucket).chain([Scope::Cache(name)]) {
             let marker = marker(edit, &scope, &mut markers)?;
             if let Some(marker) = marker
                 && (marker.is_complete || !bug::is_on(Bug::MissBehindBuild))

@@ -42,9 +42,9 @@ impl Writer {
         has_indexed || has_ranked == Ok(true) || can_read && gaps.has_work()
     }
 
-    /// An item can be in the indexes of its group and of its bucket.
+    /// An item can be in the indexes of its group, of its bucket and of its cache.
     pub(super) fn entries_per_write(&self) -> usize {
-        if self.shard.indexes.exists.load(Ordering::Relaxed) { 3 } else { 1 }
+        if self.shard.indexes.exists.load(Ordering::Relaxed) { 4 } else { 1 }
     }
 
     fn commit_entries(&mut self, changes: Changeset) -> Result<(), AbortReason> {

@@ -1,6 +1,6 @@
 //! The changes that a group of writes makes to a shard: implements [`dynamo::replica::Rows`] on its tables.
 
-use std::{collections::VecDeque, ops::ControlFlow};
+use std::{collections::VecDeque, ops::ControlFlow, sync::atomic::Ordering};
 
 use bytes::Bytes;
 use dynamo::{
@@ -11,7 +11,7 @@ use dynamo::{
 };
 
 use super::{
-    bucket_sizes::{BucketSizes, StoredSize, UNKNOWN, bucket_stamp_name},
+    bucket_sizes::{BucketSizes, StoredSize, UNKNOWN, bucket_stamp_name, entries_stamp_name},
     index_updates,
     state::{CommitEffects, Shard},
 };
@@ -85,8 +85,10 @@ pub(super) struct ShardRows<'e> {
     /// The changes that the indexes lack, and those that rankings will need.
     unindexed: Vec<RecordChange>,
     records: Vec<RecordChange>,
-    /// By how much buckets grow, counted for records up to a key.
+    /// By how much buckets grow.
     sizes: BucketSizes,
+    /// The same for the records up to a key, which a recount has reached.
+    recounted: BucketSizes,
     counted: Option<StoreKey>,
     /// What was read last: an operation reads a record before it replaces it.
     read: Option<(StoreKey, Option<Bytes>)>,
@@ -111,6 +113,7 @@ impl<'e> ShardRows<'e> {
             unindexed: Vec::new(),
             records: Vec::new(),
             sizes: BucketSizes::default(),
+            recounted: BucketSizes::default(),
             counted: None,
             read: None,
             fetched: VecDeque::new(),
@@ -145,7 +148,7 @@ impl<'e> ShardRows<'e> {
         if self.fetched.front()?.0 == *key { self.fetched.pop_front().map(|(_, record)| record) } else { None }
     }
 
-    /// Records with keys up to this one count for the sizes of buckets from here on.
+    /// Sets the last key that a recount of the buckets has reached.
     pub(super) fn count_up_to(&mut self, last: Option<StoreKey>) {
         self.counted = last;
     }
@@ -163,9 +166,9 @@ impl<'e> ShardRows<'e> {
         feed.finish(run, self.changed.iter().map(|row| row.view.hi).max().unwrap_or(0))
     }
 
-    /// By how much buckets have grown.
-    pub(super) fn take_sizes(&mut self) -> BucketSizes {
-        std::mem::take(&mut self.sizes)
+    /// By how much the part of the buckets has grown that a recount has reached.
+    pub(super) fn take_recounted(&mut self) -> BucketSizes {
+        std::mem::take(&mut self.recounted)
     }
 
     /// The shard's position after these changes.
@@ -233,8 +236,9 @@ impl<'e> ShardRows<'e> {
             Some((read, record)) if read == *key => record,
             Some(_) | None => self.record(key)?,
         };
+        self.sizes.replace(before.as_deref(), after.map(|after| &after[..]));
         if self.counted.is_some_and(|last| *key <= last) {
-            self.sizes.replace(before.as_deref(), after.map(|after| &after[..]));
+            self.recounted.replace(before.as_deref(), after.map(|after| &after[..]));
         }
         if let Some(feed) = &mut self.feed {
             feed.note(key, before.as_deref(), after.map(|after| &after[..]));
@@ -283,17 +287,26 @@ impl<'e> ShardRows<'e> {
         if is_malformed { Err(RowsError::Key) } else { Ok(()) }
     }
 
-    /// Stores what buckets take after a change, as of a position.
-    pub(super) fn put_bucket_sizes(&mut self, changes: &BucketSizes, position: u64) -> Result<(), ReadError> {
-        for (bucket, change) in &changes.0 {
-            let name = bucket_stamp_name(bucket);
-            let unknown = StoredSize { bytes: 0, position: UNKNOWN };
-            let before = self.stamp(&name)?.map(|stamp| StoredSize::decode(&name, &stamp).unwrap_or(unknown));
-            let bytes = before.map_or(0, |before| before.bytes).saturating_add_signed(*change);
-            let is_unknown = before.is_some_and(|before| before.position == UNKNOWN);
-            let position = if is_unknown { UNKNOWN } else { position };
-            self.put_stamp(&name, StoredSize { bytes, position }.encode(&name));
+    /// Stores what buckets take after the changes, as of a position, in those of the sums that are current.
+    pub(super) fn put_bucket_sizes(&mut self, position: u64) -> Result<(), ReadError> {
+        for (bucket, change) in std::mem::take(&mut self.sizes).0 {
+            if self.shard.has_bucket_sizes.load(Ordering::Relaxed) {
+                self.add_to_sum(&bucket_stamp_name(&bucket), change.bytes, position)?;
+            }
+            if self.shard.has_entry_sizes.load(Ordering::Relaxed) {
+                self.add_to_sum(&entries_stamp_name(&bucket), change.entry_bytes, position)?;
+            }
         }
+        Ok(())
+    }
+
+    fn add_to_sum(&mut self, name: &str, change: i64, position: u64) -> Result<(), ReadError> {
+        let unknown = StoredSize { bytes: 0, position: UNKNOWN };
+        let before = self.stamp(name)?.map(|stamp| StoredSize::decode(name, &stamp).unwrap_or(unknown));
+        let bytes = before.map_or(0, |before| before.bytes).saturating_add_signed(change);
+        let is_unknown = before.is_some_and(|before| before.position == UNKNOWN);
+        let position = if is_unknown { UNKNOWN } else { position };
+        self.put_stamp(name, StoredSize { bytes, position }.encode(name));
         Ok(())
     }
 }

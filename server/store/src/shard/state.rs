@@ -81,6 +81,8 @@ pub(crate) struct Shard {
     commits: AtomicU64,
     /// Whether it is known what each bucket takes ([`super::bucket_sizes`]).
     pub(crate) has_bucket_sizes: AtomicBool,
+    /// The same without their tombstones.
+    pub(crate) has_entry_sizes: AtomicBool,
     /// Whether the shard was closed properly before it was opened.
     pub(crate) was_clean: bool,
     /// See [`dynamo::replica::Replica::set_writer_salt`].
@@ -190,6 +192,7 @@ impl Shard {
             forest: RwLock::new(forest),
             commits: AtomicU64::new(0),
             has_bucket_sizes: AtomicBool::new(false),
+            has_entry_sizes: AtomicBool::new(false),
             was_clean: is_clean,
             writer_salt: AtomicU64::new(0),
         })

@@ -198,10 +198,8 @@ impl Writer {
         }
         rows.update_indexes().map_err(aborted_by_rows)?;
         rows.append_changes(&shard.forest(), nodes_max(pressure)).map_err(|error| aborted_by_rows(error.into()))?;
-        let (sizes, position) = (rows.take_sizes(), rows.position_after(&shard.forest()));
-        if matches!(self.counted, CountProgress::All) {
-            rows.put_bucket_sizes(&sizes, position).map_err(|error| aborted_by_rows(error.into()))?;
-        }
+        let (recounted, position) = (rows.take_recounted(), rows.position_after(&shard.forest()));
+        rows.put_bucket_sizes(position).map_err(|error| aborted_by_rows(error.into()))?;
         let logged = rows.take_logged(self.feed.run);
         let expiry = rows.expiry.take();
         let (mut changes, committed) = rows.finish();
@@ -241,7 +239,7 @@ impl Writer {
             replies.end(*number, outcome);
         }
         shard.recent.append(written);
-        self.bucket_sizes_changed(sizes);
+        self.bucket_sizes_changed(recounted);
         self.written(&committed);
         Ok(())
     }
@@ -253,7 +251,7 @@ impl Writer {
     /// Takes note of what a commit has changed, if the sums are not stored yet.
     pub(super) fn bucket_sizes_changed(&mut self, changes: BucketSizes) {
         if let CountProgress::UpTo(_, sizes) = &mut self.counted {
-            changes.0.iter().for_each(|(bucket, bytes)| sizes.add(bucket, *bytes));
+            changes.0.iter().for_each(|(bucket, sums)| sizes.add(bucket, *sums));
         }
     }
 

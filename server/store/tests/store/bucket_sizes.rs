@@ -11,6 +11,7 @@ use bytes::Bytes;
 use dynamo::{
     ident::OpId,
     operation::Address,
+    reap::CacheSize,
     record,
     replica::{MintBasis, Write, WriteOperation},
     version::Content,
@@ -53,13 +54,15 @@ fn fill(store: &Store, round: u32) {
 }
 
 /// What the records say.
-fn counted(store: &Store) -> BTreeMap<String, u64> {
+fn counted(store: &Store) -> BTreeMap<String, CacheSize> {
     let (mut sizes, mut after) = (BTreeMap::new(), None);
     loop {
         let chunk = store.snapshot().scan(0, 0, after).unwrap();
-        for (_, bytes) in &chunk.records {
+        for (key, bytes) in &chunk.records {
             let bucket = String::from_utf8(record::bucket(bytes).unwrap().to_vec()).unwrap();
-            *sizes.entry(bucket).or_default() += bytes.len() as u64;
+            let size: &mut CacheSize = sizes.entry(bucket).or_default();
+            let has_value = record::summary(key, bytes).unwrap().live > 0;
+            *(if has_value { &mut size.entry_bytes } else { &mut size.tombstone_bytes }) += bytes.len() as u64;
         }
         match chunk.next {
             Some(next) => after = Some(next),
@@ -70,18 +73,18 @@ fn counted(store: &Store) -> BTreeMap<String, u64> {
 
 fn agrees(store: &Store) {
     let sizes = counted(store);
-    assert!(sizes["carts"] > 10_000 && sizes["logs"] > 10_000);
+    assert!(sizes["carts"].entry_bytes > 10_000 && sizes["logs"].tombstone_bytes > 0);
     for bucket in BUCKETS {
         let until = Instant::now() + Duration::from_secs(30);
-        while store.bucket_bytes(bucket).is_none() && Instant::now() < until {
+        while store.bucket_size(bucket).is_none() && Instant::now() < until {
             std::thread::sleep(Duration::from_millis(10));
         }
-        assert_eq!(store.bucket_bytes(bucket), Some(sizes.get(bucket).copied().unwrap_or(0)), "{bucket}");
+        assert_eq!(store.bucket_size(bucket), Some(sizes.get(bucket).copied().unwrap_or_default()), "{bucket}");
     }
 }
 
 /// Replaces the stored sums by others, and returns them.
-fn exchange_sums(directory: &Path, others: &[(Vec<u8>, Vec<u8>)]) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn exchange_sums(directory: &Path, prefix: &str, others: &[(Vec<u8>, Vec<u8>)]) -> Vec<(Vec<u8>, Vec<u8>)> {
     let path = directory.join("data/shard-0");
     let mut options = EnvOpenOptions::new();
     // SAFETY: the store is closed, and nothing else uses its directory.
@@ -93,7 +96,7 @@ fn exchange_sums(directory: &Path, others: &[(Vec<u8>, Vec<u8>)]) -> Vec<(Vec<u8
     });
     let stamps = open.unwrap().unwrap_commit().unwrap();
     let mut transaction = env.write_txn().unwrap();
-    let sums = stamps.prefix_iter(&transaction, b"bucket/").unwrap().map(|entry| {
+    let sums = stamps.prefix_iter(&transaction, prefix.as_bytes()).unwrap().map(|entry| {
         let (name, sum) = entry.unwrap();
         (name.to_vec(), sum.to_vec())
     });
@@ -119,7 +122,7 @@ fn sums_are_those_of_the_records_after_writes_starts_and_earlier_versions() {
     store.close();
 
     // An earlier version has made the directory.
-    let sums = exchange_sums(directory.path(), &[]);
+    let sums = exchange_sums(directory.path(), "bucket/", &[]);
     assert_eq!(sums.len(), 2);
     let store = open(&config);
     fill(&store, 1);
@@ -129,9 +132,29 @@ fn sums_are_those_of_the_records_after_writes_starts_and_earlier_versions() {
     store.close();
 
     // An earlier version has written to it since.
-    exchange_sums(directory.path(), &sums);
+    exchange_sums(directory.path(), "bucket/", &sums);
     let store = open(&config);
     agrees(&store);
     fill(&store, 3);
     agrees(&store);
+}
+
+#[test]
+fn entries_are_recounted_after_a_release_that_keeps_only_the_whole_sums() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = store::StoreConfig { shards: Some(1), ..config(directory.path()) };
+    let store = open(&config);
+    fill(&store, 0);
+    store.close();
+    // First they are missing, and then outdated.
+    let mut sums = Vec::new();
+    for round in 1..3 {
+        sums = exchange_sums(directory.path(), "entries/", &sums);
+        let store = open(&config);
+        assert!(Worker::new(&store).run(vec![write("carts", 0, value("v"))]).iter().all(is_stored));
+        assert!(store.bucket_bytes("carts").is_some(), "quotas stay in force");
+        fill(&store, round);
+        agrees(&store);
+        store.close();
+    }
 }

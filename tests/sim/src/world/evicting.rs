@@ -10,6 +10,7 @@ use dynamo::{
     ident::{OpId, StoreKey},
     layout::bucket_of,
     operation::{Action, Basis, Operation, Outcome, Reply, Sibling},
+    reap::CacheSize,
     record,
     region_role::RegionRole,
     token,
@@ -49,11 +50,15 @@ impl World {
     pub(super) fn caches(&self, node: usize) -> Vec<Cache> {
         let cache = |name: &&str| {
             let records = self.nodes[node].disk.records.values().filter(|stored| is_in(name, stored));
-            let bytes = records.map(|stored| stored.len() as u64).sum();
+            let mut size = CacheSize::default();
+            for stored in records {
+                let sum = if record::is_tombstone(stored) { &mut size.tombstone_bytes } else { &mut size.entry_bytes };
+                *sum += stored.len() as u64;
+            }
             let keys =
                 (0..self.plan.keys).filter(|key| bucket_of(&self.oracle.address(*key).bucket) == name.as_bytes());
             let bytes_max = keys.count().max(1) as u64 * self.plan.reaping.quota_per_key;
-            Cache { name: (*name).to_owned(), bytes, bytes_max }
+            Cache { name: (*name).to_owned(), size, bytes_max }
         };
         self.plan.reaping.caches.iter().filter(|_| self.is_stormy && self.plan.reaps()).map(cache).collect()
     }

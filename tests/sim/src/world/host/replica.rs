@@ -10,7 +10,7 @@ use dynamo::{
     maintenance::Input,
     operation::{Failure, Operation, Outcome},
     peer::TreePath,
-    reap::{Answer, Filter, Notes, RegionAsk, Reply},
+    reap::{Answer, Filter, Notes, Reads, RegionAsk, Reply},
     replica::{ReplicaReply, ReplicaRequest, WriteOperation},
 };
 use futures_util::future::join_all;
@@ -104,7 +104,7 @@ impl Replica for NodeHost {
     }
 
     /// Like a store without a bucket index, it visits the records of all buckets.
-    fn scan_bucket(
+    fn scan_cache(
         &self,
         bucket: &str,
         view: &View,
@@ -117,6 +117,11 @@ impl Replica for NodeHost {
         world.sampled(self.node, bucket, &store_key, &stored);
         visit(&store_key, &stored);
         Some(store_key)
+    }
+
+    /// Reads only change the order of evictions, so a third of the keys count as just read.
+    fn recent_reads(&self, store_key: &StoreKey, _: &[u8]) -> Option<Reads> {
+        store_key.0[31].is_multiple_of(3).then_some(Reads { idle_ms: 0, count: 1 })
     }
 
     async fn wait_for_cluster_time(&self) {
@@ -132,6 +137,10 @@ impl Replica for NodeHost {
     fn is_store_crowded(&self) -> bool {
         let world = self.world();
         world.nodes[self.node].is_full || world.plan.reaping.nearly_full == Some(self.node)
+    }
+
+    fn room_for_tombstones(&self, _: u64) -> u64 {
+        if self.is_store_crowded() { 0 } else { u64::MAX }
     }
 
     fn caches(&self) -> Vec<Cache> {
