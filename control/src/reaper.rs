@@ -10,6 +10,7 @@ mod leftovers;
 mod registers;
 mod requests;
 mod tasks;
+mod warm_up;
 
 use futures_util::future::{join, join5};
 

@@ -31,7 +31,7 @@ pub(crate) async fn check_replacements(host: &impl Host) {
             host.own_versions().cluster >= Feature::Custodians.since() && host.members().is_acceptor(host.id());
         let pause = host.tuning().reaper_poll * layout.members.len().div_ceil(MEMBERS_PER_POLL) as u32;
         let changed = || host.wait_for_layout(|next| next.epoch > layout.epoch);
-        while is_checker && host.ring().epoch() == layout.epoch && host.state().departures.get().has_unchecked() {
+        while is_checker && host.ring().epoch() == layout.epoch && host.state().departures.get().unchecked_count() > 0 {
             let has_moved = check(&peers, &layout, &mut responded).await.unwrap_or_else(|failure| {
                 tracing::debug!(target: LOG, why = %failure.message, "a replacement could not be checked");
                 true

@@ -21,12 +21,16 @@ use futures_util::future::join_all;
 use super::{
     backlog::Backlog,
     tasks::{BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, PAUSE_MIN, is_first},
+    warm_up::WarmUp,
 };
 use crate::{Cache, ClusterState, Host};
 
 /// How long clients retry at an overflowing cache before it is full. Less than their default timeout, so that cache
 /// adapters get the error on which they skip a write.
 const OVERFLOW_WAIT: Duration = Duration::from_secs(3);
+
+/// A node that is warming up leaves an overflowing cache to the other owners for this long.
+const WARM_OVERFLOW_WAIT: Duration = Duration::from_secs(2);
 
 /// While the store is nearly full, a cache's limit falls to its size at this interval: it takes a checkpoint to show the
 /// freed space. Afterward, the limit grows by this fraction at each interval.
@@ -36,8 +40,9 @@ const GROWTH_DIVISOR: u64 = 32;
 /// The lowest limit for lack of space, from which it can grow again in minutes.
 const LIMIT_BYTES_MIN: u64 = 256 << 10;
 
-/// Time for the deletes of other owners to arrive.
+/// Time for the deletes of other owners to arrive. Within these bounds, it is as long as a batch takes here.
 const PEER_WAIT: Duration = Duration::from_millis(10);
+const PEER_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// The pause after a pass that evicted nothing: a multiple of the time spent sampling, and its minimum.
 const IDLE_FACTOR: u32 = 4;
@@ -57,12 +62,16 @@ struct Evictor {
     shrunk_at: Duration,
     grown_at: Duration,
     next_pass: Duration,
+    warm_up: Option<WarmUp>,
 }
 
 /// Never returns.
 pub(super) async fn evict(host: &impl Host) {
-    let (mut evictors, mut checked_at) = (BTreeMap::<String, Evictor>::new(), host.uptime());
-    let mut backlog = Backlog::default();
+    let (mut backlog, mut checked_at) = (Backlog::default(), host.uptime());
+    let has_peers = host.members().others().next().is_some();
+    let stored = host.caches().into_iter().filter(|cache| has_peers && cache.size.entry_bytes > 0);
+    let warming = |size| Evictor { warm_up: Some(WarmUp::new(checked_at, size)), ..Evictor::default() };
+    let mut evictors: BTreeMap<String, Evictor> = stored.map(|cache| (cache.name, warming(cache.size))).collect();
     loop {
         let caches = host.caches();
         evictors = caches.iter().map(|it| (it.name.clone(), evictors.remove(&it.name).unwrap_or_default())).collect();
@@ -109,19 +118,27 @@ impl Evictor {
         let is_due = self.coverage.is_due(size, limit);
         self.has_failed &= is_due;
         self.overflowing_since = self.overflowing_since.or(Some(began)).filter(|_| overflows(counted, limit, quota));
-        let is_full = self.overflowing_since.is_some_and(|since| began >= since + OVERFLOW_WAIT);
-        reaping.progress().cache(&name).is_exhausted = is_full || !can_reap && self.has_failed;
-        reaping.progress().cache(&name).refuses_new_keys = is_out_of_room && !can_reap;
-        if !is_due || began < self.next_pass {
+        let overflowed = self.overflowing_since.map_or(Duration::ZERO, |since| began - since);
+        let is_urgent = limit < quota || overflowed >= WARM_OVERFLOW_WAIT;
+        self.warm_up.take_if(|warm_up| is_urgent || !warm_up.continues(began, size, quota));
+        {
+            let mut progress = reaping.progress();
+            let cache = progress.cache(&name);
+            cache.is_exhausted = overflowed >= OVERFLOW_WAIT || !can_reap && self.has_failed;
+            cache.refuses_new_keys = is_out_of_room && !can_reap;
+            cache.is_warming_up = self.warm_up.is_some();
+        }
+        if !is_due || began < self.next_pass || self.warm_up.is_some() {
             return false;
         }
         let rows = host.partition_statuses();
         let views = rows.iter().filter(|row| !row.is_moved).map(|row| (row.view.prefix, row.view)).collect();
         let (mut sample, took) = (self.sample(host, &name, &views).await, host.elapsed(began));
         self.coverage = sample.coverage();
-        if !self.coverage.is_due(size, limit) {
+        // Other owners may have evicted meanwhile, and the sample then lacks their victims.
+        let Some(Cache { size, .. }) = find_cache(host, &name).filter(|it| self.coverage.is_due(it.size, limit)) else {
             return false;
-        }
+        };
         // The store is short of space, and their tombstones would stay.
         if limit < quota && !can_reap {
             sample.spare_short_values();
@@ -171,8 +188,8 @@ fn dating_ms(host: &impl Host, name: &str) -> u64 {
     if is_lww && !is_alone { u64::MAX } else { host.wall_ms() }
 }
 
-/// Evicts victims until the cache is small enough. Returns whether it is, or any of them is gone here. The other owners
-/// evict at the same time, so this node starts with the partitions that it leads, of which it also sees the most reads.
+/// Evicts victims until the cache is small enough. Returns whether it is, or any of them is gone here. The first owner of a
+/// partition sees most of its reads, so this node starts with its own, and leaves the others alone while they shrink.
 async fn evict_all(host: &impl Host, name: &str, victims: Vec<Entry>, views: &BTreeMap<u32, View>) -> bool {
     let layout = host.layout();
     let partition = |entry: &Entry| layout.partition(&entry.address.store_key.id());
@@ -187,28 +204,54 @@ async fn evict_all(host: &impl Host, name: &str, victims: Vec<Entry>, views: &BT
                 reply => reply == ReplicaReply::Absent,
             }
     };
-    for share in [&own, &others].into_iter().filter(|share| !share.is_empty()) {
-        let mut left = share.iter().filter(|entry| !is_gone(entry)).peekable();
-        while left.peek().is_some() {
-            let Some(bytes_max) = next_batch_bytes(host, name) else { return true };
-            let (mut batch, mut bytes) = (Vec::new(), 0);
-            while let Some(entry) = left.next_if(|_| batch.len() < BATCH_OPERATIONS_MAX && bytes <= bytes_max) {
-                bytes += entry.bytes;
-                batch.push(entry);
+    let Some(batch_time) = evict_share(host, name, own.iter(), is_gone).await else { return true };
+    let mut left: Vec<&Entry> = others.iter().collect();
+    while !left.is_empty() {
+        host.sleep(PEER_WAIT.max(batch_time)).await;
+        let before = left.len();
+        left.retain(|entry| !is_gone(entry));
+        if left.len() == before {
+            if evict_share(host, name, left.into_iter(), is_gone).await.is_none() {
+                return true;
             }
-            // Without a majority, every batch would wait for its timeout. The next pass takes another sample.
-            if !evict_batch(host, name, batch, is_gone).await {
-                break;
-            }
+            break;
         }
-        host.sleep(PEER_WAIT).await;
     }
+    host.sleep(PEER_WAIT).await;
     own.iter().chain(&others).any(is_gone)
+}
+
+/// Returns the time that its slowest successful batch took, or `None` if the cache has nothing more to evict.
+async fn evict_share<'e>(
+    host: &impl Host,
+    name: &str,
+    victims: impl Iterator<Item = &'e Entry>,
+    is_gone: impl Fn(&Entry) -> bool + Copy,
+) -> Option<Duration> {
+    let (mut left, mut slowest) = (victims.filter(|entry| !is_gone(entry)).peekable(), Duration::ZERO);
+    while left.peek().is_some() {
+        let (bytes_max, began) = (next_batch_bytes(host, name)?, host.uptime());
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while let Some(entry) = left.next_if(|_| batch.len() < BATCH_OPERATIONS_MAX && bytes <= bytes_max) {
+            bytes += entry.bytes;
+            batch.push(entry);
+        }
+        // Without a majority, every batch would wait for its timeout. The next pass takes another sample.
+        if !evict_batch(host, name, batch, is_gone).await {
+            break;
+        }
+        slowest = slowest.max(host.elapsed(began));
+    }
+    Some(slowest.min(PEER_WAIT_MAX))
+}
+
+fn find_cache(host: &impl Host, name: &str) -> Option<Cache> {
+    host.caches().into_iter().find(|cache| cache.name == name)
 }
 
 /// `None` if the cache has nothing more to evict.
 fn next_batch_bytes(host: &impl Host, name: &str) -> Option<u64> {
-    let Cache { size, bytes_max, .. } = host.caches().into_iter().find(|cache| cache.name == name)?;
+    let Cache { size, bytes_max, .. } = find_cache(host, name)?;
     let (limit, owners) = (host.reaping().cache_limit(name, bytes_max), host.layout().owners(0).count() as u64);
     (size.excess(limit) > 0).then(|| size.batch_bytes(limit, owners).min(BATCH_BYTES_MAX))
 }
@@ -242,7 +285,7 @@ async fn evict_batch(host: &impl Host, name: &str, entries: Vec<&Entry>, is_gone
         sizes.push(size);
     }
     // An operator may have turned eviction off meanwhile.
-    if !host.caches().iter().any(|cache| cache.name == name) {
+    if find_cache(host, name).is_none() {
         return false;
     }
     let outcomes = host.execute(deletes).await;

@@ -89,6 +89,8 @@ pub struct CacheProgress {
     pub is_exhausted: bool,
     /// Its tombstones can't be reaped, and the store has no room for more.
     pub(crate) refuses_new_keys: bool,
+    /// The node has just started, and leaves eviction to the other owners.
+    pub(crate) is_warming_up: bool,
     /// What the store has room for, if that is less than the quota.
     pub(crate) limit: Option<u64>,
 }
@@ -203,6 +205,10 @@ impl ReapState {
 
     pub fn refuses_new_keys(&self, bucket: &str) -> bool {
         self.progress().caches.get(bucket).is_some_and(|cache| cache.refuses_new_keys)
+    }
+
+    pub fn is_warming_up(&self, bucket: &str) -> bool {
+        self.progress().caches.get(bucket).is_some_and(|cache| cache.is_warming_up)
     }
 
     /// Wakes the evictor, and returns whether it can make room in this cache.

@@ -52,10 +52,10 @@ impl Departures {
         self.of(node) == Some(Departure::Rejected) || self.lock_outs.get(&node).is_some_and(LockOut::has_begun)
     }
 
-    /// Whether a replaced node has partitions that are not checked yet.
-    pub fn has_unchecked(&self) -> bool {
+    /// How many replaced nodes have partitions that are not checked yet. Two of them may wait for each other forever.
+    pub fn unchecked_count(&self) -> usize {
         let is_checked = |node| self.lock_outs.get(&node).is_some_and(|it| it.unchecked.0.is_empty());
-        self.iter().any(|(node, departure)| departure == Departure::Replaced && !is_checked(node))
+        self.iter().filter(|&(node, departure)| departure == Departure::Replaced && !is_checked(node)).count()
     }
 
     /// Checks and locks out what an audit allows; `false` if that is nothing new. `absent` has every node that missed the

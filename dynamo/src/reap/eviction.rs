@@ -40,6 +40,10 @@ const OVERSHOOT_BYTES_MIN: u64 = 4 << 20;
 const SAMPLE_ENTRIES_MAX: usize = 4_096;
 const SAMPLE_BYTES_MAX: u64 = 64 << 20;
 
+/// A sample that is only a part of the cache gives up at most this share. Another owner may have thinned it already, and left
+/// only hot entries.
+const PARTIAL_SAMPLE_PERCENT: u64 = 20;
+
 /// A tombstone also needs an entry in the expiry index, so deleting a shorter value frees no space.
 const FREEING_BYTES_MIN: u64 = 128;
 
@@ -178,7 +182,8 @@ impl Sample {
     /// [`Entry::is_misdated`].
     pub fn victims(mut self, size: CacheSize, limit: u64, wall_ms: u64, dating_ms: u64) -> Vec<Entry> {
         let excess = size.excess(limit);
-        let mut wanted = share(self.entry_bytes, excess, size.entry_bytes.max(1)).max(excess.min(1));
+        let most = if self.is_complete() { share(self.entry_bytes, PARTIAL_SAMPLE_PERCENT, 100) } else { u64::MAX };
+        let mut wanted = share(self.entry_bytes, excess, size.entry_bytes.max(1)).min(most).max(excess.min(1));
         self.entries.sort_by_cached_key(|entry| {
             let is_useless = entry.expires <= hlc::clock_of(wall_ms) || entry.is_misdated(dating_ms);
             (Reverse(is_useless), Reverse(entry.disuse(wall_ms)), entry.clock)

@@ -65,7 +65,10 @@ impl Access {
         let is_full = |name: &str| {
             let most = reaping.cache_limit(name, snapshot.table.bucket_limits(name).stored_bytes);
             let bytes = reaping.counted_bytes(self.store.cache_size(name));
-            needs_eviction(bytes, most) && reaping.request_eviction(name) && bytes >= most
+            needs_eviction(bytes, most)
+                && reaping.request_eviction(name)
+                && bytes >= most
+                && !reaping.is_warming_up(name)
         };
         snapshot.limits_storage
             && names.flat_map(str::from_utf8).any(|name| snapshot.table.bucket_storage(name).evicts && is_full(name))

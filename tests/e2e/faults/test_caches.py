@@ -63,6 +63,12 @@ def assert_is_full(cache: Bucket[bytes], capacity: int = ENTRIES) -> None:
     assert wait_for(lambda: entries(cache), lambda found: found <= 0.97 * capacity) >= 0.75 * capacity
 
 
+def cut_quota(ring: Region, quota: int) -> None:
+    """Waits without scanning, which would count as reads."""
+    ring.run(f"bucket set cache --max-bytes {quota}")
+    wait_for(lambda: ring.metric("bucket_stored_bytes") < len(ring.nodes) * quota)
+
+
 @pytest.mark.parametrize("rule", ["lww", pytest.param("strong", marks=pytest.mark.long)])
 def test_hot_entries_stay_and_tombstones_displace_nothing_while_a_node_is_down(world: Regions, rule: str) -> None:
     ring = world.start("eu", 3)
@@ -84,12 +90,12 @@ def test_expired_entries_go_first_and_a_lower_quota_evicts_no_more_than_it_must(
     cache, old = ensure(ring, 8 * QUOTA), [f"old{number}" for number in range(4 * ENTRIES)]
     put_all(cache, old, ttl=None)
     put_all(cache, (f"short{number}" for number in range(2 * ENTRIES)), ttl=1)
-    wait_for(lambda: entries(cache) == len(old))
+    wait_for(lambda: not cache.exists(f"short{2 * ENTRIES - 1}"))
     put_all(cache, (f"new{number}" for number in range(2 * ENTRIES)))
     wait_for(lambda: ring.metric("bucket_stored_bytes") < 3 * 0.95 * 8 * QUOTA)
     assert entries(cache) == 6 * ENTRIES
     cache.get_many(old[:10], level="all")
-    ring.run(f"bucket set cache --max-bytes {QUOTA}")
+    cut_quota(ring, QUOTA)
     assert_is_full(cache)
     assert read_through(cache, old[:10]) == 0
 
@@ -103,6 +109,32 @@ def test_hot_entries_are_safe_again_after_their_first_read_since_a_restart(world
     ring.revive()
     ring.nodes[0].wait()
     assert churn(cache, "after", 2) == 0
+
+
+@pytest.mark.long
+def test_a_restarted_node_leaves_eviction_to_the_owners_that_have_seen_the_reads(world: Regions) -> None:
+    ring = world.start("eu", 3)
+    cache = ensure(ring)
+    assert churn(cache, "before", 2) == 0
+    for node in ring.nodes:
+        node.kill()
+        assert churn(cache, f"without {node.name}", 1) == 0
+        node.start()
+        assert churn(cache, f"with {node.name}", 3) == 0
+    assert_is_full(cache)
+
+
+@pytest.mark.long
+def test_a_tenfold_cut_of_a_large_quota_keeps_the_hot_entries(world: Regions) -> None:
+    ring, count = world.start("eu", 3), 100 * ENTRIES
+    cache, hot = ensure(ring, 120 * QUOTA), [str(number) for number in range(count // 30)]
+    for first in range(0, count, ENTRIES):
+        put_all(cache, map(str, range(first, first + ENTRIES)))
+    for _ in range(3):
+        cache.get_many(hot)
+    cut_quota(ring, 10 * QUOTA)
+    assert_is_full(cache, 10 * ENTRIES)
+    assert cache.get_many(hot).count(None) <= len(hot) / 20
 
 
 @pytest.mark.long

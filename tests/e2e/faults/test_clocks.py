@@ -210,28 +210,29 @@ def test_the_later_of_two_concurrent_writes_wins(ring: Region, fault: str, offse
 @pytest.mark.parametrize(("fault", "offset"), BOTH_WAYS)
 @pytest.mark.parametrize("rule", ["lww", "strong"])
 def test_a_cache_evicts_its_oldest_entries(ring: Region, rule: str, fault: str, offset: int) -> None:
-    def fill(node: Node) -> set[str]:
+    def fill(cache: Bucket[bytes], node: Node) -> set[str]:
         """Writes twice the quota through a node."""
-        cache = ring.db.bucket("cache")
         keys = list(islice(new_keys(cache, node), 200))
         for key in keys:
             cache.put(key, bytes(10_000))
             time.sleep(0.01)
         return set(keys)
 
-    def assert_displaces(new: set[str]) -> None:
-        kept = wait_for(
-            lambda: {entry.key.decode() for entry in ring.db.bucket("cache").scan()},
-            lambda keys: len(keys) < 120,
-        )
+    def assert_displaces(name: str, first: Node, second: Node) -> None:
+        """Each call needs its own cache, because a scan counts as a read of every entry."""
+        cache = ring.db.bucket(name)
+        fill(cache, first)
+        new = fill(cache, second)
+        kept = wait_for(lambda: {entry.key.decode() for entry in cache.scan()}, lambda keys: len(keys) < 120)
         # Eviction is approximate.
         assert len(kept & new) > len(kept - new)
 
-    ring.db.ensure_bucket("cache", conflict_rule=rule, max_bytes=1 << 20, when_full="evict")
+    for name in ("one", "other"):
+        ring.db.ensure_bucket(name, conflict_rule=rule, max_bytes=1 << 20, when_full="evict")
     wrong, right, _ = ring.nodes
     inject(ring, fault, offset)
-    for node in (right, wrong, right):
-        assert_displaces(fill(node))
+    assert_displaces("one", right, wrong)
+    assert_displaces("other", wrong, right)
 
 
 @pytest.mark.long

@@ -201,7 +201,7 @@ def test_disk_finds_an_oversized_change_log_before_and_after_a_checkpoint() -> N
             node.wait()
 
         def is_size_of_files() -> bool:
-            files = sum(path.stat().st_blocks * 512 for path in node.data.rglob("*") if path.is_file())
+            files = sum(path.stat().st_blocks * 512 for path in (node.data / "data").rglob("*") if path.is_file())
             return bool(abs(report(node, "disk")["nodes"][0]["total_bytes"] - files) < 65_536)
 
         wait_for(is_size_of_files)

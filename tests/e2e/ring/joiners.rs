@@ -123,6 +123,21 @@ fn a_dead_joiner_whose_join_was_reverted_is_cleared_too() {
 }
 
 #[test]
+fn the_outage_after_most_owners_were_lost_and_replaced_names_its_command() {
+    let mut cluster = filled(5);
+    for (old, name) in [(3, "n4"), (4, "n5")] {
+        cluster.kill(old);
+        cluster.join(0, &format!("replaces = \"{name}\""));
+    }
+    wait_until("both are staged", || summary(&cluster)["waiting"].as_array().unwrap().len() == 2);
+    commit_without_waiting(&cluster);
+    let command = "ring force-remove n4 n5 --yes --allow-data-loss";
+    wait_until("status names it", || summary(&cluster)["says"].as_str().unwrap().contains(command));
+    cluster.run(&command.split(' ').collect::<Vec<_>>()).expect(0);
+    wait_until("the ring is healthy", || summary(&cluster)["state"] == "ok");
+}
+
+#[test]
 fn an_old_member_that_is_down_during_a_join_is_not_taken_for_the_joiner() {
     let mut cluster = filled(2);
     stage_and_kill(&mut cluster);

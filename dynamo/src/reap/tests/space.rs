@@ -79,6 +79,13 @@ fn a_sample_gives_up_its_share_of_the_excess_and_tombstones_displace_nothing() {
 }
 
 #[test]
+fn a_sample_of_a_larger_cache_gives_up_at_most_a_fifth() {
+    let (sample, _) = sample_of((0..4_096).map(|number| (expiring(number, 0), None)));
+    let victims = sample.victims(CacheSize { entry_bytes: 1 << 40, tombstone_bytes: 0 }, 1, NOW_MS, u64::MAX);
+    assert!((800..840).contains(&victims.len()), "{}", victims.len());
+}
+
+#[test]
 fn the_owner_that_has_seen_the_most_reads_starts_first() {
     let start = |read: u32| {
         let reads = |number| (number < read).then_some(Reads { idle_ms: 0, count: 1 });

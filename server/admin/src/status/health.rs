@@ -136,11 +136,12 @@ impl Missing<'_> {
                 0 => String::new(),
                 deserted => format!(", and {} of them have no reachable owner", format::grouped(deserted)),
             };
+            let advice = self.removal_advice().unwrap_or_else(|| {
+                format!("{}: quorate serve --join HOST:PORT --replace NAME", self.recovery_advice())
+            });
             return Some(format!(
-                "{} have no majority of their owners, so `quorum` operations on them fail{deserted}. {}: quorate \
-                 serve --join HOST:PORT --replace NAME",
-                self.of_all(away.unavailable),
-                self.recovery_advice()
+                "{} have no majority of their owners, so `quorum` operations on them fail{deserted}. {advice}",
+                self.of_all(away.unavailable)
             ));
         }
         if writes.unavailable > 0 {
@@ -214,6 +215,20 @@ impl Missing<'_> {
                 "the disk of {} is slow. Other owners coordinate its writes where possible, but writes that need it \
                  are delayed. Check the disk or replace the node",
                 list(&slow)
+            )
+        })
+    }
+
+    /// `None` unless all nodes that do not answer are leaving or replaced already, so that a replacement would not help.
+    fn removal_advice(&self) -> Option<String> {
+        let away = self.away();
+        (!away.is_empty() && away.iter().all(|node| !self.layout.is_active(node.index))).then(|| {
+            let names = names(away.into_iter());
+            format!(
+                "Their new owners are waiting for the data of {}. Start these nodes or, if their data is permanently \
+                 lost, run quorate ring force-remove {} --yes --allow-data-loss",
+                list(&names),
+                names.join(" ")
             )
         })
     }

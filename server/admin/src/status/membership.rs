@@ -126,11 +126,12 @@ fn removal(report: &ClusterReport, nodes: &[NodeIndex], label: &str, code: Code,
     Some(Finding::new(label, code.warning_about(node, text)))
 }
 
-/// A single replaced node is locked out automatically, unless reaping is off or waits for another node too.
+/// If reaping waits for just these nodes, its own warnings say whether they are locked out automatically.
 fn replaced(report: &ClusterReport) -> Option<Finding> {
+    let awaited = reaping_waits_for(&report.nodes);
     let node = match &report.replaced[..] {
         [] => return None,
-        [_] if reaping_waits_for(&report.nodes) == report.replaced => return None,
+        names if names.len() == awaited.len() && names.iter().all(|name| awaited.contains(name)) => return None,
         [name] => name.as_str(),
         _ => "",
     };

@@ -1,7 +1,7 @@
 //! Counts every operation of a client, for `top`, the metrics and `slow`, and publishes the coordinator's counters.
 //!
-//! Operations on keys reach the driver through `Intake::begin`, and range reads through `Intake::read_range`. Those two
-//! also check the caller's rights, so an operation that bypasses the counting would bypass authorization too.
+//! Operations on keys reach the driver through `Intake::begin`, and range reads through `Intake::read_range`. A new
+//! operation is counted by using one of the two.
 
 use std::{
     cell::Cell,

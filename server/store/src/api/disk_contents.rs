@@ -13,7 +13,6 @@ use std::{
 
 use super::store::Store;
 use crate::{
-    disk::ballast::BALLAST_FILE,
     lmdb::{
         dictionaries,
         pages::Pages,
@@ -26,7 +25,7 @@ use crate::{
 /// The unit of a file's allocated blocks, whatever the block size of its file system.
 const STAT_BLOCK_BYTES: u64 = 512;
 
-/// In bytes. Together they are the size of the files.
+/// In bytes. Together they are the size of the files, without the ballast.
 #[derive(Clone, Debug, Default)]
 pub struct DiskContents {
     /// Records that have a value, which may have expired.
@@ -39,7 +38,7 @@ pub struct DiskContents {
     pub logs: u64,
     pub hints: u64,
     pub journals: u64,
-    /// Free and partly filled pages, reserved space and the ballast.
+    /// Free and partly filled pages, and reserved space.
     pub unused: u64,
     /// Buckets have no data while the store recounts them after an upgrade.
     pub buckets: BTreeMap<String, BucketContents>,
@@ -64,11 +63,11 @@ impl Store {
             }
         }
         contents.hints = self.hints().backlog().iter().map(|(_, usage)| usage.bytes).sum();
-        let (data, ballast) = (self.directory.data(), self.directory.root.join(BALLAST_FILE));
+        let data = self.directory.data();
         let journals: u64 = children(&data).map(|folder| occupied_bytes(&folder.join(commit_log::FOLDER))).sum();
         let stored = contents.data + contents.tombstones + contents.indexes + contents.logs + contents.hints;
         let pending: u64 = self.shards().map(|shard| shard.tables.overlays.bytes()).sum();
-        let rest = (occupied_bytes(&data) + occupied_bytes(&ballast)).saturating_sub(stored);
+        let rest = occupied_bytes(&data).saturating_sub(stored);
         contents.journals = journals.saturating_sub(pending).min(rest);
         contents.unused = rest - contents.journals;
         contents

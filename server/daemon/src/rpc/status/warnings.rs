@@ -310,7 +310,7 @@ fn reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<CodedWarning> {
             && known.gauges(NodeIndex(index)).all(|gauge| gauge.health() == PeerHealth::Down)
     };
     let were_replaced_in_turn =
-        !node.membership.departures().has_unchecked() && !(0..).zip(&known.layout().members).any(is_down);
+        node.membership.departures().unchecked_count() <= 1 && !(0..).zip(&known.layout().members).any(is_down);
     let advice = match node.reaping.progress().policy.and_then(|policy| policy.lock_out_after_ms) {
         Some(_) if status.waiting_for.iter().filter(is_blocking).count() > 1 && !were_replaced_in_turn => {
             "It is not locked out automatically while another node is absent. Once all active nodes are up, lock it out"
@@ -354,7 +354,7 @@ fn cache_tombstones(node: &NodeParts) -> Option<CodedWarning> {
     };
     Some(Code::CacheTombstones.warning(format!(
         "the tombstones of the cache {} are waiting to be purged, and take {} on this node. {outlook}. Resolve the \
-         warnings about reaping, if any, or add disk space",
+         warnings about reaping, if any, add disk space, or raise the node's max_bytes",
         list(&caches),
         bytes(size)
     )))
