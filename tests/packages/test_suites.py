@@ -48,7 +48,7 @@ import released from './vitest.config.ts';
 export default { test: { ...released.test, setupFiles: './strict-writes.js' } };
 """
 
-# One test of 0.3.0 needs a cache that is full of tombstones. They may now fill a share of the store, so it gets a small one.
+# One test of 0.3.0 needs a cache full of tombstones. They may fill a share of the store, so it gets a small one.
 SMALL_STORE_PLUGIN = """
 import pytest
 

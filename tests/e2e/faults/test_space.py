@@ -115,7 +115,7 @@ def test_a_cache_accepts_writes_while_a_slow_disk_prolongs_its_audits(world: Reg
 
 @pytest.mark.long
 @pytest.mark.parametrize("rule", ["lww", "strong"])
-def test_a_cache_without_room_for_tombstones_refuses_only_new_keys_until_the_node_returns(world: Regions, rule: str) -> None:
+def test_a_cache_without_room_for_tombstones_refuses_only_new_keys(world: Regions, rule: str) -> None:
     ring = world.start("eu", 3, {"max_bytes": 4 << 20})
     cache = ensure(ring, rule, SMALL_QUOTA)
     cache.put("evicted", bytes(200))
