@@ -26,16 +26,19 @@ const WAITING_FACTOR: u32 = 8;
 /// Never returns.
 pub(crate) async fn check_replacements(host: &impl Host) {
     loop {
-        let (layout, peers, mut responded) = (host.layout(), host.fork(), BTreeSet::new());
+        let (layout, mut peers, mut responded) = (host.layout(), None, BTreeSet::new());
         let is_checker =
             host.own_versions().cluster >= Feature::Custodians.since() && host.members().is_acceptor(host.id());
         let pause = host.tuning().reaper_poll * layout.members.len().div_ceil(MEMBERS_PER_POLL) as u32;
         let changed = || host.wait_for_layout(|next| next.epoch > layout.epoch);
         while is_checker && host.ring().epoch() == layout.epoch && host.state().departures.get().unchecked_count() > 0 {
-            let has_moved = check(&peers, &layout, &mut responded).await.unwrap_or_else(|failure| {
+            let checked = check(peers.get_or_insert_with(|| host.fork()), &layout, &mut responded).await;
+            let has_moved = checked.unwrap_or_else(|failure| {
                 tracing::debug!(target: LOG, why = %failure.message, "a replacement could not be checked");
                 true
             });
+            // The wait for an absent node can last for days, and needs no open connections.
+            peers.take_if(|_| has_moved);
             host.timeout(if has_moved { pause * WAITING_FACTOR } else { pause }, changed()).await;
         }
         drop(peers);

@@ -350,6 +350,11 @@ fn restart_without_space(disk: &Disk, config: &StoreConfig) {
         assert!(began.elapsed() < TEST_TIMEOUT, "{:?}", store.status());
         thread::sleep(Duration::from_millis(20));
     }
+    // A checkpoint that failed just before there was space is repeated after a pause.
+    while store.verify().partitions_unread > 0 {
+        assert!(began.elapsed() < TEST_TIMEOUT, "no checkpoint finishes");
+        thread::sleep(Duration::from_millis(100));
+    }
     let report = store.verify();
     assert!(report.is_sound() && report.sound == JOURNALED as u64 + 1, "{report:?}");
     drop(store);

@@ -4,7 +4,7 @@ mod peers;
 mod replica;
 mod state;
 
-use std::{ops::Deref, pin::pin, rc::Rc, sync::Arc, time::Duration};
+use std::{future::poll_fn, ops::Deref, pin::pin, rc::Rc, sync::Arc, task::Poll, time::Duration};
 
 use control::{
     ClusterState, Event as ControlEvent, Host, Tuning, reaper,
@@ -186,9 +186,17 @@ impl Host for NodeHost {
     }
 
     async fn wait_for_layout(&self, holds: impl Fn(&Layout) -> bool) {
-        while !holds(self.world().nodes[self.node].ring.newest()) {
-            self.ring_changed.clone().await;
-        }
+        poll_fn(|context| {
+            if holds(self.world().nodes[self.node].ring.newest()) {
+                return Poll::Ready(());
+            }
+            let mut waiters = self.ring_waiters.borrow_mut();
+            if waiters.iter().all(|waiter| waiter.data() != context.waker().data()) {
+                waiters.push(context.waker().clone());
+            }
+            Poll::Pending
+        })
+        .await;
     }
 
     /// Simulated operators change buckets only through the primary region.

@@ -6,6 +6,7 @@ use std::{
     fmt,
     rc::Rc,
     sync::Arc,
+    task::Waker,
 };
 
 use control::{
@@ -29,7 +30,7 @@ use dynamo::{
 use reports::upgrade::{Program, UpgradeState};
 use schema::convert::StageReply;
 
-use crate::world::{Lent, World, executor::Promise, ring::identity};
+use crate::world::{Lent, World, ring::identity};
 
 /// All nodes run one release.
 const VERSION: ClusterVersion = ClusterVersion::NEWEST;
@@ -40,7 +41,8 @@ pub(in crate::world) struct Control {
     pub(in crate::world) reaping: ReapState,
     /// What the settings say, and since which clock.
     pub(in crate::world) custody: Cell<(Custody, u64)>,
-    pub(super) ring_changed: Promise<()>,
+    /// The tasks that wait for a layout.
+    pub(super) ring_waiters: RefCell<Vec<Waker>>,
     state: State,
     members: RefCell<Arc<Members>>,
     tables: Tables,
@@ -59,7 +61,7 @@ impl Control {
             node,
             reaping: ReapState::new(world.incarnations, stored.uptime(world.now_us), &tables.settings()),
             custody: Cell::new(custody_of(&tables.settings())),
-            ring_changed: Promise::new(),
+            ring_waiters: RefCell::default(),
             state: State::new(me, &stored.ring, tables.settings(), Ok(tables.staged()), tables.departures()),
             members: RefCell::new(Arc::new(
                 Members::new(Arc::clone(&stored.ring), me).large_from(world.plan.large_from),
@@ -76,7 +78,7 @@ impl Control {
     pub(in crate::world) fn adopt(&self, ring: &Arc<Ring>, large_from: usize) {
         self.follow_departures(&self.layout(), ring.newest());
         self.members.replace(Arc::new(Members::new(Arc::clone(ring), self.id()).large_from(large_from)));
-        self.ring_changed.set(());
+        self.ring_waiters.take().into_iter().for_each(Waker::wake);
     }
 }
 
