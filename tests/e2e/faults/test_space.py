@@ -37,7 +37,8 @@ def write_ten_quotas(cache: Bucket[bytes], quota: int, size: int, batch: int) ->
     cache.put("read", bytes(size), ttl=1_800)
     cache.put("forever", bytes(size))
     for first in range(0, 10 * quota // (size + OVERHEAD), batch):
-        cache.get("read")
+        for _ in range(batch):
+            cache.get("read")
         if batch == 1:
             cache.put(str(first), os.urandom(size), ttl=3_600)
         else:
