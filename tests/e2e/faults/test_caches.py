@@ -3,6 +3,7 @@
 import json
 import re
 import threading
+import time
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
@@ -85,7 +86,7 @@ def test_hot_entries_stay_and_tombstones_displace_nothing_while_a_node_is_down(w
     assert_is_full(cache)
 
 
-def test_expired_entries_go_first_and_a_lower_quota_evicts_no_more_than_it_must(world: Regions) -> None:
+def test_expired_entries_go_first(world: Regions) -> None:
     ring = world.start("eu", 3)
     cache, old = ensure(ring, 8 * QUOTA), [f"old{number}" for number in range(4 * ENTRIES)]
     put_all(cache, old, ttl=None)
@@ -94,7 +95,18 @@ def test_expired_entries_go_first_and_a_lower_quota_evicts_no_more_than_it_must(
     put_all(cache, (f"new{number}" for number in range(2 * ENTRIES)))
     wait_for(lambda: ring.metric("bucket_stored_bytes") < 3 * 0.95 * 8 * QUOTA)
     assert entries(cache) == 6 * ENTRIES
-    cache.get_many(old[:10], level="all")
+
+
+@pytest.mark.long
+def test_a_lower_quota_evicts_no_more_than_it_must_from_entries_that_look_alike(world: Regions) -> None:
+    ring = world.start("eu", 3)
+    cache, old = ensure(ring, 8 * QUOTA), [f"old{number}" for number in range(6 * ENTRIES)]
+    put_all(cache, old)
+    # This scan reads every entry.
+    assert entries(cache) == len(old)
+    time.sleep(1)
+    for _ in range(3):
+        cache.get_many(old[:10], level="all")
     cut_quota(ring, QUOTA)
     assert_is_full(cache)
     assert read_through(cache, old[:10]) == 0

@@ -1,5 +1,7 @@
 //! A node that dies while it joins: `status` names one command, and that command leaves a healthy ring.
 
+use std::collections::BTreeSet;
+
 use quorate::Level;
 use quorate_tests::{cluster::Cluster, run, wait_until};
 use serde_json::{Value, json};
@@ -35,6 +37,14 @@ fn commit_without_waiting(cluster: &Cluster) {
     cluster.ask(&["ring", "commit", "--epoch", &plan["epoch"].to_string(), "--plan", plan["hash"].as_str().unwrap()]);
 }
 
+/// Runs the command at the end of a text, which must have these words. Nodes are named in the order of their random ids.
+#[track_caller]
+fn run_named(cluster: &Cluster, text: &str, expected: &str) {
+    let words: Vec<&str> = text.split_once("quorate ").unwrap().1.split(' ').collect();
+    assert_eq!(BTreeSet::from_iter(words.iter().copied()), expected.split(' ').collect());
+    cluster.run(&words).expect(0);
+}
+
 /// Waits until `status` has a warning with this code, checks the command at the end of its line, and runs it.
 #[track_caller]
 fn follow_advice(cluster: &Cluster, code: &str, command: &str) {
@@ -42,8 +52,7 @@ fn follow_advice(cluster: &Cluster, code: &str, command: &str) {
     let status = cluster.run(&["status", "--summary"]);
     let text = warning(cluster, code).unwrap()["text"].as_str().unwrap().to_owned();
     assert!(status.text().contains(&format!("{text}\n")), "{}", status.text());
-    assert_eq!(text.split_once("quorate ").unwrap().1, command);
-    cluster.run(&command.split(' ').collect::<Vec<_>>()).expect(0);
+    run_named(cluster, &text, command);
 }
 
 /// Nothing is left of the joiner, no value is lost, and tombstones are reaped.
@@ -131,9 +140,13 @@ fn the_outage_after_most_owners_were_lost_and_replaced_names_its_command() {
     }
     wait_until("both are staged", || summary(&cluster)["waiting"].as_array().unwrap().len() == 2);
     commit_without_waiting(&cluster);
-    let command = "ring force-remove n4 n5 --yes --allow-data-loss";
-    wait_until("status names it", || summary(&cluster)["says"].as_str().unwrap().contains(command));
-    cluster.run(&command.split(' ').collect::<Vec<_>>()).expect(0);
+    let says = || summary(&cluster)["says"].as_str().unwrap().to_owned();
+    wait_until("status names it", || says().contains("force-remove"));
+    run_named(
+        &cluster,
+        says().split(". Ring and bucket").next().unwrap(),
+        "ring force-remove n4 n5 --yes --allow-data-loss",
+    );
     wait_until("the ring is healthy", || summary(&cluster)["state"] == "ok");
 }
 
