@@ -157,16 +157,16 @@ def test_clients_ranks_by_rate_and_sees_a_client_that_keeps_no_connection(node: 
         request = Request(f"{node.url}/v1/buckets/b/keys/k", headers={"User-Agent": "cron/1.0"})
         build_opener(ProxyHandler({})).open(request, timeout=WAIT_SECONDS).close()
 
-    def names() -> list[str]:
-        return [row.split("  ")[0] for row in run(node, "clients").splitlines()[2:]]
+    def is_ranked() -> bool:
+        names = [row.split("  ")[0] for row in run(node, "clients").splitlines()[2:]]
+        return names[0] == "noisy" and "HTTP (cron/1.0)" in names[: names.index("quiet")]
 
     with connect(node, "quiet") as quiet, connect(node, "noisy") as noisy:
         quiet.bucket("b").put("k", "v")
         with repeating(lambda: (noisy.get_many([str(at) for at in range(200)]), script())):
-            wait_for(lambda: names()[0] == "noisy")
-            ranked = names()
+            # The put of the quiet client counts toward its rate for a while.
+            wait_for(is_ranked)
             [listed] = json.loads(node.fetch("/v1/clients"))
-    assert ranked.index("HTTP (cron/1.0)") < ranked.index("quiet")
     assert listed["clients"][0]["client"] == "noisy"
     assert listed["clients"][0]["operations_per_second"] > 0
     assert ("HTTP", "cron/1.0", "127.0.0.1") in [(it["client"], it["agent"], it["host"]) for it in listed["closed"]]
