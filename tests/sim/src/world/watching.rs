@@ -306,9 +306,9 @@ impl World {
         let stored: Vec<Object> =
             self.oracle.active_owners(key).iter().filter_map(|it| self.object_at(*it, key)).collect();
         // The reply also has the owner's own siblings, which the import does not acknowledge.
-        for imported in
-            record.object.versions.iter().filter(|it| !it.is_stripped() && sent.object.context.covers(it.dot))
-        {
+        // A demoted version is an old write with a lowered clock, not a new one.
+        let writes = record.object.versions.iter().filter(|it| !it.is_stripped() && !it.is_demoted());
+        for imported in writes.filter(|it| sent.object.context.covers(it.dot)) {
             let (version, dot) = ((store_key, imported.clock), imported.dot);
             let has_replaced = |it: &Object| it.context.covers(dot) && it.versions.iter().all(|one| one.dot != dot);
             if self.watches.local.contains(&dot) {
