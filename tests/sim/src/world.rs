@@ -285,6 +285,7 @@ impl World {
             Event::ClockTimer { node, incarnation } if self.is_process(node, incarnation) => {
                 self.clock_timer(node, incarnation)
             }
+            Event::ClockDoubt { node, incarnation } if self.is_process(node, incarnation) => self.sample_clocks(node),
             Event::Scrub { node, incarnation } if self.is_process(node, incarnation) => self.scrub(node),
             Event::Overdue { node, incarnation, call } if self.is_process(node, incarnation) => {
                 self.overdue(node, call);

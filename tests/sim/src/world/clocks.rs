@@ -106,6 +106,10 @@ impl World {
 
     pub(super) fn clock_timer(&mut self, node: usize, incarnation: u64) {
         self.queue.push(self.now_us + TIMER_US, Event::ClockTimer { node, incarnation });
+        self.sample_clocks(node);
+    }
+
+    pub(super) fn sample_clocks(&mut self, node: usize) {
         self.update_clock(node, |_, _| ());
         self.release_held(node);
     }
@@ -143,6 +147,17 @@ impl World {
                 time.suspect(now.tick);
             }
         });
+    }
+
+    /// A request that raises a doubt waits for one round trip, as in the server, and not for the next timer.
+    pub(super) fn compare_request_time(&mut self, node: usize, sent_ms: u64) {
+        let next_sample = |world: &Self| world.nodes[node].clock().map(|clock| clock.time.next_sample());
+        let before = next_sample(self);
+        self.compare_time(node, sent_ms);
+        if next_sample(self) < before {
+            let incarnation = self.running(node).incarnation;
+            self.queue.push(self.now_us + 1_000, Event::ClockDoubt { node, incarnation });
+        }
     }
 
     pub(super) fn hold_request(&mut self, node: usize, request: HeldRequest) {

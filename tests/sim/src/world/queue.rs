@@ -52,6 +52,8 @@ pub(super) enum Event {
     Heartbeat { node: usize, incarnation: u64 },
     /// A node samples a clock if that is due, and ends a wait for samples.
     ClockTimer { node: usize, incarnation: u64 },
+    /// A node pings its peers, because a request has put its time in doubt.
+    ClockDoubt { node: usize, incarnation: u64 },
     /// A call to a peer has timed out.
     Overdue { node: usize, incarnation: u64, call: Caller },
     /// A node checks whether a peer that counts as away can be reached.
@@ -239,6 +241,7 @@ impl Event {
             Self::Scrub { node, .. } => (34, *node as u64),
             Self::Heartbeat { node, .. } => (61, *node as u64),
             Self::ClockTimer { node, .. } => (62, *node as u64),
+            Self::ClockDoubt { node, .. } => (64, *node as u64),
             Self::Overdue { node, .. } => (26, *node as u64),
             Self::Gossip { node, .. } => (39, *node as u64),
             Self::WantLayout { node, epoch, .. } => (41, epoch << 8 | *node as u64),
@@ -269,6 +272,7 @@ impl Event {
             | Self::Scrub { node, .. }
             | Self::Heartbeat { node, .. }
             | Self::ClockTimer { node, .. }
+            | Self::ClockDoubt { node, .. }
             | Self::Overdue { node, .. }
             | Self::Probe { node, .. }
             | Self::Timer { node, .. }

@@ -74,7 +74,7 @@ impl World {
 
     pub(super) fn request(&mut self, node: usize, asker: Asker, operation: Command, hops: u8, budget_ms: u64) {
         let deadline = self.nodes[node].tick(self.now_us).after(budget_ms.max(1));
-        self.compare_time(node, cluster_time::sent_ms(&operation, budget_ms));
+        self.compare_request_time(node, cluster_time::sent_ms(&operation, budget_ms));
         if !self.knows_time(node) {
             self.hold_request(node, HeldRequest { asker, operation, hops, deadline });
         } else if self.nodes[node].process.is_some() {
