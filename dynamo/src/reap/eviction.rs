@@ -44,6 +44,10 @@ const SAMPLE_BYTES_MAX: u64 = 64 << 20;
 /// only hot entries.
 const PARTIAL_SAMPLE_PERCENT: u64 = 20;
 
+/// The owners evict a large excess in at least this many rounds. If one of them stalls, the others evict its share by their
+/// own rankings, and its last batch then takes entries that they have spared.
+const ROUNDS_MIN: u64 = 8;
+
 /// A tombstone also needs an entry in the expiry index, so deleting a shorter value frees no space.
 const FREEING_BYTES_MIN: u64 = 128;
 
@@ -117,7 +121,7 @@ impl CacheSize {
     /// How much one of a cache's `owners` may evict before it checks the size again. They all evict at the same time, and
     /// together must not go far below the target.
     pub fn batch_bytes(self, limit: u64, owners: u64) -> u64 {
-        self.excess(limit).max(share(limit, START_PERCENT - TARGET_PERCENT, 100)) / owners.max(1)
+        (self.excess(limit) / ROUNDS_MIN).max(share(limit, START_PERCENT - TARGET_PERCENT, 100)) / owners.max(1)
     }
 
     pub fn needs_audit(self, limit: u64) -> bool {

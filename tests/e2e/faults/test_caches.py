@@ -97,7 +97,6 @@ def test_expired_entries_go_first(world: Regions) -> None:
     assert entries(cache) == 6 * ENTRIES
 
 
-@pytest.mark.long
 def test_a_lower_quota_evicts_no_more_than_it_must_from_entries_that_look_alike(world: Regions) -> None:
     ring = world.start("eu", 3)
     cache, old = ensure(ring, 8 * QUOTA), [f"old{number}" for number in range(6 * ENTRIES)]
