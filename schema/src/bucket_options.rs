@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, str::FromStr};
 use dynamo::access::{AccessTable, StorageChange};
 use serde::{Deserialize, Serialize};
 
-use crate::units::{BYTES, with_unit};
+use crate::units;
 
 /// What a bucket does at its quota.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -112,7 +112,7 @@ impl OptionChange {
     /// Parses a size such as `2GiB`, `evict` or `reject`, and `zstd` or `none`.
     pub fn parse(max_bytes: Option<&str>, when_full: Option<&str>, compression: Option<&str>) -> Result<Self, String> {
         let size = |text: &str| {
-            let bytes = with_unit(text, &BYTES, 1.0).and_then(|bytes| u64::try_from(bytes).ok());
+            let bytes = units::size(text).and_then(|bytes| u64::try_from(bytes).ok());
             bytes.ok_or_else(|| format!("max_bytes: expected a number of bytes or a size such as 2GiB, not {text:?}"))
         };
         Ok(Self {

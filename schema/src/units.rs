@@ -3,27 +3,43 @@
 /// A unit, and its factor.
 pub type Unit = (&'static str, f64);
 
-/// Units of bytes, as in command-line tools: K, M and G are binary, KB, MB and GB decimal.
-pub const BYTES: [Unit; 15] = [
+/// As in command-line tools and Kubernetes: K, Ki and KiB are binary, KB is decimal.
+const BYTES: [Unit; 19] = [
     ("b", 1.0),
     ("byte", 1.0),
     ("bytes", 1.0),
     ("k", 1_024.0),
+    ("ki", 1_024.0),
     ("kib", 1_024.0),
     ("kb", 1e3),
     ("m", 1_048_576.0),
+    ("mi", 1_048_576.0),
     ("mib", 1_048_576.0),
     ("mb", 1e6),
     ("g", 1_073_741_824.0),
+    ("gi", 1_073_741_824.0),
     ("gib", 1_073_741_824.0),
     ("gb", 1e9),
     ("t", 1_099_511_627_776.0),
+    ("ti", 1_099_511_627_776.0),
     ("tib", 1_099_511_627_776.0),
     ("tb", 1e12),
 ];
 
+/// A smaller size is not rounded: a fraction of a byte there is a mistake in the unit.
+const ROUNDED_BYTES_MIN: f64 = 1e3;
+
+/// Parses a size. One such as `2.3 GiB`, as commands print it, is rounded to whole bytes.
+pub fn size(text: &str) -> Option<i64> {
+    parse(text, &BYTES, 1.0, ROUNDED_BYTES_MIN)
+}
+
 /// Parses a whole amount of the unit whose factor is `own`.
 pub fn with_unit(text: &str, units: &[Unit], own: f64) -> Option<i64> {
+    parse(text, units, own, f64::INFINITY)
+}
+
+fn parse(text: &str, units: &[Unit], own: f64, rounded_min: f64) -> Option<i64> {
     // Long numbers are often grouped with underscores, as in TOML.
     let text = text.trim().to_ascii_lowercase().replace('_', "");
     let end = text.find(|character: char| !character.is_ascii_digit() && character != '.').unwrap_or(text.len());
@@ -33,7 +49,6 @@ pub fn with_unit(text: &str, units: &[Unit], own: f64) -> Option<i64> {
     }
     let (_, factor) = units.iter().find(|(name, _)| *name == unit)?;
     let amount = number.parse::<f64>().ok()? * factor / own;
-    // Half a byte or a thousandth of a millisecond is a mistake in the unit.
     let is_whole = (amount - amount.round()).abs() < 1e-6;
-    (is_whole && amount < i64::MAX as f64).then_some(amount.round() as i64)
+    ((is_whole || amount >= rounded_min) && amount < i64::MAX as f64).then_some(amount.round() as i64)
 }

@@ -9,7 +9,7 @@ use dynamo::{
     settings::Settings,
     upgrade::Feature,
 };
-use schema::units::{BYTES, with_unit};
+use schema::units::size;
 use serde::{Deserialize, Serialize};
 
 use crate::units::{DURATION_MS_MAX, bytes, duration};
@@ -158,7 +158,7 @@ pub fn parse_rate(text: &str) -> Result<u64, &'static str> {
     if is_bits || unit.contains("bit") || unit.ends_with("bps") {
         return Err("expected bytes per second, not bits: for 100Mb/s, write 12.5MB/s");
     }
-    let factor = with_unit(&format!("1{unit}"), &BYTES, 1.0).ok_or(EXPECTED)?;
+    let factor = size(&format!("1{unit}")).ok_or(EXPECTED)?;
     let number: f64 = number.trim_end().replace('_', "").parse().ok().ok_or(EXPECTED)?;
     let rate = (number * factor as f64).round();
     (0.0..i64::MAX as f64).contains(&rate).then_some(rate as u64).ok_or(EXPECTED)

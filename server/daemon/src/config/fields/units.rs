@@ -1,6 +1,6 @@
 //! Parses sizes and durations: integers in the setting's unit, or strings with a suffix, such as "20GB" and "5s".
 
-use schema::units::{BYTES, Unit, with_unit};
+use schema::units::{size, with_unit};
 use toml::Value;
 use wire::TIMES;
 
@@ -8,15 +8,14 @@ const MILLISECONDS_PER_HOUR: f64 = 3_600e3;
 
 /// A number of bytes.
 pub(super) fn bytes<T: TryFrom<i64>>(value: &Value) -> Result<T, String> {
-    amount(value, &BYTES, 1.0, "expected a whole number of bytes, or a size with a unit such as \"20GB\" or \"512MiB\"")
+    amount(value, size, "expected a whole number of bytes, or a size with a unit such as \"20GB\" or \"512MiB\"")
 }
 
 /// A number of milliseconds.
 pub(super) fn milliseconds<T: TryFrom<i64>>(value: &Value) -> Result<T, String> {
     amount(
         value,
-        &TIMES,
-        1.0,
+        |text| with_unit(text, &TIMES, 1.0),
         "expected a whole number of milliseconds, or a duration with a unit such as \"500ms\" or \"5s\"",
     )
 }
@@ -25,17 +24,16 @@ pub(super) fn milliseconds<T: TryFrom<i64>>(value: &Value) -> Result<T, String> 
 pub(super) fn hours<T: TryFrom<i64>>(value: &Value) -> Result<T, String> {
     amount(
         value,
-        &TIMES,
-        MILLISECONDS_PER_HOUR,
+        |text| with_unit(text, &TIMES, MILLISECONDS_PER_HOUR),
         "expected a whole number of hours, or a duration with a unit such as \"12h\" or \"7d\"",
     )
 }
 
-/// Parses an integer, or a string with a suffix, which is converted to the unit `own`.
-fn amount<T: TryFrom<i64>>(value: &Value, units: &[Unit], own: f64, wrong: &str) -> Result<T, String> {
+/// Parses an integer, or a string with a suffix.
+fn amount<T: TryFrom<i64>>(value: &Value, parse: fn(&str) -> Option<i64>, wrong: &str) -> Result<T, String> {
     let number = match value {
         Value::Integer(number) => Some(*number),
-        Value::String(text) => with_unit(text, units, own),
+        Value::String(text) => parse(text),
         _ => None,
     };
     let number = number.ok_or(wrong)?;
@@ -59,6 +57,8 @@ mod tests {
             ("512 MiB", 536_870_912),
             ("1.5g", 1_610_612_736),
             ("64k", 65_536),
+            ("2Gi", 2_147_483_648),
+            ("2.3 GiB", 2_469_606_195),
             ("7", 7),
             ("20_000_000_000", 20_000_000_000),
         ] {
