@@ -11,12 +11,12 @@ use super::writer::Writer;
 use crate::{
     bug::{self, Bug},
     feed::{Head, LogEdit, run_of},
-    lmdb::space::{DELETES_AT_ONCE, SpaceNeeded},
+    lmdb::space::{DELETES_AT_ONCE, SpaceNeeded, SpaceUsage},
     wal::{abort_reason::AbortReason, read_view::ReadError},
     wall_clock,
 };
 
-/// The share of a shard's capacity that its logs may take together.
+/// The share of a shard's capacity that the logs of its buckets may take together.
 const SHARE_PERCENT_MAX: u64 = 10;
 
 /// That share shrinks as the shard's usage nears this, which is before values are refused.
@@ -61,15 +61,14 @@ impl Writer {
             return false;
         }
         let usage = self.shard.gauges.space().usage;
-        let percent = YIELDED_PERCENT.saturating_sub(usage.used_percent()).min(SHARE_PERCENT_MAX);
-        let bytes_max = (usage.capacity_bytes / 100 * percent).max(usage.capacity_bytes / KEPT_FRACTION);
+        let bytes_max = budget(usage.capacity_bytes, usage.used_percent());
         let is_due = self.feed.trimmed_at.elapsed() >= TRIM_INTERVAL || self.feed.appended_bytes > bytes_max / 8;
         // The capacity is 0 until it has been measured.
         if !is_due || usage.capacity_bytes == 0 {
             return false;
         }
         let changes_max = usage.writes_max().clamp(DELETES_AT_ONCE, TRIM_BLOCKS_MAX);
-        let edit = self.plan_trim(bytes_max, changes_max).map_err(|error| AbortReason::by(error.kind(), &error));
+        let edit = self.plan_trim(&usage, changes_max).map_err(|error| AbortReason::by(error.kind(), &error));
         let has_more = edit.as_ref().is_ok_and(|edit| edit.changes.len() >= changes_max);
         match edit.and_then(|edit| self.commit_logs(edit)) {
             Ok(()) if has_more => return true,
@@ -94,16 +93,13 @@ impl Writer {
         Head { bounds: Bounds { trimmed: start, last: start }, trimmed_epoch: epoch, epoch, ..Head::default() }
     }
 
-    fn plan_trim(&self, mut spare_bytes: u64, changes_max: usize) -> Result<LogEdit, ReadError> {
+    fn plan_trim(&self, usage: &SpaceUsage, changes_max: usize) -> Result<LogEdit, ReadError> {
         let (view, heads) = (self.shard.tables.view()?, self.shard.feed_logs.heads());
         let now_ms = wall_clock::trusted_ms().unwrap_or(0);
-        // Each log gets an equal share of what the smaller ones leave, so a busy bucket can't displace a quiet one.
-        let mut by_size: Vec<_> = heads.iter().collect();
-        by_size.sort_by_key(|(_, head)| head.bytes);
-        let mut edit = LogEdit::default();
-        for (at, (name, head)) in by_size.into_iter().enumerate() {
-            let share = spare_bytes / (heads.len() - at) as u64;
-            spare_bytes -= share.min(head.bytes);
+        let sizes = heads.iter().map(|(name, head)| (name.as_slice(), head.bytes)).collect();
+        let (shares, mut edit) = (shares(sizes, usage.capacity_bytes, usage.used_percent()), LogEdit::default());
+        for (name, share) in shares {
+            let head = &heads[name];
             let is_excessive = |head: &Head| head.bytes > share || head.may_have_expired(now_ms);
             if is_excessive(head) && edit.changes.len() < changes_max {
                 edit.trim(&view, (name, *head), changes_max, is_excessive)?;
@@ -122,5 +118,51 @@ impl Writer {
         self.log.commit(changes).map_err(|error| self.log.aborted(error, &self.space))?;
         self.feed.publish(&self.shard, heads);
         Ok(())
+    }
+}
+
+fn budget(capacity_bytes: u64, used_percent: u64) -> u64 {
+    let percent = YIELDED_PERCENT.saturating_sub(used_percent).min(SHARE_PERCENT_MAX);
+    (capacity_bytes / 100 * percent).max(capacity_bytes / KEPT_FRACTION)
+}
+
+/// The most bytes that each log may keep, given its size. Backups enable the log of all buckets, which must not shorten an
+/// application's feed, so the other logs get what they would without it.
+fn shares(mut sizes: Vec<(&[u8], u64)>, capacity_bytes: u64, used_percent: u64) -> Vec<(&[u8], u64)> {
+    let is_of_all = |(name, _): &(&[u8], u64)| *name == ALL_BUCKETS.as_bytes();
+    sizes.sort_by_key(|(_, bytes)| *bytes);
+    let of_all = divide(&sizes, budget(capacity_bytes, used_percent)).find(is_of_all);
+    let its_bytes: u64 = sizes.extract_if(.., |log| is_of_all(log)).map(|(_, bytes)| bytes).sum();
+    let others_percent = used_percent.saturating_sub(its_bytes * 100 / capacity_bytes);
+    of_all.into_iter().chain(divide(&sizes, budget(capacity_bytes, others_percent))).collect()
+}
+
+/// Each log gets an equal share of what the smaller ones leave, so a busy bucket can't displace a quiet one.
+fn divide<'n>(by_size: &[(&'n [u8], u64)], mut spare_bytes: u64) -> impl Iterator<Item = (&'n [u8], u64)> {
+    by_size.iter().enumerate().map(move |(at, &(name, bytes))| {
+        let share = spare_bytes / (by_size.len() - at) as u64;
+        spare_bytes -= share.min(bytes);
+        (name, share)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::shares;
+
+    const MB: u64 = 1_000_000;
+
+    /// In a shard of 100 MB, the megabytes that the logs of all buckets and of one bucket may keep.
+    fn kept(of_all: u64, of_bucket: u64, data: u64) -> Vec<u64> {
+        let sizes = vec![(&b"*"[..], of_all * MB), (&b"products"[..], of_bucket * MB)];
+        shares(sizes, 100 * MB, data + of_all + of_bucket).into_iter().map(|(_, bytes)| bytes / MB).collect()
+    }
+
+    #[test]
+    fn the_log_of_all_buckets_takes_nothing_from_a_feed_and_yields_first() {
+        assert_eq!(kept(9, 9, 20), [5, 10]);
+        assert_eq!(kept(9, 1, 20), [9, 10]);
+        assert_eq!(kept(5, 9, 66), [0, 5]);
+        assert_eq!(kept(0, 9, 66)[1], 5);
     }
 }
