@@ -23,7 +23,7 @@ use crate::{Bucket, Client, Error, deadline};
 
 pub use empty::{count_all_keys, empty, remove};
 pub(crate) use ensure::{Wanted, ensure};
-pub use options::{check_options, list_options, parse_retention, set_options};
+pub use options::{check_options, list_options, options_at, parse_retention, set_options};
 pub use properties::{effective, level_name, parse_conflict_rule, prepare_change, rule_name, set_properties};
 pub use schema::{
     bucket_options::{Compression, OptionChange, Options, WhenFull},

@@ -66,7 +66,19 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
     // Files as applications have them, without clusters: it compiles in seconds.
     (
         "server/import",
-        &["base64", "bytes", "encoding_rs", "flate2", "quorate-dynamo", "redis", "serde", "serde_json", "zstd"],
+        &[
+            "base64",
+            "bytes",
+            "encoding_rs",
+            "flate2",
+            "quorate-dynamo",
+            "redis",
+            "rustls-native-certs",
+            "serde",
+            "serde_json",
+            "tokio-rustls",
+            "zstd",
+        ],
     ),
     (
         "server/store",

@@ -1,10 +1,13 @@
 """A real Redis or Valkey on loopback, as the source of imports in tests."""
 
 import os
+import select
 import shutil
 import socket
+import socketserver
 import subprocess
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
@@ -68,6 +71,13 @@ class Redis:
             reply = [self._reply() for _ in batch][-1]
         return reply
 
+    def error_of(self, line: str) -> str:
+        """Runs a command on a connection of its own. Returns its error, or an empty string."""
+        with socket.create_connection(("127.0.0.1", self.port)) as connection:
+            connection.sendall(f"{line}\r\n".encode())
+            reply = connection.recv(4096).decode()
+        return reply[1:] if reply.startswith("-") else ""
+
     def _connect(self) -> bool:
         assert self._process.poll() is None, f"{self._command} ended"
         with socket.socket() as connection:
@@ -85,3 +95,31 @@ class Redis:
         if kind == b"$":
             return None if text == b"-1" else self._stream.read(int(text) + 2)[:-2]
         return int(text) if kind == b":" else text
+
+
+class Relay(socketserver.ThreadingTCPServer):
+    """Forwards connections to a port, and cuts each after some bytes of replies. With `then_port`, it cuts only one, and
+    then forwards to that port."""
+
+    daemon_threads = True
+
+    def __init__(self, port: int, cut_after_bytes: int, then_port: int | None = None) -> None:
+        super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
+        self.port, self.cuts = self.server_address[1], 0
+        self._ports, self._cut_after_bytes = (port, then_port), cut_after_bytes
+        threading.Thread(target=self.serve_forever, args=[0.01]).start()
+
+    def __exit__(self, *_: object) -> None:
+        self.shutdown()
+        self.server_close()
+
+    def finish_request(self, request: Any, client_address: object) -> None:
+        moved_to = self._ports[1] if self.cuts else None
+        with socket.create_connection(("127.0.0.1", moved_to or self._ports[0])) as server:
+            replied = 0
+            while data := (source := select.select([request, server], [], [])[0][0]).recv(4096):
+                replied += len(data) if source is server else 0
+                if replied > self._cut_after_bytes and not moved_to:
+                    self.cuts += 1
+                    return
+                (request if source is server else server).sendall(data)

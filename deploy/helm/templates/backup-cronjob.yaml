@@ -48,7 +48,6 @@ spec:
           {{- with $backup.serviceAccountName }}
           serviceAccountName: {{ quote . }}
           {{- end }}
-          # Old backups are pruned only after a new one has succeeded.
           initContainers:
             - name: create
               args:
@@ -56,6 +55,11 @@ spec:
                 - --timeout=30s
               env:
                 {{- include "quorate.clientEnv" . | nindent 16 }}
+                # These make room in a full location. They are not arguments, so that a restore can reuse the job.
+                - { name: QUORATE_RETENTION_COUNT, value: {{ int $backup.keep | quote }} }
+                {{- with $backup.keepWithin }}
+                - { name: QUORATE_RETENTION_AGE, value: {{ quote . }} }
+                {{- end }}
               {{- include "quorate.backupContainer" . | nindent 14 }}
           containers:
             - name: prune

@@ -116,6 +116,8 @@ pub struct BackupReport {
     /// See [`drops`].
     pub drops: Option<BTreeMap<u64, u64>>,
     pub has_enabled_log: bool,
+    /// The retention of the log, or 0 for `off`, if that had been set and the request has overridden it.
+    pub replaced_log_ms: Option<u64>,
     pub log: LogPage,
 }
 

@@ -5,7 +5,12 @@ use futures_util::future::join_all;
 use schema::bucket_options::{ChangeMode, Compression, OptionChange, Options, OptionsReply, OptionsRequest, WhenFull};
 
 use super::{NODE_TIMEOUT_MIN, Survey, properties::no_node, retrying, timeout};
-use crate::{Client, Error};
+use crate::{Client, Error, node::Node};
+
+/// The options of the buckets that the caller may read, as one node has them.
+pub async fn options_at(node: &Node) -> Result<OptionsReply, Error> {
+    node.bucket_options(&OptionsRequest::List { with_sizes: false }).await
+}
 
 /// The options of the buckets that the caller may read. Sizes are totals over the nodes that respond.
 pub async fn list_options(client: &Client, with_sizes: bool) -> Result<OptionsReply, Error> {

@@ -10,6 +10,7 @@ pub mod warnings;
 use std::{collections::BTreeSet, sync::Arc};
 
 use dynamo::{
+    feed::log::ALL_BUCKETS,
     ident::NodeId,
     layout::{Layout, MemberState, NodeIndex},
     ring::topology::LISTED_PEERS_MAX,
@@ -17,6 +18,7 @@ use dynamo::{
 use futures_util::future::join3;
 use health::OwnerCoverage;
 use isolation::Isolation;
+use quorate::buckets::options_at;
 use reports::{capacity::Capacity, release, upgrade::UpgradeState, warnings::WarningCode};
 use serde_json::{Value, json};
 
@@ -50,6 +52,8 @@ pub struct ClusterReport {
     pub upgrade: UpgradeState,
     /// `None` if it is off.
     pub autopilot: Option<AutopilotReport>,
+    /// The retention of the change log of all buckets; `None` if it is off, or the caller may not see it.
+    pub change_log_ms: Option<u64>,
 }
 
 /// Asks all nodes, and then what fails without those that are missing.
@@ -76,6 +80,7 @@ pub async fn query(connection: &ClusterConnection) -> ClusterReport {
     let replaced = replaced.map(|member| member.name.clone()).collect();
     let deviations = overview.map(|(overview, here_ms)| clocks::deviations(&layout, &overview, here_ms));
     let upgrade = upgrade::state(connection, &nodes);
+    let change_log_ms = change_log_ms(connection, &nodes).await;
     let staged = staging.as_ref().map(membership::viable_changes).unwrap_or_default();
     let health = Health::new(&layout, &nodes, &losses, apart.as_ref(), &staged);
     ClusterReport {
@@ -90,7 +95,16 @@ pub async fn query(connection: &ClusterConnection) -> ClusterReport {
         dead_joiners,
         upgrade,
         autopilot,
+        change_log_ms,
     }
+}
+
+/// Asks only one node, which has just responded, so that a silent one does not delay the report.
+async fn change_log_ms(connection: &ClusterConnection, nodes: &[NodeStatus]) -> Option<u64> {
+    let node = nodes.iter().find(|node| is_serving(node))?;
+    let replies = connection.ask(&[node.index], async |node| options_at(&node).await).await;
+    let options = replies.into_iter().next()?.answer.ok()?;
+    Some(options.get(ALL_BUCKETS)?.feed_ms).filter(|feed_ms| *feed_ms > 0)
 }
 
 /// For callers who may not see the overview: a node stops listing a peer that has departed and is down.
@@ -191,6 +205,7 @@ pub fn summary(report: &ClusterReport) -> Value {
     object["clocks_off"] = deviations.collect();
     object["upgrade"] = upgrade::summary(&report.upgrade);
     object["autopilot"] = json!(report.autopilot);
+    object["change_log_ms"] = report.change_log_ms.into();
     object["reaping"] = json!({"waiting_for": reaping_waits_for(&report.nodes)});
     let clocks = report.deviations.iter().map(warnings::of_clock);
     let findings = membership::findings(report).into_iter().chain(clocks).chain(warnings::findings(&report.nodes));

@@ -5,20 +5,21 @@ use std::time::{Duration, Instant};
 use admin::{
     AdminError, ErrorKind,
     backup::{self, BackupAction, BackupReport, BackupSummary},
-    client::{ClusterConnection, sleep, wall_ms},
-    upgrade,
+    client::{ClusterConnection, cluster_ms, sleep},
+    format, upgrade,
 };
 use dynamo::{access::AccessTable, upgrade::ClusterVersion};
 use serde::Serialize;
 
 use crate::{
-    Observer, Repository, Result,
+    Observer, Repository, Result, Retention,
     changes::Positions,
     cluster::retry,
     export::{Export, Previous},
     lock::{LEASE, Lock, relocking},
     majority::MajorityReader,
     manifest::{Manifest, Properties, decode_users, encode_users},
+    prune::prune_ahead,
     random, refused,
 };
 
@@ -35,6 +36,8 @@ const LOG_MARGIN: Duration = Duration::from_secs(6 * 3600);
 pub struct CreateOptions {
     /// The interval at which the caller repeats the backup.
     pub every: Option<Duration>,
+    /// Whether the schedule has already set the change log. An operator's later setting then stands.
+    pub is_repeated: bool,
     /// Share no segment with earlier backups.
     pub is_full: bool,
     /// How long to retry while a partition has no majority.
@@ -72,11 +75,11 @@ pub async fn create(
         let epoch = connection.overview(&[]).await.map_or(0, |overview| overview.epoch);
         let buckets = layout.buckets.clone().into_iter().chain(connection.layout_since(epoch).await.buckets.clone());
         manifest.buckets = buckets.map(|(name, properties)| (name, Properties(properties))).collect();
-        (manifest.cluster_version, manifest.summary.finished_ms) = (format_version(connection).await.0, wall_ms());
+        (manifest.cluster_version, manifest.summary.finished_ms) = (format_version(connection).await.0, cluster_ms());
         Ok(())
     };
     let attempt = async |lock: &Lock| -> Result<Created> {
-        let (mut previous, started_ms) = (Previous::find(repository, observer).await?, wall_ms());
+        let (mut previous, started_ms) = (Previous::find(repository, observer).await?, cluster_ms());
         let base = previous.manifest.as_ref().filter(|_| !options.is_full);
         // All regions continue a location under the lineage that began it.
         let lineage = base.map(|base| &base.summary.cluster).filter(|it| report.lineages.contains_key(*it));
@@ -94,7 +97,7 @@ pub async fn create(
         };
         let elapsed = base.map(|base| Duration::from_millis(started_ms.abs_diff(base.summary.started_ms)));
         if options.every.is_some() || elapsed.is_some_and(|elapsed| elapsed <= FREQUENT) {
-            keep_log(connection, options.every, observer).await;
+            keep_log(connection, options, observer).await;
         }
         // Another region or a restored copy has other logs, which may well have the same positions.
         let source = format!("{ring}/{}/{restored_ms}", report.lineage.as_deref().unwrap_or_default());
@@ -118,6 +121,25 @@ pub async fn create(
     Ok(created)
 }
 
+/// Applies a retention to a full location, unless its latest backup is another cluster's. Returns how many it has removed.
+pub async fn make_room(
+    connection: &ClusterConnection,
+    repository: &Repository,
+    retention: &Retention,
+    observer: &dyn Observer,
+) -> Result<usize> {
+    let lineages = backup::apply(connection, &BackupAction::Status).await?.lineages;
+    let ring = format!("{:032x}", connection.layout().cluster);
+    let is_own = |latest: &Manifest| match lineages.get(&latest.summary.cluster) {
+        Some(restored_ms) => *restored_ms == latest.restored_ms,
+        None => latest.summary.cluster == ring,
+    };
+    if !Previous::find(repository, observer).await?.manifest.as_ref().is_some_and(is_own) {
+        return Ok(0);
+    }
+    Ok(prune_ahead(repository, retention, observer).await?.removed.len())
+}
+
 /// Decides between clusters of one lineage: a restored copy continues the backups only while its original makes none.
 fn check_succession(latest: &Manifest, restored_ms: u64, report: &BackupReport, observer: &dyn Observer) -> Result<()> {
     let BackupSummary { id, finished_ms, .. } = &latest.summary;
@@ -137,16 +159,24 @@ fn check_succession(latest: &Manifest, restored_ms: u64, report: &BackupReport, 
 }
 
 /// Has the nodes log all buckets. Without a log, backups are only slower.
-async fn keep_log(connection: &ClusterConnection, every: Option<Duration>, observer: &dyn Observer) {
-    let retention_ms = (every.unwrap_or_default() + LOG_MARGIN).as_millis() as u64;
-    match backup::apply(connection, &BackupAction::KeepLog { retention_ms, is_explicit: every.is_some() }).await {
+async fn keep_log(connection: &ClusterConnection, options: &CreateOptions, observer: &dyn Observer) {
+    let retention_ms = (options.every.unwrap_or_default() + LOG_MARGIN).as_millis() as u64;
+    let is_explicit = options.every.is_some() && !options.is_repeated;
+    match backup::apply(connection, &BackupAction::KeepLog { retention_ms, is_explicit }).await {
+        Ok(BackupReport { replaced_log_ms: Some(replaced_ms), .. }) => {
+            let before = if replaced_ms == 0 { "off".to_owned() } else { format::duration(replaced_ms / 1_000) };
+            observer.note(&format!(
+                "warning: --every has enabled the change log for all buckets for longer than its setting, which was \
+                 {before}; `quorate bucket set '*' --feed` changes it until the schedule is restarted"
+            ));
+        }
         Ok(report) if report.has_enabled_log => {
             observer.note(
                 "enabled the change log for all buckets, so that increments read only the changed keys; \
                  `quorate bucket set '*' --feed off` disables it",
             );
         }
-        Err(error) if every.is_some() => {
+        Err(error) if options.every.is_some() => {
             observer.note(&format!("can't enable the change log, so increments may read all keys: {error}"));
         }
         Ok(_) | Err(_) => {}

@@ -50,7 +50,9 @@ impl Key {
         let secret = text.as_ref().map_or(file, String::as_bytes);
         if secret.len() < KEY_BYTES_MIN {
             let message = format!("the key has {} bytes, but needs at least {KEY_BYTES_MIN}", secret.len());
-            return Err(AdminError::invalid(message).next("create one with `openssl rand -hex 32 > backup.key`"));
+            return Err(
+                AdminError::invalid(message).next("create one with `(umask 077; openssl rand -hex 32 > backup.key)`")
+            );
         }
         Ok(Self(XChaCha20Poly1305::new(&blake3::derive_key(KEY_CONTEXT, secret).into())))
     }

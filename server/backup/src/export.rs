@@ -23,7 +23,7 @@ use crate::{
     lock::Lock,
     majority::{KNOWN_MAX, MajorityReader, withheld},
     manifest::{self, CHECKPOINT, Manifest, Range, Span},
-    prune::sweep,
+    prune::{Access, sweep},
     scrub::scrub,
     segment::Draft,
 };
@@ -99,7 +99,7 @@ impl<'a, C: Cluster> Export<'a, C> {
         Previous { last_id, manifest: previous }: Previous,
         observer: &'a dyn Observer,
     ) -> Result<Self> {
-        // Ids order backups, also within one second or after the clock was set back.
+        // Ids order backups, also within one second or after one with a wrong date. Only the summary has the time.
         let earliest = last_id.as_deref().and_then(manifest::time_of).map_or(0, |wall_ms| wall_ms + 1000);
         summary.id = manifest::id_at(summary.started_ms.max(earliest));
         let is_latest_intact = previous.as_ref().map(|previous| &previous.summary.id) == last_id.as_ref();
@@ -112,15 +112,14 @@ impl<'a, C: Cluster> Export<'a, C> {
             // It may have failed because it filled the storage.
             observer.note("discarding an unfinished full backup");
             let everything = Retention { count: usize::MAX, ..Retention::default() };
-            if let Err(error) = sweep(repository, &everything, Some(lock), observer).await {
+            if let Err(error) = sweep(repository, &everything, Access::Locked(lock), observer).await {
                 observer.note(&format!("its files remain: {error}"));
             }
         }
         let inherited = previous.iter().flat_map(Manifest::segments).map(|segment| segment.name.clone()).collect();
         let is_resumed = checkpoint.is_some();
         let mut base = checkpoint.or(previous).unwrap_or_else(empty_base);
-        let elapsed_ms = summary.started_ms.saturating_sub(base.summary.started_ms);
-        let damaged = scrub(repository, &mut base, elapsed_ms).await?;
+        let damaged = scrub(repository, &base, summary.started_ms).await?;
         for name in &damaged {
             observer.note(&format!("{name} of earlier backups is damaged or missing; copying its keys again"));
         }
@@ -341,8 +340,8 @@ impl<'a, C: Cluster> Export<'a, C> {
 
     fn manifest(&self, layers: Vec<Layer>) -> Manifest {
         let ranges = self.ranges.borrow().values().cloned().collect();
-        let (strong_clock, scrubbed) = (self.reader.strong_clock.get(), self.base.scrubbed.clone());
-        let mut manifest = Manifest { ranges, layers, strong_clock, scrubbed, ..Manifest::default() };
+        let mut manifest =
+            Manifest { ranges, layers, strong_clock: self.reader.strong_clock.get(), ..Manifest::default() };
         let new = manifest.segments().filter(|segment| !self.inherited.contains(&segment.name));
         manifest.summary = BackupSummary {
             records: manifest.ranges.iter().map(|range| range.records).sum(),

@@ -5,9 +5,9 @@
 //! with all its records, then one for each *walk* of the cluster that found changes. Increments from the change log add
 //! *layers* of segments over the ranges instead. Backups share segments.
 //!
-//! From the bottom up: `envelope`, `repository`, `lock`, `manifest`, `segment`, `layer` and `scrub` are the storage;
-//! `cluster` is what is needed from the nodes; `changes`, `majority`, `export` and `import` move records; `create`,
-//! `verify`, `restore` and `prune` are the operations.
+//! From the bottom up: `envelope`, `folder`, `repository`, `lock`, `manifest`, `timeline`, `segment`, `layer` and `scrub`
+//! are the storage; `cluster` is what is needed from the nodes; `changes`, `majority`, `export` and `import` move
+//! records; `create`, `verify`, `restore` and `prune` are the operations.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
@@ -17,6 +17,7 @@ mod cluster;
 mod create;
 mod envelope;
 mod export;
+mod folder;
 mod import;
 mod layer;
 mod location;
@@ -30,11 +31,12 @@ mod scrub;
 mod segment;
 #[cfg(test)]
 mod tests;
+mod timeline;
 mod verify;
 
 use admin::{AdminError, ErrorKind};
 
-pub use create::{CreateOptions, Created, create};
+pub use create::{CreateOptions, Created, create, make_room};
 pub use envelope::Key;
 pub use import::Selection;
 pub use manifest::{ids, summaries, summary};
@@ -63,6 +65,9 @@ pub trait Observer {
 
 /// The error code of a missing, truncated or altered object.
 pub const DAMAGED: &str = "corrupt";
+
+/// The error code of a write for which the location has no space or quota.
+pub const FULL: &str = "location_full";
 
 fn damaged(name: &str, problem: &str) -> AdminError {
     let error = AdminError::failed(format!("the backup is damaged: {name} {problem}"));

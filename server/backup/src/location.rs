@@ -59,12 +59,7 @@ fn folder(path: &str, creates: bool) -> Result<Location> {
     let folder = created.and_then(|()| fs::read_dir(path)).and_then(|_| fs::canonicalize(path));
     let folder = folder.map_err(|error| unusable(error.to_string()))?;
     let store = LocalFileSystem::new_with_prefix(&folder).map_err(|error| unusable(error.to_string()))?;
-    Ok(Location {
-        store: Arc::new(store.with_fsync(true)),
-        checksummed: None,
-        name: folder.display().to_string(),
-        folder: Some(folder),
-    })
+    Ok(Location { store: Arc::new(store), checksummed: None, name: folder.display().to_string(), folder: Some(folder) })
 }
 
 fn s3(path: &str) -> Result<Location> {

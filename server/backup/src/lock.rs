@@ -141,8 +141,7 @@ impl Repository {
     }
 
     fn lock_folder(&self, folder: &Path) -> Result<File> {
-        let file = File::options().append(true).create(true).open(folder.join("lock"));
-        let file = file.map_err(|error| self.failed("write to", &error))?;
+        let file = crate::folder::open_lock(folder).map_err(|error| self.failed("write to", &error))?;
         file.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => self.busy(),
             TryLockError::Error(error) => self.failed("lock", &error),

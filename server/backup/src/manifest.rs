@@ -43,8 +43,6 @@ pub(crate) struct Manifest {
     pub(crate) positions: Positions,
     /// Identifies the ring whose logs the positions refer to.
     pub(crate) source: String,
-    /// The name of the segment that was last checked for damage.
-    pub(crate) scrubbed: String,
     /// When the cluster was restored; 0 for the original of its lineage.
     pub(crate) restored_ms: u64,
     /// The time of the last drop of a bucket before the backup, or 0. `None` if the cluster did not record drops.

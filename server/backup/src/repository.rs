@@ -1,9 +1,10 @@
 //! The objects of all backups in one location.
 
 use std::{
-    cell::Cell,
-    collections::BTreeMap,
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, BTreeSet},
     error::Error,
+    io,
     time::{Duration, Instant},
 };
 
@@ -13,7 +14,7 @@ use futures_util::TryStreamExt;
 use object_store::{ObjectMeta, ObjectStoreExt, PutPayload, client::HttpError, path::Path};
 
 use crate::{
-    Key, Result, damaged,
+    FULL, Key, Result, compute, damaged, folder,
     location::{Location, explain},
     random,
 };
@@ -35,6 +36,8 @@ pub struct Repository {
     pub(crate) holder: String,
     /// How long a request is retried while the storage is throttling or unavailable.
     pub wait: Duration,
+    /// The segments whose checksums were right when this process last read them.
+    pub(crate) verified: RefCell<BTreeSet<String>>,
     has_responded: Cell<bool>,
     needs_checksums: Cell<bool>,
 }
@@ -47,12 +50,25 @@ impl Repository {
 
     pub(crate) fn new(location: Location, key: Option<Key>) -> Result<Self> {
         let (holder, has_responded, needs_checksums) = (random_name(LOCKS)?, Cell::new(false), Cell::new(false));
-        Ok(Self { location, key, holder, wait: Duration::ZERO, has_responded, needs_checksums })
+        Ok(Self {
+            location,
+            key,
+            holder,
+            wait: Duration::ZERO,
+            verified: RefCell::default(),
+            has_responded,
+            needs_checksums,
+        })
     }
 
     /// Stores an object atomically and durably.
     pub(crate) async fn put(&self, name: &str, bytes: impl Into<PutPayload>) -> Result<()> {
         let (path, payload): (Path, PutPayload) = (name.into(), bytes.into());
+        if let Some(root) = self.location.folder.clone() {
+            let (name, content) = (name.to_owned(), Vec::from_iter(payload));
+            let written = compute(move || Ok(folder::put(&root, &name, &content))).await?;
+            return written.map_err(|error| self.failed("write to", &error));
+        }
         loop {
             let has_checksum = self.needs_checksums.get();
             let store = self.location.checksummed.as_ref().filter(|_| has_checksum).unwrap_or(&self.location.store);
@@ -130,8 +146,19 @@ impl Repository {
     }
 
     pub(crate) fn failed(&self, verb: &str, error: &(dyn Error + 'static)) -> AdminError {
-        AdminError::failed(format!("can't {verb} {}: {}", self.location.name, explain(error)))
+        let failed = AdminError::failed(format!("can't {verb} {}: {}", self.location.name, explain(error)));
+        if !is_full(error) {
+            return failed;
+        }
+        AdminError { code: FULL, ..failed.next("add space, or run `quorate backup prune`") }
     }
+}
+
+fn is_full(error: &(dyn Error + 'static)) -> bool {
+    let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
+    matches!(kind, Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
+        || response(error).starts_with("507")
+        || says(error, &["quota", "storagefull", "storage cap", "cap_exceeded"])
 }
 
 /// The status and body of an error response, in lowercase. The library exposes them only in its message.

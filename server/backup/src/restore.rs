@@ -12,7 +12,7 @@ use admin::{
     AdminError, ErrorKind,
     backup::{self, BackupAction, BackupReport, RestoreProgress},
     bucket::create::{set, set_properties},
-    client::{ClusterConnection, clock_now, wall_ms},
+    client::{ClusterConnection, clock_now, cluster_ms},
     format, upgrade,
 };
 use dynamo::{
@@ -29,15 +29,13 @@ use crate::{
     Observer, Repository, Result, Selection, Verified,
     cluster::retry,
     import::{Damage, Source},
-    manifest::{Manifest, decode_users, ids, name_of, time_of},
+    manifest::{Manifest, decode_users, ids, name_of},
     refused,
+    timeline::{Dated, Timeline, utc},
 };
 
 /// How much of an import is repeated after an interruption. Each note of the progress costs the nodes a disk write.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Backups that start within one second take the ids of the following seconds, so an id can be ahead of its backup.
-const ID_AHEAD_MS_MAX: u64 = 300_000;
 
 pub struct RestoreOptions {
     /// `None` for the backup whose restore was interrupted, or else the latest.
@@ -112,22 +110,19 @@ pub async fn restore(
     Ok(Restored { id: manifest.summary.id.clone(), dry_run: options.is_dry_run, damaged, ..restored })
 }
 
-/// A backup that was still running at that time may already include the mistake.
 async fn find_at(repository: &Repository, at_ms: u64, observer: &dyn Observer) -> Result<Manifest> {
-    let time = |wall_ms| format!("{} UTC", format::clock(hlc::clock_of(wall_ms)));
-    for id in ids(repository).await?.iter().rev().filter(|id| time_of(id) <= Some(at_ms + ID_AHEAD_MS_MAX)) {
-        let manifest = match Manifest::read(repository, &name_of(id)).await {
-            Err(error) if error.code == crate::DAMAGED && time_of(id) > Some(at_ms) => continue,
-            read => read?,
-        };
-        if manifest.summary.finished_ms <= at_ms {
-            let started = time(manifest.summary.started_ms);
-            observer.note(&format!("the last backup before {} is {id}, with the writes up to {started}", time(at_ms)));
-            return Ok(manifest);
-        }
+    let timeline = Timeline::read(repository, cluster_ms()).await?;
+    let (Dated { id, started_ms, .. }, misdated) = timeline.at(at_ms)?;
+    let manifest = Manifest::read(repository, &name_of(id)).await?;
+    observer.note(&format!(
+        "the last backup before {} is {id}, with the writes up to {}",
+        utc(at_ms),
+        utc(*started_ms)
+    ));
+    if let Some(next) = misdated.map(Dated::describe) {
+        observer.note(&format!("warning: {next}, which is in the future. It is the next one, and may be closer"));
     }
-    let message = format!("no backup was complete at {}; nothing was changed", time(at_ms));
-    Err(AdminError::invalid(message).next("quorate backup list"))
+    Ok(manifest)
 }
 
 impl Restore<'_> {
@@ -295,7 +290,7 @@ impl Restore<'_> {
                 let message = format!("the backup has users, but {name} has no cluster secret; nothing was changed");
                 return Err(refused(message).next("set cluster.secret on all nodes"));
             }
-            let merged = decode_users(&report.users)?.restore(&users, wall_ms(), dynamo::ident::NodeId(0));
+            let merged = decode_users(&report.users)?.restore(&users, cluster_ms(), dynamo::ident::NodeId(0));
             merged.map_err(|error| refused(format!("{error}; nothing was changed")))?;
         }
         if self.is_interrupted(reports) { Ok(()) } else { check_empty(reports) }

@@ -1,41 +1,80 @@
-//! Checks the files that a backup inherits: the size of each, and the checksums of a share that rotates through all.
+//! Checks the files that a backup inherits: the size of each, and the checksums of those whose turn has come.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::Range};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use crate::{DAMAGED, RANGES_IN_FLIGHT, Repository, Result, export::RANGE_BYTES, manifest::Manifest, segment::Segment};
+use crate::{
+    DAMAGED, RANGES_IN_FLIGHT, Repository, Result,
+    export::RANGE_BYTES,
+    ids,
+    manifest::{Manifest, name_of},
+    segment::Segment,
+};
 
-/// All files are read in this time, however often backups run.
+/// Each file is read once in this time, however often backups run.
 pub(crate) const PERIOD_MS: u64 = 7 * 86_400_000;
 
-/// Returns the names of the damaged segments, and advances the manifest's `scrubbed`.
-pub(crate) async fn scrub(repository: &Repository, base: &mut Manifest, elapsed_ms: u64) -> Result<BTreeSet<String>> {
+/// A backup up to this size is read in full every time, because that costs next to nothing. In a folder, the limit is one
+/// range.
+const SMALL_BYTES_MAX: u64 = if cfg!(test) { RANGE_BYTES } else { 64 << 10 };
+
+/// Returns the names of the damaged segments.
+pub(crate) async fn scrub(repository: &Repository, base: &Manifest, now_ms: u64) -> Result<BTreeSet<String>> {
     let stored = repository.sizes().await?;
-    let (mut present, missing): (Vec<&Segment>, Vec<&Segment>) =
+    repository.verified.borrow_mut().retain(|name| stored.contains_key(name));
+    let (present, missing): (Vec<&Segment>, Vec<&Segment>) =
         base.segments().partition(|segment| stored.get(&segment.name) == Some(&segment.bytes));
-    present.sort_by_key(|&segment| (segment.name <= base.scrubbed, &segment.name));
-    let total: u64 = present.iter().map(|segment| segment.bytes).sum();
-    let mut budget = RANGE_BYTES.max((total as f64 * elapsed_ms as f64 / PERIOD_MS as f64) as u64);
-    let last = present.iter().position(|segment| {
-        budget = budget.saturating_sub(segment.bytes);
-        budget == 0
-    });
-    let (share, rest) = present.split_at(last.map_or(present.len(), |last| last + 1));
-    let mut damaged = find_damaged(repository, share).await?;
+    let small_bytes_max = if repository.location.folder.is_some() { RANGE_BYTES } else { SMALL_BYTES_MAX };
+    let is_small = present.iter().map(|segment| segment.bytes).sum::<u64>() <= small_bytes_max;
+    let (due, rest): (Vec<_>, Vec<_>) =
+        present.into_iter().partition(|segment| is_small || is_due(&segment.name, base.summary.started_ms..now_ms));
+    let mut damaged = find_damaged(repository, &due).await?;
     damaged.extend(missing.iter().map(|segment| segment.name.clone()));
     // Whatever damaged one file has probably damaged others.
     if !damaged.is_empty() {
-        damaged.extend(find_damaged(repository, rest).await?);
+        damaged.extend(find_damaged(repository, &rest).await?);
     }
-    base.scrubbed = share.last().map(|segment| segment.name.clone()).unwrap_or_default();
     Ok(damaged)
+}
+
+/// A file's random name gives it a fixed time of the week, so no backup has to record what it has checked.
+pub(crate) fn is_due(name: &str, elapsed_ms: Range<u64>) -> bool {
+    let turn_ms = (dynamo::operation::value_hash(name.as_bytes()) as u64) % PERIOD_MS;
+    let wait_ms = (turn_ms + PERIOD_MS - elapsed_ms.start % PERIOD_MS) % PERIOD_MS;
+    wait_ms < elapsed_ms.end.saturating_sub(elapsed_ms.start)
+}
+
+/// The latest backup whose files all have the right checksums. It reads those that this process has not verified yet.
+pub(crate) async fn latest_intact(repository: &Repository) -> Result<Option<String>> {
+    let (stored, mut damaged) = (repository.sizes().await?, BTreeSet::new());
+    for id in ids(repository).await?.into_iter().rev() {
+        let Some(manifest) = Manifest::read_intact(repository, &name_of(&id)).await? else { continue };
+        if manifest.segments().any(|it| damaged.contains(&it.name) || stored.get(&it.name) != Some(&it.bytes)) {
+            continue;
+        }
+        let unknown: Vec<_> =
+            manifest.segments().filter(|it| !repository.verified.borrow().contains(&it.name)).collect();
+        let found = find_damaged(repository, &unknown).await?;
+        if found.is_empty() {
+            return Ok(Some(id));
+        }
+        damaged.extend(found);
+    }
+    Ok(None)
 }
 
 async fn find_damaged(repository: &Repository, segments: &[&Segment]) -> Result<BTreeSet<String>> {
     let checks = stream::iter(segments).map(async |segment| match segment.check(repository).await {
-        Err(error) if error.code == DAMAGED => Ok(Some(segment.name.clone())),
-        checked => checked.map(|()| None),
+        Ok(()) => {
+            repository.verified.borrow_mut().insert(segment.name.clone());
+            Ok(None)
+        }
+        Err(error) if error.code == DAMAGED => {
+            repository.verified.borrow_mut().remove(&segment.name);
+            Ok(Some(segment.name.clone()))
+        }
+        Err(error) => Err(error),
     });
     Ok(checks.buffer_unordered(RANGES_IN_FLIGHT).try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
 }

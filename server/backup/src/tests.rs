@@ -4,6 +4,7 @@
 mod increments;
 mod limits;
 mod model;
+mod retention;
 mod simulation;
 
 use std::{sync::Arc, time::Duration};

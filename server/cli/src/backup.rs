@@ -2,11 +2,12 @@
 
 mod prune;
 mod restore;
+mod time;
 
 use std::{cell::RefCell, fs::File, io::Read, path::PathBuf, time::Duration};
 
 use admin::{AdminError, ErrorKind, backup::BackupSummary, client::ClusterConnection};
-use backup::{CreateOptions, Created, Key, Observer, Repository};
+use backup::{CreateOptions, Created, Key, Observer, Repository, Retention};
 use clap::{ArgGroup, Args, Subcommand};
 use daemon::signals::TerminationSignals;
 use futures_util::StreamExt;
@@ -34,8 +35,11 @@ Examples:
 /// A longer file is not a key, and may be a device that never ends.
 const KEY_FILE_BYTES_MAX: u64 = 4096;
 
-/// Pruning reads the manifests of all kept backups, so `create --every` does it only this often.
+/// Pruning reads the manifests of all backups, so `create --every` does it only this often.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// This machine's clock may be this far behind the cluster's before a backup is listed as misdated.
+const SKEW_MS_MAX: u64 = 300_000;
 
 /// Ids have this resolution.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -56,8 +60,9 @@ pub enum Backup {
 /// Back up all keys, bucket properties, users and limits.
 ///
 /// Only what changed since the latest backup is copied. An interrupted backup resumes when you run the command again.
+/// With --keep options, old backups are pruned afterward, or first if the location is full.
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("retention").multiple(true).requires("every")))]
+#[command(group(ArgGroup::new("retention").multiple(true)))]
 pub struct Create {
     /// Copy everything, and share no files with earlier backups.
     #[arg(long)]
@@ -140,12 +145,15 @@ impl Create {
     fn run(self) -> Result<Exit, CommandError> {
         let Online { storage, wait_timeout, cluster } = &self.online;
         self.keep.confirm()?;
-        let options = CreateOptions { every: self.every, is_full: self.full, wait: *wait_timeout };
+        let options = CreateOptions { every: self.every, is_repeated: false, is_full: self.full, wait: *wait_timeout };
         let created = client::with_connection(cluster, async |connection| {
             storage
                 .run(true, async |to, terminal| match self.every {
                     Some(every) => Err(self.repeat(every, connection, to, options, terminal).await),
-                    None => backup::create(connection, to, &options, terminal).await,
+                    None => {
+                        let created = self.back_up(connection, to, &options, terminal).await?;
+                        self.prune(to, terminal).await.map(|()| created)
+                    }
                 })
                 .await
         });
@@ -165,32 +173,70 @@ impl Create {
         mut options: CreateOptions,
         terminal: &Terminal,
     ) -> AdminError {
-        let (mut prune_at, mut has_succeeded) = (Instant::now(), false);
+        let mut prune_at = Instant::now();
         loop {
             let began = Instant::now();
-            let created = backup::create(connection, to, &options, terminal).await;
-            terminal.0.take();
+            let created = self.back_up(connection, to, &options, terminal).await;
+            // Backups age, so a later prune may make room.
+            let may_gain_room = is_full(&created) && self.keep.retention().is_some_and(|it| it.within_ms.is_some());
+            let may_recover = options.is_repeated || may_gain_room;
             match created {
                 Ok(created) => {
-                    (options.is_full, has_succeeded) = (false, true);
+                    (options.is_full, options.is_repeated) = (false, true);
                     let (text, is_json) = (describe(&created), self.online.cluster.output == Output::Json);
                     // A closed output is no reason to stop backing up.
                     drop(output::print_line(if is_json { json!(created).to_string() } else { text }));
-                    if let Some(retention) = self.keep.retention().filter(|_| began >= prune_at) {
+                    if began >= prune_at {
                         prune_at = began + PRUNE_INTERVAL;
-                        match backup::prune(to, &retention, terminal).await {
-                            Ok(pruned) => terminal.note(&format!("pruned {} backups", pruned.removed.len())),
-                            Err(error) => terminal.note(&format!("pruning failed: {error}")),
+                        if let Err(error) = self.prune(to, terminal).await {
+                            terminal.note(&error.to_string());
                         }
                     }
                 }
                 Err(error @ AdminError { kind: ErrorKind::Invalid | ErrorKind::Refused, .. }) => return error,
-                Err(error @ AdminError { kind: ErrorKind::Failed, .. }) if !has_succeeded => return error,
+                Err(error @ AdminError { kind: ErrorKind::Failed, .. }) if !may_recover => return error,
                 Err(error) => terminal.note(&format!("this backup failed, but the schedule continues: {error}")),
             }
             sleep_until(began + every.max(INTERVAL_MIN)).await;
         }
     }
+
+    /// Makes one backup. If the location is full, it applies the retention and tries again.
+    async fn back_up(
+        &self,
+        connection: &ClusterConnection,
+        to: &Repository,
+        options: &CreateOptions,
+        terminal: &Terminal,
+    ) -> Result<Created, AdminError> {
+        let attempt = async || {
+            let created = Box::pin(backup::create(connection, to, options, terminal)).await;
+            terminal.0.take();
+            created
+        };
+        let created = attempt().await;
+        let Some(retention) = self.retention().filter(|_| is_full(&created)) else { return created };
+        let removed = backup::make_room(connection, to, &retention, terminal).await?;
+        terminal.note(&format!("the location is full; pruned {removed} backups"));
+        if removed > 0 { attempt().await } else { created }
+    }
+
+    async fn prune(&self, repository: &Repository, terminal: &Terminal) -> Result<(), AdminError> {
+        let Some(retention) = self.retention() else { return Ok(()) };
+        let failed = |error: AdminError| AdminError { message: format!("pruning failed: {}", error.message), ..error };
+        let pruned = backup::prune(repository, &retention, terminal).await.map_err(failed)?;
+        terminal.note(&format!("pruned {} backups", pruned.removed.len()));
+        Ok(())
+    }
+
+    /// The time is the cluster's here, so it is trusted.
+    fn retention(&self) -> Option<Retention> {
+        self.keep.retention().map(|rules| Retention { trusts_clock: true, ..rules })
+    }
+}
+
+fn is_full(created: &Result<Created, AdminError>) -> bool {
+    created.as_ref().is_err_and(|error| error.code == backup::FULL)
 }
 
 /// Also warns of undelivered hints.
@@ -227,7 +273,10 @@ fn list(Offline { storage, output }: &Offline) -> Result<Exit, CommandError> {
     }))?;
     let mut rows = Rows::new("ID | >AGE | KIND | >RECORDS | >WRITTEN | >TOTAL");
     for it in &backups {
-        let age = output::duration(client::wall_ms().saturating_sub(it.started_ms) / 1000);
+        let age = match client::wall_ms().checked_sub(it.started_ms.saturating_sub(SKEW_MS_MAX)) {
+            Some(age_ms) => output::duration(age_ms.saturating_sub(SKEW_MS_MAX) / 1000),
+            None => "in the future".to_owned(),
+        };
         rows.push([it.id.clone(), age, kind(it), grouped(it.records), bytes(it.bytes_written), bytes(it.bytes_total)]);
     }
     let text = if backups.is_empty() { "no backups".to_owned() } else { rows.to_string() };

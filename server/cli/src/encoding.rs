@@ -92,6 +92,21 @@ pub fn escaped(bytes: &[u8]) -> String {
     bytes.utf8_chunks().flat_map(escape_chunk).collect()
 }
 
+/// A message that quotes an input, as one line of bounded length without control characters.
+pub fn printable(message: &str) -> String {
+    /// More than any message has by itself.
+    const CHARACTERS_MAX: usize = 2_000;
+    let (mut characters, mut text) = (message.chars(), String::new());
+    for character in characters.by_ref().take(CHARACTERS_MAX) {
+        match character.is_control() {
+            true => text.extend(character.escape_debug()),
+            false => text.push(character),
+        }
+    }
+    text.extend(characters.next().map(|_| '…'));
+    text
+}
+
 /// A stored value for a cell of a table. A counter, set or map is shown as its type and content.
 pub fn value_cell(value: &Bytes) -> String {
     match import::readable::decode(value) {

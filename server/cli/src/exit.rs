@@ -142,7 +142,9 @@ pub fn conclude(result: Result<Exit, CommandError>) -> ExitCode {
         Ok(exit) => exit.into(),
         Err(error) => {
             if !error.message.is_empty() {
-                eprintln!("quorate: {error}");
+                // It may quote a file, a key or a server.
+                let is_safe = |character: char| !character.is_control() || matches!(character, '\n' | '\t');
+                eprintln!("quorate: {}", error.to_string().replace(|character| !is_safe(character), "\u{fffd}"));
             }
             error.exit.into()
         }

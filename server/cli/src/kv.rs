@@ -18,6 +18,7 @@ mod prefix;
 mod put;
 mod source;
 mod state;
+mod sweep;
 mod target;
 mod touch;
 mod types;

@@ -53,6 +53,23 @@ pub fn is_terminal() -> bool {
     io::stdout().is_terminal()
 }
 
+/// Whether a person can answer a question.
+pub fn can_ask() -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
+/// Asks a person at a terminal. Scripts are never asked.
+pub async fn is_confirmed() -> bool {
+    if !can_ask() {
+        return true;
+    }
+    eprint!("Continue? [y/N] ");
+    // On a thread that the runtime does not wait for, so that Ctrl-C still ends the command.
+    let (sender, answer) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || sender.send(io::stdin().lines().next()));
+    matches!(answer.await, Ok(Some(Ok(line))) if matches!(line.trim().to_lowercase().as_str(), "y" | "yes"))
+}
+
 impl Output {
     /// Prints a successful command's result in this format.
     pub fn print(self, json: &impl Serialize, text: &str) -> Result<Exit, CommandError> {

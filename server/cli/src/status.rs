@@ -139,6 +139,11 @@ impl Status {
             }
             return Ok(());
         }
+        if let Some(retention) = found.change_log_ms.map(|ms| output::duration(ms / 1_000)) {
+            output::say!(
+                "change log: all buckets, kept for {retention}; backups read it, and quorate disk shows its size"
+            )?;
+        }
         output::print_line("")?;
         table::nodes(&found.nodes).print()?;
         table::hints(&found.layout, &found.nodes).print_below()?;

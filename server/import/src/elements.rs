@@ -30,6 +30,15 @@ pub(crate) struct Elements<R> {
     /// Whether all records so far could be DynamoDB items, so that another page of a scan may follow.
     is_scan: bool,
     pub(crate) origin: Origin,
+    /// The field by which the current page says that another follows.
+    pub(crate) continuation: Option<&'static str>,
+}
+
+/// The field's name, if it says that a DynamoDB scan or an etcd range has more pages. `value` may have trailing text.
+pub(crate) fn continuation(name: &str, value: &[u8]) -> Option<&'static str> {
+    let is_empty = matches!(value, [b'n' | b'f', ..] | [b'"', b'"', ..])
+        || value.strip_prefix(b"{").is_some_and(|rest| rest.trim_ascii_start().starts_with(b"}"));
+    ["LastEvaluatedKey", "NextToken", "more"].into_iter().find(|marker| *marker == name && !is_empty)
 }
 
 impl<R: BufRead> Elements<R> {
@@ -46,6 +55,7 @@ impl<R: BufRead> Elements<R> {
             is_over: false,
             is_scan,
             origin: Origin::default(),
+            continuation: None,
         }
     }
 
@@ -190,6 +200,7 @@ impl<R: BufRead> Elements<R> {
     /// Skips to the first item of another page of a DynamoDB scan.
     fn enter_page(&mut self) -> Result<(), Refusal> {
         self.take();
+        self.continuation = None;
         while self.next_part()? == Some(b'"') {
             match (self.name()?.as_str(), self.peek()?) {
                 ("Items", Some(b'[')) => {
@@ -198,7 +209,10 @@ impl<R: BufRead> Elements<R> {
                 }
                 (_, Some(b'[')) => break,
                 (name, _) if self.options.key_field.as_deref() == Some(name) => break,
-                _ => self.value()?,
+                (name, _) => {
+                    self.value()?;
+                    self.continuation = self.continuation.or(continuation(name, &self.buffer));
+                }
             }
         }
         Err(self.wrong("unexpected data after the closing bracket"))
@@ -207,7 +221,7 @@ impl<R: BufRead> Elements<R> {
     /// Skips the rest of the object after the list that was read. Another list of records there is an error, or it
     /// would be lost unnoticed.
     fn pass_rest(&mut self) -> Result<(), Refusal> {
-        let mut is_in_list = false;
+        let (mut is_in_list, mut name) = (false, None::<String>);
         while let Some(byte) = self.next_part()? {
             match byte {
                 b'{' if is_in_list => {
@@ -226,9 +240,14 @@ impl<R: BufRead> Elements<R> {
                 }
                 b'[' | b']' | b':' => {
                     is_in_list = byte == b'[';
+                    name = (byte == b':').then(|| serde_json::from_slice(&self.buffer).ok()).flatten();
                     self.take();
                 }
-                _ => self.value()?,
+                _ => {
+                    self.value()?;
+                    let marker = name.take().and_then(|name| continuation(&name, &self.buffer));
+                    self.continuation = self.continuation.or(marker);
+                }
             }
         }
         Err(self.wrong("the input is truncated: the closing bracket is missing"))

@@ -35,6 +35,9 @@ pub(crate) fn read(members: &Members<'_>, options: &Options, origin: &mut Origin
     if let [(only, raw)] = members.as_slice()
         && matches!(only.as_ref(), "Item" | "PutRequest")
     {
+        if let Err(reason) = json::check_depth(raw.get().as_bytes()) {
+            return Some(Err(reason));
+        }
         let inner = json::members(raw.get().as_bytes()).ok()?;
         return if only == "Item" { Some(item(&inner, options, origin)) } else { read(&inner, options, origin) };
     }
@@ -131,6 +134,7 @@ fn item(attributes: &Members<'_>, options: &Options, origin: &mut Origin) -> Res
     let Some(key) = &options.key_field else {
         return Err("this is a DynamoDB item; specify its key attribute with --key-field".into());
     };
+    attributes.iter().try_for_each(|(_, raw)| json::check_depth(raw.get().as_bytes()))?;
     // A binary partition key stays in base64, because the name of a group can't contain a zero byte.
     let group = options.group_field.as_deref().map(field).transpose()?.map(|(_, content)| json::string(content));
     let group = group.map(|name| name.ok_or("the group is not a string, number or binary attribute")).transpose()?;
@@ -198,10 +202,13 @@ fn plain((kind, content): (&str, &RawValue)) -> Result<String, String> {
     };
     match kind {
         "S" | "B" | "BOOL" => json::compact(content.get()),
-        "N" => json::string(content).ok_or_else(|| "a number attribute is not encoded as a string".into()),
+        "N" => json::number(&json::string(content).ok_or("a number attribute is not encoded as a string")?),
         "NULL" => Ok("null".into()),
         "SS" | "BS" => Ok(format!("[{}]", texts()?.iter().map(|text| json::quote(text)).collect::<Vec<_>>().join(","))),
-        "NS" => Ok(format!("[{}]", texts()?.join(","))),
+        "NS" => {
+            let numbers: Result<Vec<String>, String> = texts()?.iter().map(|text| json::number(text)).collect();
+            Ok(format!("[{}]", numbers?.join(",")))
+        }
         "M" => object(&json::members(content.get().as_bytes()).map_err(|_| "malformed map")?),
         "L" => {
             let list: Vec<&RawValue> = serde_json::from_str(content.get()).map_err(|_| "malformed list")?;
@@ -239,11 +246,17 @@ pub(crate) fn is_export(outline: &Outline) -> bool {
 
 /// The attributes of the first item, if this object is an item of DynamoDB or contains some.
 pub(crate) fn item_attributes(text: &[u8], outline: &Outline) -> Option<String> {
-    if let [(only, at)] = outline.fields.as_slice()
-        && matches!(only.as_str(), "Item" | "PutRequest")
-    {
-        return item_attributes(&text[*at..], &Outline::of(&text[*at..]));
+    // An item is in at most two wrappers, `PutRequest` and `Item`.
+    let (mut text, mut inner) = (text, None);
+    for _ in 0..2 {
+        if let [(only, at)] = inner.as_ref().unwrap_or(outline).fields.as_slice()
+            && matches!(only.as_str(), "Item" | "PutRequest")
+        {
+            text = &text[*at..];
+            inner = Some(Outline::of(text));
+        }
     }
+    let outline = inner.as_ref().unwrap_or(outline);
     let is_typed = |at: usize| {
         let inner = Outline::of(&text[at..]);
         text[at] == b'{' && inner.fields.len() == 1 && ATTRIBUTE_TYPES.contains(&inner.fields[0].0.as_str())

@@ -7,7 +7,8 @@ use std::{
 
 use crate::{
     Line, Options, Origin, Position, Refusal, decode,
-    elements::Elements,
+    elements::{self, Container, Elements},
+    json::Outline,
     layout::{self, Layout},
     lines::Lines,
     table::Table,
@@ -30,6 +31,8 @@ pub struct Plan {
     layout: Layout,
     /// The position from which the first record may begin.
     start: Position,
+    /// A field before the first record which says that more pages follow.
+    continuation: Option<&'static str>,
     undone: Vec<String>,
     remark: Option<String>,
     options: Options,
@@ -57,7 +60,12 @@ impl Input {
             }
         };
         start.end_offset += text.mark_bytes as u64;
-        let plan = Plan { layout, start, undone: text.undone, remark: text.remark, options: options.clone() };
+        let preamble = head.get(text.mark_bytes..start.end_offset as usize).unwrap_or_default().trim_ascii_start();
+        let fields =
+            if layout == Layout::Elements(Container::Field) { Outline::of(preamble).fields } else { Vec::new() };
+        let continuation = fields.iter().find_map(|(name, at)| elements::continuation(name, &preamble[*at..]));
+        let plan =
+            Plan { layout, start, continuation, undone: text.undone, remark: text.remark, options: options.clone() };
         let text = BufReader::with_capacity(READ_BYTES, Cursor::new(head).chain(text.reader));
         Ok(Self { text: Box::new(text), plan })
     }
@@ -67,11 +75,15 @@ impl Input {
     }
 
     pub fn records(self) -> Result<Records, Refusal> {
-        let Self { mut text, plan: Plan { layout, start, options, .. } } = self;
+        let Self { mut text, plan: Plan { layout, start, continuation, options, .. } } = self;
         decode::skip(&mut text, start.end_offset)?;
         Ok(Records(match layout {
             Layout::Lines => Kind::Lines(Lines::new(text, start, options)),
-            Layout::Elements(container) => Kind::Elements(Elements::new(text, start, container, options)),
+            Layout::Elements(container) => {
+                let mut elements = Elements::new(text, start, container, options);
+                elements.continuation = continuation;
+                Kind::Elements(elements)
+            }
             Layout::Table(columns) => Kind::Table(Table::new(text, start, columns, options)),
         }))
     }
@@ -108,6 +120,11 @@ impl Records {
             Kind::Elements(elements) => elements.advance(),
             Kind::Table(table) => table.advance(),
         }
+    }
+
+    /// After the last record: the field by which the input says that it is not the last page of its export.
+    pub fn continuation(&self) -> Option<&'static str> {
+        if let Kind::Elements(elements) = &self.0 { elements.continuation } else { None }
     }
 
     /// The origin of the line that was just read. Call it after every line.

@@ -12,6 +12,39 @@ use serde_json::value::RawValue;
 /// The fields of an object, in their order.
 pub(crate) type Members<'a> = Vec<(Cow<'a, str>, &'a RawValue)>;
 
+/// DynamoDB's 32 levels take 66 in its JSON. Conversions recurse, and parse each level again.
+pub(crate) const DEPTH_MAX: usize = 256;
+
+/// Refuses nesting that is far too deep, in one pass.
+pub(crate) fn check_depth(text: &[u8]) -> Result<(), String> {
+    let (mut depth, mut at) = (0_usize, 0);
+    while let Some(byte) = text.get(at) {
+        match byte {
+            b'{' | b'[' if depth == DEPTH_MAX => return Err(format!("it is nested more than {DEPTH_MAX} levels deep")),
+            b'{' | b'[' => depth += 1,
+            b'}' | b']' => depth = depth.saturating_sub(1),
+            b'"' => at += string_length(&text[at..]).unwrap_or(text.len()) - 1,
+            _ => {}
+        }
+        at += 1;
+    }
+    Ok(())
+}
+
+/// A decimal number as JSON has it: without a plus sign, leading zeros or a bare point. Its digits stay as they are.
+pub(crate) fn number(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let (sign, unsigned) = text.strip_prefix('-').map_or(("", text.trim_start_matches('+')), |rest| ("-", rest));
+    let (digits, exponent) = unsigned.split_at(unsigned.find(['e', 'E']).unwrap_or(unsigned.len()));
+    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+    let is_digits = whole.bytes().chain(fraction.bytes()).all(|byte| byte.is_ascii_digit());
+    if !is_digits || text.parse::<f64>().is_err() {
+        return Err(format!("`{}` is not a number", crate::layout::excerpt(text.as_bytes())));
+    }
+    let point = if fraction.is_empty() { "" } else { "." };
+    Ok(format!("{sign}{:0>1}{point}{fraction}{exponent}", whole.trim_start_matches('0')))
+}
+
 /// Reads the fields of an object. Other values are an error.
 pub(crate) fn members(text: &[u8]) -> Result<Members<'_>, serde_json::Error> {
     serde_json::from_slice::<Object<'_>>(text).map(|object| object.0)

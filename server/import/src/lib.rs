@@ -35,6 +35,9 @@ pub use record::{Record, Value, decode_base64};
 /// base64 or with every byte escaped. Longer lines are skipped and not held in memory.
 pub const RECORD_BYTES_MAX: usize = 100 << 20;
 
+/// The highest `value_bytes_max` that a cluster can have.
+const VALUE_BYTES_MAX: usize = 16 << 20;
+
 /// What only the user can know about a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {

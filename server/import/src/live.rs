@@ -1,41 +1,43 @@
 //! Reads a running Redis or Valkey, standalone or cluster, with read-only commands. It takes no snapshot, and does not
 //! follow redirections: a scan can miss keys while slots move, so that is an error.
 
+mod completeness;
+mod connection;
 mod convert;
+mod reply;
 mod scan;
+mod tls;
+mod url;
 
 use std::{collections::BTreeSet, io, ops::RangeInclusive, time::Duration};
 
 use bytes::Bytes;
-use redis::{
-    Client, ClientTlsConfig, Cmd, ConnectionAddr, ConnectionInfo, FromRedisValue, IntoConnectionInfo, TlsCertificates,
-    Value, cmd,
-};
+use redis::{Value, cmd};
 
+use connection::{Connection, Server, command};
 pub use convert::Tally;
-pub use scan::Scan;
-
-/// A server that is silent for this long is down; a fork or a slow command stalls it for seconds at most.
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-const SCHEMES: [&str; 4] = ["redis://", "rediss://", "valkey://", "valkeys://"];
+use reply::parse;
+pub use scan::{Conversion, Scan};
+pub use url::{Url, is_url};
 
 const ALL_SLOTS: RangeInclusive<u16> = 0..=16_383;
 
-/// What the URL does not say. Certificates and keys are in PEM.
-pub struct Credentials {
-    /// Used if the URL has none.
-    pub password: Option<String>,
-    pub ca: Option<Vec<u8>>,
-    pub certificate_and_key: Option<(Vec<u8>, Vec<u8>)>,
-}
+/// Keys also expire, so a server need not come back from a restart with all of them.
+const KEPT_PERCENT_MIN: u64 = 90;
 
 /// One database of a server, or a whole cluster.
 pub struct Database {
     /// The host, the port and the database's number, without credentials.
     pub name: String,
     pub primaries: Vec<Primary>,
-    seed: Client,
+    /// The reasons to doubt that it was complete when it was opened.
+    pub warnings: Vec<String>,
+    /// What is left out because the URL says so.
+    pub note: Option<String>,
+    /// Whether it is a replica that may lack recent keys.
+    pub is_stale: bool,
+    number: i64,
+    seed: Server,
     /// Empty for a standalone server.
     slots: Vec<Slots>,
 }
@@ -44,7 +46,7 @@ pub struct Primary {
     keys: u64,
     /// Identifies the process, outside of which its cursors mean nothing. `None` if the user may not run `INFO`.
     run_id: Option<String>,
-    client: Client,
+    server: Server,
     slots: Vec<RangeInclusive<u16>>,
 }
 
@@ -61,23 +63,33 @@ pub enum Presence {
     Absent,
 }
 
-pub fn is_url(text: &str) -> bool {
-    SCHEMES.iter().any(|scheme| text.to_ascii_lowercase().starts_with(scheme))
-}
-
 impl Database {
-    pub fn open(url: &str, credentials: Credentials) -> io::Result<Self> {
-        let seed = client(url, credentials).map_err(io::Error::other)?;
-        let (info, slots) = (seed.get_connection_info(), Connection::open(&seed)?.slots()?);
-        let mut primaries = Vec::new();
+    /// Commands are retried for `wait` while a server is unavailable.
+    pub fn open(url: Url, wait: Duration) -> io::Result<Self> {
+        let ignored = |name| format!("the URL's parameter `{name}` has no effect");
+        let (number, warnings) = (url.database, url.ignored.iter().map(ignored).collect());
+        let (is_chosen, seed) = (url.names_database, Server::new(url, wait)?);
+        let (slots, mut primaries) = (slots(&mut seed.connection())?, Vec::new());
         for address in slots.iter().map(|(_, address)| address).collect::<BTreeSet<_>>() {
             let owned = slots.iter().filter(|(_, owner)| owner == address).map(|(range, _)| range.clone());
-            primaries.push(Primary::open(client_at(info, address)?, owned.collect())?);
+            primaries.push(Primary::open(seed.at(address), owned.collect())?);
         }
         if slots.is_empty() {
             primaries.push(Primary::open(seed.clone(), vec![ALL_SLOTS])?);
         }
-        Ok(Self { name: format!("{}/{}", info.addr(), info.redis_settings().db()), primaries, seed, slots })
+        let name = format!("{seed}/{number}");
+        let mut database = Self { name, primaries, warnings, note: None, is_stale: false, number, seed, slots };
+        let doubts = database.check()?;
+        // A standalone server has no other cause for doubt.
+        database.is_stale = database.slots.is_empty() && !doubts.is_empty();
+        database.warnings.extend(doubts);
+        match database.other_databases()? {
+            others if is_chosen => database.note = others,
+            others => {
+                database.warnings.extend(others.map(|text| format!("{text}. Choose one with /NUMBER in the URL")))
+            }
+        }
+        Ok(database)
     }
 
     pub fn keys(&self) -> u64 {
@@ -90,25 +102,36 @@ impl Database {
         Some(format!("{} {:?} {:?}", self.name, run_ids?, self.slots))
     }
 
-    fn check_slots(&self) -> io::Result<()> {
-        if self.slots.is_empty() || Connection::open(&self.seed)?.slots()? == self.slots {
-            return Ok(());
-        }
-        Err(io::Error::other("hash slots have moved, so keys may have been missed"))
-    }
-
     pub fn lookups(&self) -> io::Result<Lookups> {
-        let open = |primary: &Primary| Ok((Connection::open(&primary.client)?, primary.slots.clone()));
+        let open = |primary: &Primary| {
+            let mut connection = primary.connection();
+            primary.accept(&mut connection)?;
+            Ok((connection, primary.slots.clone()))
+        };
         self.primaries.iter().map(open).collect::<io::Result<_>>().map(Lookups)
     }
 }
 
 impl Primary {
-    fn open(client: Client, slots: Vec<RangeInclusive<u16>>) -> io::Result<Self> {
-        let mut connection = Connection::open(&client)?;
-        let info: String = parse(connection.call(cmd("INFO").arg("server"))?).unwrap_or_default();
-        let run_id = info.lines().find_map(|line| line.strip_prefix("run_id:")).map(str::to_owned);
-        Ok(Self { keys: parse(connection.call(&cmd("DBSIZE"))?)?, run_id, client, slots })
+    fn open(server: Server, slots: Vec<RangeInclusive<u16>>) -> io::Result<Self> {
+        let mut connection = server.connection();
+        let keys = parse(connection.call(&cmd("DBSIZE"))?)?;
+        Ok(Self { keys, run_id: connection.run_id, server, slots })
+    }
+
+    fn connection(&self) -> Connection {
+        self.server.reconnection(self.run_id.clone())
+    }
+
+    /// Accepts another process behind the address, after a restart or from a load balancer, unless it lacks many keys.
+    /// Returns whether there is one.
+    fn accept(&self, connection: &mut Connection) -> io::Result<bool> {
+        let keys: u64 = parse(connection.call(&cmd("DBSIZE"))?)?;
+        if connection.has_restarted && keys * 100 < self.keys * KEPT_PERCENT_MIN {
+            let message = format!("{} has restarted with {keys} of its {} keys", self.server, self.keys);
+            return Err(io::Error::other(message));
+        }
+        Ok(std::mem::take(&mut connection.has_restarted))
     }
 }
 
@@ -156,115 +179,41 @@ impl Lookups {
                 };
                 found[at] = if is_present { Presence::Present } else { Presence::Stale };
             }
+            // It may have come back empty, and what it lacks would be deleted.
+            if connection.has_restarted {
+                return Err(io::Error::other(
+                    "the server may have restarted; check its keys, and run the command again",
+                ));
+            }
         }
         Ok(found)
     }
 }
 
-struct Connection(redis::Connection);
-
-impl Connection {
-    fn open(client: &Client) -> io::Result<Self> {
-        let connected = client.get_connection_with_timeout(TIMEOUT).and_then(|connection| {
-            connection.set_read_timeout(Some(TIMEOUT))?;
-            connection.set_write_timeout(Some(TIMEOUT))?;
-            Ok(Self(connection))
-        });
-        connected.map_err(|error| io::Error::other(format!("{}: {error}", client.get_connection_info().addr())))
+/// Empty for a standalone server.
+fn slots(connection: &mut Connection) -> io::Result<Vec<Slots>> {
+    let ranges: Vec<Vec<Value>> = match parse(connection.call(cmd("CLUSTER").arg("SLOTS"))?) {
+        Ok(ranges) => ranges,
+        // A user without this permission must not take one shard for the whole cluster.
+        Err(error) if greeting(connection)?.contains(&Value::BulkString("cluster".into())) => return Err(error),
+        Err(_) => Vec::new(),
+    };
+    let mut slots = Vec::new();
+    for range in ranges {
+        let at = |values: &[Value], at: usize| values.get(at).cloned().unwrap_or_default();
+        let node: Vec<Value> = parse(at(&range, 2))?;
+        let address = (parse::<Option<String>>(at(&node, 0))?.unwrap_or_default(), parse(at(&node, 1))?);
+        slots.push((parse::<u16>(at(&range, 0))?..=parse(at(&range, 1))?, address));
     }
-
-    /// The replies may be errors. Unlike the library's pipelines, this does not wait for each reply after a timeout.
-    fn pipeline(&mut self, commands: impl IntoIterator<Item = Cmd>) -> io::Result<Vec<Value>> {
-        let (mut packed, mut count) = (Vec::new(), 0);
-        for command in commands {
-            command.write_packed_command(&mut packed);
-            count += 1;
-        }
-        if count > 0 {
-            self.0.send_packed_command(&packed).map_err(io::Error::other)?;
-        }
-        (0..count).map(|_| self.0.recv_response().map_err(io::Error::other)).collect()
-    }
-
-    fn query<T: FromRedisValue>(&mut self, commands: impl IntoIterator<Item = Cmd>) -> io::Result<Vec<T>> {
-        self.pipeline(commands)?.into_iter().map(parse).collect()
-    }
-
-    fn call(&mut self, command: &Cmd) -> io::Result<Value> {
-        Ok(self.pipeline([command.clone()])?.remove(0))
-    }
-
-    /// Calls a command without its arguments, which needs no permission, unlike `COMMAND INFO`.
-    fn supports(&mut self, name: &str) -> io::Result<bool> {
-        Ok(parse::<Value>(self.call(&cmd(name))?).is_err_and(|error| error.to_string().contains("wrong number")))
-    }
-
-    fn slots(&mut self) -> io::Result<Vec<Slots>> {
-        let ranges: Vec<Vec<Value>> = match parse(self.call(cmd("CLUSTER").arg("SLOTS"))?) {
-            Ok(ranges) => ranges,
-            Err(error) => {
-                // A user without this permission must not take one shard for the whole cluster.
-                let hello: Vec<Value> = parse(self.call(cmd("HELLO").arg(2))?).unwrap_or_default();
-                return if hello.contains(&Value::BulkString("cluster".into())) { Err(error) } else { Ok(Vec::new()) };
-            }
-        };
-        let mut slots = Vec::new();
-        for range in ranges {
-            let at = |values: &[Value], at: usize| values.get(at).cloned().unwrap_or_default();
-            let node: Vec<Value> = parse(at(&range, 2))?;
-            let address = (parse::<Option<String>>(at(&node, 0))?.unwrap_or_default(), parse(at(&node, 1))?);
-            slots.push((parse::<u16>(at(&range, 0))?..=parse(at(&range, 1))?, address));
-        }
-        slots.sort_by_key(|(range, _)| *range.start());
-        Ok(slots)
-    }
+    slots.sort_by_key(|(range, _)| *range.start());
+    Ok(slots)
 }
 
-fn client(url: &str, credentials: Credentials) -> redis::RedisResult<Client> {
-    let mut info = url.into_connection_info()?;
-    let mut settings = info.redis_settings().clone().set_protocol(redis::ProtocolVersion::RESP2);
-    if let Some(password) = credentials.password.filter(|_| settings.password().is_none()) {
-        settings = settings.set_password(password);
-    }
-    let tcp = info.tcp_settings().clone().set_nodelay(true);
-    info = info.set_redis_settings(settings).set_tcp_settings(tcp);
-    let identity = |(client_cert, client_key)| ClientTlsConfig { client_cert, client_key };
-    match (credentials.ca, credentials.certificate_and_key.map(identity)) {
-        (None, None) => Client::open(info),
-        (root_cert, client_tls) => Client::build_with_tls(info, TlsCertificates { client_tls, root_cert }),
-    }
-}
-
-/// A client with the same settings for another node. An empty host means the same one.
-fn client_at(seed: &ConnectionInfo, (its_host, its_port): &(String, u16)) -> io::Result<Client> {
-    let mut address = seed.addr().clone();
-    if let ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } = &mut address {
-        *port = *its_port;
-        if !its_host.is_empty() {
-            host.clone_from(its_host);
-        }
-    }
-    Client::open(seed.clone().set_addr(address)).map_err(io::Error::other)
-}
-
-fn command(name: &str, arguments: &[&[u8]]) -> Cmd {
-    let mut command = cmd(name);
-    for argument in arguments {
-        command.arg(*argument);
-    }
-    command
-}
-
-fn parse<T: FromRedisValue>(reply: Value) -> io::Result<T> {
-    match reply {
-        Value::ServerError(error) => Err(io::Error::other(match error.code() {
-            "MOVED" | "ASK" => "hash slots are moving; wait until resharding or failover has ended".to_owned(),
-            code => format!("{code} {}", error.details().unwrap_or_default()),
-        })),
-        reply => T::from_redis_value(reply).map_err(io::Error::other),
-    }
+/// The server's mode and role, which need no permission. Empty before Redis 6.
+fn greeting(connection: &mut Connection) -> io::Result<Vec<Value>> {
+    Ok(parse(connection.call(cmd("HELLO").arg(2))?).unwrap_or_default())
 }
 
 fn is_wrong_type(reply: &Value) -> bool {
-    matches!(reply, Value::ServerError(error) if error.code() == "WRONGTYPE")
+    reply::error_code(reply) == Some("WRONGTYPE")
 }

@@ -31,7 +31,7 @@ use serde::{Serializer, ser::SerializeMap};
 use serde_json::value::RawValue;
 
 use crate::{
-    GROUP_ADVICE, Options, Origin, exports,
+    GROUP_ADVICE, Options, Origin, VALUE_BYTES_MAX, exports,
     json::{self, Members},
     readable, sort_key,
 };
@@ -110,6 +110,9 @@ impl Record {
         }
         if values.is_empty() {
             return Err("the list of values is empty".into());
+        }
+        if let Some(bytes) = values.iter().map(|value| value.bytes.len()).find(|bytes| *bytes > VALUE_BYTES_MAX) {
+            return Err(format!("the value has {bytes} bytes; no cluster stores more than {VALUE_BYTES_MAX}"));
         }
         if let Some(seconds) = values.iter().filter_map(|value| value.expires_unix_ms).find(|at| SECONDS.contains(at)) {
             return Err(format!("{EXPIRES} {seconds} appears to be in seconds; use milliseconds: {seconds}000"));

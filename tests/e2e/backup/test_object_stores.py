@@ -1,5 +1,7 @@
 """Backups in a mock of S3 on loopback that has no bulk delete, and throttles, stalls, fills up or retains files."""
 
+import json
+import os
 import re
 import threading
 import time
@@ -120,3 +122,40 @@ def test_a_full_backup_that_fills_the_storage_blocks_neither_pruning_nor_increme
         command.run("backup create --full", LOCATION, code=1)
         command(line, LOCATION)
         assert all(name.startswith("manifests/") for name in set(s3.objects) - before)
+
+
+@pytest.mark.parametrize("fits_lock", [True, False])
+def test_a_schedule_makes_room_in_a_full_location(s3, command, fits_lock):
+    for _ in range(4):
+        command("backup create --full", LOCATION)
+    objects_max = len(s3.objects)
+
+    def refuse(request):
+        is_exempt = request.command != "PUT" or fits_lock and "/locks/" in request.path
+        return not is_exempt and len(s3.objects) >= objects_max and (403, b"QuotaExceeded")
+
+    s3.refuse = refuse
+    assert "backup prune" in command.run("backup create", LOCATION, code=1)
+    command.run("backup create --every 1s --keep 9", LOCATION, code=1)
+    with Cluster(1) as other:
+        stranger = Command(**command.variables | Command(other).variables)
+        stranger.run("backup create --keep 1", LOCATION, code=8 if fits_lock else 1)
+    assert len(command("backup list", LOCATION)["backups"]) == 4
+    with command.start("backup create --every 1s --keep 1", LOCATION) as schedule:
+        try:
+            assert json.loads(schedule.stdout.readline())["records"] == 200
+        finally:
+            schedule.terminate()
+    assert command("backup verify", LOCATION)["buckets"] == {"default": 200}
+
+
+def test_idle_increments_download_next_to_nothing(s3, command):
+    records = (json.dumps({"key": str(key), "value": os.urandom(2000).hex()}) for key in range(200))
+    command.run("kv load -", stdin="\n".join(records))
+    for _ in range(3):
+        command("backup create", LOCATION)
+    read = []
+    s3.refuse = lambda request: read.append(request.path) if "/segments/" in request.path else None
+    assert all(command("backup create", LOCATION)["from_log"] for _ in range(5))
+    # A file's turn may fall into these seconds.
+    assert len(read) <= 1

@@ -3,11 +3,13 @@
 import json
 import os
 import pty
+import stat
 import subprocess
+import time
 
 import pytest
 from backups import Command, metric
-from cluster import Cluster, binary
+from cluster import Cluster, FakeClock, binary
 
 
 def warnings_of(command, line, folder):
@@ -98,3 +100,49 @@ def test_a_short_retention_is_confirmed_only_on_a_terminal(tmp_path):
         assert subprocess.run(line, env={}, stdin=terminal, stderr=terminal, check=False).returncode == code
     os.close(keyboard)
     os.close(terminal)
+
+
+def test_backups_have_the_clusters_date_and_the_folders_access(tmp_path):
+    clock, folder = FakeClock(tmp_path), tmp_path / "backups"
+    clock.offset = 365 * 86_400
+    folder.mkdir()
+    folder.chmod(0o755)
+    if os.geteuid() == 0:
+        os.chown(folder, 1, 2)
+    with Cluster(1) as cluster:
+        command = Command(cluster, LD_PRELOAD=clock.library)
+        command.fill(20)
+        created = [command("backup create", folder) for _ in range(2)]
+        assert created[0]["started_ms"] / 1000 == pytest.approx(time.time(), abs=3600)
+        restore = "backup restore --only-missing --dry-run --at"
+        assert "no backup was complete" in command.run(restore, "1h ago", folder, code=2)
+        tomorrow = time.gmtime(time.time() + 86_400)
+        assert "in the future" in command.run(restore, time.strftime("%Y%m%d%H%M%S", tomorrow), folder, code=2)
+        assert "in the future" in warnings_of(command, f"{restore} {time.strftime('%FT%TZ', tomorrow)}", folder)
+    assert command("backup prune --keep-within 30d", folder)["removed"] == []
+    for path in folder.rglob("*"):
+        found, mode = path.stat(), 0o750 if path.is_dir() else 0o640
+        assert (stat.S_IMODE(found.st_mode), found.st_uid, found.st_gid) == (mode, *folder.stat()[4:6])
+
+
+def test_the_change_log_is_visible_and_an_operator_has_the_last_word(tmp_path):
+    with Cluster(1) as cluster:
+        token = Command(cluster)("auth add root --operator")["token"]
+        operator = Command(cluster, QUORATE_TOKEN=token)
+        nightly = Command(cluster, QUORATE_TOKEN=operator("auth add nightly --backup")["token"])
+        assert "8 days" in nightly.run("bucket set * --feed 193h", code=8)
+        nightly("bucket set * --feed 8d")
+        assert "change log: all buckets, kept for 8d" in operator.run("status --output table")
+        operator("bucket set * --feed off")
+        with nightly.start("backup create --every 1s", tmp_path) as schedule:
+            try:
+                assert schedule.stdout.readline()
+                assert operator("status --summary")["change_log_ms"] > 6 * 3_600_000
+                operator("bucket set * --feed off")
+                turned_off_ms = time.time() * 1000
+                while json.loads(schedule.stdout.readline())["started_ms"] < turned_off_ms:
+                    pass
+            finally:
+                schedule.terminate()
+            assert "which was off" in schedule.stderr.read()
+        assert operator("status --summary")["change_log_ms"] is None

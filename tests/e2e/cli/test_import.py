@@ -3,14 +3,17 @@
 import gzip
 import json
 import os
+import pty
 import shutil
+import socket
 import subprocess
+import threading
 import time
 from contextlib import ExitStack
 
 import pytest
 from cluster import Cluster, binary, free_port
-from redis_server import Redis, valkey, wait_until
+from redis_server import Redis, Relay, valkey, wait_until
 
 LATER = int(time.time()) + 500 * 86_400
 
@@ -265,3 +268,150 @@ def test_a_closed_pipe_causes_no_panic_and_hides_no_difference(kv, tmp_path):
     os.close(reader)
     with open(writer, "wb") as pipe:
         assert [subprocess.call(command, stdout=pipe, stderr=pipe) for command in commands] == [5, 1, 0, 0, 2]
+
+
+def fill(redis, prefix, count):
+    redis.run(("SET", f"{prefix}{number}", "v") for number in range(count))
+
+
+def test_url_parameters_are_honored_and_other_databases_are_named(kv, redis):
+    run(redis, "SET job 1; SELECT 1; SET a 1; SET b 2")
+    assert "database 1 has 2" in kv.json("load", redis.url, "--blind")["warnings"][0]
+    assert kv.json("load", f"{redis.url}?db=1&socket_timeout=5")["loaded"] == 2
+    assert "`socket_timeout`" in kv.said and "database 0 has 1" in kv.said
+    kv("load", f"{redis.url}/0?db=1", code=1)
+    run(redis, "FLUSHDB")
+    assert kv.json("load", redis.url)["warnings"] == []
+
+
+def test_a_replica_without_its_primary_causes_a_warning(kv, redis):
+    run(redis, f"SET a 1; REPLICAOF 127.0.0.1 {free_port()}")
+    for command in ("load", "verify"):
+        assert "lost its primary" in kv.json(command, redis.url)["warnings"][0]
+    assert kv.said.count("warning") == 1
+    kv("load", redis.url, "--prune")
+    kv("put", "newer", "1")
+    kv("load", redis.url, "--prune", code=8)
+    assert kv.json("load", redis.url, "--prune", "--yes")["removed"] == 1
+
+
+def test_a_tls_cluster_may_announce_addresses_but_not_move_slots(kv, program, tmp_path):
+    for words in (["create-ca"], ["create-node", "r", "localhost"]):
+        subprocess.run([binary(), "certs", *words, "--dir", tmp_path], check=True)
+    options = ["--cluster-enabled", "yes", "--tls-cluster", "yes", "--tls-ca-cert-file", tmp_path / "ca.crt"]
+    options += ["--tls-cert-file", tmp_path / "r.crt", "--tls-key-file", tmp_path / "r.key", "--tls-auth-clients", "no"]
+    ports = [(free_port(), free_port()) for _ in range(2)]
+    with ExitStack() as stack:
+        old, new = [stack.enter_context(Redis(program, *options, "--tls-port", p, "--cluster-port", b)) for p, b in ports]
+        run(old, "CLUSTER ADDSLOTSRANGE 0 16383")
+        old("CLUSTER", "MEET", "127.0.0.1", *ports[1])
+        wait_until(lambda: all(b"cluster_state:ok" in node("CLUSTER", "INFO") for node in (old, new)))
+        wait_until(lambda: old("CLUSTER", "NODES").count(b"master") == 2)
+        fill(old, "k", 10)
+        url = f"redis://localhost:{ports[0][0]}?ssl=true"
+        assert kv.json("load", url, "--redis-ca", "ca.crt")["loaded"] == 10
+        kv("verify", url, code=1)
+        assert "--redis-insecure" in kv.said
+        kv("verify", url, "--redis-insecure")
+        kv("verify", f"{url}&ssl_cert_reqs=none")
+        for node, state, other in ((new, "IMPORTING", old), (old, "MIGRATING", new)):
+            node("CLUSTER", "SETSLOT", 7, state, other("CLUSTER", "MYID"))
+            kv("load", url, "--redis-insecure", code=1)
+            assert "slot 7 is being moved" in kv.said
+            node("CLUSTER", "SETSLOT", 7, "STABLE")
+
+
+def test_prune_does_not_delete_most_of_a_bucket_unasked(kv, redis):
+    def protect(state):
+        words = ["bucket", "set", kv.options[1], "--deletion-protection", state, *kv.options[2:]]
+        subprocess.run([binary(), *words], check=True)
+
+    fill(redis, "k", 10)
+    kv("load", redis.url)
+    protect("on")
+    redis("DEL", *(f"k{number}" for number in range(6)))
+    kv("load", redis.url, "--prune", "--prefix", "k0", code=8)
+    for more in ([], ["--yes"], ["--dry-run"]):
+        kv("load", redis.url, "--prune", *more, code=8)
+        assert "would delete 6 of the 10 keys" in kv.said and "--deletion-protection off" in kv.said
+    redis("SET", "k0", "v")
+    kv("load", redis.url, "--prune", "--dry-run")
+    assert "would delete 5 of the 10 keys" in kv.said and len(kv.content()) == 10
+    assert kv.json("load", redis.url, "--prune")["removed"] == 5
+
+    protect("off")
+    run(redis, "FLUSHDB; SET other v")
+    keyboard, terminal = pty.openpty()
+    for answer, code, keys in ((b"n\n", 2, 5), (b"y\n", 0, 1)):
+        os.write(keyboard, answer)
+        assert subprocess.call(kv.command("load", redis.url, "--prune"), stdin=terminal, stderr=terminal) == code
+        assert len(kv.content()) == keys
+    os.close(keyboard)
+    os.close(terminal)
+
+
+def test_a_busy_server_and_lost_connections_are_retried(kv, redis):
+    fill(redis, "k", 3000)
+    with Relay(redis.port, cut_after_bytes=40_000) as relay:
+        loaded = kv.json("load", f"redis://127.0.0.1:{relay.port}")
+    assert relay.cuts > 0
+    assert (loaded["loaded"], loaded["warnings"]) == (3000, [])
+
+    run(redis, "CONFIG SET busy-reply-threshold 1")
+    with socket.create_connection(("127.0.0.1", redis.port)) as script:
+        script.sendall(b"EVAL 'while true do end' 0\r\n")
+        wait_until(lambda: redis.error_of("PING").startswith("BUSY"))
+        kv("verify", redis.url, "--wait-timeout", "1ms", code=1)
+        assert "BUSY" in kv.said
+        threading.Timer(1, redis.error_of, ["SCRIPT KILL"]).start()
+        assert kv.json("verify", redis.url)["equal"] == 3000
+
+
+def test_a_restarted_server_is_read_again_but_causes_no_deletes(kv, program):
+    with Redis(program) as first, Redis(program) as second:
+        for server in (first, second):
+            fill(server, "k", 3000)
+        with Relay(first.port, cut_after_bytes=40_000, then_port=second.port) as relay:
+            assert "restarted" in kv.json("load", f"redis://127.0.0.1:{relay.port}")["warnings"][0]
+        assert len(kv.content()) == 3000
+        second("FLUSHALL")
+        with Relay(first.port, cut_after_bytes=15_000, then_port=second.port) as relay:
+            kv("load", f"redis://127.0.0.1:{relay.port}", "--prune", code=1)
+        assert "restarted" in kv.said and len(kv.content()) == 3000
+        with Relay(first.port, cut_after_bytes=40_000, then_port=second.port) as relay:
+            kv("load", f"redis://127.0.0.1:{relay.port}", "--blind", code=1)
+        assert "restarted with 0 of its 3000 keys" in kv.said
+
+
+def test_reversed_lists_have_their_oldest_item_first(kv, redis):
+    for length in (1, 256, 600):
+        redis("LPUSH", f"l{length}", *range(length))
+    kv("load", redis.url, "--reverse-lists")
+    assert kv.content() == {f"l{length}/{at:020}": str(at) for length in (1, 256, 600) for at in range(length)}
+    kv("verify", redis.url, "--reverse-lists")
+    kv("verify", redis.url, code=5)
+    assert "session" not in kv.said
+
+
+def test_sessions_and_oversized_values_are_named(kv, redis):
+    run(redis, "SET sess:a 1; SET :1:django.contrib.sessions.cacheb 1; SET sessions 1")
+    redis.run([("SETRANGE", "huge", 2**24, "x"), ("RPUSH", "l", "a", b"x" * (2**24 + 1), "c")])
+    assert kv.json("load", redis.url, code=5)["unsupported"] == {"oversized string": 1, "oversized list": 1}
+    assert "2 keys look like a web framework's sessions" in kv.said
+    assert kv.content()[f"l/{2:020}"] == "c"
+
+
+def test_an_unfinished_scan_causes_a_warning(kv, tmp_path):
+    for name, more in (("first", {"LastEvaluatedKey": {"id": {"S": "first"}}}), ("last", {})):
+        (tmp_path / name).write_text(json.dumps({"Items": [{"id": {"S": name}}], **more}))
+    for command in ("load", "verify"):
+        assert "incomplete" in kv.json(command, "first", "--key-field", "id")["warnings"][0]
+        assert kv.json(command, "first", "last", "--key-field", "id")["warnings"] == []
+
+
+def test_errors_print_no_control_characters(kv, tmp_path):
+    name = "\x1b[2J\r\x9b" + "x" * 100_000
+    for rows in ([{name: 1}] * 2, [{"key": "a", "value": "b"}, {"key": "a", name: 1}]):
+        (tmp_path / "lines").write_text("\n".join(map(json.dumps, rows)))
+        kv("load", "lines", code=5)
+        assert "[2J" in kv.said and kv.said.replace("\n", "").isprintable() and len(kv.said) < 10_000

@@ -30,6 +30,12 @@ pub async fn list(connection: &ClusterConnection) -> Result<Value, AdminError> {
     Ok(names.iter().map(entry).collect())
 }
 
+/// Whether a bucket has deletion protection.
+pub async fn is_protected(connection: &ClusterConnection, name: &str) -> Result<bool, quorate::Error> {
+    let options = list_options(connection.client(), false).await?;
+    Ok(options.get(name).is_some_and(|options| options.deletion_protection))
+}
+
 fn as_json(layout: &Layout, name: &str, limits: &Limits, options: &Options) -> Value {
     let BucketProperties { level, r, w, conflict_rule } = properties(layout, name);
     let (level, rule) = (level_word(level), rule_word(conflict_rule));

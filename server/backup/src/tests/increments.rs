@@ -1,4 +1,4 @@
-//! Increments from the change log, the scrubbing of old files, and retention.
+//! Increments from the change log, and the scrubbing of old files.
 
 use std::cell::Cell;
 
@@ -13,9 +13,9 @@ use crate::{
     bug::{Bug, CURRENT},
     export::LAYER_KEYS_MIN,
     layer::{LayerReader, TIER_LAYERS},
-    manifest::{Manifest, id_at},
+    manifest::Manifest,
     prune,
-    scrub::PERIOD_MS,
+    scrub::{PERIOD_MS, is_due},
     segment::Records,
     verify,
 };
@@ -88,11 +88,13 @@ async fn a_write_whose_majority_was_completed_by_a_node_that_is_down_is_included
 #[tokio::test]
 async fn a_week_of_backups_finds_and_replaces_a_flipped_bit() {
     let (cluster, repository) = logged(400).await;
-    let last_checked = latest(&repository).await.segments().map(|segment| segment.name.clone()).max().unwrap();
+    let (manifest, day_ms) = (latest(&repository).await, PERIOD_MS / 7);
+    let first_days = manifest.summary.started_ms..manifest.summary.started_ms + 2 * day_ms;
+    let last_checked = manifest.segments().find(|it| !is_due(&it.name, first_days.clone())).unwrap().name.clone();
     flip_last_bit(&repository, &last_checked).await;
     let mut found = Vec::new();
     for _ in 0..7 {
-        cluster.wall_ms.update(|ms| ms + PERIOD_MS / 7);
+        cluster.wall_ms.update(|ms| ms + day_ms);
         found.push(back_up(&cluster, &repository).await.unwrap().damage_found_ms > 0);
     }
     assert!(!found[0] && found[6], "{found:?}");
@@ -124,9 +126,10 @@ async fn a_damaged_layer_revives_nothing_and_blocks_neither_backups_nor_pruning(
 }
 
 #[test]
-fn retention_keeps_recent_hourly_and_daily_backups() {
-    let id = |minute: u64| id_at(minute * 60_000);
-    let ids: Vec<_> = (0..3 * 1440).map(id).collect();
-    let retention = Retention { since_ms: Some(4317 * 60_000), hourly: 3, daily: 2, ..Retention::default() };
-    assert_eq!(Vec::from_iter(retention.select(&ids)), [2879, 4199, 4259, 4317, 4318, 4319].map(id));
+fn a_week_of_minutely_backups_reads_each_file_once() {
+    for name in (0..20).map(|number| format!("segments/{number:032x}")) {
+        let minutes = (1_700_000_000_000..).step_by(60_000).take(7 * 1440);
+        assert_eq!(minutes.filter(|start| is_due(&name, *start..start + 60_000)).count(), 1);
+        assert!(is_due(&name, 5..5 + PERIOD_MS) && !is_due(&name, 5..5));
+    }
 }

@@ -7,11 +7,11 @@ use backup::Retention;
 use clap::{ArgGroup, Args, value_parser};
 use dynamo::hlc;
 
-use super::{Offline, restore::is_confirmed};
+use super::Offline;
 use crate::{
     client,
     exit::{CommandError, Exit},
-    output::{self, bytes},
+    output::{self, bytes, is_confirmed},
 };
 
 /// A shorter `--keep-within` may be a mistake: in restic, `m` is a month.
@@ -35,11 +35,11 @@ pub struct Prune {
 #[derive(Debug, Args)]
 pub(super) struct Keep {
     /// Keep this many of the latest backups.
-    #[arg(long, value_name = "COUNT", group = "retention", value_parser = value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "COUNT", env = "QUORATE_RETENTION_COUNT", group = "retention", value_parser = value_parser!(u32).range(1..))]
     keep: Option<u32>,
 
     /// Keep the backups that are younger than this, such as 90m (minutes), 30d, 6mo or 1y.
-    #[arg(long, value_name = "TIME", group = "retention", value_parser = parse_age)]
+    #[arg(long, value_name = "TIME", env = "QUORATE_RETENTION_AGE", group = "retention", value_parser = parse_age)]
     keep_within: Option<Duration>,
 
     /// Keep the last backup of each hour, for this many hours that have one.
@@ -50,7 +50,7 @@ pub(super) struct Keep {
     #[arg(long, value_name = "COUNT", group = "retention", value_parser = value_parser!(u32).range(1..))]
     keep_daily: Option<u32>,
 
-    /// Do not ask to confirm a --keep-within under an hour.
+    /// Do not ask to confirm a --keep-within under an hour, and apply it even if all backups are far older.
     #[arg(long, short)]
     yes: bool,
 }
@@ -61,48 +61,44 @@ impl Prune {
         if !self.dry_run {
             self.keep.confirm()?;
         }
-        let rules = Retention { is_dry_run: self.dry_run, ..self.keep.retention().unwrap_or_default() };
+        let rules = Retention {
+            is_dry_run: self.dry_run,
+            trusts_clock: self.keep.yes,
+            ..self.keep.retention().unwrap_or_default()
+        };
         let pruned =
             client::block_on(storage.run(false, async |from, terminal| backup::prune(from, &rules, terminal).await))?;
         let (remove, free) = if self.dry_run { ("would remove", "would free") } else { ("removed", "freed") };
         let mut lines: Vec<String> = pruned.removed.iter().map(|id| format!("{remove} {id}")).collect();
-        lines.extend(self.keep.keep_within.zip(rules.since_ms).map(|(within, since_ms)| cutoff(within, since_ms)));
+        lines.extend(pruned.cutoff_ms.map(cutoff));
         lines.push(format!("{free} {}; {} backups remain", bytes(pruned.bytes_freed), pruned.kept.len()));
         output.print(&pruned, &lines.join("\n"))
     }
 }
 
 impl Keep {
-    /// The rules as of now; `None` without any option.
+    /// `None` without any option.
     pub(super) fn retention(&self) -> Option<Retention> {
         let [count, hourly, daily] = [self.keep, self.keep_hourly, self.keep_daily].map(|it| it.unwrap_or(0) as usize);
-        let since_ms = self.keep_within.map(ago_ms);
-        (count + hourly + daily > 0 || since_ms.is_some()).then_some(Retention {
-            count,
-            since_ms,
-            hourly,
-            daily,
-            is_dry_run: false,
-        })
+        let within_ms = self.keep_within.map(|within| within.as_millis().try_into().unwrap_or(u64::MAX));
+        let retention = Retention { count, within_ms, hourly, daily, ..Retention::default() };
+        (count + hourly + daily > 0 || within_ms.is_some()).then_some(retention)
     }
 
     pub(super) fn confirm(&self) -> Result<(), CommandError> {
         let Some(within) = self.keep_within.filter(|within| *within < WITHIN_PLAUSIBLE && !self.yes) else {
             return Ok(());
         };
-        eprintln!("quorate: warning: {}; `m` means minutes, and `mo` months", cutoff(within, ago_ms(within)));
+        let cutoff = cutoff(client::wall_ms().saturating_sub(within.as_millis() as u64));
+        eprintln!("quorate: warning: {cutoff}; `m` means minutes, and `mo` months");
         let declined = CommandError::usage("not confirmed; nothing was changed").next("correct it, or pass --yes");
         client::block_on(async { is_confirmed().await.then_some(()).ok_or(declined) })
     }
 }
 
-fn ago_ms(age: Duration) -> u64 {
-    client::wall_ms().saturating_sub(age.as_millis().try_into().unwrap_or(u64::MAX))
-}
-
-fn cutoff(within: Duration, since_ms: u64) -> String {
-    let (time, age) = (output::clock(hlc::clock_of(since_ms)), output::duration(within.as_secs()));
-    format!("the cutoff of --keep-within is {time} UTC, {age} ago")
+fn cutoff(cutoff_ms: u64) -> String {
+    let age = output::duration(client::wall_ms().saturating_sub(cutoff_ms) / 1_000);
+    format!("the cutoff of --keep-within is {} UTC, {age} ago", output::clock(hlc::clock_of(cutoff_ms)))
 }
 
 /// A duration that may begin with years and months. They have their greatest lengths, so that no backup goes too early.

@@ -1,24 +1,20 @@
 //! `quorate backup restore`: arguments and output.
 
-use std::{
-    cell::RefCell,
-    io::{self, IsTerminal},
-    time::UNIX_EPOCH,
-};
+use std::cell::RefCell;
 
-use admin::{AdminError, client::wall_ms, format};
+use admin::AdminError;
 use backup::{RestoreOptions, Restored, Selection};
 use clap::Args;
-use dynamo::{hlc, operation::Address};
+use dynamo::operation::Address;
 use serde_json::json;
 
-use super::Online;
+use super::{Online, time};
 use crate::{
     arguments::{self, Cluster},
     client,
     encoding::{self, Encoding},
     exit::{CommandError, Exit},
-    output::{self, Output, grouped},
+    output::{self, Output, grouped, is_confirmed},
 };
 
 /// Restore a backup into an empty cluster, or some buckets or keys into a running one.
@@ -32,8 +28,8 @@ pub struct Restore {
 
     /// Restore the last backup that was complete at this time: 14:02, "2030-01-31 14:02:30+01:00" or "10m ago". Times
     /// without an offset are in UTC.
-    #[arg(long, value_name = "TIME", conflicts_with = "backup", value_parser = |text: &str| parse_time(text, wall_ms()))]
-    at: Option<u64>,
+    #[arg(long, value_name = "TIME", conflicts_with = "backup", value_parser = time::argument)]
+    at: Option<String>,
 
     /// Restore only the keys that have no value now, into a running cluster. No newer write is lost.
     #[arg(long)]
@@ -92,9 +88,9 @@ impl Restore {
             target: self.as_bucket,
         };
         let Online { storage, wait_timeout: wait, cluster } = self.online;
-        let options = RestoreOptions {
+        let mut options = RestoreOptions {
             id: self.backup,
-            at_ms: self.at,
+            at_ms: None,
             selection,
             is_only_missing: self.only_missing,
             is_dry_run: self.dry_run,
@@ -104,6 +100,8 @@ impl Restore {
         };
         let (cluster, changes) = (Cluster { is_background: true, ..cluster }, RefCell::new(Vec::new()));
         let restored = client::with_connection(&cluster, async |connection| {
+            let at_ms = self.at.map(|text| time::resolve(&text, client::cluster_ms()));
+            options.at_ms = at_ms.transpose().map_err(CommandError::usage)?;
             let restore = storage.run(false, async |from, terminal| {
                 let list = |action: &'static str, address: &Address| {
                     let name = address.name();
@@ -164,71 +162,4 @@ fn describe(restored: &Restored) -> String {
         );
     }
     text
-}
-
-/// Asks a person at a terminal. Scripts are never asked.
-pub(super) async fn is_confirmed() -> bool {
-    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-        return true;
-    }
-    eprint!("Continue? [y/N] ");
-    // On a thread that the runtime does not wait for, so that Ctrl-C still ends the command.
-    let (sender, answer) = tokio::sync::oneshot::channel();
-    std::thread::spawn(move || sender.send(io::stdin().lines().next()));
-    matches!(answer.await, Ok(Some(Ok(line))) if matches!(line.trim().to_lowercase().as_str(), "y" | "yes"))
-}
-
-/// Returns milliseconds since 1970.
-fn parse_time(text: &str, now_ms: u64) -> Result<u64, String> {
-    let parse = |text: &str| Some(format::parse_time(text).ok()?.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64);
-    if let Some(duration) = text.trim().strip_suffix("ago") {
-        return Ok(now_ms.saturating_sub(arguments::duration_with_unit(duration.trim())?.as_millis() as u64));
-    }
-    if let Some(at_ms) = parse(text) {
-        return Ok(at_ms);
-    }
-    let clock = |wall_ms: u64| format::clock(hlc::clock_of(wall_ms));
-    let (now, text) = (clock(now_ms), text.trim().to_uppercase().replace("UTC", "Z").replace("GMT", "Z"));
-    let dated = text.split_once(['T', ' ']).filter(|(date, _)| !date.contains(':'));
-    let time = dated.map_or(text.as_str(), |(_, time)| time);
-    let (time, offset) = time.find(['Z', '+', '-']).map_or((time, "Z"), |at| time.split_at(at));
-    let offset = match offset.split_at_checked("+01".len()) {
-        Some((hours, "")) => format!("{hours}:00"),
-        Some((hours, minutes)) if !minutes.starts_with(':') => format!("{hours}:{minutes}"),
-        Some(_) | None => offset.to_owned(),
-    };
-    // Today is the date at that offset, which may not be the date in UTC.
-    let shifted_ms = parse(&format!("{}{offset}", now.replace(' ', "T"))).unwrap_or(now_ms);
-    let today = clock((2 * now_ms).saturating_sub(shifted_ms));
-    let date = dated.map_or(&today[.."2030-01-31".len()], |(date, _)| date);
-    let time = [time.trim(), if time.matches(':').count() == 1 { ":00" } else { "" }].concat();
-    match parse(&format!("{date}T{time:0>8}{offset}")) {
-        None => Err("expected a time such as 14:02, 2030-01-31T14:02:30+01:00 or \"10m ago\"".to_owned()),
-        // Probably local time. It would select a backup that already has the mistake.
-        Some(at_ms) if at_ms > now_ms => {
-            Err(format!("that is in the future (it is {now} UTC); add the date and offset"))
-        }
-        Some(at_ms) => Ok(at_ms),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::parse_time;
-
-    #[test]
-    fn a_time_may_omit_its_date_seconds_and_offset_unless_it_is_in_the_future() {
-        let at_ms = parse_time("2030-01-31T14:02:00Z", 0).unwrap();
-        let parse = |text| parse_time(text, at_ms + 600_000).ok();
-        for text in
-            ["14:02", "14:02 UTC", "15:02+01:00", "2030-01-31 14:02:00.000", "2030-01-31T09:02-05:00", "10m ago"]
-        {
-            assert_eq!(parse(text), Some(at_ms), "{text}");
-        }
-        for text in ["1:02+11:00", "01:02 +1100", "2030-01-31 15:02:00+01", "14:02 GMT"] {
-            assert_eq!(parse(text), Some(at_ms), "{text}");
-        }
-        assert_eq!(parse_time("06:02-08:00", at_ms + 12 * 3_600_000), Ok(at_ms));
-        assert_eq!(["15:02", "2030-01-31", "1402", ""].map(parse), [None; 4]);
-    }
 }

@@ -28,7 +28,7 @@ pub(super) struct Bulk {
     #[arg(long, value_name = "COUNT", default_value = "1024", value_parser = clap::value_parser!(u16).range(1..=16384))]
     pub(super) in_flight: u16,
 
-    /// How long to keep retrying while too few nodes respond.
+    /// How long to keep retrying while too few nodes respond, or Redis is unavailable.
     #[arg(long, alias = "patience", value_name = "TIME", default_value = "60s", value_parser = arguments::duration)]
     pub(super) wait_timeout: Duration,
 

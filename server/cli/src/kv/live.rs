@@ -1,43 +1,35 @@
 //! A running Redis or Valkey as the input of `kv load` and `kv verify`.
 //!
-//! A sweep first looks up the bucket's keys and items at the source, to find those that should no longer exist. Then the
-//! records of each primary pass through the pipeline, like those of a file. Neither step remembers keys.
+//! After a [sweep](super::sweep), the records of each primary pass through the pipeline, like those of a file.
 
 use std::{
     collections::BTreeMap,
-    fs, io,
+    io,
     path::PathBuf,
     sync::{Arc, Mutex, PoisonError},
+    time::Duration,
 };
 
-use bytes::Bytes;
 use clap::Args;
 use daemon::signals::TerminationSignals;
-use dynamo::{
-    layout::Level,
-    operation::{Consistency, ReadQuorum},
-};
-use futures_util::{StreamExt, future::join_all};
 use import::{
     Line, Position,
-    live::{Credentials, Database, Presence, Scan, Tally},
+    live::{Conversion, Database, Scan, Tally, Url},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
 use super::{
-    bulk::{Bulk, RetryPolicy},
-    pipeline::{self, Counts, NotDone, RecordHandler, Rejects, Saver, StopSignal},
+    pipeline::{self, Counts, RecordHandler, Rejects, Saver},
     source::{Extent, Source},
     state::StateFile,
 };
 use crate::{
-    client::{self, ClusterConnection, Error, Key, Scanned},
-    encoding::key_cell,
-    exit::{CommandError, Exit},
+    client::{self, ClusterConnection},
+    encoding::printable,
+    exit::CommandError,
     output,
-    progress::{Progress, Unit},
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
@@ -49,6 +41,14 @@ pub(super) struct RedisOptions {
     /// Keep integers in hashes as strings. By default they become numbers, which a map can increment.
     #[arg(long, help_heading = "Redis")]
     hash_strings: bool,
+
+    /// Number the elements of lists from the tail. Use it for lists built with LPUSH, so that `trim` drops the oldest.
+    #[arg(long, help_heading = "Redis")]
+    reverse_lists: bool,
+
+    /// Accept any certificate for a rediss:// URL. Anyone on the network path can then read the password and alter the data.
+    #[arg(long, help_heading = "Redis")]
+    redis_insecure: bool,
 
     /// CA certificate for a rediss:// URL. Default: the system's CAs.
     #[arg(long, value_name = "FILE", help_heading = "Redis")]
@@ -65,21 +65,14 @@ pub(super) struct RedisOptions {
 
 pub(super) struct Live {
     pub(super) database: Arc<Database>,
-    bucket: String,
-    prefix: String,
-    hash_strings: bool,
+    pub(super) bucket: String,
+    pub(super) conversion: Conversion,
     tally: Arc<Mutex<Tally>>,
+    /// The reasons to doubt that the source is complete.
+    warnings: Vec<String>,
     /// The keys and items that the source lacks: those that the sweep has deleted, and those that it has left.
-    removed: u64,
+    pub(super) removed: u64,
     pub(super) extra: u64,
-}
-
-/// What a sweep does with keys and items that the source lacks.
-pub(super) enum Sweep<'a> {
-    Report(&'a mut Rejects),
-    /// Deletes only under names that exist at the source.
-    DeleteStale,
-    DeleteAll,
 }
 
 /// Where a load resumes.
@@ -92,33 +85,48 @@ pub(super) struct Checkpoint {
     pub(super) refused: u64,
 }
 
+impl RedisOptions {
+    /// The URL with these options, which win over its parameters.
+    fn complete(&self, text: &str) -> io::Result<Url> {
+        let mut url = Url::parse(text)?;
+        url.password = url.password.or(client::variable("REDISCLI_AUTH"));
+        url.is_insecure = self.redis_insecure || url.is_insecure && self.redis_ca.is_none();
+        url.ca = self.redis_ca.clone().or(url.ca);
+        url.certificate = self.redis_certificate.clone().or(url.certificate);
+        url.key = self.redis_key.clone().or(url.key);
+        // The password must not go out in plaintext.
+        if !url.is_tls && (self.redis_insecure || self.redis_ca.is_some() || self.redis_certificate.is_some()) {
+            return Err(io::Error::other("the options for TLS need a rediss:// URL"));
+        }
+        Ok(url)
+    }
+}
+
 impl Live {
-    pub(super) fn open(url: &str, options: &RedisOptions, bucket: &str) -> Result<Self, CommandError> {
-        let read = |path: &Option<PathBuf>| {
-            path.as_ref()
-                .map(|path| fs::read(path).map_err(|error| CommandError::file("read", path, &error)))
-                .transpose()
-        };
-        let credentials = Credentials {
-            password: client::variable("REDISCLI_AUTH"),
-            ca: read(&options.redis_ca)?,
-            certificate_and_key: read(&options.redis_certificate)?.zip(read(&options.redis_key)?),
-        };
-        let database = Database::open(url, credentials).map_err(|error| {
+    pub(super) fn open(url: &str, options: &RedisOptions, bucket: &str, wait: Duration) -> Result<Self, CommandError> {
+        let database = options.complete(url).and_then(|url| Database::open(url, wait)).map_err(|error| {
             unreadable(error).next(
                 "nothing was written. Check the URL, redis://USER:PASSWORD@HOST:PORT/DATABASE; the password may also be \
                  in REDISCLI_AUTH. For TLS, use rediss:// and --redis-ca",
             )
         })?;
-        Ok(Self {
+        let (prefix, warnings) = (options.prefix.clone().unwrap_or_default(), database.warnings.clone());
+        let mut live = Self {
             database: Arc::new(database),
             bucket: bucket.to_owned(),
-            prefix: options.prefix.clone().unwrap_or_default(),
-            hash_strings: options.hash_strings,
+            conversion: Conversion {
+                prefix,
+                hash_strings: options.hash_strings,
+                reverses_lists: options.reverse_lists,
+            },
             tally: Arc::default(),
+            warnings: Vec::new(),
             removed: 0,
             extra: 0,
-        })
+        };
+        live.warn(warnings);
+        live.database.note.iter().for_each(|note| eprintln!("note: {note}"));
+        Ok(live)
     }
 
     /// A name for files about this load.
@@ -129,7 +137,7 @@ impl Live {
     /// The saved checkpoint if it is valid for this source and target, or else the beginning.
     pub(super) fn checkpoint(&self, saved: Option<Checkpoint>, connection: &ClusterConnection) -> Checkpoint {
         let layout = connection.layout();
-        let target = (&layout.cluster, &self.bucket, &self.prefix, self.hash_strings);
+        let target = (&layout.cluster, &self.bucket, &self.conversion);
         let fingerprint = self.database.fingerprint().map(|source| format!("{source} {target:?}"));
         match saved {
             Some(saved) if fingerprint.is_some() && saved.fingerprint == fingerprint => return saved,
@@ -142,16 +150,16 @@ impl Live {
     /// Starts to read a primary.
     pub(super) fn source(&self, primary: usize, position: Position) -> Result<Source, CommandError> {
         let (database, tally) = (Arc::clone(&self.database), Arc::clone(&self.tally));
-        let (bucket, prefix, hash_strings) = (self.bucket.clone(), self.prefix.clone(), self.hash_strings);
-        Source::spawn(Extent::Keys(prefix.is_empty().then(|| database.keys())), move |sink| {
+        let (bucket, conversion) = (self.bucket.clone(), self.conversion.clone());
+        Source::spawn(Extent::Keys(conversion.prefix.is_empty().then(|| database.keys())), move |sink| {
             let mut emit = |place, mut line: Line| {
                 if let Line::Record(record) = &mut line {
                     record.bucket = Some(bucket.clone());
                 }
                 sink.send(place, line)
             };
-            let mut scan = Scan { prefix: &prefix, hash_strings, position, tally: Tally::default(), emit: &mut emit };
-            let end = scan.run(&database, primary);
+            let mut scan = Scan { conversion: &conversion, position, tally: Tally::default(), emit: &mut emit };
+            let end = scan.run(&database.primaries[primary]);
             tally.lock().unwrap_or_else(PoisonError::into_inner).merge(scan.tally);
             end.map_err(unreadable)
         })
@@ -159,7 +167,7 @@ impl Live {
 
     /// Passes the records after a checkpoint to `work`, and saves later checkpoints.
     pub(super) async fn run(
-        &self,
+        &mut self,
         doing: &'static str,
         work: &impl RecordHandler,
         in_flight: u16,
@@ -186,67 +194,28 @@ impl Live {
             }
             (at.primary, at.cursor) = (at.primary + 1, 0);
         }
-        (Ok(()), counts)
+        (endings.unless(self.check()).await.unwrap_or_else(|| Err(pipeline::interrupted())), counts)
     }
 
-    pub(super) async fn sweep(
-        &mut self,
-        connection: &ClusterConnection,
-        mut consistency: Consistency,
-        bulk: &Bulk,
-        mut sweep: Sweep<'_>,
-    ) -> Result<(), CommandError> {
-        if consistency.level.is_none() && connection.defaults_to_each_quorum() {
-            consistency.set_each_quorum();
-        } else if consistency.level.is_none() && consistency.r == ReadQuorum::OfLevel {
-            // A scan at `available` may skip keys.
-            consistency.level = Some(Level::Quorum);
+    /// Checks the source again after it was read.
+    pub(super) async fn check(&mut self) -> Result<(), CommandError> {
+        let database = Arc::clone(&self.database);
+        let mut warnings = blocking(move || database.check()).await?;
+        if self.tally.lock().unwrap_or_else(PoisonError::into_inner).has_restarted {
+            warnings
+                .push("Redis may have restarted, so it was read again; keys that it had not saved are missing".into());
         }
-        let consistency = consistency.in_bucket(self.bucket.as_bytes(), &connection.layout());
-        let (database, bucket) = (Arc::clone(&self.database), self.bucket.clone());
-        let mut lookups = blocking(move || database.lookups()).await?;
-        let scan = |after: &str| {
-            connection.scan(Some(&bucket), consistency).with_groups().after(after).chunks(bulk.in_flight.into())
-        };
-        let (mut batches, mut cursor, mut checked) = (scan(""), String::new(), 0);
-        let mut progress = Progress::new("looking for removed keys", Unit::Share, None, 0);
-        loop {
-            let next = async || {
-                let batch: Result<Vec<Scanned>, Error> = batches.next().await.into_iter().flatten().collect();
-                batch.inspect_err(|_| batches = scan(&cursor))
-            };
-            let mut batch = with_retries(bulk, next).await?;
-            let Some(last) = batch.last() else { break };
-            (cursor, checked) = (last.cursor(), checked + batch.len() as u64);
-            batch.retain(|key| key.name().group.unwrap_or(key.name().key).starts_with(self.prefix.as_bytes()));
-            let names: Vec<_> = batch.iter().map(source_name).collect();
-            let presence;
-            (presence, lookups) = blocking(move || Ok((lookups.presence(&names)?, lookups))).await?;
-            let lacking = batch.iter().zip(presence).filter(|(_, presence)| *presence != Presence::Present);
-            let outcomes = join_all(lacking.map(|(scanned, presence)| {
-                let deletes =
-                    matches!((&sweep, presence), (Sweep::DeleteAll, _) | (Sweep::DeleteStale, Presence::Stale));
-                with_retries(bulk, async move || {
-                    let key = Key { bucket: &scanned.bucket, key: &scanned.key };
-                    // It may have expired since the scan.
-                    let Some(context) = connection.present_versions(key, consistency).await? else { return Ok(None) };
-                    if deletes {
-                        connection.delete(key, Some(context), consistency).await?;
-                    }
-                    Ok(Some((scanned, deletes)))
-                })
-            }));
-            for outcome in outcomes.await {
-                let Some((key, is_deleted)) = outcome? else { continue };
-                *if is_deleted { &mut self.removed } else { &mut self.extra } += 1;
-                if let Sweep::Report(rejects) = &mut sweep {
-                    rejects.report(None, &format!("{}: the source does not have it", key_cell(key.name())))?;
-                }
-            }
-            progress.show(checked, checked);
-        }
-        progress.finish();
+        self.warn(warnings);
         Ok(())
+    }
+
+    fn warn(&mut self, warnings: Vec<String>) {
+        for warning in warnings {
+            if !self.warnings.contains(&warning) {
+                eprintln!("warning: {}", printable(&warning));
+                self.warnings.push(warning);
+            }
+        }
     }
 
     /// Adds the counts of this input to a command's summary.
@@ -254,8 +223,9 @@ impl Live {
         let tally = self.tally.lock().unwrap_or_else(PoisonError::into_inner);
         (json["types"], json["unsupported"]) = (json!(tally.types), json!(tally.unsupported));
         (json["removed"], json["extra"]) = (json!(self.removed), json!(self.extra));
+        json["warnings"] = json!(self.warnings);
         let list = |counts: &BTreeMap<String, u64>| {
-            let each = counts.iter().map(|(name, count)| format!("{name} {}", output::grouped(*count)));
+            let each = counts.iter().map(|(name, count)| format!("{} {}", printable(name), output::grouped(*count)));
             each.collect::<Vec<_>>().join(", ")
         };
         let number = |count: u64| if count == 0 { String::new() } else { output::grouped(count) };
@@ -271,33 +241,26 @@ impl Live {
             }
         }
     }
-}
 
-/// The Redis key from which a key or an item would come, and the item's sort key.
-fn source_name(scanned: &Scanned) -> (Bytes, Option<Bytes>) {
-    let name = scanned.name();
-    (Bytes::copy_from_slice(name.group.unwrap_or(name.key)), name.group.map(|_| Bytes::copy_from_slice(name.key)))
-}
-
-async fn with_retries<T>(bulk: &Bulk, mut attempt: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, CommandError> {
-    let mut retries = RetryPolicy::new(bulk.wait_timeout);
-    loop {
-        let error = match attempt().await {
-            Ok(done) => return Ok(done),
-            Err(error) => error,
-        };
-        match retries.retry_after(error, &StopSignal::never()).await {
-            Ok(()) | Err(NotDone::Expired) => {}
-            Err(NotDone::Refused(reason)) => return Err(CommandError::new(Exit::Refused, reason)),
-            Err(NotDone::Stop(error)) => return Err(error),
+    /// What to know before an application uses the copy.
+    pub(super) fn advise(&self) {
+        let sessions = self.tally.lock().unwrap_or_else(PoisonError::into_inner).sessions;
+        if sessions > 0 {
+            eprintln!(
+                "note: {} keys look like a web framework's sessions. Quorate's session adapters use other keys and \
+                 formats, and will not find them. Either let users log in again, or keep sessions in Redis for now",
+                output::grouped(sessions)
+            );
         }
     }
 }
 
-async fn blocking<T: Send + 'static>(call: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T, CommandError> {
+pub(super) async fn blocking<T: Send + 'static>(
+    call: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, CommandError> {
     spawn_blocking(call).await.map_err(io::Error::from)?.map_err(unreadable)
 }
 
 fn unreadable(error: io::Error) -> CommandError {
-    CommandError::failed(format!("can't read from Redis: {error}"))
+    CommandError::failed(format!("can't read from Redis: {}", printable(&error.to_string())))
 }

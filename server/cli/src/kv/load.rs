@@ -17,10 +17,11 @@ use serde_json::json;
 use super::{
     bulk::{Bulk, RetryPolicy, resume_command, summarize, unexpired_values},
     collisions::Collisions,
-    live::{Live, Sweep},
+    live::Live,
     pipeline::{self, Counts, NotDone, RecordHandler, Rejects, Saver, StopSignal},
     source::{Checks, Files},
     state::{LoadState, StateFile},
+    sweep::{Action, Sweep},
 };
 use crate::{
     arguments::{Cluster, Replicas},
@@ -63,7 +64,8 @@ pub struct Load {
     #[command(flatten)]
     files: Files,
 
-    /// Print the records as JSON lines instead of loading them. Does not need a cluster.
+    /// Print the records as JSON lines instead of loading them. Needs a cluster only to count what --prune would
+    /// delete.
     #[arg(long, conflicts_with_all = ["resume", "state"])]
     dry_run: bool,
 
@@ -86,9 +88,14 @@ pub struct Load {
     #[arg(long = "as-sibling", alias = "beside", conflicts_with = "blind")]
     beside: bool,
 
-    /// Also delete the bucket's keys and groups that Redis does not have, even your own. `kv verify` lists them.
-    #[arg(long, requires = "bucket", conflicts_with_all = ["blind", "dry_run"], help_heading = "Redis")]
+    /// Also delete the bucket's keys and groups that Redis does not have, even your own. If that is most of the
+    /// bucket, it is refused under deletion protection, and otherwise needs confirmation on a terminal.
+    #[arg(long, requires = "bucket", conflicts_with = "blind", help_heading = "Redis")]
     prune: bool,
+
+    /// Do not ask to confirm --prune, and allow it from a replica that has lost its primary.
+    #[arg(long, requires = "prune", help_heading = "Redis")]
+    yes: bool,
 
     #[command(flatten)]
     bulk: Bulk,
@@ -107,6 +114,8 @@ struct Outcome {
     repeated: u64,
     /// Records that were refused before the load was interrupted.
     refused_before: u64,
+    /// The reasons to doubt that the files are complete.
+    warnings: Vec<String>,
     /// How to resume.
     next: Option<String>,
 }
@@ -114,7 +123,7 @@ struct Outcome {
 impl Load {
     pub(super) fn run(mut self) -> Result<Exit, CommandError> {
         self.cluster.is_background = true;
-        let live = self.files.open()?;
+        let live = self.files.open(self.bulk.wait_timeout)?;
         let problem = match &live {
             None if self.prune => "--prune needs a redis:// URL as the input",
             None if self.state.is_some() && self.files.files.len() > 1 => {
@@ -130,7 +139,7 @@ impl Load {
         Err(CommandError::usage(problem))
     }
 
-    async fn show(&self, live: Option<Live>) -> Result<Exit, CommandError> {
+    async fn show(&self, mut live: Option<Live>) -> Result<Exit, CommandError> {
         let mut out = BufWriter::new(io::stdout().lock());
         let mut rejects = Rejects::open(self.bulk.rejects.as_deref(), false)?;
         let (mut unexpired, mut expired, checks) = (0_u64, 0_u64, self.checks());
@@ -169,10 +178,18 @@ impl Load {
         if expired > 0 {
             text.push_str(&format!("; {} would be skipped because they have expired", output::grouped(expired)));
         }
-        if let Some(live) = live {
+        checks.warn_of_missing_pages();
+        if let Some(live) = &mut live {
+            live.check().await?;
+            live.advise();
             live.summarize(&mut json!({}), &mut text);
         }
         eprintln!("{text}");
+        if let Some(live) = live.as_mut().filter(|_| self.prune) {
+            let connection = client::connect(&self.cluster).await?;
+            self.sweep(live, &connection).preview().await?;
+            connection.close().await;
+        }
         checks.conclude().0.map(|()| if rejects.count == 0 { Exit::Done } else { Exit::Different })
     }
 
@@ -185,6 +202,8 @@ impl Load {
         };
         rejects.conclude();
         if end.is_ok() {
+            outcome.warnings = checks.warn_of_missing_pages();
+            live.iter().for_each(Live::advise);
             (end, outcome.repeated) = checks.conclude();
         }
         self.conclude(end, outcome, live.as_ref())
@@ -259,9 +278,17 @@ impl Load {
         outcome.refused_before = start.refused;
         let (mut endings, mut end) = (TerminationSignals::listen()?, Ok(()));
         if !self.blind {
-            let sweep = if self.prune { Sweep::DeleteAll } else { Sweep::DeleteStale };
-            let swept = endings.unless(live.sweep(&connection, self.replicas.consistency(), &self.bulk, sweep)).await;
-            end = swept.unwrap_or_else(|| Err(pipeline::interrupted()));
+            let mut sweep = self.sweep(live, &connection);
+            let swept = endings.unless(async {
+                if self.prune { sweep.prune(self.yes).await } else { sweep.run(Action::DeleteStale).await.map(drop) }
+            });
+            end = swept.await.unwrap_or_else(|| Err(pipeline::interrupted()));
+            // Nothing has begun, and resuming would not help.
+            if live.removed == 0
+                && end.as_ref().is_err_and(|it| matches!(it.exit, Exit::Usage | Exit::Refused) && it.next.is_some())
+            {
+                return end.map(Ok);
+            }
         }
         if end.is_ok() {
             let (work, start) = (self.writer(&connection, true), (start, state_file.as_ref()));
@@ -269,6 +296,10 @@ impl Load {
         }
         connection.close().await;
         Ok(end.and_then(|()| state_file.iter().try_for_each(StateFile::remove)))
+    }
+
+    fn sweep<'a>(&'a self, live: &'a mut Live, connection: &'a ClusterConnection) -> Sweep<'a> {
+        Sweep { live, connection, consistency: self.replicas.consistency(), bulk: &self.bulk }
     }
 
     fn checks(&self) -> Checks {
@@ -332,7 +363,7 @@ impl Load {
         outcome: Outcome,
         live: Option<&Live>,
     ) -> Result<Exit, CommandError> {
-        let Outcome { counts, repeated, refused_before, next } = outcome;
+        let Outcome { counts, repeated, refused_before, warnings, next } = outcome;
         let seconds = counts.took.as_secs_f64().max(1e-9);
         let mut text = format!(
             "{} records ({}) loaded from {} in {seconds:.1} s: {} records/s, {}/s; {} refused",
@@ -362,6 +393,7 @@ impl Load {
             "seconds": seconds,
             "records_per_second": counts.done as f64 / seconds,
             "complete": end.is_ok(),
+            "warnings": warnings,
         });
         if let Some(live) = live {
             live.summarize(&mut json, &mut text);

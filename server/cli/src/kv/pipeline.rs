@@ -312,7 +312,7 @@ impl Rejects {
         if self.count <= SHOWN_MAX {
             let of = self.of.as_ref().map_or(String::new(), |of| format!("{of}, "));
             let line = number.map_or(String::new(), |number| format!("line {number}: "));
-            eprintln!("{of}{line}{reason}");
+            eprintln!("{}", crate::encoding::printable(&format!("{of}{line}{reason}")));
         }
         Ok(())
     }

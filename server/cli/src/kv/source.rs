@@ -9,8 +9,9 @@ use std::{
     io::{self, Read},
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
-    sync::{self, Arc, PoisonError},
+    sync::{self, Arc, MutexGuard, PoisonError},
     thread,
+    time::Duration,
 };
 
 use clap::Args;
@@ -27,7 +28,10 @@ use super::{
     live::{Live, RedisOptions},
     target::{BucketRouter, Target},
 };
-use crate::exit::{CommandError, Exit};
+use crate::{
+    encoding::printable,
+    exit::{CommandError, Exit},
+};
 
 /// Bytes of records that are read and not done: far more than are ever in flight, little beside a desktop's memory.
 const BYTES_AHEAD_MAX: u32 = 64 << 20;
@@ -94,6 +98,8 @@ struct CheckState {
     notes: HashSet<String>,
     /// The name from `--expires-field`, until a record expires.
     unused_field: Option<String>,
+    /// For each file that was read to its end, the field by which it says that another page follows.
+    continuations: Vec<Option<&'static str>>,
 }
 
 #[derive(Debug)]
@@ -128,16 +134,18 @@ impl Files {
     }
 
     /// Connects to Redis if the input is its URL, and otherwise checks the files.
-    pub(super) fn open(&self) -> Result<Option<Live>, CommandError> {
+    pub(super) fn open(&self, wait: Duration) -> Result<Option<Live>, CommandError> {
         match self.files.iter().filter_map(|path| path.to_str()).find(|text| is_url(text)) {
             None if self.redis == RedisOptions::default() => self.check().map(|()| None),
-            None => Err(CommandError::usage("--prefix, --hash-strings and --redis-* need a redis:// URL as the input")),
+            None => Err(CommandError::usage(
+                "--prefix, --hash-strings, --reverse-lists and --redis-* need a redis:// URL as the input",
+            )),
             Some(url)
                 if self.files.len() == 1
                     && self.options() == Options::default()
                     && self.target.from_bucket.is_none() =>
             {
-                Live::open(url, &self.redis, self.target.bucket.as_deref().unwrap_or(BUCKET_DEFAULT)).map(Some)
+                Live::open(url, &self.redis, self.target.bucket.as_deref().unwrap_or(BUCKET_DEFAULT), wait).map(Some)
             }
             Some(_) => Err(CommandError::usage("a Redis URL can't be combined with other inputs or options for files")
                 .next("load each database into its own bucket; for a cluster, name any one node")),
@@ -176,7 +184,13 @@ impl Files {
 
     pub(super) fn checks(&self, collisions: Option<Collisions>) -> Checks {
         let (router, unused_field) = (BucketRouter::new(&self.target), self.expires_field.clone());
-        Checks(Arc::new(sync::Mutex::new(CheckState { router, collisions, notes: HashSet::new(), unused_field })))
+        Checks(Arc::new(sync::Mutex::new(CheckState {
+            router,
+            collisions,
+            notes: HashSet::new(),
+            unused_field,
+            continuations: Vec::new(),
+        })))
     }
 
     /// Starts to read a file, as soon as there is something to read. The records before `start` are only checked, because
@@ -196,6 +210,7 @@ impl Files {
                     sink.send(place, line)?;
                 }
             }
+            checks.state().continuations.push(records.continuation());
             match offset < start.end_offset {
                 true => Err(CommandError::failed("the input is shorter than when it was last read")
                     .next("load it from the beginning, without --resume")),
@@ -206,11 +221,15 @@ impl Files {
 }
 
 impl Checks {
+    fn state(&self) -> MutexGuard<'_, CheckState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn apply(&self, line: Line, origin: Origin) -> Result<Line, CommandError> {
         let Line::Record(record) = line else { return Ok(line) };
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state();
         if let Some(note) = origin.note.filter(|note| state.notes.len() < NOTES_MAX && !state.notes.contains(note)) {
-            eprintln!("note: {note}");
+            eprintln!("note: {}", printable(&note));
             state.notes.insert(note);
         }
         if record.values.iter().any(|value| value.expires_unix_ms.is_some()) {
@@ -222,9 +241,23 @@ impl Checks {
         })
     }
 
+    /// Prints and returns a warning if the last file says that more pages follow. Earlier ones may be continued by the next.
+    pub(super) fn warn_of_missing_pages(&self) -> Vec<String> {
+        let state = self.state();
+        let Some(field) = state.continuations.iter().flatten().next_back() else { return Vec::new() };
+        if state.continuations.last() == Some(&None) {
+            eprintln!("note: some files end with `{field}`; check that the others continue them");
+            return Vec::new();
+        }
+        let warning =
+            format!("the last page has `{field}`, so the export is incomplete without the pages that follow it");
+        eprintln!("warning: {warning}");
+        vec![warning]
+    }
+
     /// Reports what only the whole input shows. Also returns the number of records that repeat a key.
     pub(super) fn conclude(&self) -> (Result<(), CommandError>, u64) {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state();
         if let Some(name) = &state.unused_field {
             eprintln!("warning: no record has an expiry time in `{name}`; check --expires-field");
         }
@@ -297,9 +330,10 @@ fn refused(path: &Path, refusal: Refusal) -> CommandError {
     match refusal {
         Refusal::Io(error) => CommandError::file("read", &describe(path), &error),
         Refusal::NotRecords { message, next } => {
+            let message = printable(&message);
             // As for a file of which every line is refused.
             let error = CommandError::new(Exit::Different, format!("{}: {message}", describe(path).display()));
-            next.into_iter().fold(error, CommandError::next)
+            next.as_deref().map(printable).into_iter().fold(error, CommandError::next)
         }
     }
 }

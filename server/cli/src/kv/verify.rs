@@ -14,9 +14,10 @@ use serde_json::json;
 
 use super::{
     bulk::{Bulk, RetryPolicy, summarize, unexpired_values},
-    live::{Checkpoint, Live, Sweep},
+    live::{Checkpoint, Live},
     pipeline::{self, Counts, NotDone, RecordHandler, Rejects, Saver, StopSignal},
     source::Files,
+    sweep::{Action, Sweep},
 };
 use crate::{
     arguments::{Cluster, Replicas},
@@ -64,7 +65,7 @@ impl Verify {
     }
 
     async fn verify(self) -> Result<Exit, CommandError> {
-        let mut live = self.files.open()?;
+        let mut live = self.files.open(self.bulk.wait_timeout)?;
         let mut rejects = Rejects::open(self.bulk.rejects.as_deref(), false)?;
         let connection = client::connect(&self.cluster).await?;
         let work = Reader {
@@ -77,8 +78,8 @@ impl Verify {
         let (mut counts, mut end) = (Counts::default(), Ok(()));
         let (mut endings, checks) = (TerminationSignals::listen()?, self.files.checks(None));
         if let Some(live) = &mut live {
-            let sweep = live.sweep(&connection, work.consistency, &self.bulk, Sweep::Report(&mut rejects));
-            endings.unless(sweep).await.ok_or_else(pipeline::interrupted)??;
+            let mut sweep = Sweep { live, connection: &connection, consistency: work.consistency, bulk: &self.bulk };
+            endings.unless(sweep.run(Action::Report(&mut rejects))).await.ok_or_else(pipeline::interrupted)??;
             let start = (Checkpoint::default(), None);
             (end, counts) = live.run("verifying", &work, self.bulk.in_flight, start, &mut rejects, &mut endings).await;
         }
@@ -99,7 +100,8 @@ impl Verify {
         }
         rejects.conclude();
         connection.close().await;
-        self.conclude(end, counts, work.differences.get(), live.as_ref())
+        let warnings = if end.is_ok() { checks.warn_of_missing_pages() } else { Vec::new() };
+        self.conclude(end, counts, work.differences.get(), &warnings, live.as_ref())
     }
 
     fn conclude(
@@ -107,6 +109,7 @@ impl Verify {
         end: Result<(), CommandError>,
         counts: Counts,
         differences: Differences,
+        warnings: &[String],
         live: Option<&Live>,
     ) -> Result<Exit, CommandError> {
         let seconds = counts.took.as_secs_f64().max(1e-9);
@@ -137,6 +140,7 @@ impl Verify {
             "seconds": seconds,
             "records_per_second": (counts.done + counts.refused) as f64 / seconds,
             "complete": end.is_ok(),
+            "warnings": warnings,
         });
         if let Some(live) = live {
             live.summarize(&mut json, &mut text);

@@ -9,7 +9,9 @@ use super::{
 const PREFIX: &str = "QUORATE_";
 
 /// Variables with this prefix that are not settings of a node: those of commands and of this repository's tests.
-const OTHERS: [&str; 9] = [
+const OTHERS: [&str; 11] = [
+    "QUORATE_RETENTION_COUNT",
+    "QUORATE_RETENTION_AGE",
     "QUORATE_BACKUP_KEY_FILE",
     "QUORATE_CONFIG",
     "QUORATE_ENDPOINTS",

@@ -52,3 +52,29 @@ fn an_item_of_dynamodb_needs_its_key_named() {
     assert_eq!(read(binary, Some("id"), Some("photo")), pair("p", "dark"));
     assert_eq!(read(binary, Some("id"), None), pair("p", r#"{"id":"p","photo":"ZGFyaw=="}"#));
 }
+
+fn attribute(content: &str) -> Result<String, String> {
+    read(&format!(r#"{{"Item":{{"id":{{"S":"a"}},"x":{content}}}}}"#), Some("id"), None).map(|(_, value)| value)
+}
+
+#[test]
+fn a_number_becomes_valid_json_or_is_refused() {
+    let stored = attribute(r#"{"NS":[".5","007","+1","-1.","1.50","-0","1E+2"," 3 "]}"#).unwrap();
+    assert_eq!(stored, r#"{"id":"a","x":[0.5,7,1,-1,1.50,-0,1E+2,3]}"#);
+    for wrong in ["", ".", "NaN", "inf", "1e", "++1", "0x10", r#"1,\"admin\":true"#] {
+        assert!(attribute(&format!(r#"{{"N":"{wrong}"}}"#)).unwrap_err().contains("not a number"), "{wrong}");
+    }
+}
+
+#[test]
+fn deep_nesting_and_huge_values_are_refused() {
+    let nested =
+        |levels| attribute(&[r#"{"L":["#.repeat(levels), r#"{"S":"[{"}"#.into(), "]}".repeat(levels)].concat());
+    assert!(nested(127).is_ok());
+    assert!([128, 100_000].map(nested).iter().all(|it| it.as_ref().unwrap_err().contains("nested")));
+    let wrapped = [r#"{"PutRequest":"#.repeat(100_000), "1".into(), "}".repeat(100_000)].concat();
+    assert!(read(&wrapped, Some("id"), None).unwrap_err().contains("nested"));
+    assert_eq!(super::item_attributes(wrapped.as_bytes(), &super::Outline::of(wrapped.as_bytes())), None);
+    let sized = |bytes| Record::checked(None, "k".into(), vec![vec![0; bytes].into()]).is_ok();
+    assert_eq!([16 << 20, (16 << 20) + 1].map(sized), [true, false]);
+}

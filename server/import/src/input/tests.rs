@@ -429,3 +429,24 @@ fn a_record_is_there_as_soon_as_its_line_is() {
     assert!(matches!(input.records().unwrap().advance().unwrap(), Some((_, Line::Record(_)))));
     drop(writer);
 }
+
+#[test]
+fn only_the_last_page_of_a_scan_says_whether_it_is_finished() {
+    let continuation = |text: String| {
+        let mut records = Input::open(Box::new(Cursor::new(text)), &field("id", None)).unwrap().records().unwrap();
+        while records.advance().unwrap().is_some() {}
+        records.continuation()
+    };
+    let page =
+        |before: &str, after: &str| format!(r#"{{{before}"Items":[{{"id":{{"S":"a"}}}}],"ScannedCount":1{after}}}"#);
+    let (last, key) = (page("", ""), r#""LastEvaluatedKey": {"id":{"S":"a"}}"#);
+    for open in [page("", &format!(",{key}")), page(&format!("{key},"), ""), format!(r#"{{"Items":[],{key}}}"#)] {
+        assert_eq!(continuation(open.clone()), Some("LastEvaluatedKey"), "{open}");
+        assert_eq!(continuation(format!("{last}\n{open}")), Some("LastEvaluatedKey"), "{open}");
+        assert_eq!(continuation(format!("{open}\n{last}")), None, "{open}");
+    }
+    assert_eq!(continuation(page("", r#","NextToken":"abc""#)), Some("NextToken"));
+    for none in [r#","NextToken":null"#, r#","LastEvaluatedKey":{ }"#, r#","Note":"NextToken","Count":1"#] {
+        assert_eq!(continuation(page("", none)), None, "{none}");
+    }
+}

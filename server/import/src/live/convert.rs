@@ -13,12 +13,29 @@ pub(super) const STATE_BYTES_MAX: usize = dynamo::replica::STATE_BYTES_MAX as us
 /// JavaScript would round larger integers in a map, so they stay strings.
 const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
 
+/// How the keys of sessions begin in the Redis stores of web frameworks. Django puts its prefix and a version first.
+const SESSION_PREFIXES: [&str; 8] = [
+    "sess:",
+    "session:",
+    "_session_id:",
+    "koa:sess:",
+    "starsessions.",
+    "spring:session:",
+    "PHPREDIS_SESSION:",
+    "scs:session:",
+];
+const DJANGO_SESSION: &str = ":django.contrib.sessions.cache";
+
 #[derive(Debug, Default)]
 pub struct Tally {
     /// The keys that were read, by their type in Redis.
     pub types: BTreeMap<String, u64>,
     /// The keys and elements without an equivalent, by category.
     pub unsupported: BTreeMap<String, u64>,
+    /// The keys that are named like a framework's sessions.
+    pub sessions: u64,
+    /// Whether a scan has started over, because its server may have restarted.
+    pub has_restarted: bool,
 }
 
 pub(super) struct Key {
@@ -36,12 +53,17 @@ type Converted = Result<Record, Unsupported>;
 
 impl Tally {
     pub fn merge(&mut self, other: Self) {
+        self.sessions += other.sessions;
+        self.has_restarted |= other.has_restarted;
         for (ours, theirs) in [(&mut self.types, other.types), (&mut self.unsupported, other.unsupported)] {
             theirs.into_iter().for_each(|(name, count)| *ours.entry(name).or_default() += count);
         }
     }
 
     pub(super) fn count(&mut self, key: &Key, elements: &[Bytes]) {
+        let name = str::from_utf8(&key.name).unwrap_or_default();
+        self.sessions +=
+            u64::from(SESSION_PREFIXES.iter().any(|it| name.starts_with(it)) || name.contains(DJANGO_SESSION));
         let is_sketch = key.kind == "string" && elements.iter().any(|value| value.starts_with(b"HYLL"));
         *self.types.entry(if is_sketch { "hyperloglog".into() } else { key.kind.clone() }).or_default() += 1;
     }
@@ -100,7 +122,11 @@ impl Key {
     }
 
     pub(super) fn oversized(&self) -> Unsupported {
-        Unsupported::new(format!("oversized {}", self.kind), "a map or set holds 1 MiB; split it, or use a group")
+        let limit = match self.kind.as_str() {
+            "hash" | "set" => "a map or set holds 1 MiB; split it, or use a group",
+            _ => "no cluster stores a value of more than 16 MiB",
+        };
+        Unsupported::new(format!("oversized {}", self.kind), limit)
     }
 
     fn check_text(&self, elements: &[Bytes]) -> Result<(), Unsupported> {

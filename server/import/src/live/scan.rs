@@ -8,11 +8,13 @@ use dynamo::hlc;
 use redis::{Cmd, Value, cmd};
 
 use super::{
-    Connection, Database, command,
+    Primary,
+    connection::{Connection, command},
     convert::{self, Key, Tally, Unsupported},
-    is_wrong_type, parse,
+    is_wrong_type,
+    reply::{self, parse},
 };
-use crate::{Line, Position, Record, exports::now_unix_ms};
+use crate::{Line, Position, Record, VALUE_BYTES_MAX, exports::now_unix_ms};
 
 /// Keys per batch: enough to hide the round trips. The first batches are smaller, until the size of values is known.
 const BATCH_KEYS_MAX: usize = 1_024;
@@ -23,11 +25,22 @@ const BATCH_BYTES: usize = 4 << 20;
 /// Elements per page: most collections fit into one.
 const PAGE_ELEMENTS: u64 = 256;
 
-/// The scan of one primary. In its positions, `line` counts keys and `end_offset` is the cursor to resume with.
-pub struct Scan<'a> {
-    pub prefix: &'a str,
+/// How often a scan starts over because its server has restarted.
+const RESTARTS_MAX: usize = 3;
+
+/// The choices that change what is read and stored.
+#[derive(Clone, Debug, Default)]
+pub struct Conversion {
+    pub prefix: String,
     /// Whether integers in hashes stay strings.
     pub hash_strings: bool,
+    /// Whether the elements of lists are numbered from the tail.
+    pub reverses_lists: bool,
+}
+
+/// The scan of one primary. In its positions, `line` counts keys and `end_offset` is the cursor to resume with.
+pub struct Scan<'a> {
+    pub conversion: &'a Conversion,
     pub position: Position,
     pub tally: Tally,
     /// Takes each line. An error ends the scan.
@@ -40,12 +53,15 @@ struct Reader {
     has_expire_time: bool,
     /// Fields can expire since Redis 7.4 and Valkey 9.
     has_field_ttls: bool,
+    reverses_lists: bool,
 }
 
 /// A string, or a part of a collection. Names alternate with values in a hash, and with scores in a sorted set.
 #[derive(Default)]
 struct Page {
     elements: Vec<Bytes>,
+    /// The indexes of the elements that were too large to keep, and are empty here.
+    oversized: Vec<usize>,
     /// The cursor or the index of the next page, or 0.
     next: u64,
     expires_unix_ms: Option<u64>,
@@ -53,30 +69,66 @@ struct Page {
 }
 
 impl Scan<'_> {
-    pub fn run(&mut self, database: &Database, primary: usize) -> io::Result<()> {
-        let mut connection = Connection::open(&database.primaries[primary].client)?;
+    pub fn run(&mut self, primary: &Primary) -> io::Result<()> {
+        let (mut connection, reverses_lists) = (primary.connection(), self.conversion.reverses_lists);
+        connection.has_restarted = primary.accept(&mut connection)? && self.position.end_offset != 0;
         let (has_expire_time, has_field_ttls) = (connection.supports("PEXPIRETIME")?, connection.supports("HPTTL")?);
-        let mut reader = Reader { connection, has_expire_time, has_field_ttls };
-        let pattern: String = self.prefix.chars().flat_map(|character| ['\\', character]).chain(['*']).collect();
-        let mut count = 1;
+        let mut reader = Reader { connection, has_expire_time, has_field_ttls, reverses_lists };
+        for _ in 0..=RESTARTS_MAX {
+            if self.read_to_end(&mut reader)? {
+                return Ok(());
+            }
+            primary.accept(&mut reader.connection)?;
+            self.position.end_offset = 0;
+            self.tally = Tally { has_restarted: true, ..Tally::default() };
+            (self.emit)(self.position, Line::Blank)?;
+        }
+        Err(io::Error::other("the server keeps restarting or, if this user may not run INFO, dropping the connection"))
+    }
+
+    /// Returns `false` if a restart has made the cursor invalid.
+    fn read_to_end(&mut self, reader: &mut Reader) -> io::Result<bool> {
+        let escaped = self.conversion.prefix.chars().flat_map(|character| ['\\', character]);
+        let (pattern, mut count) = (escaped.chain(['*']).collect::<String>(), 1);
         loop {
             let mut scan = cmd("SCAN");
             scan.arg(self.position.end_offset).arg("MATCH").arg(&pattern).arg("COUNT").arg(count);
-            let (cursor, names) = cursor_and_strings(reader.connection.call(&scan)?)?;
+            let Page { next: cursor, elements: mut names, oversized, .. } =
+                Page::scanned(reader.connection.call(&scan)?)?;
+            for at in oversized.into_iter().rev() {
+                let key = Key { name: names.remove(at), kind: String::new() };
+                self.send(&key, Err(Unsupported::new("invalid name", "the key has more than 16 MiB")))?;
+            }
             let kinds: Vec<String> = reader.connection.query(names.iter().map(|name| command("TYPE", &[name])))?;
             let keys: Vec<Key> = names.into_iter().zip(kinds).map(|(name, kind)| Key { name, kind }).collect();
+            let keys = self.without_oversized(reader, keys)?;
             let pages = reader.pages(&keys, 0)?;
             let bytes: usize = pages.iter().map(Page::bytes).sum();
             count = (count * BATCH_BYTES / bytes.max(1)).clamp(1, BATCH_KEYS_MAX.min(count * 2));
             for (key, page) in keys.iter().zip(pages) {
-                self.read_key(&mut reader, key, page)?;
+                self.read_key(reader, key, page)?;
             }
-            if cursor == 0 {
-                return database.check_slots();
+            if cursor == 0 || reader.connection.has_restarted {
+                return Ok(!reader.connection.has_restarted);
             }
             self.position = Position { line: self.position.line + keys.len() as u64, end_offset: cursor };
             (self.emit)(self.position, Line::Blank)?;
         }
+    }
+
+    /// Refuses oversized strings without fetching them.
+    fn without_oversized(&mut self, reader: &mut Reader, keys: Vec<Key>) -> io::Result<Vec<Key>> {
+        let (strings, mut kept): (Vec<_>, Vec<_>) = keys.into_iter().partition(|key| key.kind == "string");
+        let lengths = reader.connection.pipeline(strings.iter().map(|key| command("STRLEN", &[&key.name])))?;
+        for (key, length) in strings.into_iter().zip(lengths) {
+            if matches!(length, Value::Int(bytes) if bytes > VALUE_BYTES_MAX as i64) {
+                self.tally.count(&key, &[]);
+                self.send(&key, Err(key.oversized()))?;
+            } else {
+                kept.push(key);
+            }
+        }
+        Ok(kept)
     }
 
     fn read_key(&mut self, reader: &mut Reader, key: &Key, mut page: Page) -> io::Result<()> {
@@ -91,17 +143,19 @@ impl Scan<'_> {
                 return self.send(key, Err(problem));
             }
             bytes += page.bytes();
+            let fits = |at: usize| if page.oversized.contains(&at) { Err(key.oversized()) } else { Ok(()) };
             match key.kind.as_str() {
                 "list" => {
-                    for (index, value) in (start..).zip(mem::take(&mut page.elements)) {
-                        self.send(key, key.list_item(index, value, expires))?;
+                    for (at, value) in mem::take(&mut page.elements).into_iter().enumerate() {
+                        self.send(key, fits(at).and_then(|()| key.list_item(start + at as u64, value, expires)))?;
                     }
                 }
                 "zset" => {
-                    for [member, score] in page.elements.as_chunks::<2>().0 {
-                        self.send(key, key.ranking_member(member, score, expires))?;
+                    for (at, [member, score]) in page.elements.as_chunks::<2>().0.iter().enumerate() {
+                        self.send(key, fits(2 * at).and_then(|()| key.ranking_member(member, score, expires)))?;
                     }
                 }
+                _ if !page.oversized.is_empty() => return self.send(key, Err(key.oversized())),
                 "hash" | "set" if bytes > convert::STATE_BYTES_MAX => return self.send(key, Err(key.oversized())),
                 _ => whole.append(&mut page.elements),
             }
@@ -111,7 +165,7 @@ impl Scan<'_> {
             start = page.next;
             page = reader.pages(std::slice::from_ref(key), start)?.remove(0);
         }
-        if whole.is_empty() { Ok(()) } else { self.send(key, key.record(whole, expires, self.hash_strings)) }
+        if whole.is_empty() { Ok(()) } else { self.send(key, key.record(whole, expires, self.conversion.hash_strings)) }
     }
 
     fn send(&mut self, key: &Key, record: Result<Record, Unsupported>) -> io::Result<()> {
@@ -124,11 +178,13 @@ impl Reader {
     /// The page of each key that begins at `start`.
     fn pages(&mut self, keys: &[Key], start: u64) -> io::Result<Vec<Page>> {
         let (expiry, base) = if self.has_expire_time { ("PEXPIRETIME", 0) } else { ("PTTL", now_unix_ms()) };
-        let commands = keys.iter().flat_map(|key| [page_command(key, start), command(expiry, &[&key.name])]);
+        let is_reversed = self.reverses_lists;
+        let commands =
+            keys.iter().flat_map(|key| [page_command(key, start, is_reversed), command(expiry, &[&key.name])]);
         let mut replies = self.connection.pipeline(commands)?.into_iter();
         let mut pages = Vec::with_capacity(keys.len());
         for key in keys {
-            let page = Page::parse(key, start, replies.next().unwrap_or_default())?;
+            let page = Page::parse(key, start, is_reversed, replies.next().unwrap_or_default())?;
             pages.push(match parse::<i64>(replies.next().unwrap_or_default())? {
                 // The key no longer exists. What was read of it must not become permanent.
                 -2 => Page::default(),
@@ -164,28 +220,47 @@ impl Reader {
 }
 
 impl Page {
-    fn parse(key: &Key, start: u64, reply: Value) -> io::Result<Self> {
+    fn parse(key: &Key, start: u64, is_reversed: bool, reply: Value) -> io::Result<Self> {
         let refused = |what, why| Ok(Self { problem: Some(Unsupported::new(what, why)), ..Self::default() });
-        let (next, elements) = match key.kind.as_str() {
-            _ if is_wrong_type(&reply) => return refused("type changed while it was read", "run the command again"),
-            "none" => (0, Vec::new()),
-            "string" => (0, parse::<Option<Vec<u8>>>(reply)?.into_iter().map(Bytes::from).collect()),
-            "hash" | "set" | "zset" => cursor_and_strings(reply)?,
+        match key.kind.as_str() {
+            _ if is_wrong_type(&reply) => refused("type changed while it was read", "run the command again"),
+            "none" => Ok(Self::default()),
+            "string" if reply == Value::Nil => Ok(Self::default()),
+            "string" => Self::new(0, vec![reply]),
+            "hash" | "set" | "zset" => Self::scanned(reply),
             "list" => {
-                let elements: Vec<Bytes> = parse::<Vec<Vec<u8>>>(reply)?.into_iter().map(Bytes::from).collect();
-                (if elements.len() as u64 == PAGE_ELEMENTS { start + PAGE_ELEMENTS } else { 0 }, elements)
+                let mut elements: Vec<Value> = parse(reply)?;
+                if is_reversed {
+                    elements.reverse();
+                }
+                Self::new(if elements.len() as u64 == PAGE_ELEMENTS { start + PAGE_ELEMENTS } else { 0 }, elements)
             }
-            other => return refused(other, "Quorate has no such type"),
-        };
-        Ok(Self { elements, next, ..Self::default() })
+            other => refused(other, "Quorate has no such type"),
+        }
+    }
+
+    /// Reads a cursor and its strings.
+    fn scanned(reply: Value) -> io::Result<Self> {
+        let (cursor, strings): (u64, Vec<Value>) = parse(reply)?;
+        Self::new(cursor, strings)
+    }
+
+    fn new(next: u64, strings: Vec<Value>) -> io::Result<Self> {
+        let mut page = Self { next, ..Self::default() };
+        for (at, string) in strings.into_iter().enumerate() {
+            let bytes = reply::string(string)?;
+            page.oversized.extend(bytes.is_none().then_some(at));
+            page.elements.push(bytes.unwrap_or_default());
+        }
+        Ok(page)
     }
 
     fn bytes(&self) -> usize {
-        self.elements.iter().map(Bytes::len).sum()
+        self.elements.iter().map(Bytes::len).sum::<usize>() + self.oversized.len() * VALUE_BYTES_MAX
     }
 }
 
-fn page_command(key: &Key, start: u64) -> Cmd {
+fn page_command(key: &Key, start: u64, is_reversed: bool) -> Cmd {
     let text = |number: u64| number.to_string().into_bytes();
     let scan = |name| command(name, &[&key.name, &text(start), b"COUNT", &text(PAGE_ELEMENTS)]);
     match key.kind.as_str() {
@@ -193,13 +268,12 @@ fn page_command(key: &Key, start: u64) -> Cmd {
         "hash" => scan("HSCAN"),
         "set" => scan("SSCAN"),
         "zset" => scan("ZSCAN"),
+        "list" if is_reversed => {
+            let from_tail = |index: u64| format!("-{}", index + 1).into_bytes();
+            command("LRANGE", &[&key.name, &from_tail(start + PAGE_ELEMENTS - 1), &from_tail(start)])
+        }
         "list" => command("LRANGE", &[&key.name, &text(start), &text(start + PAGE_ELEMENTS - 1)]),
         // Every key gets two replies.
         _ => command("TYPE", &[&key.name]),
     }
-}
-
-fn cursor_and_strings(reply: Value) -> io::Result<(u64, Vec<Bytes>)> {
-    let (cursor, strings): (u64, Vec<Vec<u8>>) = parse(reply)?;
-    Ok((cursor, strings.into_iter().map(Bytes::from).collect()))
 }

@@ -51,6 +51,9 @@ const CALLS_MAX: usize = 32;
 /// How long a drop waits for the other members to record it. Those that take longer learn of it in the background.
 const SPREAD_WAIT: Duration = Duration::from_millis(500);
 
+/// The longest change log for backups: enough for weekly ones. After a longer interval, an increment walks all keys.
+pub(super) const RETENTION_MS_MAX: u64 = 8 * 86_400_000;
+
 pub(super) type CheckedBuckets = RefCell<BTreeSet<String>>;
 
 impl Admin {
@@ -189,8 +192,7 @@ impl Admin {
                 return Ok(BackupReport { log: self.log_page(&cursor).await?, ..BackupReport::default() });
             }
             BackupAction::KeepLog { retention_ms, is_explicit } => {
-                let has_enabled_log = self.keep_log(retention_ms, is_explicit).await?;
-                return Ok(BackupReport { has_enabled_log, ..BackupReport::default() });
+                return self.keep_log(retention_ms, is_explicit).await;
             }
             BackupAction::Users => {
                 self.audit(Some("export users".to_owned()));
@@ -338,8 +340,6 @@ impl Admin {
 
 /// Limits what the backup role can make nodes store.
 fn bounded(action: BackupAction) -> Result<BackupAction, Failure> {
-    /// Enough for weekly backups. After a longer interval, an increment walks all keys.
-    const RETENTION_MS_MAX: u64 = 8 * 86_400_000;
     /// Twice what `backup create` sends.
     const LINEAGE_BYTES_MAX: usize = 64;
     match action {

@@ -6,7 +6,7 @@ use control::{ClusterState, upgrade};
 use dynamo::{
     access::{AccessError, BACKUPS, OWNED_BUCKETS_MAX, Role, StorageChange},
     feed::log::ALL_BUCKETS,
-    operation::Failure,
+    operation::{ErrorCode, Failure},
     upgrade::Feature,
 };
 use reports::autopilot::refused;
@@ -14,7 +14,7 @@ use schema::bucket_options::{ChangeMode, Compression, OptionChange, Options, Opt
 use serde_json::json;
 use server::membership::unblocked;
 
-use super::Admin;
+use super::{Admin, backups::RETENTION_MS_MAX};
 use crate::host::NodeHost;
 
 /// A table with options for this many buckets gets no new entry merely as a precaution, because entries are permanent.
@@ -77,6 +77,9 @@ impl Admin {
         let extends_all = bucket == ALL_BUCKETS && change.feed_ms > Some(table.bucket_storage(&bucket).feed_ms);
         if !(extends_all && self.may(Role::Read, BACKUPS)) {
             self.caller.as_ref().map_or(Ok(()), |caller| caller.check(Role::Owner, &bucket))?;
+        } else if change.feed_ms > Some(RETENTION_MS_MAX) && !self.may(Role::Owner, &bucket) {
+            let message = "the backup role may keep the change log for at most 8 days; ask an operator for more";
+            return Err(Failure::new(ErrorCode::Forbidden, message));
         }
         let owned = || known.iter().filter(|name| self.may(Role::Owner, name)).count();
         if !is_known && !self.may(Role::Operator, "*") && owned() >= OWNED_BUCKETS_MAX {

@@ -15,7 +15,7 @@ use dynamo::{
     upgrade::Feature,
 };
 use futures_util::{StreamExt, stream};
-use reports::backup::LogPage;
+use reports::backup::{BackupReport, LogPage};
 use schema::convert::encode_store_keys;
 use server::membership::unblocked;
 
@@ -30,13 +30,14 @@ const START_POLLS_MAX: usize = 100;
 const START_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Admin {
-    /// Returns whether the log was off. It never shortens the retention.
-    pub(super) async fn keep_log(&self, retention_ms: u64, is_explicit: bool) -> Result<bool, Failure> {
+    /// Never shortens the retention.
+    pub(super) async fn keep_log(&self, retention_ms: u64, is_explicit: bool) -> Result<BackupReport, Failure> {
         let node = &self.driver.node;
         let (table, peers) = (Arc::clone(&node.access.snapshot().table), NodeHost::new(node));
         let current_ms = table.bucket_storage(ALL_BUCKETS).feed_ms;
-        if current_ms >= retention_ms || !is_explicit && table.buckets_with_options().contains(ALL_BUCKETS) {
-            return Ok(false);
+        let is_set = table.buckets_with_options().contains(ALL_BUCKETS);
+        if current_ms >= retention_ms || !is_explicit && is_set {
+            return Ok(BackupReport::default());
         }
         node.membership.regions.role().check_open()?;
         upgrade::require(&peers, Feature::StorageOptions, false).await?;
@@ -48,7 +49,8 @@ impl Admin {
         let layout = node.membership.layout();
         let others = node.membership.counted_members(&layout).into_iter().filter(|one| one.id != node.membership.id);
         stream::iter(others).map(|member| compare_users(&peers, member)).buffer_unordered(CALLS_MAX).count().await;
-        Ok(current_ms == 0)
+        let replaced_log_ms = is_set.then_some(current_ms);
+        Ok(BackupReport { has_enabled_log: current_ms == 0, replaced_log_ms, ..BackupReport::default() })
     }
 
     pub(super) async fn log_page(&self, cursor: &[u64]) -> Result<LogPage, Failure> {

@@ -1,0 +1,101 @@
+//! TLS for connections to Redis.
+
+use std::{fs, io, net::TcpStream, path::Path, sync::Arc};
+
+use tokio_rustls::rustls::{
+    self, ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore, SignatureScheme, StreamOwned,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
+};
+
+use super::Url;
+
+pub(super) fn configure(url: &Url) -> io::Result<Arc<ClientConfig>> {
+    #[expect(deprecated, reason = "`ring` lacks only post-quantum key exchange, and builds everywhere")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let schemes = provider.signature_verification_algorithms.supported_schemes();
+    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let builder = builder.map_err(io::Error::other)?;
+    let builder = if url.is_insecure {
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate(schemes)))
+    } else {
+        let (mut roots, own) = (RootCertStore::empty(), url.ca.as_deref().map(certificates).transpose()?);
+        roots.add_parsable_certificates(own.unwrap_or_else(|| rustls_native_certs::load_native_certs().certs));
+        builder.with_root_certificates(roots)
+    };
+    let Some(certificate) = &url.certificate else { return Ok(Arc::new(builder.with_no_client_auth())) };
+    let path = url.key.as_ref().unwrap_or(certificate);
+    let key = PrivateKeyDer::from_pem_slice(&read(path)?).map_err(|_| lacks(path, "private key"))?;
+    builder.with_client_auth_cert(certificates(certificate)?, key).map(Arc::new).map_err(io::Error::other)
+}
+
+/// Completes a handshake with a server whose certificate must be for `name`.
+pub(super) fn connect(
+    config: &Arc<ClientConfig>,
+    name: &str,
+    mut socket: TcpStream,
+) -> io::Result<StreamOwned<ClientConnection, TcpStream>> {
+    let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
+    let mut connection = ClientConnection::new(Arc::clone(config), name).map_err(io::Error::other)?;
+    while connection.is_handshaking() {
+        connection.complete_io(&mut socket)?;
+    }
+    Ok(StreamOwned::new(connection, socket))
+}
+
+pub(super) fn is_bad_certificate(error: &io::Error) -> bool {
+    matches!(error.get_ref().and_then(|cause| cause.downcast_ref()), Some(rustls::Error::InvalidCertificate(_)))
+}
+
+fn certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
+    found.ok().filter(|found| !found.is_empty()).ok_or_else(|| lacks(path, "certificate"))
+}
+
+fn read(path: &Path) -> io::Result<Vec<u8>> {
+    fs::read(path).map_err(|error| io::Error::other(format!("can't read {}: {error}", path.display())))
+}
+
+fn lacks(path: &Path, what: &str) -> io::Error {
+    io::Error::other(format!("{} has no {what} in PEM format", path.display()))
+}
+
+/// Encrypts without authenticating the server. Signatures would prove nothing, and checking them fails for the version 1
+/// certificates that some hosted servers have.
+#[derive(Debug)]
+struct AnyCertificate(Vec<SignatureScheme>);
+
+impl ServerCertVerifier for AnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.clone()
+    }
+}
