@@ -248,8 +248,8 @@ class Cassandra(Cluster):
     def __init__(self, folder: Path, count: int, memory_mib: int | None) -> None:
         store = cassandra.find(install.cassandra())
         assert store
-        # Cassandra's own scripts give the heap half of the memory too.
-        self.store = dataclasses.replace(store, heap_mib=memory_mib // 2) if memory_mib else store
+        # With half, the share that Cassandra's own scripts choose, a small machine has no room for the rest of the JVM.
+        self.store = dataclasses.replace(store, heap_mib=memory_mib // 3) if memory_mib else store
         super().__init__(self.store.start(cast(Store, "cassandra-3"), count, folder), folder, store.version())
 
     def prepare_join(self) -> None:
