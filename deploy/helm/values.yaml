@@ -83,6 +83,17 @@ backup:
   resources:
     requests: { cpu: 250m, memory: 512Mi }
 
+# A proxy for the Redis protocol, as the Service NAME-redis. It runs if there are any databases.
+redis:
+  # Such as ["0=sessions", "1=cache,independent-keys"]. Create these strong buckets first.
+  databases: []
+  replicas: 2
+  scripts: true
+  # A Secret with tls.crt and tls.key, to require TLS from callers.
+  tlsSecret: ""
+  resources:
+    requests: { cpu: 250m, memory: 256Mi }
+
 # Needs the Prometheus Operator.
 serviceMonitor:
   enabled: false

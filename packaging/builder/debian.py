@@ -55,7 +55,7 @@ def installed_files(release: Release, version: str) -> Tree:
         "changelog.gz": gzipped(text(changelog)),
         "copyright": text(f"{(SOURCE / 'copyright').read_text()}\n{(ROOT / 'LICENSE-MIT').read_text()}"),
     }
-    units = ("quorate.service", "quorate-backup.service", "quorate-backup.timer")
+    units = ("quorate.service", "quorate-backup.service", "quorate-backup.timer", "quorate-redis.service")
     return {
         CONFIGURATION: file(ROOT / "deploy/systemd/quorate.toml"),
         **under("lib/systemd/system", {name: file(ROOT / "deploy/systemd" / name) for name in units}),

@@ -72,6 +72,12 @@ def test_a_cpu_limit_turns_off_busy_polling(helm: Helm) -> None:
     assert "busy_poll=false" in helm.render("statefulset", "--set=resources.limits.cpu=2")
 
 
+def test_the_redis_proxy_gets_none_of_the_nodes_secrets(helm: Helm) -> None:
+    rendered = helm.render("redis", "--set=redis.databases[0]=0=sessions")
+    assert "--database=0=sessions" in rendered
+    assert "secret" not in rendered.replace("nodes' secrets", "").lower()
+
+
 def test_an_unquoted_off_is_accepted(helm: Helm) -> None:
     assert "--remove-dead-after=off" in helm.render("init-job", EVERYTHING)
 

@@ -241,6 +241,24 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "tracing",
         ],
     ),
+    // A client: nothing of the node, so that scripts stay away from its files and secrets.
+    (
+        "server/redis",
+        &[
+            "axum",
+            "bytes",
+            "futures-util",
+            "getrandom",
+            "mlua",
+            "prometheus-client",
+            "quorate",
+            "quorate-import",
+            "quorate-wire",
+            "ring",
+            "tokio",
+            "tracing",
+        ],
+    ),
     // Bindings: conversions and waking. Whatever knows the protocol is in the client.
     ("sdk-python", &["bytes", "pyo3", "quorate", "rustix"]),
     ("sdk-node", &["bytes", "napi", "napi-derive", "quorate"]),

@@ -152,7 +152,7 @@ impl Retention {
     fn cutoff_ms(&self, backups: &[Dated], observer: &dyn Observer) -> Option<u64> {
         let within_ms = self.within_ms?;
         let cutoff_ms = cluster_ms().saturating_sub(within_ms);
-        let latest_ms = backups.iter().rfind(|it| !it.is_damaged).map_or(cutoff_ms, |latest| latest.finished_ms);
+        let latest_ms = backups.iter().rfind(|it| !it.is_damaged).map_or(cutoff_ms, |latest| latest.started_ms);
         if self.trusts_clock || cutoff_ms <= latest_ms + HOUR_MS {
             return Some(cutoff_ms);
         }

@@ -94,7 +94,7 @@ pub async fn connect(cluster: &Cluster) -> Result<ClusterConnection, CommandErro
 
 /// Raises the soft open file limit: with the usual 1,024, the remaining nodes of a larger ring would seem to be down. It
 /// rises no further than needed, because the programs that a command starts inherit it.
-fn allow_open_files(needed: u64) {
+pub fn allow_open_files(needed: u64) {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current.is_some_and(|current| current < needed) {
         let current = Some(maximum.map_or(needed, |maximum| maximum.min(needed)));

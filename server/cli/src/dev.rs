@@ -2,6 +2,7 @@
 //! terminal, nodes can be added, killed and started again.
 
 mod control;
+mod redis;
 mod regions;
 mod remote;
 
@@ -57,6 +58,7 @@ Examples:
   quorate dev
   quorate dev --nodes 5 --dir ./dev-cluster
   quorate dev --port 9001
+  quorate dev --redis
   quorate dev --add
   quorate dev --kill n2
   quorate dev --add --replace n2
@@ -84,6 +86,10 @@ pub struct Dev {
     /// Use TLS for all connections, with certificates in the cluster's directory.
     #[arg(long)]
     tls: bool,
+
+    /// Also serve the Redis protocol, on port 6379 or the next free one.
+    #[arg(long, conflicts_with_all = ["add", "kill", "start", "cut_off", "heal", "exit_after_demo"])]
+    redis: bool,
 
     /// Exit after the demo.
     #[arg(long)]
@@ -135,6 +141,15 @@ impl Dev {
                 // If a node has died, that is the cause to report.
                 cluster.check()?;
                 return Err(error);
+            }
+            Some(Ok(())) if self.redis => {
+                // It logs the commands that it refuses.
+                let _logging = crate::redis::start_log();
+                if let Some(proxy) = endings.unless(redis::start(&cluster)).await.transpose()? {
+                    let mut served = Ok(());
+                    proxy.serve(async { served = serve(&mut cluster, &mut control, &mut endings).await }).await;
+                    served?;
+                }
             }
             Some(Ok(())) if !self.exit_after_demo => serve(&mut cluster, &mut control, &mut endings).await?,
             Some(Ok(())) | None => {}

@@ -36,6 +36,7 @@ pub mod node;
 pub mod output;
 pub mod progress;
 pub mod reap;
+pub mod redis;
 #[cfg(test)]
 mod reference;
 pub mod region;
@@ -89,6 +90,7 @@ pub enum Command {
     #[command(subcommand)]
     Config(config::Config),
     Dev(dev::Dev),
+    Redis(redis::Redis),
     /// Run a cluster for application tests, with fault injection.
     Testkit(testkit::Testkit),
     /// Read and write keys.
@@ -163,6 +165,7 @@ impl Cli {
             Command::Autopilot(autopilot) => conclude(autopilot.run()),
             Command::Config(config) => config.run(),
             Command::Dev(dev) => conclude(dev.run()),
+            Command::Redis(redis) => conclude(redis.run()),
             Command::Testkit(testkit) => conclude(testkit.run()),
             Command::Kv(kv) => conclude(kv.run()),
             Command::Ring(ring) => conclude(ring.run()),

@@ -19,6 +19,7 @@ mod json;
 mod layout;
 mod lines;
 pub mod live;
+pub mod proxy_value;
 pub mod readable;
 mod record;
 mod sort_key;
@@ -36,7 +37,7 @@ pub use record::{Record, Value, decode_base64};
 pub const RECORD_BYTES_MAX: usize = 100 << 20;
 
 /// The highest `value_bytes_max` that a cluster can have.
-const VALUE_BYTES_MAX: usize = 16 << 20;
+pub const VALUE_BYTES_MAX: usize = 16 << 20;
 
 /// What only the user can know about a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

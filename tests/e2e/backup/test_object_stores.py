@@ -131,7 +131,7 @@ def test_a_schedule_makes_room_in_a_full_location(s3, command, fits_lock):
     objects_max = len(s3.objects)
 
     def refuse(request):
-        is_exempt = request.command != "PUT" or fits_lock and "/locks/" in request.path
+        is_exempt = request.command != "PUT" or (fits_lock and "/locks/" in request.path)
         return not is_exempt and len(s3.objects) >= objects_max and (403, b"QuotaExceeded")
 
     s3.refuse = refuse

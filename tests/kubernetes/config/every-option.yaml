@@ -19,6 +19,7 @@ backup:
   keySecret: key
   keepWithin: 30d
   deadlineSeconds: 1000000
+redis: { databases: [0=sessions, "1=cache,independent-keys"], replicas: 3, scripts: false, tlsSecret: redis }
 serviceMonitor:
   enabled: true
   labels: { release: prometheus }

@@ -38,6 +38,10 @@ pub(super) struct RedisOptions {
     #[arg(long, value_name = "TEXT", help_heading = "Redis")]
     prefix: Option<String>,
 
+    /// Copy strings and hashes as `quorate redis` serves them, into a strong bucket. Other types are refused.
+    #[arg(long, conflicts_with_all = ["hash_strings", "reverse_lists"], help_heading = "Redis")]
+    for_proxy: bool,
+
     /// Keep integers in hashes as strings. By default they become numbers, which a map can increment.
     #[arg(long, help_heading = "Redis")]
     hash_strings: bool,
@@ -118,6 +122,7 @@ impl Live {
                 prefix,
                 hash_strings: options.hash_strings,
                 reverses_lists: options.reverse_lists,
+                is_for_proxy: options.for_proxy,
             },
             tally: Arc::default(),
             warnings: Vec::new(),
@@ -245,10 +250,11 @@ impl Live {
     /// What to know before an application uses the copy.
     pub(super) fn advise(&self) {
         let sessions = self.tally.lock().unwrap_or_else(PoisonError::into_inner).sessions;
-        if sessions > 0 {
+        if sessions > 0 && !self.conversion.is_for_proxy {
             eprintln!(
                 "note: {} keys look like a web framework's sessions. Quorate's session adapters use other keys and \
-                 formats, and will not find them. Either let users log in again, or keep sessions in Redis for now",
+                 formats, and will not find them. To keep users logged in, keep your Redis library: load \
+                 with --for-proxy, and point it at `quorate redis`",
                 output::grouped(sessions)
             );
         }

@@ -272,6 +272,10 @@ impl Load {
     ) -> Result<Result<(), CommandError>, CommandError> {
         let state_file = self.state_file(&live.file_name());
         let connection = client::connect(&self.cluster).await?;
+        if live.conversion.is_for_proxy && !connection.layout().is_strong(&live.bucket) {
+            return Err(CommandError::usage("--for-proxy needs a strong bucket; nothing was written")
+                .next(format!("quorate bucket create {} --conflict-rule strong", live.bucket)));
+        }
         let start = live.checkpoint(self.earlier(state_file.as_ref())?, &connection);
         // The command line may contain a password.
         outcome.next = state_file.as_ref().map(|_| "run the same command with --resume".into());

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dynamo::crdt;
 
-use crate::{Record, Value, json, readable, sort_key::DIGITS};
+use crate::{Record, Value, json, proxy_value::ProxyValue, readable, sort_key::DIGITS};
 
 /// A larger set or map would refuse every addition.
 pub(super) const STATE_BYTES_MAX: usize = dynamo::replica::STATE_BYTES_MAX as usize;
@@ -104,6 +104,16 @@ impl Key {
             return Err(self.oversized());
         }
         self.named(None, state, expires)
+    }
+
+    /// The record of a whole string or hash, as `quorate redis` stores it.
+    pub(super) fn proxy_record(&self, mut elements: Vec<Bytes>, expires: Option<u64>) -> Converted {
+        let pairs = elements.as_chunks::<2>().0.iter().map(|[field, value]| (field.clone(), value.clone()));
+        let bytes = match self.kind.as_str() {
+            "hash" => ProxyValue::encode_hash(&pairs.collect()),
+            _ => ProxyValue::encode_string(elements.swap_remove(0)),
+        };
+        self.named(None, bytes, expires).map(|record| Record { is_readable: false, ..record })
     }
 
     pub(super) fn list_item(&self, index: u64, value: Bytes, expires: Option<u64>) -> Converted {

@@ -36,6 +36,8 @@ pub struct Conversion {
     pub hash_strings: bool,
     /// Whether the elements of lists are numbered from the tail.
     pub reverses_lists: bool,
+    /// Whether to store strings and hashes as `quorate redis` does, and refuse the other types.
+    pub is_for_proxy: bool,
 }
 
 /// The scan of one primary. In its positions, `line` counts keys and `end_offset` is the cursor to resume with.
@@ -137,6 +139,11 @@ impl Scan<'_> {
             return Ok(());
         }
         self.tally.count(key, &page.elements);
+        let is_for_proxy = self.conversion.is_for_proxy;
+        if is_for_proxy && !matches!(key.kind.as_str(), "string" | "hash") {
+            return self.send(key, Err(Unsupported::new(&key.kind, "the proxy serves only strings and hashes")));
+        }
+        let whole_bytes_max = if is_for_proxy { VALUE_BYTES_MAX } else { convert::STATE_BYTES_MAX };
         let (mut whole, mut bytes, mut start, expires) = (Vec::new(), 0, 0, page.expires_unix_ms);
         loop {
             if let Some(problem) = page.problem.take() {
@@ -156,7 +163,7 @@ impl Scan<'_> {
                     }
                 }
                 _ if !page.oversized.is_empty() => return self.send(key, Err(key.oversized())),
-                "hash" | "set" if bytes > convert::STATE_BYTES_MAX => return self.send(key, Err(key.oversized())),
+                "hash" | "set" if bytes > whole_bytes_max => return self.send(key, Err(key.oversized())),
                 _ => whole.append(&mut page.elements),
             }
             if page.next == 0 {
@@ -165,7 +172,11 @@ impl Scan<'_> {
             start = page.next;
             page = reader.pages(std::slice::from_ref(key), start)?.remove(0);
         }
-        if whole.is_empty() { Ok(()) } else { self.send(key, key.record(whole, expires, self.conversion.hash_strings)) }
+        match is_for_proxy {
+            _ if whole.is_empty() => Ok(()),
+            true => self.send(key, key.proxy_record(whole, expires)),
+            false => self.send(key, key.record(whole, expires, self.conversion.hash_strings)),
+        }
     }
 
     fn send(&mut self, key: &Key, record: Result<Record, Unsupported>) -> io::Result<()> {

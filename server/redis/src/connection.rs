@@ -1,0 +1,216 @@
+//! Reads a connection's requests, runs them in order, and writes their replies.
+//!
+//! It keeps reading while replies are unread, because many clients send a whole pipeline before they read.
+
+use std::{collections::VecDeque, future::poll_fn, io, pin::Pin, rc::Rc, task::Poll, time::Duration};
+
+use bytes::{Buf, Bytes, BytesMut};
+use futures_util::{FutureExt, future::LocalBoxFuture};
+use tokio::{
+    io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf, split},
+    select,
+    sync::watch,
+    time::timeout,
+};
+use wire::Socket;
+
+use crate::{
+    BUFFER_BYTES_MAX,
+    reply::{Reply, TOO_LARGE, error},
+    request::{Malformed, Parser},
+    server::Shared,
+    session::{Action, Session},
+};
+
+/// Commands in flight. Their replies are held in memory until their turn.
+const PIPELINE_MAX: usize = 64;
+
+/// An idle connection keeps a buffer of the first size, and none larger than the second.
+const READ_BYTES: usize = 4 << 10;
+const KEPT_BYTES_MAX: usize = 8 << 10;
+
+/// While all connections together hold this much, those that hold more than the second size are closed.
+const ALL_BUFFERS_BYTES_MAX: i64 = 512 << 20;
+const SMALL_BUFFERS_BYTES_MAX: i64 = 64 << 10;
+
+/// How long a caller may leave its replies unread once they fill the buffer, or the connection ends.
+const STALL_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Closing a socket with unread input resets it, which can destroy the last replies on their way.
+const LINGER: Duration = Duration::from_millis(200);
+
+struct Connection {
+    shared: Rc<Shared>,
+    session: Session,
+    writer: WriteHalf<Socket>,
+    parser: Parser,
+    input: BytesMut,
+    output: BytesMut,
+    /// TLS has a buffer of its own.
+    needs_flush: bool,
+    /// The names and future replies of the commands in flight, and the key of the last.
+    pending: VecDeque<(Bytes, LocalBoxFuture<'static, Reply>)>,
+    last_key: Bytes,
+    /// Its part of the metric.
+    counted_bytes: i64,
+}
+
+pub(crate) async fn serve(socket: Socket, shared: Rc<Shared>, mut draining: watch::Receiver<bool>) -> io::Result<()> {
+    let (mut reader, writer) = split(socket);
+    let mut connection = Connection {
+        session: Session::new(Rc::clone(&shared)),
+        shared,
+        writer,
+        parser: Parser::default(),
+        input: BytesMut::new(),
+        output: BytesMut::new(),
+        needs_flush: false,
+        pending: VecDeque::new(),
+        last_key: Bytes::new(),
+        counted_bytes: 0,
+    };
+    while connection.receive(&mut reader, &mut draining).await? && connection.answer_all(&draining).await? {}
+    connection.send_until(0).await?;
+    drop(
+        timeout(LINGER, async {
+            connection.writer.shutdown().await?;
+            tokio::io::copy(&mut reader, &mut tokio::io::sink()).await
+        })
+        .await,
+    );
+    Ok(())
+}
+
+impl Connection {
+    /// Sends replies until more input arrives. Returns `false` if none will.
+    async fn receive(
+        &mut self,
+        reader: &mut ReadHalf<Socket>,
+        draining: &mut watch::Receiver<bool>,
+    ) -> io::Result<bool> {
+        loop {
+            self.check_memory()?;
+            self.input.reserve(READ_BYTES);
+            let has_output = !self.output.is_empty() || self.needs_flush;
+            select! {
+                biased;
+                sent = send(&mut self.writer, &mut self.output, &mut self.needs_flush), if has_output => sent?,
+                _ = draining.wait_for(|is_draining| *is_draining) => return Ok(false),
+                read = reader.read_buf(&mut self.input) => return Ok(read? > 0),
+            }
+        }
+    }
+
+    /// Answers the complete requests. Returns whether the connection stays open.
+    async fn answer_all(&mut self, draining: &watch::Receiver<bool>) -> io::Result<bool> {
+        let is_large = self.input.capacity() > KEPT_BYTES_MAX;
+        while !self.session.has_quit && !*draining.borrow() {
+            let request = match self.parser.next(&mut self.input, self.session.request_bytes_max()) {
+                Ok(Some(request)) => request,
+                Ok(None) => break,
+                Err(Malformed(reason)) => {
+                    self.finish_pending(0).await?;
+                    self.shared.metrics.refuse(b"protocol", reason);
+                    error(format!("ERR Protocol error: {reason}")).encode(self.session.protocol, &mut self.output);
+                    return Ok(false);
+                }
+            };
+            self.answer(request).await?;
+        }
+        self.finish_pending(0).await?;
+        if is_large && self.input.is_empty() {
+            self.input = BytesMut::new();
+        }
+        Ok(!self.session.has_quit)
+    }
+
+    async fn answer(&mut self, request: Vec<Bytes>) -> io::Result<()> {
+        let name = request[0].clone();
+        match self.session.classify(request) {
+            Action::OnKey(key, plan, queues) => {
+                // The queue of a key keeps the order of its own commands.
+                let may_overlap = key == self.last_key || self.session.has_independent_keys();
+                self.finish_pending(if may_overlap { PIPELINE_MAX - 1 } else { 0 }).await?;
+                self.pending.push_back((name, plan.start(&queues, key.clone()).boxed_local()));
+                self.last_key = key;
+                Ok(())
+            }
+            Action::Alone(request) => {
+                self.finish_pending(0).await?;
+                // Boxed, so that an idle connection does not hold its state.
+                let reply = Box::pin(self.session.execute(request)).await;
+                self.add_reply(&name, reply).await
+            }
+        }
+    }
+
+    async fn finish_pending(&mut self, left: usize) -> io::Result<()> {
+        while self.pending.len() > left {
+            let Some((name, mut reply)) = self.pending.pop_front() else { break };
+            let reply = match (&mut reply).now_or_never() {
+                Some(reply) => reply,
+                None => {
+                    // Earlier replies need not wait for this one.
+                    send(&mut self.writer, &mut self.output, &mut self.needs_flush).now_or_never().transpose()?;
+                    reply.await
+                }
+            };
+            self.add_reply(&name, reply).await?;
+        }
+        Ok(())
+    }
+
+    async fn add_reply(&mut self, name: &[u8], reply: Reply) -> io::Result<()> {
+        let reply = if reply.bytes() > BUFFER_BYTES_MAX { TOO_LARGE } else { reply };
+        self.shared.metrics.count(name, &reply);
+        self.session.note(&reply);
+        reply.encode(self.session.protocol, &mut self.output);
+        if self.output.len() > BUFFER_BYTES_MAX {
+            self.send_until(BUFFER_BYTES_MAX).await?;
+        }
+        self.check_memory()
+    }
+
+    async fn send_until(&mut self, left_bytes: usize) -> io::Result<()> {
+        while self.output.len() > left_bytes || left_bytes == 0 && self.needs_flush {
+            let sent = timeout(STALL_TIMEOUT, send(&mut self.writer, &mut self.output, &mut self.needs_flush)).await;
+            sent.inspect_err(|_| self.shared.metrics.refuse(b"buffers", "a caller did not read its replies"))??;
+        }
+        Ok(())
+    }
+
+    fn check_memory(&mut self) -> io::Result<()> {
+        let bytes = (self.parser.bytes() + self.input.len() + self.output.len() + self.session.queued_bytes()) as i64;
+        let (metrics, growth) = (&self.shared.metrics, bytes - std::mem::replace(&mut self.counted_bytes, bytes));
+        let all_bytes = metrics.buffered_bytes.inc_by(growth) + growth;
+        if growth > 0 && all_bytes > ALL_BUFFERS_BYTES_MAX && bytes > SMALL_BUFFERS_BYTES_MAX {
+            metrics.refuse(b"buffers", "requests and unread replies fill the proxy's memory; a connection was closed");
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.shared.metrics.buffered_bytes.dec_by(self.counted_bytes);
+    }
+}
+
+/// Makes some progress with the output. It can be cancelled without loss.
+async fn send(writer: &mut WriteHalf<Socket>, output: &mut BytesMut, needs_flush: &mut bool) -> io::Result<()> {
+    poll_fn(|context| {
+        if output.is_empty() {
+            return Pin::new(&mut *writer).poll_flush(context).map_ok(|()| *needs_flush = false);
+        }
+        let written = std::task::ready!(Pin::new(&mut *writer).poll_write(context, output))?;
+        let is_large = output.capacity() > KEPT_BYTES_MAX || output.len() > KEPT_BYTES_MAX;
+        output.advance(written);
+        if is_large && output.is_empty() {
+            *output = BytesMut::new();
+        }
+        *needs_flush = true;
+        Poll::Ready(if written == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(()) })
+    })
+    .await
+}

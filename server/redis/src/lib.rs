@@ -1,0 +1,57 @@
+//! `quorate redis`: a stateless proxy that serves strong buckets over the Redis protocol, so that session, cache, lock and
+//! rate-limit libraries work unchanged (`docs/guides/redis-protocol.md`). It is an ordinary client of the cluster, and not a
+//! general replacement for Redis.
+//!
+//! A command, transaction or script is a function from one key's state to its next state and a reply (`state`, `commands`,
+//! `script`). A `queue` per key applies the waiting ones between one read and one conditional write. `transaction` spreads
+//! commands over the queues of their keys, and `keyspace` has those that scan. A `session` is the state of a `connection`.
+//!
+//! Everything runs on one thread, besides the I/O thread of each user's client.
+
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
+mod commands;
+mod connection;
+mod glob;
+mod keyspace;
+mod metrics;
+mod queue;
+mod reply;
+mod request;
+mod script;
+mod server;
+mod session;
+mod state;
+mod transaction;
+mod users;
+
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+
+pub use server::Proxy;
+
+/// The most bytes of one request, of one transaction, of one reply, and of a connection's unread replies.
+const BUFFER_BYTES_MAX: usize = 32 << 20;
+
+pub struct Config {
+    pub listen: SocketAddr,
+    /// For metrics and health checks.
+    pub http_listen: Option<SocketAddr>,
+    pub databases: BTreeMap<u16, Database>,
+    /// The cluster. No credentials in it are used.
+    pub url: quorate::Url,
+    /// For the checks at startup and of health, and never for a caller.
+    pub own_client: quorate::Builder,
+    /// With its certificate, callers must use TLS.
+    pub tls: Option<wire::TlsFiles>,
+    pub connections_max: usize,
+    pub has_scripts: bool,
+    /// How long a command may take, including retries.
+    pub timeout: Duration,
+}
+
+#[derive(Clone, Debug)]
+pub struct Database {
+    pub bucket: String,
+    /// Whether commands on several keys may be atomic only for each key, and a pipeline ordered only for each key.
+    pub has_independent_keys: bool,
+}

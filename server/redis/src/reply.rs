@@ -1,0 +1,153 @@
+//! Replies, their encoding in RESP2 and RESP3, and the errors that stand for the client's.
+
+use std::borrow::Cow;
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+/// Errors may quote their command's arguments.
+const QUOTED_BYTES_MAX: usize = 64;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Reply {
+    Status(Cow<'static, str>),
+    Integer(i64),
+    Bulk(Bytes),
+    Null,
+    /// The reply to an aborted `EXEC`, which differs from `Null` in RESP2.
+    NullArray,
+    Array(Vec<Self>),
+    Map(Vec<(Self, Self)>),
+    /// Begins with its code. Redis would reply with an error too, or the cluster has failed.
+    Error(Cow<'static, str>),
+    /// Says why the proxy does not do what Redis would. Libraries hide these, so they are counted and logged.
+    Refusal(Cow<'static, str>),
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    #[default]
+    Resp2,
+    Resp3,
+}
+
+pub(crate) const OK: Reply = Reply::Status(Cow::Borrowed("OK"));
+pub(crate) const WRONG_TYPE: Reply =
+    Reply::Error(Cow::Borrowed("WRONGTYPE Operation against a key holding the wrong kind of value"));
+pub(crate) const NOT_AN_INTEGER: Reply = Reply::Error(Cow::Borrowed("ERR value is not an integer or out of range"));
+/// It may be an option of a later Redis.
+pub(crate) const SYNTAX: Reply = Reply::Refusal(Cow::Borrowed("syntax error"));
+pub(crate) const TOO_LARGE: Reply = Reply::Refusal(Cow::Borrowed("the reply would have more than 32 MiB"));
+
+pub(crate) fn error(text: impl Into<Cow<'static, str>>) -> Reply {
+    Reply::Error(text.into())
+}
+
+pub(crate) fn refusal(reason: impl Into<Cow<'static, str>>) -> Reply {
+    Reply::Refusal(reason.into())
+}
+
+/// Clients repeat a command after this error, so it must mean that nothing was changed.
+pub(crate) fn try_again(reason: &str) -> Reply {
+    error(format!("TRYAGAIN {reason}"))
+}
+
+/// No client repeats a command after an error code that it does not know.
+pub(crate) fn in_doubt(reason: &str) -> Reply {
+    error(format!("INDOUBT the command may have taken effect, in whole or in part: {reason}"))
+}
+
+pub(crate) fn quoted(argument: &[u8]) -> String {
+    format!("'{}'", argument[..argument.len().min(QUOTED_BYTES_MAX)].escape_ascii())
+}
+
+impl Reply {
+    pub(crate) fn text(text: impl Into<String>) -> Self {
+        Self::Bulk(text.into().into())
+    }
+
+    pub(crate) fn count(count: usize) -> Self {
+        Self::Integer(count as i64)
+    }
+
+    /// The text of an error, or nothing.
+    pub(crate) fn message(&self) -> Cow<'_, str> {
+        match self {
+            Self::Error(text) => Cow::Borrowed(text),
+            Self::Refusal(reason) => format!("ERR {reason}").into(),
+            _ => "".into(),
+        }
+    }
+
+    /// Roughly its encoded size.
+    pub(crate) fn bytes(&self) -> usize {
+        const HEAD_BYTES: usize = 8;
+        HEAD_BYTES
+            + match self {
+                Self::Status(text) | Self::Error(text) | Self::Refusal(text) => text.len(),
+                Self::Bulk(bytes) => bytes.len(),
+                Self::Array(items) => items.iter().map(Self::bytes).sum(),
+                Self::Map(pairs) => pairs.iter().map(|(name, value)| name.bytes() + value.bytes()).sum(),
+                Self::Integer(_) | Self::Null | Self::NullArray => 0,
+            }
+    }
+
+    pub(crate) fn encode(&self, protocol: Protocol, out: &mut BytesMut) {
+        let mut line = |kind: u8, text: &str| {
+            out.put_u8(kind);
+            // A line break would end the reply, and the rest would pass for the next one.
+            out.extend(text.bytes().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }));
+            out.put_slice(b"\r\n");
+        };
+        match (self, protocol) {
+            (Self::Status(text), _) => line(b'+', text),
+            (Self::Error(_) | Self::Refusal(_), _) => line(b'-', &self.message()),
+            (Self::Integer(number), _) => line(b':', &number.to_string()),
+            (Self::Null | Self::NullArray, Protocol::Resp3) => line(b'_', ""),
+            (Self::Null, Protocol::Resp2) => line(b'$', "-1"),
+            (Self::NullArray, Protocol::Resp2) => line(b'*', "-1"),
+            (Self::Bulk(bytes), _) => {
+                line(b'$', &bytes.len().to_string());
+                out.put_slice(bytes);
+                out.put_slice(b"\r\n");
+            }
+            (Self::Array(items), _) => {
+                line(b'*', &items.len().to_string());
+                items.iter().for_each(|item| item.encode(protocol, out));
+            }
+            (Self::Map(pairs), _) => {
+                match protocol {
+                    Protocol::Resp2 => line(b'*', &(2 * pairs.len()).to_string()),
+                    Protocol::Resp3 => line(b'%', &pairs.len().to_string()),
+                }
+                pairs.iter().flat_map(|(name, value)| [name, value]).for_each(|item| item.encode(protocol, out));
+            }
+        }
+    }
+}
+
+impl From<bool> for Reply {
+    fn from(is_true: bool) -> Self {
+        Self::Integer(is_true.into())
+    }
+}
+
+impl From<Option<Bytes>> for Reply {
+    fn from(bytes: Option<Bytes>) -> Self {
+        bytes.map_or(Self::Null, Self::Bulk)
+    }
+}
+
+impl From<quorate::Error> for Reply {
+    fn from(failed: quorate::Error) -> Self {
+        let message = failed.message();
+        match failed.code() {
+            _ if failed.maybe_applied() => in_doubt(message),
+            "storage_full" => error(format!("OOM {message}")),
+            "forbidden" => error(format!("NOPERM {message}")),
+            "unauthenticated" => error(format!("NOAUTH Authentication required: {message}")),
+            "too_large" | "invalid_request" | "unsupported" => refusal(message.to_owned()),
+            _ if failed.retryable() => try_again(message),
+            _ => error(format!("ERR {message}")),
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Parses requests: arrays of strings, or inline commands. Lengths are checked before anything is allocated, which the
+//! general RESP parsers do not offer.
+
+use std::mem;
+
+use bytes::{Buf, Bytes, BytesMut};
+
+/// The longest inline command, as in Redis, and the longest line with a length.
+const INLINE_BYTES_MAX: usize = 64 << 10;
+const HEAD_BYTES_MAX: usize = 24;
+
+/// What an argument takes in memory besides its bytes.
+pub(crate) const ARGUMENT_BYTES: usize = size_of::<Bytes>();
+
+/// Keeps the complete arguments of an incomplete request, so that no byte is parsed twice.
+#[derive(Debug, Default)]
+pub(crate) struct Parser {
+    arguments: Vec<Bytes>,
+    missing: usize,
+    bytes: usize,
+}
+
+/// After this, the start of the next request is unknown, and the connection must end.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Malformed(pub(crate) &'static str);
+
+impl Parser {
+    /// The memory that an incomplete request holds.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Takes the next request, which has at least one argument, from the front of `input`.
+    pub(crate) fn next(&mut self, input: &mut BytesMut, bytes_max: usize) -> Result<Option<Vec<Bytes>>, Malformed> {
+        let too_large = Err(Malformed("the request is too large"));
+        while self.missing == 0 {
+            let is_array = input.first() == Some(&b'*');
+            let line_bytes_max = if is_array { HEAD_BYTES_MAX } else { INLINE_BYTES_MAX.min(bytes_max) };
+            let Some(line) = line(input, line_bytes_max)? else { return Ok(None) };
+            let (end, mut words) = (line.len(), Vec::new());
+            match is_array {
+                true if line.starts_with(b"*-1\r") => {}
+                true => self.missing = length(line)?,
+                false => words = inline(line)?,
+            }
+            input.advance(end);
+            if !words.is_empty() {
+                return Ok(Some(words));
+            }
+        }
+        if self.missing > bytes_max / ARGUMENT_BYTES {
+            return too_large;
+        }
+        while self.missing > 0 {
+            let Some(head) = line(input, HEAD_BYTES_MAX)? else { return Ok(None) };
+            if head[0] != b'$' {
+                return Err(Malformed("expected '$'"));
+            }
+            let (start, length) = (head.len(), length(head)?);
+            if length.saturating_add(self.bytes + ARGUMENT_BYTES) > bytes_max {
+                return too_large;
+            }
+            let Some(rest) = input.get(start..start + length + 2) else { return Ok(None) };
+            let argument = rest.strip_suffix(b"\r\n").ok_or(Malformed("a string is longer than its length"))?;
+            // A copy, so that a queued command does not hold the whole buffer.
+            self.arguments.push(Bytes::copy_from_slice(argument));
+            (self.missing, self.bytes) = (self.missing - 1, self.bytes + length + ARGUMENT_BYTES);
+            input.advance(start + length + 2);
+        }
+        Ok(Some(mem::take(self).arguments))
+    }
+}
+
+/// The first line with its line feed, if it is complete.
+fn line(input: &[u8], bytes_max: usize) -> Result<Option<&[u8]>, Malformed> {
+    match input.iter().take(bytes_max).position(|byte| *byte == b'\n') {
+        None if input.len() >= bytes_max => Err(Malformed("a line is too long")),
+        end => Ok(end.map(|end| &input[..=end])),
+    }
+}
+
+fn length(line: &[u8]) -> Result<usize, Malformed> {
+    let digits = line[1..].strip_suffix(b"\r\n").and_then(|digits| str::from_utf8(digits).ok());
+    digits.and_then(|digits| digits.parse().ok()).ok_or(Malformed("invalid length"))
+}
+
+fn inline(line: &[u8]) -> Result<Vec<Bytes>, Malformed> {
+    let words: Vec<&[u8]> = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect();
+    // A web page can make a browser post commands to a port on loopback.
+    if words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"POST") || name.eq_ignore_ascii_case(b"Host:")) {
+        return Err(Malformed("this port does not serve HTTP"));
+    }
+    if line.iter().any(|byte| matches!(byte, b'"' | b'\'')) {
+        return Err(Malformed("quotes are not supported in inline commands"));
+    }
+    Ok(words.into_iter().map(Bytes::copy_from_slice).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::{Bytes, BytesMut};
+    use proptest::{collection::vec, prelude::any, proptest, sample::select};
+
+    use super::{ARGUMENT_BYTES, Malformed, Parser};
+    use crate::reply::{Protocol, Reply};
+
+    const BYTES_MAX: usize = 1_000;
+
+    fn parse(bytes: &[u8], chunk_bytes: usize) -> Result<Vec<Vec<Bytes>>, Malformed> {
+        let (mut parser, mut input, mut requests) = (Parser::default(), BytesMut::new(), Vec::new());
+        for chunk in bytes.chunks(chunk_bytes) {
+            input.extend_from_slice(chunk);
+            while let Some(request) = parser.next(&mut input, BYTES_MAX)? {
+                assert!(!request.is_empty());
+                requests.push(request);
+            }
+            assert!(parser.bytes() + input.len() <= BYTES_MAX);
+        }
+        Ok(requests)
+    }
+
+    #[test]
+    fn a_request_past_the_limit_is_refused_before_it_has_arrived() {
+        let head = |length: usize| format!("*1\r\n${length}\r\n");
+        assert_eq!(parse(head(BYTES_MAX - ARGUMENT_BYTES).as_bytes(), 99), Ok(Vec::new()));
+        let too_long = "x".repeat(BYTES_MAX);
+        for text in
+            [&head(BYTES_MAX - ARGUMENT_BYTES + 1), &head(usize::MAX), "*32\r\n", &too_long, "POST / HTTP/1.1\r\n"]
+        {
+            assert!(parse(text.as_bytes(), 99).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn inline_commands_and_empty_requests_are_accepted() {
+        assert_eq!(parse(b"\r\n*0\r\n*-1\r\nGET  a\nPING\r\n", 3).unwrap(), [&["GET", "a"][..], &["PING"]]);
+    }
+
+    proptest! {
+        #[test]
+        fn requests_survive_any_fragmentation(requests in vec(vec(vec(any::<u8>(), 0..20), 1..5), 1..5), chunk in 1..40_usize) {
+            let mut bytes = BytesMut::new();
+            for request in &requests {
+                let arguments = request.iter().map(|argument| Reply::Bulk(argument.clone().into()));
+                Reply::Array(arguments.collect()).encode(Protocol::Resp2, &mut bytes);
+            }
+            assert_eq!(parse(&bytes, chunk).unwrap(), requests);
+        }
+
+        #[test]
+        fn any_input_has_one_result_in_bounded_memory(
+            parts in vec(select(&["*", "$", "\r\n", "\r", "\n", "0", "1", "2", "-", "9999999999", "a", " ", "*1\r\n", "$1\r\n"]), 0..40),
+        ) {
+            let bytes = parts.concat().into_bytes();
+            assert_eq!(parse(&bytes, 1), parse(&bytes, 999));
+        }
+    }
+}

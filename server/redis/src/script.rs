@@ -1,0 +1,212 @@
+//! Lua scripts on one key. They run in one interpreter, which gives them no files, loaders or bytecode, nothing that they
+//! could change for another script, and limited memory and time.
+//!
+//! `sandbox.lua` builds their environment and imitates Lua 5.1, with the help of [`source`]. [`values`] converts replies.
+
+mod source;
+mod values;
+
+use std::{
+    cell::RefCell,
+    collections::{HashMap, VecDeque},
+    mem,
+    rc::Rc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, VmState, chunk::ChunkMode};
+
+use crate::{
+    BUFFER_BYTES_MAX,
+    commands::{Command, Keys, integer},
+    reply::{Reply, error, quoted, refusal},
+    request::ARGUMENT_BYTES,
+    state::State,
+};
+
+/// A script holds up all callers of the proxy while it runs. Those of libraries take microseconds.
+const TIME_MAX: Duration = Duration::from_millis(500);
+const INSTRUCTIONS_PER_CHECK: u32 = 200;
+
+/// Room for a few copies of the largest value.
+const MEMORY_BYTES_MAX: usize = 96 << 20;
+
+/// The cache drops its oldest scripts beyond these limits, and clients then load them again.
+const CACHED_MAX: usize = 1_000;
+const CACHED_BYTES_MAX: usize = 4 << 20;
+const SOURCE_BYTES_MAX: usize = 256 << 10;
+
+pub(crate) struct Scripts {
+    lua: Lua,
+    environment: Table,
+    /// Runs a compiled script, and returns whether it has succeeded, and its result or error.
+    runner: Function,
+    running: Rc<RefCell<Option<Running>>>,
+    cache: RefCell<Cache>,
+}
+
+#[derive(Default)]
+struct Cache {
+    by_digest: HashMap<String, Function>,
+    /// Digests and lengths, oldest first.
+    order: VecDeque<(String, usize)>,
+}
+
+/// A script with its arguments.
+pub(crate) struct Call {
+    scripts: Rc<Scripts>,
+    function: Function,
+    keys: Vec<Bytes>,
+    arguments: Vec<Bytes>,
+}
+
+struct Running {
+    state: State,
+    key: Option<Bytes>,
+    deadline: Instant,
+    /// The bytes of all its commands, which bound what it adds to a hash.
+    sent_bytes: usize,
+    /// Ends the script, even within `pcall`, and discards its writes.
+    refusal: Option<Reply>,
+}
+
+impl Scripts {
+    pub(crate) fn new() -> mlua::Result<Self> {
+        let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::default())?;
+        let running = Rc::new(RefCell::new(None::<Running>));
+        let [for_hook, for_check, for_refuse, for_call] = [(); 4].map(|()| Rc::clone(&running));
+        let check = lua.create_function(move |_, ()| with(&for_check, |_| Ok(())))?;
+        let refuse =
+            lua.create_function(move |_, reason: String| with(&for_refuse, |_| Err::<(), _>(refusal(reason))))?;
+        let call = lua.create_function(move |lua, arguments: MultiValue| {
+            let reply = with(&for_call, |running| running.call(values::request(&arguments)))?;
+            values::to_lua(lua, &reply)
+        })?;
+        let sha1 = lua.create_function(|_, text: LuaString| Ok(digest(&text.as_bytes())))?;
+        let sandbox = lua.load(include_str!("script/sandbox.lua")).set_name("=sandbox");
+        let (environment, runner) = sandbox.call((check, refuse, call, sha1))?;
+        let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK);
+        lua.set_global_hook(triggers, move |_, _| with(&for_hook, |_| Ok(VmState::Continue)))?;
+        lua.set_memory_limit(MEMORY_BYTES_MAX)?;
+        Ok(Self { lua, environment, runner, running, cache: RefCell::default() })
+    }
+
+    /// Returns the script's digest.
+    pub(crate) fn load(&self, text: &[u8]) -> Result<String, Reply> {
+        if text.len() > SOURCE_BYTES_MAX || text.starts_with(b"#!") {
+            return Err(refusal(format!("a script has at most {SOURCE_BYTES_MAX} bytes, and no #! line with flags")));
+        }
+        let (name, Cache { by_digest, order }) = (digest(text), &mut *self.cache.borrow_mut());
+        if by_digest.contains_key(&name) {
+            return Ok(name);
+        }
+        let chunk = self.lua.load(source::adapt(text)).set_name("=user_script").set_mode(ChunkMode::Text);
+        let compiled = chunk.set_environment(self.environment.clone()).into_function();
+        by_digest.insert(name.clone(), compiled.map_err(|why| error(format!("ERR Error compiling script: {why}")))?);
+        order.push_back((name.clone(), text.len()));
+        while order.len() > CACHED_MAX || order.iter().map(|(_, bytes)| bytes).sum::<usize>() > CACHED_BYTES_MAX {
+            order.pop_front().map(|(oldest, _)| by_digest.remove(&oldest));
+        }
+        Ok(name)
+    }
+
+    pub(crate) fn find(&self, digest: &[u8]) -> Option<Function> {
+        self.cache.borrow().by_digest.get(&String::from_utf8_lossy(digest).to_ascii_lowercase()).cloned()
+    }
+
+    pub(crate) fn flush(&self) {
+        self.cache.take();
+    }
+
+    /// `arguments` begin with the number of keys.
+    pub(crate) fn call(self: &Rc<Self>, digest: &[u8], arguments: &[Bytes]) -> Result<Call, Reply> {
+        let count = usize::try_from(integer(&arguments[0])?).ok();
+        let split = count.and_then(|count| arguments[1..].split_at_checked(count));
+        let (keys, arguments) =
+            split.ok_or_else(|| error("ERR Number of keys can't be greater than number of args"))?;
+        let function = self.find(digest).ok_or_else(|| error("NOSCRIPT No matching script. Please use EVAL."))?;
+        if keys.iter().any(|key| *key != keys[0]) {
+            return Err(refusal("a script may have only one key; nothing was changed"));
+        }
+        Ok(Call { scripts: Rc::clone(self), function, keys: keys.to_vec(), arguments: arguments.to_vec() })
+    }
+}
+
+impl Call {
+    pub(crate) fn key(&self) -> Option<&Bytes> {
+        self.keys.first()
+    }
+
+    /// As in Redis, the writes before a script's own error remain.
+    pub(crate) fn run(&self, state: &mut State) -> Reply {
+        let Scripts { lua, runner, running, .. } = &*self.scripts;
+        let (key, deadline) = (self.key().cloned(), Instant::now() + TIME_MAX);
+        running.replace(Some(Running { state: state.clone(), key, deadline, sent_bytes: 0, refusal: None }));
+        let list = |items: &[Bytes]| {
+            lua.create_sequence_from(
+                items.iter().map(|item| lua.create_string(item)).collect::<mlua::Result<Vec<_>>>()?,
+            )
+        };
+        let result = (|| runner.call((&self.function, list(&self.keys)?, list(&self.arguments)?)))();
+        let Running { state: mut after, refusal: refused, .. } = running.take().expect("it was set above");
+        let reply = match (refused, result) {
+            (Some(refused), _) => refused,
+            (None, Ok((true, value))) => values::from_lua(&value),
+            (None, Ok((false, thrown))) => values::from_error(&thrown),
+            (None, Err(failed)) => refusal(format!("the script has failed: {failed}")),
+        };
+        if !matches!(reply, Reply::Refusal(_)) {
+            mem::swap(state, &mut after);
+        }
+        reply
+    }
+}
+
+impl Running {
+    /// An `Err` ends the script. The errors of commands are its to handle.
+    fn call(&mut self, request: Result<Vec<Bytes>, Reply>) -> Result<Reply, Reply> {
+        let result = request.and_then(|request| self.execute(&request));
+        result.or_else(|error| if matches!(error, Reply::Refusal(_)) { Err(error) } else { Ok(error) })
+    }
+
+    fn execute(&mut self, request: &[Bytes]) -> Result<Reply, Reply> {
+        self.sent_bytes += request.iter().map(|argument| argument.len() + ARGUMENT_BYTES).sum::<usize>();
+        if self.sent_bytes > BUFFER_BYTES_MAX {
+            return Err(refusal("the script's commands have more than 32 MiB; nothing was changed"));
+        }
+        let (command, arguments) = (Command::of(request)?, &request[1..]);
+        if command.keys == Keys::None {
+            return (command.handler)(&mut self.state, arguments);
+        }
+        if let Some(part) = command.parts(arguments).find(|part| Some(&part[0]) != self.key.as_ref()) {
+            let key = quoted(&part[0]);
+            return Err(refusal(format!("a script may use only its one declared key, not {key}; nothing was changed")));
+        }
+        let replies = command.parts(arguments).map(|part| (command.handler)(&mut self.state, &part[1..]));
+        Ok(command.keys.combine(replies.collect::<Result<_, _>>()?))
+    }
+}
+
+/// Does something for the running script, unless it is out of time or was refused.
+fn with<T>(running: &RefCell<Option<Running>>, act: impl FnOnce(&mut Running) -> Result<T, Reply>) -> mlua::Result<T> {
+    let stopped = || mlua::Error::runtime("the script was stopped");
+    let mut running = running.borrow_mut();
+    let running = running.as_mut().filter(|running| running.refusal.is_none()).ok_or_else(stopped)?;
+    let result = match Instant::now() < running.deadline {
+        true => act(running),
+        false => Err(refusal(format!("the script ran for more than {TIME_MAX:?}; nothing was changed"))),
+    };
+    result.map_err(|refused| {
+        running.refusal = Some(refused);
+        stopped()
+    })
+}
+
+fn digest(text: &[u8]) -> String {
+    let sha1 = ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, text);
+    sha1.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,78 @@
+//! What scripts can and can't do. The end-to-end tests compare their results with those of a real server.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+
+use super::{CACHED_MAX, Scripts};
+use crate::{reply::Reply, state::State};
+
+/// Also returns whether the key exists afterward.
+fn run(scripts: &Rc<Scripts>, text: &str) -> (Reply, bool) {
+    let mut state = State::default();
+    let call = scripts.load(text.as_bytes()).and_then(|it| scripts.call(it.as_bytes(), &["1", "k"].map(Bytes::from)));
+    (call.map_or_else(|error| error, |call| call.run(&mut state)), state.entry().is_some())
+}
+
+#[test]
+fn numbers_are_printed_as_in_lua_5_1() {
+    let scripts = Rc::new(Scripts::new().unwrap());
+    for (expression, text) in [
+        ("10/2 .. '..' .. 7/2 .. [[..]] --[[ .. ' ]] ..1e15", "5..3.5..1e+15"),
+        ("tostring(2^10)", "1024"),
+        ("string.format('%d%% %s %5.1f', 3.9, 4/2, 1)", "3% 2   1.0"),
+        ("table.concat({4/2, 'a'}, 2/2)", "21a"),
+        ("(function(...) return select('#', ...) .. '\\'..' end)(unpack({1, 2}))", "2'.."),
+        ("redis.call('SET', KEYS[1], 10/2).ok .. redis.call('GET', KEYS[1])", "OK5"),
+    ] {
+        assert_eq!(run(&scripts, &format!("return {expression}")).0, Reply::text(text), "{expression}");
+    }
+}
+
+#[test]
+fn a_refusal_discards_the_writes_even_within_pcall() {
+    let scripts = Rc::new(Scripts::new().unwrap());
+    for statement in [
+        "redis.pcall('LPUSH', KEYS[1], 1)",
+        "redis.pcall('GET', 'other')",
+        "return os",
+        "return load",
+        "return setmetatable",
+        "return string.dump",
+        "while true do pcall(function() while true do end end) end",
+        "local s = 'x' while true do s = s .. s end",
+        "return ('a'):rep(1e5):find('.-.-.-b')",
+        "return string.rep('a', 1e6):find(string.rep('a', 5e5) .. 'b', 1, true)",
+    ] {
+        let (reply, exists) =
+            run(&scripts, &format!("redis.call('SET', KEYS[1], 1) pcall(function() {statement} end)"));
+        assert!(matches!(reply, Reply::Refusal(_)) && !exists, "{statement}: {reply:?}");
+    }
+    let (reply, exists) = run(&scripts, "redis.call('SET', KEYS[1], 'a') redis.call('INCR', KEYS[1])");
+    assert!(matches!(reply, Reply::Error(_)) && exists);
+}
+
+#[test]
+fn a_script_changes_nothing_for_the_next() {
+    let scripts = Rc::new(Scripts::new().unwrap());
+    for text in [
+        "leak = 1",
+        "redis.call = nil",
+        "string.rep = 1",
+        "table.insert(math, 1)",
+        "_ENV.x = 1",
+        "\x1bLua",
+        "local t = {} t[1] = t return t",
+        "local t = {('x'):rep(1e6)} for _ = 1, 40 do t = {t, t} end return t",
+    ] {
+        assert!(matches!(run(&scripts, text).0, Reply::Error(_) | Reply::Refusal(_)), "{text}");
+    }
+    assert_eq!(run(&scripts, "return string.rep('', 1e15) .. 'a'").0, Reply::text("a"));
+}
+
+#[test]
+fn the_cache_drops_its_oldest_script() {
+    let scripts = Scripts::new().unwrap();
+    let digests: Vec<_> = (0..=CACHED_MAX).map(|it| scripts.load(format!("return {it}").as_bytes()).unwrap()).collect();
+    assert!(scripts.find(digests[0].as_bytes()).is_none() && scripts.find(digests[1].as_bytes()).is_some());
+}

@@ -1,0 +1,99 @@
+//! Converts between replies and Lua values, by Redis's rules for RESP2.
+
+use bytes::Bytes;
+use mlua::{Lua, MultiValue, Table, Value};
+
+use crate::{
+    BUFFER_BYTES_MAX,
+    reply::{Reply, TOO_LARGE, error, refusal},
+};
+
+/// A table may contain itself.
+const DEPTH_MAX: usize = 64;
+
+/// The arguments of `redis.call`.
+pub(super) fn request(arguments: &MultiValue) -> Result<Vec<Bytes>, Reply> {
+    let mut bytes = 0;
+    let mut argument = |value: &Value| match value {
+        Value::String(text) => {
+            bytes += text.as_bytes().len();
+            if bytes > BUFFER_BYTES_MAX { Err(TOO_LARGE) } else { Ok(Bytes::copy_from_slice(&text.as_bytes())) }
+        }
+        Value::Integer(number) => Ok(number.to_string().into()),
+        Value::Number(number) => Ok(number.to_string().into()),
+        _ => Err(error("ERR Command arguments must be strings or integers")),
+    };
+    match arguments.is_empty() {
+        true => Err(error("ERR Please specify at least one argument for this call")),
+        false => arguments.iter().map(&mut argument).collect(),
+    }
+}
+
+pub(super) fn to_lua(lua: &Lua, reply: &Reply) -> mlua::Result<Value> {
+    let field = |name: &str, text: &str| lua.create_table_from([(name, text)]).map(Value::Table);
+    let list = |items: Vec<&Reply>| {
+        let values: mlua::Result<Vec<_>> = items.into_iter().map(|item| to_lua(lua, item)).collect();
+        lua.create_sequence_from(values?).map(Value::Table)
+    };
+    match reply {
+        Reply::Status(text) => field("ok", text),
+        Reply::Error(_) | Reply::Refusal(_) => field("err", &reply.message()),
+        // Lua 5.1 has only floats, which do not wrap around.
+        Reply::Integer(number) => Ok(Value::Number(*number as f64)),
+        Reply::Bulk(bytes) => lua.create_string(bytes).map(Value::String),
+        Reply::Null | Reply::NullArray => Ok(Value::Boolean(false)),
+        Reply::Array(items) => list(items.iter().collect()),
+        Reply::Map(pairs) => list(pairs.iter().flat_map(|(name, value)| [name, value]).collect()),
+    }
+}
+
+/// A script's result.
+pub(super) fn from_lua(value: &Value) -> Reply {
+    let mut spare_bytes = BUFFER_BYTES_MAX;
+    convert(value, 0, &mut spare_bytes).unwrap_or_else(|refused| refused)
+}
+
+/// What a script has raised.
+pub(super) fn from_error(thrown: &Value) -> Reply {
+    match thrown {
+        Value::Table(table) => error(text_of(table, "err").unwrap_or_else(|| "ERR unknown error".into())),
+        Value::String(text) => error(format!("ERR {}", text.to_string_lossy())),
+        Value::Error(failed) => refusal(format!("the script has failed: {failed}")),
+        _ => error("ERR unknown error"),
+    }
+}
+
+fn convert(value: &Value, depth: usize, spare_bytes: &mut usize) -> Result<Reply, Reply> {
+    let reply = match value {
+        Value::Boolean(true) => Reply::Integer(1),
+        Value::Integer(number) => Reply::Integer(*number),
+        Value::Number(number) => Reply::Integer(*number as i64),
+        Value::String(text) => Reply::Bulk(Bytes::copy_from_slice(&text.as_bytes())),
+        Value::Table(_) if depth == DEPTH_MAX => return Err(refusal("the script's result is nested too deeply")),
+        Value::Table(table) => match (text_of(table, "err"), text_of(table, "ok")) {
+            (Some(text), _) => error(text),
+            (None, Some(text)) => Reply::Status(text.into()),
+            (None, None)
+                if ["double", "map", "set", "big_number", "verbatim_string"].iter().any(|it| has(table, it)) =>
+            {
+                return Err(refusal("a script can't return the types of RESP3"));
+            }
+            (None, None) => {
+                let items = table.sequence_values::<Value>().map_while(Result::ok);
+                Reply::Array(items.map(|item| convert(&item, depth + 1, spare_bytes)).collect::<Result<_, _>>()?)
+            }
+        },
+        _ => Reply::Null,
+    };
+    let own_bytes = size_of::<Reply>() + if matches!(reply, Reply::Array(_)) { 0 } else { reply.bytes() };
+    *spare_bytes = spare_bytes.checked_sub(own_bytes).ok_or(TOO_LARGE)?;
+    Ok(reply)
+}
+
+fn has(table: &Table, field: &str) -> bool {
+    table.raw_get::<Value>(field).is_ok_and(|value| !value.is_nil())
+}
+
+fn text_of(table: &Table, field: &str) -> Option<String> {
+    table.raw_get::<Value>(field).ok()?.as_string().map(|text| text.to_string_lossy())
+}
