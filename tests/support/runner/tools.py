@@ -33,9 +33,25 @@ KUBERNETES = {
     "pgrep": "procps",
     "runc": "runc",
 }
+# By language, for tests/clients/redis_libraries.
+REDIS_LIBRARIES = {
+    "java": {"javac": "default-jdk-headless", "mvn": "maven"},
+    "php": {
+        "/usr/share/doc/php-redis": "php-redis",
+        "/usr/share/php/Illuminate/Cache": "php-illuminate-cache",
+        "/usr/share/php/Illuminate/Redis": "php-illuminate-redis",
+        "php": "php-cli",
+    },
+    "ruby": {
+        "/usr/share/doc/ruby-activesupport": "ruby-activesupport",
+        "/usr/share/doc/ruby-redis": "ruby-redis",
+        "ruby": "ruby",
+    },
+}
 ALL = {
     **CI_TIER,
     **KUBERNETES,
+    **{tool: package for tools in REDIS_LIBRARIES.values() for tool, package in tools.items()},
     "/usr/include/capnp/ez-rpc.h": "libcapnp-dev",
     "buildah": "buildah",
     "c++": "g++",
