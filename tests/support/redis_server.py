@@ -98,14 +98,18 @@ class Redis:
 
 
 class Relay(socketserver.ThreadingTCPServer):
-    """Forwards connections to a port, and cuts each after some bytes of replies. With `then_port`, it cuts only one, and
-    then forwards to that port."""
+    """Forwards connections to a port, and cuts each after some bytes of replies.
+
+    With `then_port`, it cuts only one, and then forwards to that port.
+    """
 
     daemon_threads = True
 
-    def __init__(self, port: int, cut_after_bytes: int, then_port: int | None = None) -> None:
+    def __init__(
+        self, port: int, cut_after_bytes: int, then_port: int | None = None, on_cut: Callable[[], object] = lambda: None
+    ) -> None:
         super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
-        self.port, self.cuts = self.server_address[1], 0
+        self.port, self.cuts, self._on_cut = self.server_address[1], 0, on_cut
         self._ports, self._cut_after_bytes = (port, then_port), cut_after_bytes
         threading.Thread(target=self.serve_forever, args=[0.01]).start()
 
@@ -121,5 +125,6 @@ class Relay(socketserver.ThreadingTCPServer):
                 replied += len(data) if source is server else 0
                 if replied > self._cut_after_bytes and not moved_to:
                     self.cuts += 1
+                    self._on_cut()
                     return
                 (request if source is server else server).sendall(data)

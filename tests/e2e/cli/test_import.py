@@ -340,11 +340,16 @@ def test_prune_does_not_delete_most_of_a_bucket_unasked(kv, redis):
     kv("load", redis.url, "--prune", "--dry-run")
     assert "would delete 5 of the 10 keys" in kv.said and len(kv.content()) == 10
     assert kv.json("load", redis.url, "--prune")["removed"] == 5
+    # The items of one list do not outweigh all other keys.
+    redis("RPUSH", "log", *range(20))
+    kv("load", redis.url)
+    redis("DEL", "k0", "k6", "k7", "k8")
+    kv("load", redis.url, "--prune", code=8)
 
     protect("off")
     run(redis, "FLUSHDB; SET other v")
     keyboard, terminal = pty.openpty()
-    for answer, code, keys in ((b"n\n", 2, 5), (b"y\n", 0, 1)):
+    for answer, code, keys in ((b"n\n", 2, 25), (b"y\n", 0, 1)):
         os.write(keyboard, answer)
         assert subprocess.call(kv.command("load", redis.url, "--prune"), stdin=terminal, stderr=terminal) == code
         assert len(kv.content()) == keys
@@ -383,6 +388,12 @@ def test_a_restarted_server_is_read_again_but_causes_no_deletes(kv, program):
         with Relay(first.port, cut_after_bytes=40_000, then_port=second.port) as relay:
             kv("load", f"redis://127.0.0.1:{relay.port}", "--blind", code=1)
         assert "restarted with 0 of its 3000 keys" in kv.said
+
+
+def test_a_source_that_is_flushed_meanwhile_causes_a_warning(kv, redis):
+    fill(redis, "k", 3000)
+    with Relay(redis.port, cut_after_bytes=40_000, on_cut=lambda: redis("FLUSHDB")) as relay:
+        assert "shrunk from 3000 to 0" in kv.json("load", f"redis://127.0.0.1:{relay.port}")["warnings"][0]
 
 
 def test_reversed_lists_have_their_oldest_item_first(kv, redis):

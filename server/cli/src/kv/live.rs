@@ -205,7 +205,8 @@ impl Live {
     /// Checks the source again after it was read.
     pub(super) async fn check(&mut self) -> Result<(), CommandError> {
         let database = Arc::clone(&self.database);
-        let mut warnings = blocking(move || database.check()).await?;
+        let mut warnings =
+            blocking(move || Ok([database.check()?, Vec::from_iter(database.check_size()?)].concat())).await?;
         if self.tally.lock().unwrap_or_else(PoisonError::into_inner).has_restarted {
             warnings
                 .push("Redis may have restarted, so it was read again; keys that it had not saved are missing".into());

@@ -48,6 +48,9 @@ pub(super) enum Action<'a> {
 pub(super) struct Census {
     pub(super) total: u64,
     pub(super) lacking: u64,
+    /// The same in Redis keys, so that one long list does not outweigh all other keys.
+    names: u64,
+    absent_names: u64,
 }
 
 impl Sweep<'_> {
@@ -89,6 +92,7 @@ impl Sweep<'_> {
             connection.scan(Some(&bucket), consistency).with_groups().after(after).chunks(bulk.in_flight.into())
         };
         let (mut batches, mut cursor, mut checked, mut census) = (scan(""), String::new(), 0, Census::default());
+        let mut last_name = None;
         let mut progress = Progress::new("looking for removed keys", Unit::Share, None, 0);
         loop {
             let next = async || {
@@ -104,6 +108,13 @@ impl Sweep<'_> {
             let names: Vec<_> = batch.iter().map(source_name).collect();
             let presence;
             (presence, lookups) = blocking(move || Ok((lookups.presence(&names)?, lookups))).await?;
+            // The items of a group are adjacent.
+            for (name, presence) in batch.iter().map(|key| source_name(key).0).zip(&presence) {
+                if last_name.replace(name.clone()) != Some(name) {
+                    census.names += 1;
+                    census.absent_names += u64::from(*presence == Presence::Absent);
+                }
+            }
             let lacking: Vec<_> = batch.iter().zip(presence).filter(|(_, it)| *it != Presence::Present).collect();
             census.lacking += lacking.len() as u64;
             match action {
@@ -178,7 +189,7 @@ impl Sweep<'_> {
         ))
     }
 
-    fn describe(&self, Census { total, lacking }: Census) -> String {
+    fn describe(&self, Census { total, lacking, .. }: Census) -> String {
         let (lacking, total, Live { bucket, database, .. }) = (grouped(lacking), grouped(total), &*self.live);
         let scope = if self.live.conversion.prefix.is_empty() { "" } else { " with that prefix" };
         format!(
@@ -190,7 +201,7 @@ impl Sweep<'_> {
 
 impl Census {
     fn is_most(self) -> bool {
-        self.lacking > self.total / 2
+        self.lacking > self.total / 2 || self.absent_names > self.names / 2
     }
 }
 

@@ -28,6 +28,16 @@ impl Database {
         Ok(unowned.into_iter().chain(self.check_migrations(&mut seed)?).collect())
     }
 
+    /// Warns if most keys are gone since the database was opened. Fewer may well have expired.
+    pub fn check_size(&self) -> io::Result<Option<String>> {
+        let mut keys = 0;
+        for primary in &self.primaries {
+            keys += parse::<u64>(primary.connection().call(&cmd("DBSIZE"))?)?;
+        }
+        let warning = format!("the source has shrunk from {} to {keys} keys meanwhile; was it flushed?", self.keys());
+        Ok((keys < self.keys() / 2).then_some(warning))
+    }
+
     /// Names the other databases that have keys, if the user may run `INFO`.
     pub(super) fn other_databases(&self) -> io::Result<Option<String>> {
         let mut others = BTreeMap::<i64, u64>::new();

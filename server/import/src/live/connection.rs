@@ -125,8 +125,8 @@ impl Connection {
             self.has_responded |= error.kind() == ErrorKind::ResourceBusy;
             let wait = if self.has_responded { self.server.wait } else { FIRST_WAIT };
             let is_timeout = matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::WouldBlock);
-            let is_final =
-                matches!(error.kind(), ErrorKind::Other | ErrorKind::InvalidData) || is_timeout && !self.has_responded;
+            let is_final = matches!(error.kind(), ErrorKind::Other | ErrorKind::InvalidData)
+                || (is_timeout || error.kind() == ErrorKind::NotConnected) && !self.has_responded;
             if is_final || failing_since.get_or_insert_with(Instant::now).elapsed() >= wait {
                 let reason = if is_timeout { "no response".to_owned() } else { error.to_string() };
                 return Err(io::Error::other(format!("{}: {reason}", self.server)));

@@ -1,6 +1,6 @@
 //! TLS for connections to Redis.
 
-use std::{fs, io, net::TcpStream, path::Path, sync::Arc};
+use std::{fs, io, net::TcpStream, path::Path, sync::Arc, time::Duration};
 
 use tokio_rustls::rustls::{
     self, ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore, SignatureScheme, StreamOwned,
@@ -9,6 +9,9 @@ use tokio_rustls::rustls::{
 };
 
 use super::Url;
+
+/// A port without TLS takes the handshake for the start of a command, and stays silent.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) fn configure(url: &Url) -> io::Result<Arc<ClientConfig>> {
     #[expect(deprecated, reason = "`ring` lacks only post-quantum key exchange, and builds everywhere")]
@@ -37,9 +40,17 @@ pub(super) fn connect(
 ) -> io::Result<StreamOwned<ClientConnection, TcpStream>> {
     let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
     let mut connection = ClientConnection::new(Arc::clone(config), name).map_err(io::Error::other)?;
+    let usual_timeout = socket.read_timeout()?;
+    socket.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
     while connection.is_handshaking() {
-        connection.complete_io(&mut socket)?;
+        connection.complete_io(&mut socket).map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => {
+                io::Error::new(io::ErrorKind::NotConnected, "no TLS response; does this port use TLS?")
+            }
+            _ => error,
+        })?;
     }
+    socket.set_read_timeout(usual_timeout)?;
     Ok(StreamOwned::new(connection, socket))
 }
 
