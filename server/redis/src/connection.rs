@@ -10,7 +10,7 @@ use tokio::{
     io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf, split},
     select,
     sync::watch,
-    time::timeout,
+    time::{Instant, sleep, timeout},
 };
 use wire::Socket;
 
@@ -36,12 +36,16 @@ const SMALL_BUFFERS_BYTES_MAX: i64 = 64 << 10;
 /// How long a caller may leave its replies unread once they fill the buffer, or the connection ends.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Closing a socket with unread input resets it, which can destroy the last replies on their way.
-const LINGER: Duration = Duration::from_millis(200);
+/// How long a socket stays open after its last reply. Input on a closed one resets it, which destroys unread replies.
+const LINGER: Duration = Duration::from_secs(5);
+
+/// How long a caller that the cluster has not admitted may be idle.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Connection {
     shared: Rc<Shared>,
     session: Session,
+    reader: ReadHalf<Socket>,
     writer: WriteHalf<Socket>,
     parser: Parser,
     input: BytesMut,
@@ -51,15 +55,19 @@ struct Connection {
     /// The names and future replies of the commands in flight, and the key of the last.
     pending: VecDeque<(Bytes, LocalBoxFuture<'static, Reply>)>,
     last_key: Bytes,
+    /// The requests since the input was last exhausted.
+    batch_requests: usize,
+    answered_at: Instant,
     /// Its part of the metric.
     counted_bytes: i64,
 }
 
 pub(crate) async fn serve(socket: Socket, shared: Rc<Shared>, mut draining: watch::Receiver<bool>) -> io::Result<()> {
-    let (mut reader, writer) = split(socket);
+    let (reader, writer) = split(socket);
     let mut connection = Connection {
         session: Session::new(Rc::clone(&shared)),
         shared,
+        reader,
         writer,
         parser: Parser::default(),
         input: BytesMut::new(),
@@ -67,27 +75,21 @@ pub(crate) async fn serve(socket: Socket, shared: Rc<Shared>, mut draining: watc
         needs_flush: false,
         pending: VecDeque::new(),
         last_key: Bytes::new(),
+        batch_requests: 0,
+        answered_at: Instant::now(),
         counted_bytes: 0,
     };
-    while connection.receive(&mut reader, &mut draining).await? && connection.answer_all(&draining).await? {}
+    while connection.receive(&mut draining).await? && connection.answer_all(&draining).await? {}
     connection.send_until(0).await?;
-    drop(
-        timeout(LINGER, async {
-            connection.writer.shutdown().await?;
-            tokio::io::copy(&mut reader, &mut tokio::io::sink()).await
-        })
-        .await,
-    );
+    connection.writer.shutdown().await?;
+    let linger = LINGER.saturating_sub(connection.answered_at.elapsed());
+    drop(timeout(linger, tokio::io::copy(&mut connection.reader, &mut tokio::io::sink())).await);
     Ok(())
 }
 
 impl Connection {
     /// Sends replies until more input arrives. Returns `false` if none will.
-    async fn receive(
-        &mut self,
-        reader: &mut ReadHalf<Socket>,
-        draining: &mut watch::Receiver<bool>,
-    ) -> io::Result<bool> {
+    async fn receive(&mut self, draining: &mut watch::Receiver<bool>) -> io::Result<bool> {
         loop {
             self.check_memory()?;
             self.input.reserve(READ_BYTES);
@@ -96,7 +98,8 @@ impl Connection {
                 biased;
                 sent = send(&mut self.writer, &mut self.output, &mut self.needs_flush), if has_output => sent?,
                 _ = draining.wait_for(|is_draining| *is_draining) => return Ok(false),
-                read = reader.read_buf(&mut self.input) => return Ok(read? > 0),
+                read = self.reader.read_buf(&mut self.input) => return Ok(read? > 0),
+                () = sleep(LOGIN_TIMEOUT), if !self.session.is_admitted() => return Ok(false),
             }
         }
     }
@@ -104,10 +107,16 @@ impl Connection {
     /// Answers the complete requests. Returns whether the connection stays open.
     async fn answer_all(&mut self, draining: &watch::Receiver<bool>) -> io::Result<bool> {
         let is_large = self.input.capacity() > KEPT_BYTES_MAX;
+        self.batch_requests = 0;
         while !self.session.has_quit && !*draining.borrow() {
             let request = match self.parser.next(&mut self.input, self.session.request_bytes_max()) {
                 Ok(Some(request)) => request,
-                Ok(None) => break,
+                Ok(None) if self.pending.is_empty() => break,
+                // That may read more input.
+                Ok(None) => {
+                    self.finish_pending(0).await?;
+                    continue;
+                }
                 Err(Malformed(reason)) => {
                     self.finish_pending(0).await?;
                     self.shared.metrics.refuse(b"protocol", reason);
@@ -115,6 +124,7 @@ impl Connection {
                     return Ok(false);
                 }
             };
+            self.batch_requests += 1;
             self.answer(request).await?;
         }
         self.finish_pending(0).await?;
@@ -163,12 +173,27 @@ impl Connection {
     async fn add_reply(&mut self, name: &[u8], reply: Reply) -> io::Result<()> {
         let reply = if reply.bytes() > BUFFER_BYTES_MAX { TOO_LARGE } else { reply };
         self.shared.metrics.count(name, &reply);
-        self.session.note(&reply);
+        let reply = match reply {
+            // go-redis would repeat the whole pipeline, including the commands that have succeeded.
+            Reply::Error(text) if text.starts_with("TRYAGAIN") && self.is_pipelined() => {
+                error(text.replacen("TRYAGAIN", "UNAVAILABLE", 1))
+            }
+            reply => reply,
+        };
+        self.answered_at = Instant::now();
         reply.encode(self.session.protocol, &mut self.output);
         if self.output.len() > BUFFER_BYTES_MAX {
             self.send_until(BUFFER_BYTES_MAX).await?;
         }
         self.check_memory()
+    }
+
+    fn is_pipelined(&mut self) -> bool {
+        // More may have arrived meanwhile. An error or the end of the input shows again at the next read.
+        if self.input.is_empty() {
+            drop(self.reader.read_buf(&mut self.input).now_or_never());
+        }
+        self.batch_requests > 1 || !self.input.is_empty() || self.parser.bytes() > 0
     }
 
     async fn send_until(&mut self, left_bytes: usize) -> io::Result<()> {

@@ -5,7 +5,7 @@
 //! Jobs join a round only before its read. A later one could otherwise miss a write that had completed before it began.
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::{HashMap, VecDeque},
     rc::Rc,
     time::{Duration, Instant, UNIX_EPOCH},
@@ -16,14 +16,16 @@ use quorate::{Bucket, Client, Context, Error, Lookup, cluster_clock::ClusterCloc
 use tokio::{sync::oneshot, task::spawn_local, time::sleep};
 
 use crate::{
+    BUFFER_BYTES_MAX,
     commands::Handler,
-    reply::{OK, Reply, in_doubt, refusal, try_again},
-    script::Call,
+    reply::{OK, Reply, TOO_LARGE, in_doubt, refusal, try_again},
+    script::{Call, TIME_MAX},
     state::{Entry, Expiry, State, Value},
 };
 
 /// Bounds the work that a conflict repeats, and the time for which other keys wait.
 const ROUND_JOBS_MAX: usize = 256;
+pub(crate) const TURN: Duration = Duration::from_millis(20);
 
 /// The pause after a conflict is random, up to this, doubled for each further conflict up to a limit.
 const BACKOFF: Duration = Duration::from_millis(2);
@@ -35,6 +37,8 @@ pub(crate) struct Queues {
     pub(crate) bucket: Bucket,
     clock: ClusterClock,
     timeout: Duration,
+    /// Whether the cluster has stopped accepting the user's token.
+    pub(crate) is_rejected: Cell<bool>,
     /// A key has an entry while a task works on it.
     waiting: RefCell<HashMap<Bytes, VecDeque<Job>>>,
 }
@@ -80,6 +84,12 @@ pub(crate) struct Failure {
     pub(crate) maybe_applied: bool,
 }
 
+/// The time and the reply bytes that the steps of a transaction have taken.
+pub(crate) struct Budget {
+    began: Instant,
+    pub(crate) bytes: usize,
+}
+
 struct Job {
     work: Work,
     deadline: Instant,
@@ -92,7 +102,14 @@ impl Queues {
     pub(crate) fn new(client: &Client, bucket: &str, timeout: Duration) -> Self {
         // The queues keep the order themselves.
         let bucket = client.bucket(bucket).unordered();
-        Self { client: client.clone(), bucket, clock: client.into(), timeout, waiting: RefCell::default() }
+        Self {
+            client: client.clone(),
+            bucket,
+            clock: client.into(),
+            timeout,
+            is_rejected: Cell::new(false),
+            waiting: RefCell::default(),
+        }
     }
 
     pub(crate) fn now_ms(&self) -> i64 {
@@ -162,14 +179,22 @@ impl Queues {
                 return (Vec::new(), false);
             }
         };
-        let (mut applied, mut later) = (Vec::new(), Vec::new());
-        for job in jobs {
+        let (mut applied, mut later, mut reply_bytes, began) = (Vec::new(), Vec::new(), 0, Instant::now());
+        for (at, job) in jobs.into_iter().enumerate() {
+            let is_full = at > 0 && (reply_bytes > BUFFER_BYTES_MAX || began.elapsed() > TURN);
             // The version after this round's write is not known yet.
-            if !later.is_empty() || state.changes > 0 && matches!(job.work.guard, Guard::Observe) {
+            if is_full || !later.is_empty() || state.changes > 0 && matches!(job.work.guard, Guard::Observe) {
                 later.push(job);
                 continue;
             }
-            let done = job.work.apply(&mut state, version.as_ref());
+            let done = match job.work.apply(&mut state, version.as_ref()) {
+                Ok(done) => done,
+                Err(refused) => {
+                    job.refuse(refused);
+                    continue;
+                }
+            };
+            reply_bytes += done.replies.iter().flatten().map(Reply::bytes).sum::<usize>();
             // Until the first change, jobs depend only on the read.
             match state.changes {
                 0 => drop(job.sender.send(Ok(done))),
@@ -207,7 +232,7 @@ impl Queues {
         if first.overwrites(self.now_ms()) {
             return Ok((State::new(None, self.now_ms()), None));
         }
-        let lookup = self.bucket.get(key.clone()).lookup().await?;
+        let lookup = self.bucket.get(key.clone()).lookup().await.inspect_err(|error| self.note(error))?;
         let version = Version { context: lookup.context().clone(), exists: matches!(lookup, Lookup::Found(_)) };
         let entry = match lookup.found() {
             Some(found) => {
@@ -223,7 +248,10 @@ impl Queues {
     async fn write(&self, key: &Bytes, state: &mut State, version: Option<Version>) -> Result<(), Error> {
         let context = version.map(|version| if version.exists { version.context } else { Context::ABSENT });
         let written = match state.entry() {
-            None if context == Some(Context::ABSENT) => return Ok(()),
+            // The key has come and gone. A delete can't be conditional on absence, but `WATCH` must see a new version.
+            None if context == Some(Context::ABSENT) => {
+                self.bucket.put(key.clone(), "").if_absent().expires_at(UNIX_EPOCH).await
+            }
             None => context.into_iter().fold(self.bucket.delete(key.clone()), quorate::Delete::context).await,
             Some(Entry { value, expiry }) => {
                 let put = context.into_iter().fold(self.bucket.put(key.clone(), value.encode()), quorate::Put::context);
@@ -234,7 +262,11 @@ impl Queues {
                 }
             }
         };
-        written.map(drop)
+        written.map(drop).inspect_err(|error| self.note(error))
+    }
+
+    fn note(&self, error: &Error) {
+        self.is_rejected.update(|is_rejected| is_rejected || matches!(error, Error::Unauthenticated(_)));
     }
 }
 
@@ -245,16 +277,27 @@ impl Job {
 }
 
 impl Work {
-    fn apply(&self, state: &mut State, version: Option<&Version>) -> Done {
+    /// Changes nothing if the steps together pass a limit.
+    fn apply(&self, state: &mut State, version: Option<&Version>) -> Result<Done, Reply> {
         let changes = state.changes;
         let observed = match &self.guard {
             Guard::None => None,
             Guard::Observe => version.map(|version| (version.clone(), state.entry().cloned())),
             Guard::Require(required) if changes == 0 && version == Some(required) => None,
-            Guard::Require(_) => return Done::default(),
+            Guard::Require(_) => return Ok(Done::default()),
         };
-        let replies = self.steps.iter().map(|step| step.apply(state)).collect();
-        Done { replies: Some(replies), has_written: state.changes > changes, observed }
+        // A single step enforces its own limits.
+        let (before, mut budget, mut replies) =
+            ((self.steps.len() > 1).then(|| state.clone()), Budget::new(), Vec::new());
+        for step in &self.steps {
+            let reply = step.apply(state);
+            if let (Some(before), Err(refused)) = (&before, budget.spend(&reply)) {
+                state.clone_from(before);
+                return Err(refused);
+            }
+            replies.push(reply);
+        }
+        Ok(Done { replies: Some(replies), has_written: state.changes > changes, observed })
     }
 
     /// Whether it replaces the key without looking at it, as a plain `SET` does.
@@ -265,6 +308,21 @@ impl Work {
         let mut probe = State::new(None, now_ms);
         step.apply(&mut probe);
         probe.changes > 0 && !probe.is_observed
+    }
+}
+
+impl Budget {
+    pub(crate) fn new() -> Self {
+        Self { began: Instant::now(), bytes: 0 }
+    }
+
+    pub(crate) fn spend(&mut self, reply: &Reply) -> Result<(), Reply> {
+        self.bytes += reply.bytes();
+        match self.began.elapsed() > 2 * TIME_MAX {
+            true => Err(refusal(format!("the transaction ran for more than {:?}; nothing was changed", 2 * TIME_MAX))),
+            false if self.bytes > BUFFER_BYTES_MAX => Err(TOO_LARGE),
+            false => Ok(()),
+        }
     }
 }
 

@@ -26,8 +26,8 @@ use crate::{
 };
 
 /// A script holds up all callers of the proxy while it runs. Those of libraries take microseconds.
-const TIME_MAX: Duration = Duration::from_millis(500);
-const INSTRUCTIONS_PER_CHECK: u32 = 200;
+pub(crate) const TIME_MAX: Duration = Duration::from_millis(500);
+const INSTRUCTIONS_PER_CHECK: u32 = 16;
 
 /// Room for a few copies of the largest value.
 const MEMORY_BYTES_MAX: usize = 96 << 20;
@@ -81,7 +81,8 @@ impl Scripts {
             lua.create_function(move |_, reason: String| with(&for_refuse, |_| Err::<(), _>(refusal(reason))))?;
         let call = lua.create_function(move |lua, arguments: MultiValue| {
             let reply = with(&for_call, |running| running.call(values::request(&arguments)))?;
-            values::to_lua(lua, &reply)
+            let too_large = || Err(refusal("the script needs too much memory; nothing was changed"));
+            values::to_lua(lua, &reply).or_else(|_| with(&for_call, |_| too_large()))
         })?;
         let sha1 = lua.create_function(|_, text: LuaString| Ok(digest(&text.as_bytes())))?;
         let sandbox = lua.load(include_str!("script/sandbox.lua")).set_name("=sandbox");
@@ -101,7 +102,8 @@ impl Scripts {
         if by_digest.contains_key(&name) {
             return Ok(name);
         }
-        let chunk = self.lua.load(source::adapt(text)).set_name("=user_script").set_mode(ChunkMode::Text);
+        let adapted = source::adapt(text).ok_or_else(|| refusal("a script may not use the names _ENV and __join"))?;
+        let chunk = self.lua.load(adapted).set_name("=user_script").set_mode(ChunkMode::Text);
         let compiled = chunk.set_environment(self.environment.clone()).into_function();
         by_digest.insert(name.clone(), compiled.map_err(|why| error(format!("ERR Error compiling script: {why}")))?);
         order.push_back((name.clone(), text.len()));
@@ -149,6 +151,8 @@ impl Call {
             )
         };
         let result = (|| runner.call((&self.function, list(&self.keys)?, list(&self.arguments)?)))();
+        // Its last call may have been a long one.
+        drop(with(running, |_| Ok(())));
         let Running { state: mut after, refusal: refused, .. } = running.take().expect("it was set above");
         let reply = match (refused, result) {
             (Some(refused), _) => refused,

@@ -53,9 +53,18 @@ pub(crate) struct Session {
     pub(crate) has_quit: bool,
     user: Option<Rc<User>>,
     database: u16,
-    /// With its database.
-    watch: Option<(u16, Watch)>,
+    watch: Watching,
     multi: Option<Multi>,
+}
+
+#[derive(Default)]
+enum Watching {
+    #[default]
+    Nothing,
+    /// With its database.
+    Key(u16, Watch),
+    /// The caller may not have noticed, and its transaction must not run unguarded.
+    Failed,
 }
 
 /// The commands since `MULTI`.
@@ -77,11 +86,25 @@ impl Session {
     pub(crate) fn new(shared: Rc<Shared>) -> Self {
         shared.last_id.update(|id| id + 1);
         let (id, protocol, user) = (shared.last_id.get(), Protocol::default(), shared.users.anonymous());
-        Self { shared, id, name: None, protocol, has_quit: false, user, database: 0, watch: None, multi: None }
+        Self {
+            shared,
+            id,
+            name: None,
+            protocol,
+            has_quit: false,
+            user,
+            database: 0,
+            watch: Watching::Nothing,
+            multi: None,
+        }
+    }
+
+    pub(crate) fn is_admitted(&self) -> bool {
+        self.user.is_some()
     }
 
     pub(crate) fn request_bytes_max(&self) -> usize {
-        if self.user.is_some() { BUFFER_BYTES_MAX } else { STRANGER_BYTES_MAX }
+        if self.is_admitted() { BUFFER_BYTES_MAX } else { STRANGER_BYTES_MAX }
     }
 
     pub(crate) fn queued_bytes(&self) -> usize {
@@ -101,15 +124,6 @@ impl Session {
             return Action::OnKey(key, plan, queues);
         }
         Action::Alone(request)
-    }
-
-    /// A token may have been revoked, or a cluster have got its first user.
-    pub(crate) fn note(&self, reply: &Reply) {
-        if let (Reply::Error(text), Some(user)) = (reply, &self.user)
-            && text.starts_with("NOAUTH")
-        {
-            self.shared.users.forget(user);
-        }
     }
 
     pub(crate) async fn execute(&mut self, request: Vec<Bytes>) -> Reply {
@@ -135,7 +149,7 @@ impl Session {
             ("", true) => self.queue(request),
             ("EXEC", true) => self.exec().await,
             ("DISCARD", true) => {
-                (self.multi, self.watch) = (None, None);
+                (self.multi, self.watch) = (None, Watching::Nothing);
                 Ok(OK)
             }
             ("MULTI" | "WATCH", true) => Err(error(format!("ERR {name} inside MULTI is not allowed"))),
@@ -146,10 +160,10 @@ impl Session {
                 Ok(OK)
             }
             ("UNWATCH", false) => {
-                self.watch = None;
+                self.watch = Watching::Nothing;
                 Ok(OK)
             }
-            ("WATCH", false) => self.watch(arguments).await,
+            ("WATCH", false) => self.watch(arguments).await.inspect_err(|_| self.watch = Watching::Failed),
             ("AUTH", false) if arguments.len() > 2 => Err(SYNTAX),
             // The token names its user.
             ("AUTH", false) => self.log_in(&arguments[arguments.len() - 1]).await.map(|()| OK),
@@ -216,28 +230,35 @@ impl Session {
     }
 
     async fn exec(&mut self) -> Result<Reply, Reply> {
-        let (Multi { plans, has_failed, .. }, watch) = (self.multi.take().unwrap_or_default(), self.watch.take());
-        if has_failed {
-            return Err(error("EXECABORT Transaction discarded because of previous errors."));
-        }
+        let Multi { plans, has_failed, .. } = self.multi.take().unwrap_or_default();
+        let watch = match (std::mem::take(&mut self.watch), has_failed) {
+            (Watching::Failed, _) | (_, true) => {
+                return Err(error("EXECABORT Transaction discarded because of previous errors."));
+            }
+            (Watching::Key(database, _), _) if database != self.database => {
+                return Err(refusal("the watched key is in another database; nothing was changed"));
+            }
+            (Watching::Key(_, watch), _) => Some(watch),
+            (Watching::Nothing, _) => None,
+        };
         if has_several_keys(&plans) && !self.has_independent_keys() {
             return Err(not_atomic("MULTI"));
         }
-        if watch.as_ref().is_some_and(|(database, _)| *database != self.database) {
-            return Err(refusal("the watched key is in another database; nothing was changed"));
-        }
-        let replies = transaction::run(&self.queues()?, plans, watch.map(|(_, watch)| watch)).await?;
-        Ok(replies.map_or(Reply::NullArray, Reply::Array))
+        Ok(transaction::run(&self.queues()?, plans, watch).await?.map_or(Reply::NullArray, Reply::Array))
     }
 
     async fn watch(&mut self, keys: &[Bytes]) -> Result<Reply, Reply> {
-        let first = self.watch.as_ref().map_or((self.database, &keys[0]), |(database, watch)| (*database, &watch.key));
+        let first = match &self.watch {
+            Watching::Key(database, watch) => (*database, &watch.key),
+            Watching::Nothing | Watching::Failed => (self.database, &keys[0]),
+        };
         if keys.iter().any(|key| (self.database, key) != first) {
             return Err(refusal("only one key can be watched"));
         }
-        if self.watch.is_none() {
+        // After a failure, this is the caller's next attempt.
+        if !matches!(self.watch, Watching::Key(..)) {
             let (version, _) = transaction::observe(&self.queues()?, &keys[0]).await?;
-            self.watch = Some((self.database, Watch { key: keys[0].clone(), version }));
+            self.watch = Watching::Key(self.database, Watch { key: keys[0].clone(), version });
         }
         Ok(OK)
     }

@@ -1,14 +1,19 @@
 //! Runs commands and transactions on the queues of their keys. Each key's part is atomic, but several keys together are not.
 
-use std::{collections::BTreeMap, rc::Rc};
+use std::{
+    collections::BTreeMap,
+    rc::Rc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use tokio::time::sleep;
 
 use crate::{
     BUFFER_BYTES_MAX,
     commands::{Command, Keys, delete},
-    queue::{Done, Failure, Guard, Queues, Step, Version, Work},
+    queue::{Budget, Done, Failure, Guard, Queues, Step, TURN, Version, Work},
     reply::{OK, Reply, TOO_LARGE, error, in_doubt, refusal, try_again},
     script::Call,
     state::{Entry, State},
@@ -90,12 +95,14 @@ pub(crate) async fn run(
     let mut parts: BTreeMap<Bytes, (Work, Vec<usize>)> = BTreeMap::new();
     let part = |guard| (Work { steps: Vec::new(), guard }, Vec::new());
     parts.extend(watch.map(|Watch { key, version }| (key, part(Guard::Require(version)))));
-    let (mut replies, mut shapes) = (Vec::new(), Vec::new());
+    let (mut replies, mut shapes, mut budget, began) = (Vec::new(), Vec::new(), Budget::new(), Instant::now());
     for Plan { steps, keys } in plans {
         shapes.push((steps.len(), keys));
         for (key, step) in steps {
             let Some(key) = key else {
-                replies.push(step.apply(&mut State::new(None, queues.now_ms())));
+                let reply = step.apply(&mut State::new(None, queues.now_ms()));
+                budget.spend(&reply)?;
+                replies.push(reply);
                 continue;
             };
             let (work, places) = parts.entry(key).or_insert_with(|| part(Guard::None));
@@ -104,9 +111,14 @@ pub(crate) async fn run(
             replies.push(Reply::Null);
         }
     }
+    if began.elapsed() > TURN {
+        // Unlike a yield, this lets the runtime poll the sockets of other callers.
+        sleep(Duration::from_millis(1)).await;
+    }
     let runs = stream::iter(parts).map(async |(key, (work, places))| (queues.submit(key, work).await, places));
     let (mut runs, mut outcome) = (std::pin::pin!(runs.buffer_unordered(KEYS_IN_FLIGHT)), Outcome::default());
-    let mut bytes = 0;
+    // With the heads of the lists.
+    let mut bytes = budget.bytes + (shapes.len() + 1) * Reply::Null.bytes();
     while let Some((result, places)) = runs.next().await {
         let Some(done) = outcome.add(result) else { continue };
         let Some(its_replies) = done.replies else { return Ok(None) };

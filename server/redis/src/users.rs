@@ -4,19 +4,23 @@ use std::{
     cell::RefCell,
     collections::{BTreeMap, HashMap},
     rc::Rc,
+    time::{Duration, Instant},
 };
 
 use quorate::{Client, Url};
-use tokio::sync::Mutex;
+use tokio::{sync::Mutex, time::timeout};
 
 use crate::{
     Config,
     queue::Queues,
-    reply::{Reply, error},
+    reply::{Reply, error, try_again},
 };
 
 /// Each has an I/O thread, and a connection to every node.
 const USERS_MAX: usize = 64;
+
+/// For how long callers without a token get the same error, without the cluster being asked.
+const FAILURE_KEPT: Duration = Duration::from_secs(1);
 
 pub(crate) const CLIENT_NAME: &str = concat!("quorate-redis/", env!("CARGO_PKG_VERSION"));
 
@@ -25,6 +29,7 @@ pub(crate) struct Users {
     known: RefCell<HashMap<String, Rc<User>>>,
     /// Clients connect one at a time, so a flood of wrong tokens starts no flood of threads.
     connecting: Mutex<()>,
+    last_anonymous_failure: RefCell<Option<(Instant, Reply)>>,
 }
 
 pub(crate) struct User {
@@ -33,22 +38,28 @@ pub(crate) struct User {
 
 impl Users {
     pub(crate) fn new() -> Self {
-        Self { known: RefCell::default(), connecting: Mutex::new(()) }
+        Self { known: RefCell::default(), connecting: Mutex::new(()), last_anonymous_failure: RefCell::default() }
     }
 
     /// The user of callers without a token, if the cluster is known to admit them.
     pub(crate) fn anonymous(&self) -> Option<Rc<User>> {
-        self.known.borrow().get("").cloned()
+        self.find("")
     }
 
     pub(crate) async fn log_in(&self, config: &Config, token: &str) -> Result<Rc<User>, Reply> {
-        let known = || self.known.borrow().get(token).cloned();
-        if let Some(user) = known() {
-            return Ok(user);
+        let known = || match &*self.last_anonymous_failure.borrow() {
+            Some((failed_at, reply)) if token.is_empty() && failed_at.elapsed() < FAILURE_KEPT => {
+                Some(Err(reply.clone()))
+            }
+            _ => self.find(token).map(Ok),
+        };
+        if let Some(known) = known() {
+            return known;
         }
-        let _turn = self.connecting.lock().await;
-        if let Some(user) = known() {
-            return Ok(user);
+        let turn = timeout(config.timeout, self.connecting.lock()).await;
+        let _turn = turn.map_err(|_| try_again("too many callers are logging in"))?;
+        if let Some(known) = known() {
+            return known;
         }
         let builder =
             Client::builder().parsed_url(without_credentials(&config.url)).timeout(config.timeout).name(CLIENT_NAME);
@@ -59,7 +70,11 @@ impl Users {
                 error("WRONGPASS invalid username-password pair: the password must be a Quorate token")
             }
             _ => failed.into(),
-        })?;
+        });
+        if let (Err(reply), "") = (&client, token) {
+            self.last_anonymous_failure.replace(Some((Instant::now(), reply.clone())));
+        }
+        let client = client?;
         let mut known = self.known.borrow_mut();
         if known.len() >= USERS_MAX {
             known.retain(|token, user| token.is_empty() || Rc::strong_count(user) > 1);
@@ -72,9 +87,13 @@ impl Users {
         Ok(Rc::clone(known.entry(token.to_owned()).or_insert(Rc::new(User { databases }))))
     }
 
-    /// Makes the next login with this user's token ask the cluster again.
-    pub(crate) fn forget(&self, user: &Rc<User>) {
-        self.known.borrow_mut().retain(|_, known| !Rc::ptr_eq(known, user));
+    /// A token may have been revoked, or a cluster have got its first user. The next login then asks the cluster again.
+    fn find(&self, token: &str) -> Option<Rc<User>> {
+        let mut known = self.known.borrow_mut();
+        if known.get(token)?.databases.values().any(|queues| queues.is_rejected.get()) {
+            known.remove(token);
+        }
+        known.get(token).cloned()
     }
 }
 

@@ -1,7 +1,7 @@
 """Histories through three proxies are linearizable while nodes and proxies are killed and frozen.
 
-Clients append unique marks, so a key's final value is the only possible order of its writes, and each read names its place
-in that order.
+Clients append unique marks, so a key's final value is the only possible order of its writes, and each read names
+its place in that order.
 """
 
 import os
@@ -63,7 +63,7 @@ def check(history, final):
     placed = []
     for _, mark, began, ended, reply in history:
         if isinstance(reply, Error):
-            assert reply.code == "INDOUBT" or (reply.code == "TRYAGAIN" and mark not in ends), reply
+            assert reply.code == "INDOUBT" or (reply.code in ("TRYAGAIN", "UNAVAILABLE") and mark not in ends), reply
             if mark in ends:
                 placed.append((began, float("inf"), ends[mark]))
         elif mark:

@@ -13,7 +13,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from cluster import Cluster, binary, free_port
+from cluster import Cluster, binary
 from redis_proxy import Connection, Error, Null, Proxy, create_buckets, encode
 from redis_server import Redis, wait_until
 
@@ -65,6 +65,7 @@ def test_what_is_not_atomic_is_refused_counted_and_logged(proxy, call):
         ["SELECT", 2],
     ):
         assert call(*command).code == "ERR", command
+    assert call.pipeline([["MULTI"], ["SET", "a", 1], ["EXEC"]])[-1].code == "EXECABORT", "its WATCH was refused"
     assert call.pipeline([["WATCH", "a"], ["MULTI"], ["SET", "b", 1], ["EXEC"]])[-1].code == "ERR"
     assert call.pipeline([["DBSIZE"], ["SELECT", 0], ["DBSIZE"]]) == [0, "OK", 0]
     counts = [proxy.metric(f'refusals_total{{command="{name}"}}') for name in ("lpush", "exec", "set")]
@@ -78,6 +79,10 @@ def test_native_clients_share_strings_and_break_watches(cluster, call):
     call("WATCH", "k")
     quorate(cluster, "kv put k native --bucket ordered")
     assert call.pipeline([["MULTI"], ["SET", "k", 1], ["EXEC"], ["GET", "k"]])[2:] == [Null("*"), b"native"]
+    with Connection(call.socket.getpeername()[1]) as other:
+        call("WATCH", "brief")
+        assert other.pipeline([["MULTI"], ["INCR", "brief"], ["DEL", "brief"], ["EXEC"]])[-1] == [1, 1]
+    assert call.pipeline([["MULTI"], ["EXEC"], ["EXISTS", "brief"]])[1:] == [Null("*"), 0]
     call.pipeline([["SET", "k", 1, "PX", 500], ["WATCH", "k"]])
     was_present = call("EXISTS", "k")
     wait_until(lambda: not call("EXISTS", "k"))
@@ -123,9 +128,14 @@ def test_requests_replies_and_connections_are_bounded(cluster, proxy, call):
         with proxy.connect() as connection:
             connection.socket.sendall(b"PING\r\n" + request)
             assert (connection.reply(), connection.reply().text[:18]) == ("PONG", "ERR Protocol error")
-            pytest.raises(ConnectionError, connection.reply)
+            with pytest.raises(ConnectionError):
+                connection.reply()
     call("SET", "k", "x" * 2**20)
     assert "32 MiB" in call("MGET", *["k"] * 33).text
+    assert "32 MiB" in call.pipeline([["MULTI"], ["SET", "k", "y" * 2**20], *[["GET", "k"]] * 33, ["EXEC"]])[-1].text
+    slow = ["EVAL", "while true do end", 1, "k"]
+    assert "ran for more" in call.pipeline([["MULTI"], ["DEL", "k"], *[slow] * 500, ["EXEC"]])[-1].text
+    assert call("GET", "k")[:1] == b"x"
     # More than the sockets hold in either direction, before any reply is read.
     assert call.pipeline([["ECHO", "x" * 2**20]] * 24) == [b"x" * 2**20] * 24
     call.socket.sendall(encode(["GET", "k"]) * 200)
@@ -145,13 +155,16 @@ def test_a_write_in_doubt_gets_an_error_and_sigterm_waits_for_replies(cluster):
         wait_until(lambda: call("SET", "k", 1) == "OK")
         with cluster.nodes[0].frozen():
             assert (call("SET", "k", 2).code, call("INCR", "k").code, call("PING")) == ("INDOUBT", "TRYAGAIN", "PONG")
+            assert call.pipeline([["INCR", "k"], ["PING"]])[0].code == "UNAVAILABLE"
             call.socket.sendall(encode(["PING"]) + encode(["GET", "k"]))
             assert call.reply() == "PONG"
             proxy.process.terminate()
             wait_until(lambda: "draining" in proxy.log())
         last = call.reply()
-        assert last in (b"1", b"2") or last.code == "TRYAGAIN"
-        pytest.raises(ConnectionError, call.reply)
+        assert last in (b"1", b"2") or last.code == "UNAVAILABLE"
+        with pytest.raises(ConnectionError):
+            call.reply()
+        call.socket.shutdown(socket.SHUT_WR)
         assert proxy.process.wait(30) == 0
 
 
@@ -207,7 +220,7 @@ def test_a_load_for_the_proxy_keeps_strings_and_binary_hashes(cluster, call):
 
 @pytest.mark.long
 def test_dev_prints_a_line_for_redis_cli():
-    command = [binary(), "dev", "--nodes=1", "--redis", f"--port={free_port()}"]
+    command = [binary(), "dev", "--nodes=1", "--redis"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as dev:
         try:
             port = next(found[1] for line in dev.stdout if (found := re.match(r"redis-cli -p (\d+)", line)))

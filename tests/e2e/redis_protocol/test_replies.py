@@ -33,9 +33,11 @@ SCRIPTS = [
 
 
 class Commands:
-    def __init__(self, seed):
+    def __init__(self, seed, is_valkey):
+        # Redis checks the expiry of GETEX only for a string, and Valkey always.
+        self.getex_options = "PERSIST NX" + " EX PX EXAT PXAT" * is_valkey
         self.random = random.Random(seed)
-        self.hours = iter(self.random.sample(range(1, 100_000), 50_000))
+        self.hours = iter(self.random.sample(range(1, 1_000_000), 500_000))
 
     def some(self, items, most=3):
         return self.random.choices(items, k=self.random.randint(1, most))
@@ -58,7 +60,8 @@ class Commands:
         name, *arguments = pick(
             [
                 ["SET", pick(VALUES), *self.options("NX XX GET KEEPTTL EX PX EXAT PXAT BAD")],
-                ["GETEX", *self.options("PERSIST EX PX EXAT PXAT NX")],
+                ["GETEX", *self.options(self.getex_options)],
+                ["GETEX", "EX", next(self.hours) * HOUR],
                 [expire, self.amount(expire), *self.options("NX XX GT LT")],
                 pick([["SETEX", self.amount("EX"), "v"], ["PSETEX", self.amount("PX"), "v"]]),
                 [pick(["SETNX", "GETSET", "APPEND", "INCRBY", "DECRBY"]), pick(VALUES)],
@@ -81,6 +84,7 @@ class Commands:
     def batch(self):
         pick, key = self.random.choice, self.random.choice(KEYS)
         on_key = [self.on_key(key) for _ in range(self.random.randint(0, 4))]
+        kind = pick([[], ["TYPE", "hash"], ["TYPE", "string"]])
         end = [pick(["EXEC"] * 5 + ["DISCARD"])]
         return pick(
             [
@@ -93,17 +97,7 @@ class Commands:
                 [["MSET", *(part for key in self.some(KEYS) for part in (key, pick(VALUES)))]],
                 [["RENAME", key, pick(KEYS)]],
                 [["KEYS", pick(PATTERNS)], ["DBSIZE"]],
-                [
-                    [
-                        "SCAN",
-                        0,
-                        "MATCH",
-                        pick(PATTERNS),
-                        "COUNT",
-                        1000,
-                        *pick([[], ["TYPE", "hash"], ["TYPE", "string"]]),
-                    ]
-                ],
+                [["SCAN", 0, "MATCH", pick(PATTERNS), "COUNT", 1000, *kind]],
                 [pick([["EXEC"], ["DISCARD"], ["ECHO", key], ["PING", key], ["UNWATCH"], ["NOSUCH"], ["FLUSHDB"]])],
             ]
         )
@@ -154,7 +148,7 @@ def test_random_commands_get_the_same_replies(proxy, server, batches, protocol):
     program = valkey() if server == "valkey" else shutil.which("redis-server")
     if not program:
         pytest.skip("needs redis-server, and micromamba to install Valkey")
-    commands = Commands(f"{server} {protocol}")
+    commands = Commands(protocol, server == "valkey")
     with Redis(program) as real, Connection(real.port) as theirs, proxy.connect() as ours:
         for connection in (theirs, ours):
             connection.pipeline([["HELLO", protocol], ["FLUSHDB"]])

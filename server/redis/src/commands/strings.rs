@@ -89,11 +89,12 @@ pub(super) fn get_and_delete(state: &mut State, _: &[Bytes]) -> Result<Reply, Re
 
 pub(super) fn get_and_expire(state: &mut State, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let options = Options::parse(arguments, false)?;
+    let expiry = options.expiry(state.now_ms)?;
     let Some(value) = state.string()? else { return Ok(Reply::Null) };
     if options.has_no_new_expiry {
         persist(state);
     } else if options.expiry.is_some() {
-        state.set_expiry(options.expiry(state.now_ms)?);
+        state.set_expiry(expiry);
     }
     Ok(Reply::Bulk(value))
 }

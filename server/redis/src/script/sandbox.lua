@@ -8,10 +8,12 @@ local find, format, gsub, rep = string.find, string.format, string.gsub, string.
 -- About a third of a second of backtracking, or of moving elements.
 local STEPS_MAX = 1e8
 
+local function refuse_change() error("Attempt to modify a readonly table", 2) end
+
 local function read_only(fields, on_missing)
   return setmetatable({}, {
     __index = function(_, name) return fields[name] or on_missing(name) end,
-    __newindex = function() error("Attempt to modify a readonly table", 2) end,
+    __newindex = refuse_change,
   })
 end
 
@@ -33,7 +35,15 @@ end
 
 -- `a .. join .. b` is evaluated from the right, so `b` is wrapped first.
 local Right = { __concat = function(left, right) return as_text(left) .. right[1] end }
-local join = setmetatable({}, { __concat = function(_, right) return setmetatable({ as_text(right) }, Right) end })
+local join = setmetatable({}, {
+  __concat = function(_, right) return setmetatable({ as_text(right) }, Right) end,
+  __newindex = refuse_change,
+})
+
+local function as_float(value, base)
+  local number = base and base ~= 10 and tonumber(as_text(value), base) or (not base or base == 10) and tonumber(value)
+  return number and number + 0.0 or nil
+end
 
 local function truncated(number)
   return number and (number < 0 and math.ceil(number) or math.floor(number))
@@ -42,34 +52,57 @@ end
 -- Strings ------------------------------------------------------------------------------------------------------------
 
 -- Each repetition in a pattern can end at any position, and each option doubles the paths.
-local function check_pattern(subject, pattern, is_plain)
+local function check_pattern(subject, pattern, is_plain, replacement)
   check()
   local steps = (#subject + 1.0) * (#pattern + 1)
   if not is_plain then
-    local bare = gsub(gsub(pattern, "%%b", "*"), "%%.", "")
-    for count = 2, select(2, gsub(bare, "[*+-]", "")) + 1 do
+    local bare = gsub(gsub(pattern, "%%[b1-9]", "*"), "%%.", "")
+    local choices = select(2, gsub(bare, "[*+-]", "")) + (find(pattern, "^^") and 0 or 1)
+    for count = 2, choices do
       steps = steps * (#subject + count) / count
     end
     steps = steps * 2 ^ select(2, gsub(bare, "?", ""))
   end
-  if steps > STEPS_MAX then refuse("the script's pattern could take too long on a string of this length") end
+  if steps + (#subject + 1.0) * (type(replacement) == "string" and #replacement or 0) > STEPS_MAX then
+    refuse("the script's pattern could take too long on a string of this length")
+  end
+end
+
+local function as_index(value)
+  return type(value) == "number" and truncated(value) or value
 end
 
 local strings = pick(string, "char")
 for name, original in pairs(pick(string, "byte len lower reverse sub upper")) do
-  strings[name] = function(subject, ...) return original(as_text(subject), ...) end
+  strings[name] = function(subject, first, last) return original(as_text(subject), as_index(first), as_index(last)) end
 end
-for name, original in pairs(pick(string, "find gmatch gsub match")) do
-  strings[name] = function(subject, pattern, ...)
+for name, original in pairs(pick(string, "find match")) do
+  strings[name] = function(subject, pattern, first, is_plain)
     subject, pattern = as_text(subject), as_text(pattern)
-    check_pattern(subject, pattern, name == "find" and select(2, ...))
-    if name == "gsub" then return original(subject, pattern, as_text((...)), select(2, ...)) end
-    return original(subject, pattern, ...)
+    check_pattern(subject, pattern, name == "find" and is_plain)
+    return original(subject, pattern, as_index(first), is_plain)
   end
 end
 
+function strings.gmatch(subject, pattern)
+  subject, pattern = as_text(subject), as_text(pattern)
+  -- Here `^` is no anchor.
+  check_pattern(subject, " " .. pattern)
+  return string.gmatch(subject, pattern)
+end
+
+function strings.gsub(subject, pattern, replacement, count)
+  subject, pattern, replacement = as_text(subject), as_text(pattern), as_text(replacement)
+  check_pattern(subject, pattern, false, replacement)
+  local function replace(...)
+    if type(replacement) == "table" then return as_text(replacement[...]) end
+    return as_text((replacement(...)))
+  end
+  return gsub(subject, pattern, type(replacement) == "string" and replacement or replace, as_index(count))
+end
+
 function strings.rep(subject, count)
-  return subject == "" and "" or rep(as_text(subject), count)
+  return subject == "" and "" or rep(as_text(subject), as_index(count))
 end
 
 function strings.format(template, ...)
@@ -86,12 +119,18 @@ function strings.format(template, ...)
 end
 
 -- Methods such as `text:find()` must not reach the originals.
-getmetatable("").__index = strings
+local string_metatable = getmetatable("")
+string_metatable.__index = strings
+
+-- Arithmetic on strings gives floats, which do not wrap around.
+for name, original in pairs(pick(string_metatable, "__add __sub __mul __mod __unm")) do
+  string_metatable[name] = function(left, right) return original(as_float(left) or left, as_float(right) or right) end
+end
 
 -- Tables and mathematics ---------------------------------------------------------------------------------------------
 
 local tables = { getn = function(list) return #list end }
-for name, original in pairs(pick(table, "insert remove sort")) do
+for name, original in pairs(pick(table, "insert remove")) do
   tables[name] = function(list, ...)
     check()
     -- A sparse table can have any length.
@@ -100,13 +139,22 @@ for name, original in pairs(pick(table, "insert remove sort")) do
   end
 end
 
+function tables.sort(list, is_less)
+  table.sort(list, function(left, right)
+    if is_less then return is_less(left, right) end
+    return left < right
+  end)
+end
+
 function tables.concat(list, separator, first, last)
   local texts = {}
   for index = first or 1, last or #list do texts[#texts + 1] = as_text(list[index]) or false end
   return table.concat(texts, as_text(separator))
 end
 
-local mathematics = pick(math, "abs acos asin atan ceil cos deg exp floor fmod huge log max min modf pi rad random sin sqrt tan")
+local mathematics = pick(math, "abs acos asin atan cos deg exp fmod huge log max min modf pi rad random sin sqrt tan")
+function mathematics.ceil(number) return math.ceil(number) + 0.0 end
+function mathematics.floor(number) return math.floor(number) + 0.0 end
 function mathematics.pow(base, exponent) return base ^ exponent end
 function mathematics.log10(number) return math.log(number, 10) end
 
@@ -148,10 +196,7 @@ globals.string, globals.table = library("string", strings), library("table", tab
 globals.math = library("math", mathematics)
 function globals.pcall(...) return after_pcall(unless_out_of_memory(pcall(...))) end
 function globals.tostring(value) return tostring(as_text(value)) end
-function globals.tonumber(...)
-  local number = tonumber(...)
-  return number and number + 0.0
-end
+globals.tonumber = as_float
 
 local environment = read_only(globals, function(name)
   refuse("the script uses the global '" .. tostring(name) .. "', which does not exist here; nothing was changed")

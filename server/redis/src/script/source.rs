@@ -7,21 +7,25 @@
 const PROLOGUE: &[u8] = b"local KEYS, ARGV, __join = ...; ";
 const JOINED: &[u8] = b" .. __join .. ";
 
-pub(super) fn adapt(mut text: &[u8]) -> Vec<u8> {
+/// `None` if it names a variable through which it could keep state for later runs.
+pub(super) fn adapt(mut text: &[u8]) -> Option<Vec<u8>> {
     let mut adapted = PROLOGUE.to_vec();
     while !text.is_empty() {
         let (token, rest) = text.split_at(token_length(text).min(text.len()));
+        if matches!(token, b"_ENV" | b"__join") {
+            return None;
+        }
         adapted.extend_from_slice(if token == b".." { JOINED } else { token });
         text = rest;
     }
-    adapted
+    Some(adapted)
 }
 
-/// Tells apart only what can contain two dots.
+/// Tells apart only names, and what can contain two dots.
 fn token_length(text: &[u8]) -> usize {
     match text {
         [b'-', b'-', rest @ ..] => {
-            2 + long_bracket(rest).unwrap_or_else(|| rest.iter().take_while(|it| **it != b'\n').count())
+            2 + long_bracket(rest).unwrap_or_else(|| rest.iter().take_while(|it| !b"\r\n".contains(it)).count())
         }
         [quote @ (b'"' | b'\''), ..] => {
             let mut at = 1;
@@ -32,6 +36,9 @@ fn token_length(text: &[u8]) -> usize {
         }
         [b'.', b'.', b'.', ..] => 3,
         [b'.', b'.', ..] => 2,
+        [b'_' | b'a'..=b'z' | b'A'..=b'Z', ..] => {
+            text.iter().take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'_').count()
+        }
         _ => long_bracket(text).unwrap_or(1),
     }
 }

@@ -20,7 +20,7 @@ pub(super) fn request(arguments: &MultiValue) -> Result<Vec<Bytes>, Reply> {
             if bytes > BUFFER_BYTES_MAX { Err(TOO_LARGE) } else { Ok(Bytes::copy_from_slice(&text.as_bytes())) }
         }
         Value::Integer(number) => Ok(number.to_string().into()),
-        Value::Number(number) => Ok(number.to_string().into()),
+        Value::Number(number) => Ok(float_text(*number).into()),
         _ => Err(error("ERR Command arguments must be strings or integers")),
     };
     match arguments.is_empty() {
@@ -88,6 +88,19 @@ fn convert(value: &Value, depth: usize, spare_bytes: &mut usize) -> Result<Reply
     let own_bytes = size_of::<Reply>() + if matches!(reply, Reply::Array(_)) { 0 } else { reply.bytes() };
     *spare_bytes = spare_bytes.checked_sub(own_bytes).ok_or(TOO_LARGE)?;
     Ok(reply)
+}
+
+/// The shortest digits, with an exponent only where Redis uses one.
+fn float_text(number: f64) -> String {
+    let scientific = format!("{number:e}");
+    let Some((mantissa, exponent)) = scientific.split_once('e') else { return scientific.to_lowercase() };
+    let (digits, exponent) =
+        (mantissa.bytes().filter(u8::is_ascii_digit).count() as i32, exponent.parse().unwrap_or(0));
+    let is_plain = match exponent + 1 - digits {
+        0.. => number.abs() <= (i64::MAX / 2) as f64 || exponent < digits + 7,
+        scale => scale > -7 || exponent.abs() < 4,
+    };
+    if is_plain { number.to_string() } else { format!("{mantissa}e{exponent:+}") }
 }
 
 fn has(table: &Table, field: &str) -> bool {
