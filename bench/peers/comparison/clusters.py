@@ -162,6 +162,7 @@ class Valkey(Cluster):
         """Starts new Sentinels each time: after being suspended, they would refuse to act for 30 s (TILT mode)."""
         ports, first, folder = free_ports(3), self.leader(), self.folder / "sentinels"
         folder.mkdir(exist_ok=True)
+        self.sentinel_ports = ports
         nodes = self.ports[first:] + self.ports[:first]
         commands = [self.store.sentinel_command(port, ports, nodes, folder) for port in ports]
         with starting(cast(Store, "sentinel"), commands, ports, folder) as sentinels:

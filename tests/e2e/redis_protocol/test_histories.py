@@ -1,4 +1,4 @@
-"""Histories through three proxies are linearizable while nodes and proxies are killed and frozen.
+"""Histories through three proxies are linearizable while nodes and proxies are killed, frozen and cut off.
 
 Clients append unique marks, so a key's final value is the only possible order of its writes, and each read names
 its place in that order.
@@ -15,9 +15,11 @@ from contextlib import ExitStack, suppress
 from itertools import count
 
 import pytest
-from cluster import Cluster
-from redis_proxy import Error, Proxy, create_buckets
+from cluster import binary
+from redis_proxy import Error, Proxy
 from redis_server import wait_until
+
+from quorate.testing import LocalCluster
 
 KEYS = ["a", "b", "c"]
 MARK_BYTES = 8
@@ -88,25 +90,26 @@ def test_the_check_finds_a_stale_read():
 
 @pytest.mark.long
 def test_histories_are_linearizable_under_faults():
-    with Cluster(3) as cluster, ExitStack() as stack, ThreadPoolExecutor(9) as pool:
-        create_buckets(cluster, "data")
+    cluster = LocalCluster(3, buckets={"data": "strong"}, settings={"busy_poll": False}, executable=binary())
+    with cluster, ExitStack() as stack, ThreadPoolExecutor(9) as pool:
         proxies = [stack.enter_context(Proxy(cluster.endpoints, "--database=0=data", timeout="1s")) for _ in range(3)]
         stop = threading.Event()
         clients = [pool.submit(client, number, proxies, stop) for number in range(9)]
         try:
             for turn in range(max(3, round(9 * float(os.environ.get("QUORATE_PROOF", "1"))))):
-                node, other, proxy = cluster.nodes[turn % 3], cluster.nodes[turn % 3 - 1], proxies[turn % 3]
-                with node.frozen():
+                node, others, proxy = turn % 3, [(turn + 1) % 3, (turn + 2) % 3], proxies[turn % 3]
+                # In the second partition, the proxies reach no majority.
+                for side in (1, 0):
+                    cluster.partition([[node], others], clients=side)
                     time.sleep(1.5)
-                    # Without a majority, writes end in doubt.
-                    with other.frozen():
-                        time.sleep(1.5)
-                proxy.process.send_signal(signal.SIGSTOP)
-                node.kill()
-                time.sleep(1.5)
-                proxy.process.send_signal(signal.SIGCONT)
-                node.start()
-                node.wait_for_peers(2)
+                cluster.heal()
+                for fail, recover in ((cluster.pause, cluster.resume), (cluster.kill, cluster.restart)):
+                    time.sleep(1)
+                    proxy.process.send_signal(signal.SIGSTOP)
+                    fail(node)
+                    time.sleep(1.5)
+                    proxy.process.send_signal(signal.SIGCONT)
+                    recover(node)
                 proxy.kill()
                 proxy.start()
         finally:

@@ -10,10 +10,11 @@ import ssl
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from itertools import count
 from pathlib import Path
 
 import pytest
-from cluster import Cluster, binary
+from cluster import Cluster, binary, free_port
 from redis_proxy import Connection, Error, Null, Proxy, create_buckets, encode
 from redis_server import Redis, wait_until
 
@@ -23,7 +24,7 @@ DATABASES = ["--database=0=ordered", "--database=1=loose,independent-keys"]
 def quorate(cluster, line, *words, code=0, **variables):
     variables["QUORATE_URL"] = f"quorate://{cluster.endpoints}?timeout=60s"
     command = [binary(), *line.split(), *map(str, words)]
-    ran = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
+    ran = subprocess.run(command, env=variables, capture_output=True, text=True, check=False, timeout=90)
     assert ran.returncode == code, ran.stderr
     return ran.stderr if code else ran.stdout.strip()
 
@@ -120,7 +121,7 @@ def test_counters_and_locks_are_exact_across_proxies(cluster, proxy, call):
     with Proxy(cluster.endpoints, *DATABASES) as other, ThreadPoolExecutor(8) as pool:
         results = list(pool.map(work, [proxy.port, other.port] * 4))
     assert [lock for lock, _ in results].count("OK") == 1
-    assert sorted(count for _, counts in results for count in counts) == list(range(1, 201))
+    assert sorted(total for _, totals in results for total in totals) == list(range(1, 201))
 
 
 def test_requests_replies_and_connections_are_bounded(cluster, proxy, call):
@@ -172,6 +173,31 @@ def test_only_strong_buckets_are_served(cluster):
     assert "--conflict-rule strong" in quorate(cluster, "redis --database 0=plain", code=2)
     with Proxy(cluster.endpoints, "--database=3=ordered") as proxy, proxy.connect() as call:
         assert (call("PING"), call("GET", "k").code, call("SELECT", 3)) == ("PONG", "ERR", "OK")
+
+
+@pytest.mark.long
+def test_a_secondary_region_is_refused():
+    with Cluster(1) as first, Cluster(1) as second:
+        create_buckets(first, "data")
+        quorate(first, f"region add us {second.endpoints} --this-region eu")
+        wait_until(lambda: "strong" in quorate(second, "bucket describe data"))
+        assert "secondary region" in quorate(
+            second, f"redis --listen 127.0.0.1:{free_port()} --database 0=data", code=2
+        )
+
+
+@pytest.mark.long
+def test_a_cache_evicts_and_a_full_bucket_takes_only_deletes(cluster):
+    quorate(cluster, "bucket create cache --conflict-rule strong --max-bytes 200Ki --when-full evict")
+    quorate(cluster, "bucket create small --conflict-rule strong --max-bytes 200Ki")
+    databases = ["--database=0=cache,independent-keys", "--database=1=small"]
+    with Proxy(cluster.endpoints, *databases) as proxy, proxy.connect() as call:
+        assert set(call.pipeline(["SET", number, "x" * 1000] for number in range(1000))) == {"OK"}
+        wait_until(lambda: 50 < call("DBSIZE") < 200)
+        call("SELECT", 1)
+        keys = count()
+        wait_until(lambda: getattr(call("SET", next(keys), "x" * 50_000), "code", None) == "OOM")
+        assert call("DEL", 0) == 1
 
 
 def test_callers_have_their_own_rights_and_may_need_tls(tmp_path):
