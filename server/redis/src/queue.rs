@@ -116,7 +116,7 @@ impl Queues {
         self.clock.now().as_millis() as i64
     }
 
-    /// A bucket that was dropped meanwhile is no longer strong, and would ignore conditions.
+    /// Any other bucket would ignore conditions, and a proxy without a token could not check at startup.
     pub(crate) fn check_bucket(&self) -> Result<(), Reply> {
         let name = self.bucket.name();
         match self.client.cached_ring().is_strong(name) {

@@ -228,6 +228,9 @@ def test_callers_have_their_own_rights_and_may_need_tls(tmp_path):
         wait_until(lambda: isinstance(call("GET", "k"), Error))
         assert "Protocol error" in connect()("SET", "k", "x" * 20_000).text
         assert root not in proxy.log()
+        # Without a token of its own, it can't check its bucket at startup.
+        with Proxy(cluster.endpoints, "--database=0=plain") as unchecked, unchecked.connect() as call:
+            assert "not a strong bucket" in call.pipeline([["AUTH", root], ["SET", "k", 1, "NX"]])[1].text
 
 
 def test_a_load_for_the_proxy_keeps_strings_and_binary_hashes(cluster, call):
