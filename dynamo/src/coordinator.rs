@@ -36,49 +36,35 @@ use crate::{
     version::applied::LANES_MAX,
 };
 
-mod absences;
 mod call;
-mod catching_up;
-mod checkpoints;
 mod consistency;
 mod context;
 mod deadlines;
-mod deciding;
-mod disks;
 mod distances;
 mod failure;
-mod forwarding;
-mod local_get;
-mod lock_queue;
-mod proposal;
-mod put_order;
-mod quorum_read;
-mod reading;
+mod forward;
+mod reads;
 mod regions;
-mod registers;
 mod route;
-mod sampling;
-mod silence;
 mod stage;
 mod start;
+mod strong;
 mod view_cache;
-mod witnessing;
-mod writing;
-mod writing_back;
+mod writes;
 
-pub use absences::{HEARTBEAT_MS, Heartbeat};
 pub use call::CallId;
-pub use deciding::replies::stale_stamp;
-pub use disks::is_disk_slower;
-pub use local_get::LocalGet;
+pub use reads::local_get::LocalGet;
 pub use regions::{LocalWrite, RegionWork};
+pub use strong::replies::stale_stamp;
+pub use writes::absences::{HEARTBEAT_MS, Heartbeat};
+pub use writes::slow_disks::is_disk_slower;
 
 use call::Calls;
 use context::{OperationState, Shared, Transition};
 use deadlines::Deadlines;
+use reads::write_back::WriteBackStage;
 use stage::{PendingOperation, Stage};
 use start::Request;
-use writing_back::WritingBack;
 
 #[derive(Clone, Debug)]
 pub struct CoordinatorConfig {
@@ -319,7 +305,7 @@ pub struct Coordinator {
     operations: Slab<PendingOperation>,
     deadlines: Deadlines,
     silence_checks: Deadlines,
-    put_order: put_order::PutOrder,
+    put_order: writes::put_order::PutOrder,
 }
 
 impl Coordinator {
@@ -335,7 +321,7 @@ impl Coordinator {
             operations: Slab::new(),
             deadlines: Deadlines::default(),
             silence_checks: Deadlines::default(),
-            put_order: put_order::PutOrder::default(),
+            put_order: writes::put_order::PutOrder::default(),
         }
     }
 
@@ -388,15 +374,11 @@ impl Coordinator {
     pub fn own_record(&self, call: CallId) -> Option<StoreKey> {
         let PendingOperation { state, stage } = self.find(call.calls())?;
         match stage {
-            Stage::Writing(_) | Stage::CatchingUp(_) if !state.route.is_fallback() => {
+            Stage::Write(_) | Stage::CatchUp(_) if !state.route.is_fallback() => {
                 Some(state.operation.address.store_key)
             }
-            Stage::Deciding(_) | Stage::WritingBack(_) => Some(state.operation.address.store_key),
-            Stage::Writing(_)
-            | Stage::CatchingUp(_)
-            | Stage::Reading(_)
-            | Stage::Forwarding(_)
-            | Stage::AwaitingLayout(_) => None,
+            Stage::PaxosRound(_) | Stage::WriteBack(_) => Some(state.operation.address.store_key),
+            Stage::Write(_) | Stage::CatchUp(_) | Stage::Read(_) | Stage::Forward(_) | Stage::AwaitingLayout(_) => None,
         }
     }
 
@@ -559,12 +541,12 @@ impl Coordinator {
                 self.shared.awaiting_late_replies_bytes -= pending.state.late_replies_bytes;
                 self.operations.remove(slot);
             }
-            Transition::Write(write) => match put_order::Position::of(pending) {
+            Transition::Write(write) => match writes::put_order::Position::of(pending) {
                 Some(position) => self.put_order.insert(position, Some(write)),
                 None => self.enter(slot, |state, shared| start::write(*write, state, shared)),
             },
             Transition::WriteBack(read) => {
-                self.enter(slot, |state, shared| WritingBack::begin(*read, state, shared).map(Stage::WritingBack));
+                self.enter(slot, |state, shared| WriteBackStage::begin(*read, state, shared).map(Stage::WriteBack));
             }
             Transition::CoordinateAsFallback => self.enter(slot, start::coordinate_as_fallback),
             Transition::Coordinate => self.enter(slot, start::coordinate),
@@ -612,7 +594,7 @@ impl Coordinator {
     }
 
     fn begin_stage(&mut self, slot: usize) {
-        if let Some(position) = put_order::Position::of(&self.operations[slot]) {
+        if let Some(position) = writes::put_order::Position::of(&self.operations[slot]) {
             self.put_order.insert(position, None);
         }
         self.set_timers(slot);

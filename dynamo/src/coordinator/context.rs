@@ -5,18 +5,14 @@ use alloc::{boxed::Box, collections::BTreeMap, sync::Arc, vec, vec::Vec};
 
 use super::{
     CoordinatorConfig, Counters, Effect, RequestId,
-    absences::Absences,
     call::{Ask, CallId, Calls, next_serial},
-    checkpoints::Checkpoints,
     consistency::ResolvedConsistency,
-    disks::Disks,
     distances::Distances,
-    registers::Registers,
+    reads::{digest_sample::RepairSamples, silence::Silences, write_back::ReadResult},
     route::Route,
-    sampling::RepairSamples,
-    silence::Silences,
+    strong::registers::Registers,
     view_cache::ViewCache,
-    writing_back::ReadResult,
+    writes::{absences::Absences, checkpoints::Checkpoints, slow_disks::Disks},
 };
 use crate::{
     bug::{self, Bug},

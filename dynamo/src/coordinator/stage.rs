@@ -3,16 +3,19 @@
 use super::{
     ForwardFailed, PeerCallResult,
     call::CallId,
-    catching_up::CatchingUp,
     context::{OperationState, Shared, Transition},
-    deciding::Deciding,
     failure,
-    forwarding::Forwarding,
-    reading::Reading,
-    registers::{Notice, Place},
+    forward::ForwardStage,
+    reads::{get::ReadStage, write_back::WriteBackStage},
     route::Route,
-    writing::{MintedWrite, Writing},
-    writing_back::WritingBack,
+    strong::{
+        paxos_round::PaxosRound,
+        registers::{Notice, Place},
+    },
+    writes::{
+        catch_up::CatchUpStage,
+        put::{MintedWrite, WriteStage},
+    },
 };
 use crate::{
     operation::{Outcome, Reply},
@@ -29,15 +32,15 @@ pub(super) struct PendingOperation {
 #[derive(Debug)]
 pub(super) enum Stage {
     /// Reads: a get, or the read before a delete; after the reply, read repair.
-    Reading(Reading),
+    Read(ReadStage),
     /// Determines what a put without a context replaces.
-    CatchingUp(CatchingUp),
-    Writing(Writing),
+    CatchUp(CatchUpStage),
+    Write(WriteStage),
     /// Writes what an atomic read has found to the owners that lack it.
-    WritingBack(WritingBack),
+    WriteBack(WriteBackStage),
     /// Has the owners decide, in a strong bucket.
-    Deciding(Deciding),
-    Forwarding(Forwarding),
+    PaxosRound(PaxosRound),
+    Forward(ForwardStage),
     /// Waits for a layout, with the version it has minted, if any.
     AwaitingLayout(Option<MintedWrite>),
 }
@@ -47,12 +50,12 @@ impl PendingOperation {
     pub(super) fn on_answer(&mut self, call: CallId, result: PeerCallResult, shared: &mut Shared) -> Transition {
         let (replica, ask, state) = (call.replica(), call.ask(), &mut self.state);
         match &mut self.stage {
-            Stage::Reading(reading) => reading.on_answer((replica, ask), result, state, shared),
-            Stage::CatchingUp(catching_up) => catching_up.on_answer((replica, ask), result, state, shared),
-            Stage::Writing(writing) => writing.on_peer(replica, result, state, shared),
-            Stage::WritingBack(writing_back) => writing_back.on_answer(replica, result, state, shared),
-            Stage::Deciding(deciding) => deciding.on_answer(replica, result, state, shared),
-            Stage::Forwarding(forwarding) => forwarding.on_witness(call, result, state, shared),
+            Stage::Read(read) => read.on_answer((replica, ask), result, state, shared),
+            Stage::CatchUp(catch_up) => catch_up.on_answer((replica, ask), result, state, shared),
+            Stage::Write(write) => write.on_peer(replica, result, state, shared),
+            Stage::WriteBack(write_back) => write_back.on_answer(replica, result, state, shared),
+            Stage::PaxosRound(round) => round.on_answer(replica, result, state, shared),
+            Stage::Forward(forward) => forward.on_witness(call, result, state, shared),
             Stage::AwaitingLayout(_) => Transition::Unmatched,
         }
     }
@@ -60,45 +63,45 @@ impl PendingOperation {
     /// This node has minted the version, and commits it now.
     pub(super) fn on_minted(&mut self, minted: Minted, shared: &mut Shared) -> Transition {
         match &mut self.stage {
-            Stage::Writing(writing) => writing.on_minted(minted, &mut self.state, shared),
-            Stage::CatchingUp(_)
-            | Stage::Reading(_)
-            | Stage::WritingBack(_)
-            | Stage::Deciding(_)
-            | Stage::Forwarding(_)
+            Stage::Write(write) => write.on_minted(minted, &mut self.state, shared),
+            Stage::CatchUp(_)
+            | Stage::Read(_)
+            | Stage::WriteBack(_)
+            | Stage::PaxosRound(_)
+            | Stage::Forward(_)
             | Stage::AwaitingLayout(_) => Transition::Unmatched,
         }
     }
 
     /// Whether it has this place in the queue of a register.
     pub(super) fn is_at(&self, place: Place) -> bool {
-        matches!(&self.stage, Stage::Deciding(deciding) if deciding.is_at(place))
+        matches!(&self.stage, Stage::PaxosRound(round) if round.is_at(place))
     }
 
     pub(super) fn on_notice(&mut self, notice: Notice, shared: &mut Shared) -> Transition {
-        let Stage::Deciding(deciding) = &mut self.stage else { return Transition::Unmatched };
-        deciding.on_notice(notice, &mut self.state, shared)
+        let Stage::PaxosRound(round) = &mut self.stage else { return Transition::Unmatched };
+        round.on_notice(notice, &mut self.state, shared)
     }
 
     /// Leaves the queue of a register, if it is in one.
     pub(super) fn leave_queue(&mut self, shared: &mut Shared) {
-        if let Stage::Deciding(deciding) = &mut self.stage {
-            deciding.leave_queue(&self.state, shared);
+        if let Stage::PaxosRound(round) = &mut self.stage {
+            round.leave_queue(&self.state, shared);
         }
     }
 
     /// A write to this node's store or hints has ended.
     pub(super) fn on_local_write(&mut self, outcome: ReplicaReply, shared: &mut Shared) -> Transition {
         match &mut self.stage {
-            Stage::Writing(writing) => writing.on_local(outcome, &mut self.state, shared),
-            Stage::CatchingUp(catching_up) => catching_up.on_merged(outcome, &mut self.state, shared),
-            Stage::WritingBack(writing_back) => {
-                writing_back.on_answer(ReplicaIndex::FIRST, PeerCallResult::Answered(outcome), &mut self.state, shared)
+            Stage::Write(write) => write.on_local(outcome, &mut self.state, shared),
+            Stage::CatchUp(catch_up) => catch_up.on_merged(outcome, &mut self.state, shared),
+            Stage::WriteBack(write_back) => {
+                write_back.on_answer(ReplicaIndex::FIRST, PeerCallResult::Answered(outcome), &mut self.state, shared)
             }
-            Stage::Deciding(deciding) => {
-                deciding.on_answer(ReplicaIndex::FIRST, PeerCallResult::Answered(outcome), &mut self.state, shared)
+            Stage::PaxosRound(round) => {
+                round.on_answer(ReplicaIndex::FIRST, PeerCallResult::Answered(outcome), &mut self.state, shared)
             }
-            Stage::Reading(_) | Stage::Forwarding(_) | Stage::AwaitingLayout(_) => Transition::Unmatched,
+            Stage::Read(_) | Stage::Forward(_) | Stage::AwaitingLayout(_) => Transition::Unmatched,
         }
     }
 
@@ -110,12 +113,12 @@ impl PendingOperation {
         shared: &mut Shared,
     ) -> Transition {
         match &mut self.stage {
-            Stage::Forwarding(forwarding) => forwarding.on_reply(call, result, &mut self.state, shared),
-            Stage::CatchingUp(_)
-            | Stage::Reading(_)
-            | Stage::Writing(_)
-            | Stage::WritingBack(_)
-            | Stage::Deciding(_)
+            Stage::Forward(forward) => forward.on_reply(call, result, &mut self.state, shared),
+            Stage::CatchUp(_)
+            | Stage::Read(_)
+            | Stage::Write(_)
+            | Stage::WriteBack(_)
+            | Stage::PaxosRound(_)
             | Stage::AwaitingLayout(_) => Transition::Unmatched,
         }
     }
@@ -125,18 +128,18 @@ impl PendingOperation {
         let state = &mut self.state;
         let is_hedge = shared.now < state.deadline;
         match &mut self.stage {
-            Stage::Reading(reading) if is_hedge => reading.on_hedge(state, shared),
-            Stage::Reading(reading) => reading.on_deadline(state, shared),
-            Stage::CatchingUp(catching_up) if is_hedge => catching_up.on_hedge(state, shared),
-            Stage::CatchingUp(catching_up) => catching_up.on_deadline(state, shared),
-            Stage::Writing(writing) if is_hedge => writing.on_hedge(state, shared),
-            Stage::Writing(writing) => writing.on_deadline(state, shared),
-            Stage::WritingBack(_) if is_hedge => Transition::Wait,
-            Stage::WritingBack(writing_back) => writing_back.on_deadline(state, shared),
-            Stage::Deciding(deciding) if is_hedge => deciding.on_timer(state, shared),
-            Stage::Deciding(deciding) => deciding.on_deadline(state, shared),
-            Stage::Forwarding(forwarding) if is_hedge => forwarding.on_timer(state, shared),
-            Stage::Forwarding(forwarding) => forwarding.on_deadline(state, shared),
+            Stage::Read(read) if is_hedge => read.on_hedge(state, shared),
+            Stage::Read(read) => read.on_deadline(state, shared),
+            Stage::CatchUp(catch_up) if is_hedge => catch_up.on_hedge(state, shared),
+            Stage::CatchUp(catch_up) => catch_up.on_deadline(state, shared),
+            Stage::Write(write) if is_hedge => write.on_hedge(state, shared),
+            Stage::Write(write) => write.on_deadline(state, shared),
+            Stage::WriteBack(_) if is_hedge => Transition::Wait,
+            Stage::WriteBack(write_back) => write_back.on_deadline(state, shared),
+            Stage::PaxosRound(round) if is_hedge => round.on_timer(state, shared),
+            Stage::PaxosRound(round) => round.on_deadline(state, shared),
+            Stage::Forward(forward) if is_hedge => forward.on_timer(state, shared),
+            Stage::Forward(forward) => forward.on_deadline(state, shared),
             Stage::AwaitingLayout(_) => {
                 shared.counters.timeouts += 1;
                 let (failure, receipt) = (failure::layout_unavailable(state), state.receipt(ReplicaSet::NONE, 0));
@@ -149,11 +152,11 @@ impl PendingOperation {
     /// Whether it may help to ask further nodes when those that were asked are slow.
     pub(super) fn may_hedge(&self) -> bool {
         match &self.stage {
-            Stage::Reading(reading) => reading.may_hedge(&self.state),
-            Stage::CatchingUp(catching_up) => catching_up.may_hedge(),
-            Stage::Writing(writing) => writing.may_hedge(&self.state),
-            Stage::Deciding(deciding) => deciding.may_hedge(),
-            Stage::WritingBack(_) | Stage::Forwarding(_) | Stage::AwaitingLayout(_) => false,
+            Stage::Read(read) => read.may_hedge(&self.state),
+            Stage::CatchUp(catch_up) => catch_up.may_hedge(),
+            Stage::Write(write) => write.may_hedge(&self.state),
+            Stage::PaxosRound(round) => round.may_hedge(),
+            Stage::WriteBack(_) | Stage::Forward(_) | Stage::AwaitingLayout(_) => false,
         }
     }
 }
@@ -161,10 +164,10 @@ impl PendingOperation {
 impl Stage {
     pub(super) fn record_bytes(&self) -> usize {
         match self {
-            Self::Reading(reading) => reading.record_bytes(),
-            Self::CatchingUp(catching_up) => catching_up.record_bytes(),
-            Self::Writing(writing) => writing.record_bytes(),
-            Self::WritingBack(_) | Self::Deciding(_) | Self::Forwarding(_) => 0,
+            Self::Read(read) => read.record_bytes(),
+            Self::CatchUp(catch_up) => catch_up.record_bytes(),
+            Self::Write(write) => write.record_bytes(),
+            Self::WriteBack(_) | Self::PaxosRound(_) | Self::Forward(_) => 0,
             Self::AwaitingLayout(minted) => minted.as_ref().map_or(0, MintedWrite::record_bytes),
         }
     }
@@ -172,31 +175,25 @@ impl Stage {
     /// Whether a replica may have stored something of a write.
     pub(super) fn maybe_applied(&self) -> bool {
         match self {
-            Self::Writing(writing) => writing.maybe_applied(),
-            Self::Deciding(deciding) => deciding.maybe_applied(),
-            Self::CatchingUp(_)
-            | Self::Reading(_)
-            | Self::WritingBack(_)
-            | Self::Forwarding(_)
-            | Self::AwaitingLayout(_) => false,
+            Self::Write(write) => write.maybe_applied(),
+            Self::PaxosRound(round) => round.maybe_applied(),
+            Self::CatchUp(_) | Self::Read(_) | Self::WriteBack(_) | Self::Forward(_) | Self::AwaitingLayout(_) => false,
         }
     }
 
     pub(super) fn take_minted(&mut self) -> Option<MintedWrite> {
         match self {
-            Self::Writing(writing) => writing.take_minted(),
+            Self::Write(write) => write.take_minted(),
             Self::AwaitingLayout(minted) => minted.take(),
-            Self::CatchingUp(_) | Self::Reading(_) | Self::WritingBack(_) | Self::Deciding(_) | Self::Forwarding(_) => {
-                None
-            }
+            Self::CatchUp(_) | Self::Read(_) | Self::WriteBack(_) | Self::PaxosRound(_) | Self::Forward(_) => None,
         }
     }
 
     /// A failpoint: counts what was acknowledged under the old view.
     pub(super) fn keep_acknowledgements(&mut self, before: Self, previous_route: &Route, state: &OperationState) {
         match (self, before) {
-            (Self::Writing(writing), Self::Writing(before)) => writing.keep(&before, previous_route, state),
-            (Self::Reading(reading), Self::Reading(before)) => reading.keep(before, previous_route, state),
+            (Self::Write(write), Self::Write(before)) => write.keep(&before, previous_route, state),
+            (Self::Read(read), Self::Read(before)) => read.keep(before, previous_route, state),
             _ => {}
         }
     }

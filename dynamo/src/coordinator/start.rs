@@ -16,18 +16,22 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
     RequestId,
-    catching_up::CatchingUp,
     consistency::ResolvedConsistency,
     context::{OperationState, Shared},
-    deciding::Deciding,
     failure,
-    forwarding::Forwarding,
-    proposal::{Change, Expected, Mutation},
-    reading::{Purpose, Reading},
+    forward::ForwardStage,
+    reads::get::{Purpose, ReadStage},
     route::Route,
     stage::{PendingOperation, Stage},
-    witnessing,
-    writing::{MintedWrite, Writing},
+    strong::{
+        paxos_round::PaxosRound,
+        proposal::{Change, Expected, Mutation},
+    },
+    writes::{
+        catch_up::CatchUpStage,
+        put::{MintedWrite, WriteStage},
+        witness,
+    },
 };
 use crate::{
     bug::{self, Bug},
@@ -73,7 +77,7 @@ pub(super) fn begin(
     // The witness would learn of the write only through a later one, so watches could miss it.
     let lacks_witness = attempt.witness.is_some_and(|witness| shared.is_unreachable(witness));
     if lacks_witness && operation.consistency.w == WriteQuorum::Count(1) {
-        operation.consistency.w = WriteQuorum::Count(witnessing::COPIES);
+        operation.consistency.w = WriteQuorum::Count(witness::COPIES);
     }
     let (layout, bucket) = (shared.layout(), bucket_properties(&operation.address, shared));
     let consistency = match operation.action {
@@ -214,17 +218,17 @@ fn first_stage(state: &mut OperationState, shared: &mut Shared) -> Result<Stage,
     }
     let may_forward = state.hops == 0;
     if state.route.is_local() {
-        if let Some(forwarding) = Forwarding::prefer_earlier_owner(state, shared) {
-            return Ok(Stage::Forwarding(forwarding));
+        if let Some(forwarding) = ForwardStage::prefer_earlier_owner(state, shared) {
+            return Ok(Stage::Forward(forwarding));
         }
-        if may_forward && let Some(forwarding) = Forwarding::avoid_slow_disk(state, shared) {
-            return Ok(Stage::Forwarding(forwarding));
+        if may_forward && let Some(forwarding) = ForwardStage::avoid_slow_disk(state, shared) {
+            return Ok(Stage::Forward(forwarding));
         }
         return coordinate(state, shared);
     }
     if may_forward && !repairs_anywhere(state) {
-        return match Forwarding::begin(state, shared)? {
-            Some(forwarding) => Ok(Stage::Forwarding(forwarding)),
+        return match ForwardStage::begin(state, shared)? {
+            Some(forwarding) => Ok(Stage::Forward(forwarding)),
             None => coordinate_as_fallback(state, shared),
         };
     }
@@ -262,13 +266,13 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
     match *action {
         Action::Get { without_values } => {
             let purpose = Purpose::Get { without_values, rule: bucket_properties(address, shared).conflict_rule };
-            Reading::begin(purpose, state, shared).map(Stage::Reading)
+            ReadStage::begin(purpose, state, shared).map(Stage::Read)
         }
         Action::Put { ref value, hash, ref basis, op_id, seen_clock, ttl_ms } => {
             if let Some(undelete) = token::undelete_of(token::of(basis)).filter(|_| shared.config.has_fences) {
                 let mut write = state.write(content_of(value, hash, shared)?, MintBasis::Local, op_id, seen_clock);
                 (write.expires, write.fencing.undeletes) = (expiry(state.now_wall_ms, ttl_ms), Some(undelete));
-                return Reading::begin(Purpose::Update(Box::new(write)), state, shared).map(Stage::Reading);
+                return ReadStage::begin(Purpose::Update(Box::new(write)), state, shared).map(Stage::Read);
             }
             let basis = open_basis(basis, &address.store_key, shared)?;
             let write = state.write(content_of(value, hash, shared)?, basis, op_id, seen_clock);
@@ -277,7 +281,7 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
         Action::PutIfAbsent { .. } | Action::Increment { .. } => Err(needs_strong_bucket()),
         Action::Touch { op_id, ttl_ms, .. } => {
             let (expires, rule) = (expiry(state.now_wall_ms, ttl_ms), state.consistency.rule);
-            Reading::begin(Purpose::Touch { expires, rule, op_id }, state, shared).map(Stage::Reading)
+            ReadStage::begin(Purpose::Touch { expires, rule, op_id }, state, shared).map(Stage::Read)
         }
         Action::Update { ref changes, is_retry, op_id, seen_clock, ttl_ms } => {
             let (has_notes, retention) = (shared.config.has_fences, shared.retention(state, op_id, is_retry));
@@ -285,13 +289,13 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
             let (content, expires) = (content_of(changes, None, shared)?, expiry(state.now_wall_ms, ttl_ms));
             let write = Write { expires, update, ..state.write(content, MintBasis::Local, op_id, seen_clock) };
             if decode_update(changes)?.overwrites() && !bug::is_on(Bug::RemoveWithoutRead) {
-                return Reading::begin(Purpose::Update(Box::new(write)), state, shared).map(Stage::Reading);
+                return ReadStage::begin(Purpose::Update(Box::new(write)), state, shared).map(Stage::Read);
             }
             catch_up_and_write(write, state, shared)
         }
         Action::Delete { basis: Basis::Local, op_id, seen_clock } => {
             let purpose = Purpose::Delete { op_id, seen_clock };
-            Reading::begin(purpose, state, shared).map(Stage::Reading)
+            ReadStage::begin(purpose, state, shared).map(Stage::Read)
         }
         Action::Delete { basis: Basis::Beside, .. } => Err(deletes_nothing()),
         Action::Delete { basis: ref basis @ Basis::Context(_), op_id, seen_clock } => {
@@ -326,12 +330,12 @@ fn catch_up_and_write(mut write: Write, state: &mut OperationState, shared: &mut
     let needs_fence = write.basis == MintBasis::Beside && state.attempt.has_limit();
     if (lacks_history || needs_fence || write.basis == MintBasis::Local)
         && state.route.must_catch_up(&state.consistency, lacks_history || shared.may_have_missed_writes(state))
-        && let Some(catching_up) = CatchingUp::begin(&write, state, shared)?
+        && let Some(catching_up) = CatchUpStage::begin(&write, state, shared)?
     {
-        return Ok(Stage::CatchingUp(catching_up));
+        return Ok(Stage::CatchUp(catching_up));
     }
     write.fencing.may_catch_up = may_catch_up;
-    Writing::begin(write, state, shared).map(Stage::Writing)
+    WriteStage::begin(write, state, shared).map(Stage::Write)
 }
 
 /// Has the owners decide an operation on a strong bucket.
@@ -344,7 +348,7 @@ fn decide(state: &mut OperationState, shared: &mut Shared) -> Result<Stage, Fail
     }
     let store_key = &state.operation.address.store_key;
     let (mutation, op_id, seen_clock, ttl_ms) = match state.operation.action {
-        Action::Get { .. } => return Deciding::begin(None, state, shared).map(Stage::Deciding),
+        Action::Get { .. } => return PaxosRound::begin(None, state, shared).map(Stage::PaxosRound),
         Action::Put { ref value, hash, ref basis, op_id, seen_clock, ttl_ms } => {
             let content = content_of(value, hash, shared)?;
             (Mutation::Set(content, expected(basis, store_key, shared)?), op_id, seen_clock, ttl_ms)
@@ -365,7 +369,7 @@ fn decide(state: &mut OperationState, shared: &mut Shared) -> Result<Stage, Fail
         },
     };
     let change = Change { mutation, op_id, seen_clock, expires: expiry(state.now_wall_ms, ttl_ms) };
-    Deciding::begin(Some(change), state, shared).map(Stage::Deciding)
+    PaxosRound::begin(Some(change), state, shared).map(Stage::PaxosRound)
 }
 
 /// Only a lane remembers the sum for a retry.
@@ -430,7 +434,7 @@ fn deletes_nothing() -> Failure {
 /// Begins the write of an operation that has determined what it replaces.
 pub(super) fn write(write: Write, state: &mut OperationState, shared: &mut Shared) -> Result<Stage, Failure> {
     state.route.remove_fallbacks();
-    Writing::begin(write, state, shared).map(Stage::Writing)
+    WriteStage::begin(write, state, shared).map(Stage::Write)
 }
 
 /// Starts an operation again, under the newest view that was reported to it.
@@ -460,10 +464,12 @@ pub(super) fn resume(
     let was_fallback = state.route.is_fallback();
     match (find_route(state, shared)?, shared.as_fallback()) {
         (RouteStatus::LayoutMissing, _) => Ok(Stage::AwaitingLayout(Some(minted))),
-        (RouteStatus::Found, _) if state.route.is_local() => Writing::resume(minted, state, shared).map(Stage::Writing),
+        (RouteStatus::Found, _) if state.route.is_local() => {
+            WriteStage::resume(minted, state, shared).map(Stage::Write)
+        }
         (RouteStatus::Found, Some(me)) if was_fallback => {
             state.route = state.route.with_fallback_coordinator(me);
-            Writing::resume(minted, state, shared).map(Stage::Writing)
+            WriteStage::resume(minted, state, shared).map(Stage::Write)
         }
         // Another node mints it again, and every replica recognises the two versions as one by their operation id.
         (RouteStatus::Found, _) if state.is_unrepeatable() => Err(failure::lost_ownership(state)),

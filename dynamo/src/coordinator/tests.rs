@@ -17,19 +17,19 @@ use crate::{
     version::{Actor, Content, Dot, Object, Version, put::ReadContext},
 };
 
-mod catching_up;
+mod catch_up;
 mod checkpoints;
-mod deciding;
-mod disks;
+mod digest_sample;
 mod distances;
 mod fuzz;
 mod late_attempts;
 mod reads;
 mod routes;
-mod sampling;
 mod silence;
 mod sloppy;
+mod slow_disks;
 mod start;
+mod strong;
 mod writes;
 
 const TOKEN_KEY: TokenKey = TokenKey([7; 32]);

@@ -22,16 +22,16 @@ use crate::{
 
 /// A write in a strong bucket.
 #[derive(Clone, Debug)]
-pub(super) struct Change {
-    pub(super) mutation: Mutation,
-    pub(super) op_id: OpId,
-    pub(super) seen_clock: u64,
+pub(in crate::coordinator) struct Change {
+    pub(in crate::coordinator) mutation: Mutation,
+    pub(in crate::coordinator) op_id: OpId,
+    pub(in crate::coordinator) seen_clock: u64,
     /// The clock at which the value expires; 0 for never.
-    pub(super) expires: u64,
+    pub(in crate::coordinator) expires: u64,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Mutation {
+pub(in crate::coordinator) enum Mutation {
     Set(Content, Expected),
     Add(Increment),
     /// Moves the value's expiry to the change's, if that is later.
@@ -42,7 +42,7 @@ pub(super) enum Mutation {
 
 /// What a register must have for a write to be applied.
 #[derive(Clone, Debug)]
-pub(super) enum Expected {
+pub(in crate::coordinator) enum Expected {
     Anything,
     NoValue(Option<Waiter>),
     /// The version that a read returned with this context.
@@ -50,7 +50,7 @@ pub(super) enum Expected {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Decision {
+pub(in crate::coordinator) enum Decision {
     /// The operation is a read, and returns the round's value.
     Read,
     /// The value includes the write, since this round or an earlier one.
@@ -65,20 +65,20 @@ pub(super) enum Decision {
 
 /// The limits of a round.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Rules {
-    pub(super) wall_ms: u64,
+pub(in crate::coordinator) struct Rules {
+    pub(in crate::coordinator) wall_ms: u64,
     /// Whether all nodes can read a register with lanes.
-    pub(super) may_open_lanes: bool,
+    pub(in crate::coordinator) may_open_lanes: bool,
     /// Whether all nodes recognize a retry by [`OpId::of_lock`].
-    pub(super) may_mark_locks: bool,
-    pub(super) lanes_max: usize,
+    pub(in crate::coordinator) may_mark_locks: bool,
+    pub(in crate::coordinator) lanes_max: usize,
     /// Whether a majority is known to have accepted the value. Only then may the round change it, so that every version that
     /// takes effect has a majority under one ballot, which watches look for.
-    pub(super) is_chosen: bool,
+    pub(in crate::coordinator) is_chosen: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct Round {
+pub(in crate::coordinator) struct Round {
     ballot: Ballot,
     rules: Rules,
     /// The value after the writes so far.
@@ -90,19 +90,19 @@ pub(super) struct Round {
 }
 
 impl Change {
-    pub(super) fn waiter(&self) -> Option<Waiter> {
+    pub(in crate::coordinator) fn waiter(&self) -> Option<Waiter> {
         if let Mutation::Set(_, Expected::NoValue(waiter)) = self.mutation { waiter } else { None }
     }
 
     /// Whether a conflict lasts, so that an attempt that is still on its way can't be applied later. A version never returns,
     /// but the absence of one may, and so may a sum within the bounds.
-    pub(super) fn is_conflict_final(&self) -> bool {
+    pub(in crate::coordinator) fn is_conflict_final(&self) -> bool {
         matches!(&self.mutation, Mutation::Set(_, Expected::Version(context)) if !context.is_empty())
     }
 }
 
 impl Round {
-    pub(super) fn new(current: &Object, ballot: Ballot, rules: Rules) -> Self {
+    pub(in crate::coordinator) fn new(current: &Object, ballot: Ballot, rules: Rules) -> Self {
         let applied = Applied::decode(current.register.as_ref().map_or(&[], |register| &register.applied));
         let value = Object::register_of(current.versions.first().cloned(), Register::default());
         let increments_left = if rules.is_chosen { rules.lanes_max.div_ceil(2) } else { 0 };
@@ -111,7 +111,7 @@ impl Round {
 
     /// Decides a write, or returns `None` if it has to wait for another round. `is_behind_waiter`: another client has
     /// waited longer for the key.
-    pub(super) fn decide(&mut self, change: &Change, is_behind_waiter: bool) -> Option<Decision> {
+    pub(in crate::coordinator) fn decide(&mut self, change: &Change, is_behind_waiter: bool) -> Option<Decision> {
         match change.mutation {
             Mutation::Touch => return self.touch(change.expires),
             Mutation::Strip(clock) => return self.strip(clock),
@@ -189,7 +189,7 @@ impl Round {
 
     /// What acceptors are to accept. Also an unchanged value needs a majority before anything relies on it, because only some
     /// owners may have it. With it they promise the proposer's next ballot.
-    pub(super) fn proposal(self) -> Object {
+    pub(in crate::coordinator) fn proposal(self) -> Object {
         let promised = self.ballot.next(self.ballot.proposer);
         let mut object = self.value;
         object.register = Some(Register { applied: self.applied.encode(), promised, is_accepted: false });

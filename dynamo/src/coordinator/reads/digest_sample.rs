@@ -10,19 +10,19 @@ const REFILL_INTERVAL_MS: u64 = 100;
 
 /// A token bucket.
 #[derive(Debug)]
-pub(super) struct RepairSamples {
+pub(in crate::coordinator) struct RepairSamples {
     tokens: u64,
     burst: u64,
     refilled: Tick,
 }
 
 impl RepairSamples {
-    pub(super) fn new(burst: u64) -> Self {
+    pub(in crate::coordinator) fn new(burst: u64) -> Self {
         Self { tokens: burst, burst, refilled: Tick(0) }
     }
 
     /// Whether the next get is sampled.
-    pub(super) fn is_due(&mut self, now: Tick) -> bool {
+    pub(in crate::coordinator) fn is_due(&mut self, now: Tick) -> bool {
         let intervals = now.since(self.refilled) / REFILL_INTERVAL_MS;
         if intervals > 0 {
             (self.tokens, self.refilled) = ((self.tokens + intervals * REFILL).min(self.burst), now);
@@ -30,7 +30,7 @@ impl RepairSamples {
         self.tokens > 0
     }
 
-    pub(super) fn take(&mut self, now: Tick) -> bool {
+    pub(in crate::coordinator) fn take(&mut self, now: Tick) -> bool {
         let is_due = self.is_due(now);
         self.tokens -= u64::from(is_due);
         is_due

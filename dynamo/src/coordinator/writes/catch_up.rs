@@ -13,15 +13,15 @@ use alloc::{boxed::Box, vec::Vec};
 
 use bytes::Bytes;
 
-use super::{
-    Effect, PeerCallResult,
-    call::Ask,
-    context::{OperationState, Shared, Transition},
-    failure::reason,
-    quorum_read::{Found, QuorumRead, found, must_repeat},
-};
 use crate::{
     bug::{self, Bug},
+    coordinator::{
+        Effect, PeerCallResult,
+        call::Ask,
+        context::{OperationState, Shared, Transition},
+        failure::reason,
+        reads::quorum_read::{Found, QuorumRead, found, must_repeat},
+    },
     operation::{ErrorCode, Failure, Outcome},
     quorum::{
         ReplicaIndex, ReplicaSet, Verdict,
@@ -35,10 +35,10 @@ use crate::{
 const PATIENCE_MS_MAX: u64 = 1_000;
 
 #[derive(Debug)]
-pub(super) struct CatchingUp {
+pub(in crate::coordinator) struct CatchUpStage {
     write: Write,
     /// Its tally counts the replicas whose record this node's replica has, or is about to merge.
-    pub(super) read: QuorumRead,
+    pub(in crate::coordinator) read: QuorumRead,
     /// What this node's replica holds; `None` until it has answered.
     mine: Option<Contents>,
     /// Digests of other replicas, until they can be compared with this node's.
@@ -49,11 +49,11 @@ pub(super) struct CatchingUp {
     merging: usize,
 }
 
-impl CatchingUp {
+impl CatchUpStage {
     /// Asks a majority of the owners of every active configuration for digests. `None` if the write can begin at once:
     /// this node is a majority by itself, or too few owners can be reached. In the second case the write fails by
     /// itself if it needs a majority, too.
-    pub(super) fn begin(
+    pub(in crate::coordinator) fn begin(
         write: &Write,
         state: &mut OperationState,
         shared: &mut Shared,
@@ -79,11 +79,11 @@ impl CatchingUp {
         Ok(Some(catching_up))
     }
 
-    pub(super) fn record_bytes(&self) -> usize {
+    pub(in crate::coordinator) fn record_bytes(&self) -> usize {
         self.fetched.iter().map(|(_, record)| record.len()).sum()
     }
 
-    pub(super) fn on_answer(
+    pub(in crate::coordinator) fn on_answer(
         &mut self,
         (replica, ask): (ReplicaIndex, Ask),
         result: PeerCallResult,
@@ -122,12 +122,12 @@ impl CatchingUp {
     }
 
     /// Whether asking a further owner may help later.
-    pub(super) fn may_hedge(&self) -> bool {
+    pub(in crate::coordinator) fn may_hedge(&self) -> bool {
         self.merging == 0 && !self.read.is_over()
     }
 
     /// An owner is slow: asks a further one, or goes on without it if the write does not need a majority.
-    pub(super) fn on_hedge(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+    pub(in crate::coordinator) fn on_hedge(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
         if !self.may_hedge() {
             return Transition::Wait;
         }
@@ -152,7 +152,11 @@ impl CatchingUp {
         Transition::Wait
     }
 
-    pub(super) fn on_deadline(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+    pub(in crate::coordinator) fn on_deadline(
+        &mut self,
+        state: &mut OperationState,
+        shared: &mut Shared,
+    ) -> Transition {
         shared.counters.timeouts += 1;
         self.fail(self.read.failure(state).timeout(), state, shared)
     }
@@ -234,7 +238,7 @@ impl CatchingUp {
         Transition::Wait
     }
 
-    pub(super) fn on_merged(
+    pub(in crate::coordinator) fn on_merged(
         &mut self,
         outcome: ReplicaReply,
         state: &mut OperationState,

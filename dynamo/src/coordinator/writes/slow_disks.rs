@@ -27,7 +27,7 @@ pub fn is_disk_slower(wait_ms: u32, other_ms: u32) -> bool {
 }
 
 #[derive(Debug)]
-pub(super) struct Disks {
+pub(in crate::coordinator) struct Disks {
     /// By node index, in milliseconds, as last reported.
     waits_ms: Vec<u32>,
     /// When this node last forwarded a write because its disk was slow.
@@ -35,24 +35,24 @@ pub(super) struct Disks {
 }
 
 impl Disks {
-    pub(super) fn new(layout: &Layout) -> Self {
+    pub(in crate::coordinator) fn new(layout: &Layout) -> Self {
         Self { waits_ms: layout.members.iter().map(|_| 0).collect(), avoided: None }
     }
 
     /// Sets how long a write waits for a node's disk.
-    pub(super) fn set(&mut self, node: NodeIndex, wait_ms: u32) {
+    pub(in crate::coordinator) fn set(&mut self, node: NodeIndex, wait_ms: u32) {
         if let Some(known) = self.waits_ms.get_mut(usize::from(node.0)) {
             *known = wait_ms;
         }
     }
 
     /// Whether a write would end earlier if `other` coordinated it, which costs `detour_ms`.
-    pub(super) fn is_slow_beside(&self, node: NodeIndex, other: NodeIndex, detour_ms: u32) -> bool {
+    pub(in crate::coordinator) fn is_slow_beside(&self, node: NodeIndex, other: NodeIndex, detour_ms: u32) -> bool {
         is_disk_slower(self.of(node).saturating_sub(detour_ms), self.of(other))
     }
 
     /// Adjusts to a new layout, in which a new node may have the index of a removed one.
-    pub(super) fn follow(&mut self, before: &Layout, after: &Layout) {
+    pub(in crate::coordinator) fn follow(&mut self, before: &Layout, after: &Layout) {
         self.waits_ms.resize(after.members.len(), 0);
         for ((wait_ms, before), after) in self.waits_ms.iter_mut().zip(&before.members).zip(&after.members) {
             if before.id != after.id {
@@ -62,12 +62,12 @@ impl Disks {
     }
 
     /// Notes that this node forwards a write because its disk is slow.
-    pub(super) fn avoid(&mut self, now: Tick) {
+    pub(in crate::coordinator) fn avoid(&mut self, now: Tick) {
         self.avoided = Some(now);
     }
 
     /// Whether other nodes may recently have coordinated writes that this node usually coordinates.
-    pub(super) fn was_avoided(&self, now: Tick) -> bool {
+    pub(in crate::coordinator) fn was_avoided(&self, now: Tick) -> bool {
         self.avoided.is_some_and(|avoided| now.since(avoided) < BEHIND_MS)
     }
 

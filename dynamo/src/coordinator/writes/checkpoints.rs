@@ -9,13 +9,13 @@ use alloc::{
     vec::Vec,
 };
 
-use super::{
-    Coordinator, Effect, PeerCallResult,
-    call::{Ask, CallId, SLOTS_MAX},
-    context::{OperationState, Shared},
-};
 use crate::{
     bug::{self, Bug},
+    coordinator::{
+        Coordinator, Effect, PeerCallResult,
+        call::{Ask, CallId, SLOTS_MAX},
+        context::{OperationState, Shared},
+    },
     crdt::retention::{Checkpoint, IDEMPOTENT_SEQUENCE, Retention},
     departures::Departures,
     ident::{Id, NodeId, OpId, StoreKey},
@@ -40,7 +40,7 @@ const POLL_SLOT: usize = SLOTS_MAX - 1;
 const POLL_TIMEOUT_MS: u64 = 10_000;
 
 #[derive(Debug, Default)]
-pub(super) struct Checkpoints {
+pub(in crate::coordinator) struct Checkpoints {
     entries: BTreeMap<StoreKey, Entry>,
     /// The unanswered calls of polls.
     calls: BTreeMap<CallId, StoreKey>,
@@ -99,13 +99,13 @@ impl Coordinator {
 
 impl Checkpoints {
     /// The holders of every key may have changed.
-    pub(super) fn clear(&mut self) {
+    pub(in crate::coordinator) fn clear(&mut self) {
         self.entries.clear();
         self.calls.clear();
     }
 
     /// Takes the answer if the call belongs to a poll.
-    pub(super) fn on_answer(&mut self, now: Tick, call: CallId, result: &PeerCallResult) -> bool {
+    pub(in crate::coordinator) fn on_answer(&mut self, now: Tick, call: CallId, result: &PeerCallResult) -> bool {
         let key = (call.calls().slot() == POLL_SLOT).then(|| self.calls.remove(&call)).flatten();
         let Some(poll) = key.and_then(|key| self.entries.get_mut(&key)?.poll.as_mut()) else { return false };
         poll.awaited.retain(|awaited| *awaited != call);
@@ -170,7 +170,7 @@ impl Poll {
 }
 
 impl Shared {
-    pub(super) fn retention(&self, state: &OperationState, op_id: OpId, is_retry: bool) -> Retention {
+    pub(in crate::coordinator) fn retention(&self, state: &OperationState, op_id: OpId, is_retry: bool) -> Retention {
         let attempt = state.attempt;
         // Clients up to 0.3.0 use that sequence too. Their retries have no limit, or a fence without a start.
         let is_from_old_client = !attempt.has_limit() || attempt.is_retry() && attempt.since == 0;
@@ -191,7 +191,7 @@ impl Shared {
     }
 
     /// The owners that an update was sent to have all stored it, and none has a concurrent version.
-    pub(super) fn confirm_checkpoint(&mut self, state: &OperationState, checkpoint: Checkpoint) {
+    pub(in crate::coordinator) fn confirm_checkpoint(&mut self, state: &OperationState, checkpoint: Checkpoint) {
         let (route, key) = (&state.route, state.operation.address.store_key);
         if route.view.lo < route.view.hi || route.is_fallback() || route.epoch != self.config.ring.epoch() {
             return;

@@ -9,13 +9,13 @@
 //! [announces](crate::watch::Announcement) it there. The witness is always this node, because the watch of a segment
 //! waits only for the writes in flight on its owners.
 
-use super::{
-    Effect, PeerCallResult,
-    call::{Ask, CallId},
-    context::{OperationState, Shared, Transition},
-};
 use crate::{
     bug::{self, Bug},
+    coordinator::{
+        Effect, PeerCallResult,
+        call::{Ask, CallId},
+        context::{OperationState, Shared, Transition},
+    },
     ident::WriteId,
     operation::{Action, Basis, Outcome, Reply},
     quorum::ReplicaIndex,
@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// The coordinator's copy and the witness's.
-pub(super) const COPIES: u8 = 2;
+pub(in crate::coordinator) const COPIES: u8 = 2;
 
 /// An owner's route begins with itself.
 const WITNESS: ReplicaIndex = ReplicaIndex::FIRST;
@@ -42,7 +42,7 @@ const BACKOFF_DIVISOR: u64 = 4;
 const SUSPENSION_MS: u64 = 2_000;
 
 #[derive(Debug)]
-pub(super) struct Witnessing {
+pub(in crate::coordinator) struct Witnessing {
     /// The coordinator's acknowledgement, and when it arrived.
     reply: Reply,
     replied: Tick,
@@ -54,7 +54,7 @@ pub(super) struct Witnessing {
 }
 
 /// Whether this node can save a round trip as the witness of a write that it forwards to `coordinator`.
-pub(super) fn applies(coordinator: ReplicaIndex, state: &OperationState, shared: &Shared) -> bool {
+pub(in crate::coordinator) fn applies(coordinator: ReplicaIndex, state: &OperationState, shared: &Shared) -> bool {
     let OperationState { route, consistency, operation, .. } = state;
     let is_owner = route.is_local() && !route.is_fallback();
     if !is_owner || shared.distances.to(route.node(coordinator)) == 0 || shared.now < shared.witnesses_resume {
@@ -88,13 +88,13 @@ pub(super) fn applies(coordinator: ReplicaIndex, state: &OperationState, shared:
 }
 
 impl Witnessing {
-    pub(super) fn new(mut reply: Reply, now: Tick) -> Self {
+    pub(in crate::coordinator) fn new(mut reply: Reply, now: Tick) -> Self {
         let has_read_first = core::mem::take(&mut reply.receipt.repaired);
         Self { reply, replied: now, has_read_first, is_reading: false, overwritten: None }
     }
 
     /// Examines the coordinator's acknowledgement.
-    pub(super) fn begin(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+    pub(in crate::coordinator) fn begin(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
         state.maybe_applied = true;
         let receipt = &self.reply.receipt;
         // Under another layout, the two copies might not be a quorum of one configuration.
@@ -112,7 +112,7 @@ impl Witnessing {
     }
 
     /// Reads the witness's record again, or gives up.
-    pub(super) fn poll(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+    pub(in crate::coordinator) fn poll(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
         let waited_ms = shared.now.since(self.replied);
         if waited_ms >= PATIENCE_MS + u64::from(shared.distances.across(&state.route)) {
             shared.witnesses_resume = shared.now.after(SUSPENSION_MS);
@@ -132,7 +132,7 @@ impl Witnessing {
         Transition::Wait
     }
 
-    pub(super) fn on_answer(
+    pub(in crate::coordinator) fn on_answer(
         &mut self,
         call: CallId,
         result: PeerCallResult,

@@ -3,15 +3,15 @@
 
 use alloc::vec::Vec;
 
-use super::{
-    Coordinator,
-    call::{Ask, CallId},
-    context::{OperationState, Shared},
-    find,
-    route::Route,
-    stage::{PendingOperation, Stage},
-};
 use crate::{
+    coordinator::{
+        Coordinator,
+        call::{Ask, CallId},
+        context::{OperationState, Shared},
+        find,
+        route::Route,
+        stage::{PendingOperation, Stage},
+    },
     hedging::ResponseTimes,
     layout::NodeIndex,
     quorum::{ReplicaIndex, ReplicaSet},
@@ -23,7 +23,7 @@ const AVOID_MS: u64 = 1_000;
 
 /// By node index. A node that inherits an index soon corrects what is here.
 #[derive(Debug, Default)]
-pub(super) struct Silences {
+pub(in crate::coordinator) struct Silences {
     peers: Vec<Peer>,
     /// The latest `silent_until`.
     until: Tick,
@@ -49,7 +49,7 @@ impl Silences {
 
 impl Shared {
     /// The replicas of a route that are silent.
-    pub(super) fn silent(&mut self, route: &Route) -> ReplicaSet {
+    pub(in crate::coordinator) fn silent(&mut self, route: &Route) -> ReplicaSet {
         let mut silent = ReplicaSet::NONE;
         if self.now < self.silences.until {
             let is_silent = |at: &ReplicaIndex| self.now < self.silences.peer(route.node(*at)).silent_until;
@@ -66,7 +66,7 @@ impl Shared {
 
 impl Coordinator {
     /// Schedules a check of the peers whose reads an operation waits for.
-    pub(super) fn watch_silence(&mut self, slot: usize) {
+    pub(in crate::coordinator) fn watch_silence(&mut self, slot: usize) {
         let (shared, operations) = (&mut self.shared, &self.operations);
         let PendingOperation { state, stage } = &operations[slot];
         let awaited = others(stage.awaited_reads(), &state.route);
@@ -79,7 +79,7 @@ impl Coordinator {
     }
 
     /// Hedges the reads that wait for a silent peer.
-    pub(super) fn check_silence(&mut self) {
+    pub(in crate::coordinator) fn check_silence(&mut self) {
         while let Some(calls) = self.silence_checks.pop_due(self.shared.now) {
             if self.find(calls).is_none_or(|pending| pending.state.is_answered) {
                 continue;
@@ -109,7 +109,7 @@ impl Coordinator {
 
 impl PendingOperation {
     /// A peer has answered this call.
-    pub(super) fn note_response(&self, call: CallId, shared: &mut Shared) {
+    pub(in crate::coordinator) fn note_response(&self, call: CallId, shared: &mut Shared) {
         let (now, peer) = (shared.now, shared.silences.peer(self.state.route.node(call.replica())));
         (peer.heard, peer.silent_until) = (now, Tick(0));
         // A batch counts once.
@@ -123,11 +123,11 @@ impl PendingOperation {
 impl Stage {
     fn awaited_reads(&self) -> ReplicaSet {
         match self {
-            Self::Reading(reading) => reading.read.awaited(),
-            Self::CatchingUp(catching_up) => catching_up.read.awaited(),
-            Self::Deciding(deciding) => deciding.awaited_reads(),
-            Self::Forwarding(forwarding) => forwarding.awaited_reads,
-            Self::Writing(_) | Self::WritingBack(_) | Self::AwaitingLayout(_) => ReplicaSet::NONE,
+            Self::Read(reading) => reading.read.awaited(),
+            Self::CatchUp(catching_up) => catching_up.read.awaited(),
+            Self::PaxosRound(deciding) => deciding.awaited_reads(),
+            Self::Forward(forwarding) => forwarding.awaited_reads,
+            Self::Write(_) | Self::WriteBack(_) | Self::AwaitingLayout(_) => ReplicaSet::NONE,
         }
     }
 
@@ -135,21 +135,21 @@ impl Stage {
     fn spares(&self, silent: ReplicaSet) -> ReplicaSet {
         match self {
             _ if self.awaited_reads().intersection(silent).is_empty() => ReplicaSet::NONE,
-            Self::Reading(reading) => reading.read.tally.spares(silent),
-            Self::CatchingUp(catching_up) => catching_up.read.tally.spares(silent),
-            Self::Deciding(deciding) => deciding.spares(silent),
-            Self::Forwarding(forwarding) => forwarding.spares(silent),
-            Self::Writing(_) | Self::WritingBack(_) | Self::AwaitingLayout(_) => ReplicaSet::NONE,
+            Self::Read(reading) => reading.read.tally.spares(silent),
+            Self::CatchUp(catching_up) => catching_up.read.tally.spares(silent),
+            Self::PaxosRound(deciding) => deciding.spares(silent),
+            Self::Forward(forwarding) => forwarding.spares(silent),
+            Self::Write(_) | Self::WriteBack(_) | Self::AwaitingLayout(_) => ReplicaSet::NONE,
         }
     }
 
     fn hedge(&mut self, spare: ReplicaIndex, state: &OperationState, shared: &mut Shared) {
         match self {
-            Self::Reading(reading) => reading.read.hedge(spare, Ask::Whole, state, shared),
-            Self::CatchingUp(catching_up) => catching_up.read.hedge(spare, Ask::Digest, state, shared),
-            Self::Deciding(deciding) => deciding.read_from(spare, state, shared),
-            Self::Forwarding(forwarding) => forwarding.send(spare, state, shared),
-            Self::Writing(_) | Self::WritingBack(_) | Self::AwaitingLayout(_) => {}
+            Self::Read(reading) => reading.read.hedge(spare, Ask::Whole, state, shared),
+            Self::CatchUp(catching_up) => catching_up.read.hedge(spare, Ask::Digest, state, shared),
+            Self::PaxosRound(deciding) => deciding.read_from(spare, state, shared),
+            Self::Forward(forwarding) => forwarding.send(spare, state, shared),
+            Self::Write(_) | Self::WriteBack(_) | Self::AwaitingLayout(_) => {}
         }
     }
 }

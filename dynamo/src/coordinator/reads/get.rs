@@ -8,16 +8,18 @@ use alloc::{boxed::Box, vec::Vec};
 use bytes::Bytes;
 
 use super::{
-    Effect, PeerCallResult,
-    call::Ask,
-    context::{OperationState, Shared, Transition},
-    failure::QuorumFailure,
     quorum_read::{Found, QuorumRead, found, must_repeat},
-    route::Route,
-    writing_back::ReadResult,
+    write_back::ReadResult,
 };
 use crate::{
     bug::{self, Bug},
+    coordinator::{
+        Effect, PeerCallResult,
+        call::Ask,
+        context::{OperationState, Shared, Transition},
+        failure::QuorumFailure,
+        route::Route,
+    },
     crdt::{Kind, update::Update},
     hlc,
     ident::OpId,
@@ -34,9 +36,9 @@ use crate::{
 };
 
 #[derive(Debug)]
-pub(super) struct Reading {
+pub(in crate::coordinator) struct ReadStage {
     purpose: Purpose,
-    pub(super) read: QuorumRead,
+    pub(in crate::coordinator) read: QuorumRead,
     /// The merge of all records received; `None` while every replica that answered holds nothing.
     merged: Option<Merged>,
     /// Those of the R owners whose digest is awaited instead of their record.
@@ -46,7 +48,7 @@ pub(super) struct Reading {
 }
 
 #[derive(Debug)]
-pub(super) enum Purpose {
+pub(in crate::coordinator) enum Purpose {
     /// A client's get.
     Get { without_values: bool, rule: ConflictRule },
     /// The read before a delete without a context.
@@ -69,9 +71,13 @@ struct Merged {
     encoded: Option<(Bytes, u128)>,
 }
 
-impl Reading {
+impl ReadStage {
     /// Requests the record of R owners and, for a sampled get, a digest from the other owners in use.
-    pub(super) fn begin(purpose: Purpose, state: &mut OperationState, shared: &mut Shared) -> Result<Self, Failure> {
+    pub(in crate::coordinator) fn begin(
+        purpose: Purpose,
+        state: &mut OperationState,
+        shared: &mut Shared,
+    ) -> Result<Self, Failure> {
         shared.hedges.earn();
         let unreachable = shared.unreachable(&state.route);
         let read = QuorumRead::new(state.route.read_quorums(&state.consistency)?, unreachable);
@@ -103,7 +109,7 @@ impl Reading {
     }
 
     /// Whether asking a further node may help later, because another node is or may be slow.
-    pub(super) fn may_hedge(&self, state: &OperationState) -> bool {
+    pub(in crate::coordinator) fn may_hedge(&self, state: &OperationState) -> bool {
         let mut mine = ReplicaSet::NONE;
         if state.route.is_local() {
             mine.insert(ReplicaIndex::FIRST);
@@ -113,12 +119,12 @@ impl Reading {
         !state.is_answered && !awaited.without(mine).is_empty() && has_others
     }
 
-    pub(super) fn record_bytes(&self) -> usize {
+    pub(in crate::coordinator) fn record_bytes(&self) -> usize {
         let encoded = self.merged.as_ref().and_then(|merged| merged.encoded.as_ref());
         encoded.map_or(0, |(bytes, _)| bytes.len())
     }
 
-    pub(super) fn on_answer(
+    pub(in crate::coordinator) fn on_answer(
         &mut self,
         (replica, ask): (ReplicaIndex, Ask),
         result: PeerCallResult,
@@ -163,7 +169,7 @@ impl Reading {
     }
 
     /// The replicas asked are slow: asks a further one.
-    pub(super) fn on_hedge(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+    pub(in crate::coordinator) fn on_hedge(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
         // Otherwise fallbacks without the key could complete the quorum in place of an owner that has it.
         self.match_digests(false, state, shared);
         if !self.may_hedge(state) || !shared.take_hedge() {
@@ -181,7 +187,11 @@ impl Reading {
     }
 
     /// The deadline has passed: fails, or stops waiting for late answers.
-    pub(super) fn on_deadline(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+    pub(in crate::coordinator) fn on_deadline(
+        &mut self,
+        state: &mut OperationState,
+        shared: &mut Shared,
+    ) -> Transition {
         if state.is_answered {
             self.repair(state, shared);
             return Transition::End;
@@ -475,7 +485,7 @@ impl Reading {
     }
 
     /// A failpoint: counts what was read under the old view.
-    pub(super) fn keep(&mut self, before: Self, previous_route: &Route, state: &OperationState) {
+    pub(in crate::coordinator) fn keep(&mut self, before: Self, previous_route: &Route, state: &OperationState) {
         let contents = before.merged.map(|mut merged| {
             let (_, digest) = merged.encoded(&state.operation.address);
             self.merged = Some(merged);
@@ -513,7 +523,11 @@ fn is_taken_for_absent(ask: Ask, result: &PeerCallResult) -> bool {
 }
 
 /// The reply to a touch that has written this record; `None` for other writes.
-pub(super) fn touch_reply(record: &Bytes, state: &mut OperationState, shared: &Shared) -> Option<Reply> {
+pub(in crate::coordinator) fn touch_reply(
+    record: &Bytes,
+    state: &mut OperationState,
+    shared: &Shared,
+) -> Option<Reply> {
     let (receipt, address) = (*state.touch_receipt.take()?, &state.operation.address);
     let object = record::decode_of(address, record).ok()?;
     let context = token::seal_object(&shared.config.token_key, &address.store_key, &object);
@@ -522,7 +536,13 @@ pub(super) fn touch_reply(record: &Bytes, state: &mut OperationState, shared: &S
 }
 
 /// The result of a get that found this object. Concurrent states of a counter, set or map are returned as one.
-pub(super) fn show(object: &Object, rule: ConflictRule, now: u64, without_values: bool, context: Bytes) -> Outcome {
+pub(in crate::coordinator) fn show(
+    object: &Object,
+    rule: ConflictRule,
+    now: u64,
+    without_values: bool,
+    context: Bytes,
+) -> Outcome {
     let mut siblings = object.siblings(rule, now);
     if without_values {
         siblings.iter_mut().for_each(|sibling| sibling.value = Bytes::new());

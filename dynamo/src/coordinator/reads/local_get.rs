@@ -1,12 +1,13 @@
 //! A fast path for gets that need only this node's replica: no operation state, timers or effects. It declines everything
-//! unusual, including every error, and the driver then submits the get as an ordinary [`Input`](super::Input).
+//! unusual, including every error, and the driver then submits the get as an ordinary [`Input`](crate::coordinator::Input).
 
 use alloc::{boxed::Box, vec};
 
 use bytes::Bytes;
 
-use super::{Coordinator, call::Ask, consistency::ResolvedConsistency, reading, route::Route, start};
+use super::get;
 use crate::{
+    coordinator::{Coordinator, call::Ask, consistency::ResolvedConsistency, route::Route, start},
     group::{Detail, Item},
     hlc,
     layout::{ConflictRule, NodeIndex, View},
@@ -82,7 +83,7 @@ impl Coordinator {
             && let Some(object) = record::read_versions(address, record)
         {
             let context = token::seal_object(&shared.config.token_key, &address.store_key, &object);
-            let outcome = reading::show(&object, rule, now, detail == Detail::Versions, context);
+            let outcome = get::show(&object, rule, now, detail == Detail::Versions, context);
             item.result = Some(Box::new(Reply { outcome, receipt: Receipt::default() }));
         }
     }
@@ -95,7 +96,7 @@ impl Coordinator {
         };
         let config = &self.shared.config;
         let context = token::seal_object(&config.token_key, &get.address.store_key, &object);
-        let outcome = reading::show(&object, get.rule, hlc::clock_of(now_wall_ms), get.without_values, context);
+        let outcome = get::show(&object, get.rule, hlc::clock_of(now_wall_ms), get.without_values, context);
         let (answered, epoch) = (vec![get.me], config.ring.epoch());
         Some(Reply {
             outcome,

@@ -41,43 +41,43 @@ const CANDIDATES_MAX: usize = 256;
 
 /// A value that a majority has accepted, and the ballot that it has promised.
 #[derive(Clone, Debug)]
-pub(super) struct Lead {
-    pub(super) view: View,
-    pub(super) next: Ballot,
+pub(in crate::coordinator) struct Lead {
+    pub(in crate::coordinator) view: View,
+    pub(in crate::coordinator) next: Ballot,
     /// The register as a record.
-    pub(super) record: Bytes,
+    pub(in crate::coordinator) record: Bytes,
     /// Whether the round had only reads.
-    pub(super) is_repair: bool,
+    pub(in crate::coordinator) is_repair: bool,
 }
 
 /// Names an operation in its queue, and orders it: reads first, then writes by their stamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(in crate::coordinator) struct Place {
     order: u64,
     serial: u64,
     /// The operation's slot in the coordinator.
-    pub(super) slot: usize,
+    pub(in crate::coordinator) slot: usize,
 }
 
 /// What a queue tells one of its operations.
 #[derive(Debug)]
-pub(super) enum Notice {
+pub(in crate::coordinator) enum Notice {
     Turn,
     Decided { decision: Decision, is_in_doubt: bool, accepted: Arc<Accepted> },
 }
 
 /// The value that a majority has, and who they are.
 #[derive(Debug)]
-pub(super) struct Accepted {
-    pub(super) value: Object,
-    pub(super) receipt: Receipt,
+pub(in crate::coordinator) struct Accepted {
+    pub(in crate::coordinator) value: Object,
+    pub(in crate::coordinator) receipt: Receipt,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Registers {
+pub(in crate::coordinator) struct Registers {
     queues: BTreeMap<StoreKey, Queue>,
     notices: VecDeque<(Place, Notice)>,
-    pub(super) locks: LockQueue,
+    pub(in crate::coordinator) locks: LockQueue,
     leads: BTreeMap<StoreKey, Lead>,
     lead_bytes: usize,
     /// Numbers operations that came without an id, places, and requests for promises.
@@ -100,20 +100,20 @@ struct Queued {
 }
 
 impl Registers {
-    pub(super) fn next_serial(&mut self) -> u64 {
+    pub(in crate::coordinator) fn next_serial(&mut self) -> u64 {
         self.serial += 1;
         self.serial
     }
 
     /// Whether this node's last round of a key was a read's, so that another would hardly help an owner that still lags.
-    pub(super) fn has_tried_repair(&self, store_key: &StoreKey, view: &View) -> bool {
+    pub(in crate::coordinator) fn has_tried_repair(&self, store_key: &StoreKey, view: &View) -> bool {
         self.leads.get(store_key).is_some_and(|lead| lead.is_repair && lead.view == *view)
             && !bug::is_on(Bug::LaggingOwnerForcesRound)
     }
 
     /// The proposer of a new request for promises. It has a name of its own each time: this coordinator may not know up to
     /// which ballot its earlier ones have got, and a ballot stands for one value.
-    pub(super) fn next_proposer(&mut self, coordinator: u64) -> u64 {
+    pub(in crate::coordinator) fn next_proposer(&mut self, coordinator: u64) -> u64 {
         if bug::is_on(Bug::RegisterBallotRepeated) {
             return coordinator;
         }
@@ -125,7 +125,7 @@ impl Registers {
 
     /// Queues an operation that arrived at `wall_ms`; it gets the turn if it is alone. The lowest stamp goes first, before the
     /// watermark reaches it. A stamp counts only within half a second of the arrival, so a wrong clock starves no client.
-    pub(super) fn join(
+    pub(in crate::coordinator) fn join(
         &mut self,
         store_key: StoreKey,
         slot: usize,
@@ -148,7 +148,7 @@ impl Registers {
     }
 
     /// Takes an undecided operation out of its queue. Returns whether an owner may have its write.
-    pub(super) fn leave(&mut self, store_key: StoreKey, place: Place) -> bool {
+    pub(in crate::coordinator) fn leave(&mut self, store_key: StoreKey, place: Place) -> bool {
         let Some(queue) = self.queues.get_mut(&store_key) else { return false };
         let Some(left) = queue.waiting.remove(&place) else { return false };
         if queue.turn == place {
@@ -157,12 +157,17 @@ impl Registers {
         left.is_in_doubt
     }
 
-    pub(super) fn is_alone(&self, store_key: &StoreKey) -> bool {
+    pub(in crate::coordinator) fn is_alone(&self, store_key: &StoreKey) -> bool {
         self.queues.get(store_key).is_none_or(|queue| queue.waiting.len() == 1)
     }
 
     /// Has a round decide as many of the queued operations as it can.
-    pub(super) fn fill(&mut self, store_key: StoreKey, round: &mut Round, now: Tick) -> Vec<(Place, Decision)> {
+    pub(in crate::coordinator) fn fill(
+        &mut self,
+        store_key: StoreKey,
+        round: &mut Round,
+        now: Tick,
+    ) -> Vec<(Place, Decision)> {
         let (mut decisions, mut deferred) = (Vec::new(), 0);
         for (place, queued) in self.queues.get_mut(&store_key).into_iter().flat_map(|queue| &mut queue.waiting) {
             let decision = queued.change.as_ref().map_or(Some(Decision::Read), |change| {
@@ -186,7 +191,12 @@ impl Registers {
     }
 
     /// A majority has accepted a round: tells the operations that it decided, and passes the turn on.
-    pub(super) fn resolve(&mut self, store_key: StoreKey, decisions: Vec<(Place, Decision)>, accepted: Accepted) {
+    pub(in crate::coordinator) fn resolve(
+        &mut self,
+        store_key: StoreKey,
+        decisions: Vec<(Place, Decision)>,
+        accepted: Accepted,
+    ) {
         let (Some(queue), accepted) = (self.queues.get_mut(&store_key), Arc::new(accepted)) else { return };
         for (place, decision) in decisions {
             let Some(Queued { change, is_in_doubt, .. }) = queue.waiting.remove(&place) else { continue };
@@ -210,11 +220,11 @@ impl Registers {
         }
     }
 
-    pub(super) fn next_notice(&mut self) -> Option<(Place, Notice)> {
+    pub(in crate::coordinator) fn next_notice(&mut self) -> Option<(Place, Notice)> {
         self.notices.pop_front()
     }
 
-    pub(super) fn lead(&mut self, store_key: StoreKey, lead: Lead) {
+    pub(in crate::coordinator) fn lead(&mut self, store_key: StoreKey, lead: Lead) {
         drop(self.remove(&store_key));
         if self.lead_bytes > LEAD_BYTES_MAX {
             self.forget_leads();
@@ -223,14 +233,14 @@ impl Registers {
         self.leads.insert(store_key, lead);
     }
 
-    pub(super) fn forget_leads(&mut self) {
+    pub(in crate::coordinator) fn forget_leads(&mut self) {
         self.leads.clear();
         self.lead_bytes = 0;
     }
 
     /// Takes the lead on a register, if there is one under this view: the acceptors of another have promised nothing.
     /// Whoever takes it and succeeds has the next one.
-    pub(super) fn take_lead(&mut self, store_key: &StoreKey, view: &View) -> Option<Lead> {
+    pub(in crate::coordinator) fn take_lead(&mut self, store_key: &StoreKey, view: &View) -> Option<Lead> {
         self.remove(store_key).filter(|lead| lead.view == *view || bug::is_on(Bug::RegisterLeadKeptAcrossViews))
     }
 
@@ -248,7 +258,7 @@ mod tests {
     use super::{Change, LEAD_BYTES_MAX, Lead, Mutation, Registers, Round};
     use crate::{
         bug::{Bug, assert_noticed},
-        coordinator::proposal::Rules,
+        coordinator::strong::proposal::Rules,
         ident::{OpId, StoreKey},
         layout::View,
         tick::Tick,

@@ -8,12 +8,12 @@ use alloc::{
 };
 use core::mem;
 
-use super::{
-    Coordinator,
-    context::{OperationState, Shared},
-};
 use crate::{
     bug::{self, Bug},
+    coordinator::{
+        Coordinator,
+        context::{OperationState, Shared},
+    },
     layout::{ConflictRule, NodeIndex},
     operation::{Action, Address, Basis},
     quorum::ReplicaSet,
@@ -46,7 +46,7 @@ pub struct Heartbeat {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Absences {
+pub(in crate::coordinator) struct Absences {
     /// The time of the last input; `None` before the first heartbeat.
     awake: Option<Tick>,
     /// The start and the end of the last stall.
@@ -111,12 +111,12 @@ impl Coordinator {
 }
 
 impl Absences {
-    pub(super) fn fall_behind(&mut self, node: NodeIndex, now: Tick) {
+    pub(in crate::coordinator) fn fall_behind(&mut self, node: NodeIndex, now: Tick) {
         self.behind.insert(node, now);
     }
 
     /// How long a request that is read now may have waited because this node was stalled.
-    pub(super) fn backlog_ms(&self, now: Tick) -> u64 {
+    pub(in crate::coordinator) fn backlog_ms(&self, now: Tick) -> u64 {
         self.stall.filter(|(_, end)| now.since(*end) < BACKLOG_MS).map_or(0, |(start, _)| now.since(start))
     }
 }
@@ -124,7 +124,7 @@ impl Absences {
 impl OperationState {
     /// Whether it is a put without a context that need not read first, and may replace what it has missed afterward.
     /// Without a limit and fences, a late attempt could replace later writes that way.
-    pub(super) fn may_mint_again(&self, shared: &Shared) -> bool {
+    pub(in crate::coordinator) fn may_mint_again(&self, shared: &Shared) -> bool {
         matches!(self.operation.action, Action::Put { basis: Basis::Local, .. })
             && self.attempt.has_limit()
             && shared.config.has_fences
@@ -134,7 +134,7 @@ impl OperationState {
 }
 
 impl Shared {
-    pub(super) fn set_time(&mut self, now: Tick) {
+    pub(in crate::coordinator) fn set_time(&mut self, now: Tick) {
         self.now = now;
         let before = self.absences.awake.as_mut().map_or(now, |awake| mem::replace(awake, now));
         if now.since(before) > STALL_MS {
@@ -149,7 +149,7 @@ impl Shared {
     }
 
     /// Whether another node may have coordinated a write of the key that has not reached this one.
-    pub(super) fn may_have_missed_writes(&self, state: &OperationState) -> bool {
+    pub(in crate::coordinator) fn may_have_missed_writes(&self, state: &OperationState) -> bool {
         let is_stand_in = self.usual_coordinator(state).is_some() && !bug::is_on(Bug::StandInTrustsItself);
         let is_behind = |node: NodeIndex| self.absences.behind.contains_key(&node);
         let was_away = state.attempt.catches_up
@@ -160,13 +160,13 @@ impl Shared {
     }
 
     /// Failpoints: a put does not catch up afterward either.
-    pub(super) fn trusts_itself(&self, state: &OperationState) -> bool {
+    pub(in crate::coordinator) fn trusts_itself(&self, state: &OperationState) -> bool {
         bug::is_on(Bug::ReturnedOwnerTrustsItself)
             || bug::is_on(Bug::StandInTrustsItself) && self.usual_coordinator(state).is_some()
     }
 
     /// Whether a write whose client does not say so may be a retry.
-    pub(super) fn may_be_retry(&self, state: &OperationState) -> bool {
+    pub(in crate::coordinator) fn may_be_retry(&self, state: &OperationState) -> bool {
         state.maybe_applied
             || self.suspects_region
             || self.usual_coordinator(state).is_some()
@@ -174,7 +174,7 @@ impl Shared {
     }
 
     /// Notes that these replicas did not get a write.
-    pub(super) fn note_undelivered(&mut self, replicas: ReplicaSet, state: &OperationState) {
+    pub(in crate::coordinator) fn note_undelivered(&mut self, replicas: ReplicaSet, state: &OperationState) {
         if !replicas.is_empty()
             && let Some(usual) = self.usual_coordinator(state)
             && state.route.find(usual).is_some_and(|replica| replicas.contains(replica))

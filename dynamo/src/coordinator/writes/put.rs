@@ -7,16 +7,16 @@
 
 use bytes::Bytes;
 
-use super::{
-    Effect, PeerCallResult,
-    call::{Ask, CallId},
-    context::{OperationState, Shared, Transition},
-    failure::{self, FailureReason, QuorumFailure, is_final, reason},
-    reading::touch_reply,
-    route::Route,
-};
 use crate::{
     bug::{self, Bug},
+    coordinator::{
+        Effect, PeerCallResult,
+        call::{Ask, CallId},
+        context::{OperationState, Shared, Transition},
+        failure::{self, FailureReason, QuorumFailure, is_final, reason},
+        reads::get::touch_reply,
+        route::Route,
+    },
     crdt::retention::Checkpoint,
     hint::HintOperation,
     ident::{NodeId, OpTag},
@@ -33,7 +33,7 @@ use crate::{
 };
 
 #[derive(Debug)]
-pub(super) struct Writing {
+pub(in crate::coordinator) struct WriteStage {
     tally: WriteTally,
     /// Replicas and fallbacks that have not answered yet.
     pending: ReplicaSet,
@@ -62,10 +62,14 @@ struct MintedVersion {
     context: Option<Bytes>,
 }
 
-impl Writing {
+impl WriteStage {
     /// Passes the write to this node's replica, or to its hints if it coordinates as a fallback. Fails at once if too
     /// few nodes can be reached.
-    pub(super) fn begin(mut write: Write, state: &mut OperationState, shared: &mut Shared) -> Result<Self, Failure> {
+    pub(in crate::coordinator) fn begin(
+        mut write: Write,
+        state: &mut OperationState,
+        shared: &mut Shared,
+    ) -> Result<Self, Failure> {
         // The read before it may have outlasted a stall.
         if shared.now >= state.deadline {
             return Err(failure::stalled());
@@ -150,12 +154,17 @@ impl Writing {
         Ok(())
     }
 
-    pub(super) fn record_bytes(&self) -> usize {
+    pub(in crate::coordinator) fn record_bytes(&self) -> usize {
         self.record.as_ref().map_or(0, Bytes::len)
     }
 
     /// The version is minted: sends it to the other owners while the local commit runs.
-    pub(super) fn on_minted(&mut self, minted: Minted, state: &mut OperationState, shared: &mut Shared) -> Transition {
+    pub(in crate::coordinator) fn on_minted(
+        &mut self,
+        minted: Minted,
+        state: &mut OperationState,
+        shared: &mut Shared,
+    ) -> Transition {
         if !self.pending.contains(ReplicaIndex::FIRST) {
             return Transition::Unmatched;
         }
@@ -167,7 +176,7 @@ impl Writing {
         Transition::Wait
     }
 
-    pub(super) fn on_local(
+    pub(in crate::coordinator) fn on_local(
         &mut self,
         reply: ReplicaReply,
         state: &mut OperationState,
@@ -218,7 +227,7 @@ impl Writing {
     }
 
     /// Processes the answer of another owner, or of a fallback.
-    pub(super) fn on_peer(
+    pub(in crate::coordinator) fn on_peer(
         &mut self,
         replica: ReplicaIndex,
         result: PeerCallResult,
@@ -287,7 +296,7 @@ impl Writing {
 
     /// Some nodes have not answered yet. If only the local disk is slow, the other replicas are enough. At consistency
     /// `available`, as many fallbacks are asked as W lacks; late answers count all the same.
-    pub(super) fn on_hedge(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+    pub(in crate::coordinator) fn on_hedge(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
         if !self.may_hedge(state) || self.record.is_none() {
             return Transition::Wait;
         }
@@ -310,12 +319,16 @@ impl Writing {
 
     /// Whether the write may go on without slow nodes: without the local disk, or at consistency `available` without
     /// any owner.
-    pub(super) fn may_hedge(&self, state: &OperationState) -> bool {
+    pub(in crate::coordinator) fn may_hedge(&self, state: &OperationState) -> bool {
         !state.is_answered
     }
 
     /// The deadline has passed. If W replicas have the write and only the local disk is slow, it succeeds.
-    pub(super) fn on_deadline(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+    pub(in crate::coordinator) fn on_deadline(
+        &mut self,
+        state: &mut OperationState,
+        shared: &mut Shared,
+    ) -> Transition {
         if state.is_answered {
             self.leave_hints(state, shared);
             return Transition::End;
@@ -533,7 +546,7 @@ impl Writing {
     }
 
     /// Whether any node may have stored something, or may still.
-    pub(super) fn maybe_applied(&self) -> bool {
+    pub(in crate::coordinator) fn maybe_applied(&self) -> bool {
         self.tally.maybe_applied()
     }
 }
@@ -564,16 +577,16 @@ fn answer_of_refusal(refused: &ReplicaReply) -> WriteAnswer {
 
 /// A minted version, for a write that restarts under another view.
 #[derive(Debug)]
-pub(super) struct MintedWrite {
+pub(in crate::coordinator) struct MintedWrite {
     record: Bytes,
     version: MintedVersion,
     kind: MergeKind,
 }
 
-impl Writing {
+impl WriteStage {
     /// Continues with a version that was minted under an earlier view: this node and the others are sent its record
     /// under the current view, and nothing is minted.
-    pub(super) fn resume(
+    pub(in crate::coordinator) fn resume(
         minted: MintedWrite,
         state: &mut OperationState,
         shared: &mut Shared,
@@ -599,12 +612,12 @@ impl Writing {
     }
 
     /// Takes the minted version out of a write that restarts.
-    pub(super) fn take_minted(&mut self) -> Option<MintedWrite> {
+    pub(in crate::coordinator) fn take_minted(&mut self) -> Option<MintedWrite> {
         Some(MintedWrite { record: self.record.take()?, version: self.version.take()?, kind: self.kind })
     }
 
     /// A failpoint: counts what was acknowledged under the old view.
-    pub(super) fn keep(&mut self, before: &Self, previous_route: &Route, state: &OperationState) {
+    pub(in crate::coordinator) fn keep(&mut self, before: &Self, previous_route: &Route, state: &OperationState) {
         for replica in
             before.tally.durable().iter().filter_map(|replica| state.route.find(previous_route.node(replica)))
         {
@@ -614,7 +627,7 @@ impl Writing {
 }
 
 impl MintedWrite {
-    pub(super) fn record_bytes(&self) -> usize {
+    pub(in crate::coordinator) fn record_bytes(&self) -> usize {
         self.record.len()
     }
 }

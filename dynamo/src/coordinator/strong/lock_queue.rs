@@ -21,7 +21,7 @@ const GRACE_MS: u64 = 200;
 const PLACES_MAX: usize = 16_384;
 
 #[derive(Debug, Default)]
-pub(super) struct LockQueue {
+pub(in crate::coordinator) struct LockQueue {
     places: BTreeMap<(StoreKey, u64), Place>,
     /// When lapsed places are next removed.
     sweep_at: Tick,
@@ -36,7 +36,7 @@ struct Place {
 
 impl LockQueue {
     /// An attempt has arrived.
-    pub(super) fn arrive(&mut self, store_key: StoreKey, waiter: Waiter, now: Tick) {
+    pub(in crate::coordinator) fn arrive(&mut self, store_key: StoreKey, waiter: Waiter, now: Tick) {
         if now >= self.sweep_at {
             self.places.retain(|_, place| place.until > now);
             self.sweep_at = now.after(GRACE_MS);
@@ -48,12 +48,18 @@ impl LockQueue {
     }
 
     /// Whether a waiter has to leave a free lock to another.
-    pub(super) fn must_yield(&self, store_key: StoreKey, waiter: Waiter, now: Tick) -> bool {
+    pub(in crate::coordinator) fn must_yield(&self, store_key: StoreKey, waiter: Waiter, now: Tick) -> bool {
         u64::from(waiter.patience_ms) > GRACE_MS && self.ahead(store_key, waiter, now).next().is_some()
     }
 
     /// An attempt was refused while the lock had been held for so long. Returns the pause before the next one.
-    pub(super) fn refuse(&mut self, store_key: StoreKey, waiter: Waiter, held_ms: u64, now: Tick) -> u64 {
+    pub(in crate::coordinator) fn refuse(
+        &mut self,
+        store_key: StoreKey,
+        waiter: Waiter,
+        held_ms: u64,
+        now: Tick,
+    ) -> u64 {
         let position = 1 + self.ahead(store_key, waiter, now).take(PAUSE_MS_MAX as usize).count() as u64;
         let pause_ms =
             (held_ms / PAUSE_PARTS).clamp(PAUSE_MS_MIN, PAUSE_MS_MAX).saturating_mul(position).min(PAUSE_MS_MAX);
@@ -64,7 +70,7 @@ impl LockQueue {
     }
 
     /// A waiter has got the lock.
-    pub(super) fn leave(&mut self, store_key: StoreKey, waiter: Waiter) {
+    pub(in crate::coordinator) fn leave(&mut self, store_key: StoreKey, waiter: Waiter) {
         self.places.remove(&(store_key, waiter.id));
     }
 

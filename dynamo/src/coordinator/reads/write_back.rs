@@ -5,14 +5,14 @@ use alloc::boxed::Box;
 
 use bytes::Bytes;
 
-use super::{
-    Effect, PeerCallResult,
-    call::Ask,
-    context::{OperationState, Shared, Transition},
-    failure::{FailureReason, QuorumFailure, reason},
-};
 use crate::{
     bug::{self, Bug},
+    coordinator::{
+        Effect, PeerCallResult,
+        call::Ask,
+        context::{OperationState, Shared, Transition},
+        failure::{FailureReason, QuorumFailure, reason},
+    },
     operation::{ErrorCode, Failure, Outcome, Receipt, Reply},
     quorum::{Quorums, ReplicaIndex, ReplicaSet, Verdict},
     replica::{MergeKind, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
@@ -20,17 +20,17 @@ use crate::{
 
 /// What a read has found, and too few owners have.
 #[derive(Debug)]
-pub(super) struct ReadResult {
-    pub(super) outcome: Outcome,
-    pub(super) receipt: Receipt,
+pub(in crate::coordinator) struct ReadResult {
+    pub(in crate::coordinator) outcome: Outcome,
+    pub(in crate::coordinator) receipt: Receipt,
     /// The merge of the records that were read.
-    pub(super) record: Bytes,
+    pub(in crate::coordinator) record: Bytes,
     /// The owners that have exactly this record.
-    pub(super) holders: ReplicaSet,
+    pub(in crate::coordinator) holders: ReplicaSet,
 }
 
 #[derive(Debug)]
-pub(super) struct WritingBack {
+pub(in crate::coordinator) struct WriteBackStage {
     /// The reply and its record, until the reply is sent.
     reply: Option<(Outcome, Receipt, Bytes)>,
     quorums: Quorums,
@@ -40,9 +40,13 @@ pub(super) struct WritingBack {
     failure_reason: FailureReason,
 }
 
-impl WritingBack {
+impl WriteBackStage {
     /// Sends the record to every owner that can be reached and is not known to have it.
-    pub(super) fn begin(read: ReadResult, state: &mut OperationState, shared: &mut Shared) -> Result<Self, Failure> {
+    pub(in crate::coordinator) fn begin(
+        read: ReadResult,
+        state: &mut OperationState,
+        shared: &mut Shared,
+    ) -> Result<Self, Failure> {
         let ReadResult { outcome, receipt, record, holders } = read;
         let (quorums, failed) = (state.route.majorities()?, shared.unreachable(&state.route).without(holders));
         let lacking = quorums.replicas().without(holders).without(failed);
@@ -83,7 +87,7 @@ impl WritingBack {
         Ok(writing_back)
     }
 
-    pub(super) fn on_answer(
+    pub(in crate::coordinator) fn on_answer(
         &mut self,
         replica: ReplicaIndex,
         result: PeerCallResult,
@@ -107,7 +111,11 @@ impl WritingBack {
         self.conclude(state, shared)
     }
 
-    pub(super) fn on_deadline(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+    pub(in crate::coordinator) fn on_deadline(
+        &mut self,
+        state: &mut OperationState,
+        shared: &mut Shared,
+    ) -> Transition {
         if !state.is_answered {
             shared.counters.timeouts += 1;
             let failure = self.failure(state).timeout();

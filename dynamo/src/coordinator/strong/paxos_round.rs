@@ -2,7 +2,7 @@
 //! configuration ([`crate::version::register`]).
 //!
 //! A read asks a majority for its records. If all have accepted the same value, that is the answer, after one round trip.
-//! Otherwise, and for every write, the operation joins the key's queue ([`super::registers`]). The one that has the turn runs a
+//! Otherwise, and for every write, the operation joins the key's queue ([`crate::coordinator::strong::registers`]). The one that has the turn runs a
 //! round for all of them: with a promise first (two round trips), or at once if this node leads (one). If an acceptor has
 //! promised another proposer a higher ballot, it waits for a moment that grows with every attempt, and tries again above it.
 //!
@@ -10,24 +10,25 @@
 //! No two requests for promises have the same ballot. An operation that starts again under a newer view has a new stage and
 //! so a new ballot, too: acceptors of the new view have not promised the old one.
 
-pub(super) mod replies;
-
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    Effect, PeerCallResult,
-    call::Ask,
-    context::{OperationState, Shared, Transition},
-    failure::{FailureReason, QuorumFailure, reason},
     proposal::{Change, Decision, Mutation, Round, Rules},
-    quorum_read::{is_omitted, must_repeat},
     registers::{Accepted, Lead, Notice, Place},
+    replies,
 };
 use crate::{
     bug::{self, Bug},
+    coordinator::{
+        Effect, PeerCallResult,
+        call::Ask,
+        context::{OperationState, Shared, Transition},
+        failure::{FailureReason, QuorumFailure, reason},
+        reads::quorum_read::{is_omitted, must_repeat},
+    },
     operation::{ErrorCode, Failure, Outcome, Receipt, Reply},
     quorum::{Quorums, ReplicaIndex, ReplicaSet, Verdict},
     record,
@@ -45,7 +46,7 @@ const WAIT_PHASES_MAX: u64 = 8;
 const FURTHER_OWNERS_MS: u64 = 30;
 
 #[derive(Debug)]
-pub(super) struct Deciding {
+pub(in crate::coordinator) struct PaxosRound {
     phase: Phase,
     phase_began: Tick,
     /// `None` for a read.
@@ -91,16 +92,16 @@ struct Proposal {
 enum Phase {
     /// Waits in the queue for the turn, or for another operation's round to decide it.
     Queued,
-    Reading,
+    ReadStage,
     Preparing,
     Accepting,
     /// Tries again at this time.
     Waiting(Tick),
 }
 
-impl Deciding {
+impl PaxosRound {
     /// Begins an operation, or refuses it if no majority can be reached.
-    pub(super) fn begin(
+    pub(in crate::coordinator) fn begin(
         change: Option<Change>,
         state: &mut OperationState,
         shared: &mut Shared,
@@ -157,23 +158,23 @@ impl Deciding {
         matches!(self.change, Some(Change { mutation: Mutation::Strip(0), .. }))
     }
 
-    pub(super) fn is_at(&self, place: Place) -> bool {
+    pub(in crate::coordinator) fn is_at(&self, place: Place) -> bool {
         self.place == Some(place)
     }
 
-    pub(super) fn leave_queue(&mut self, state: &OperationState, shared: &mut Shared) {
+    pub(in crate::coordinator) fn leave_queue(&mut self, state: &OperationState, shared: &mut Shared) {
         if let Some(place) = self.place.take() {
             self.maybe_applied |= shared.registers.leave(state.operation.address.store_key, place);
         }
     }
 
-    pub(super) fn maybe_applied(&self) -> bool {
+    pub(in crate::coordinator) fn maybe_applied(&self) -> bool {
         self.maybe_applied
     }
 
     /// Whether it may help to ask an owner that a read has not asked yet.
-    pub(super) fn may_hedge(&self) -> bool {
-        self.phase == Phase::Reading && !self.untried().is_empty()
+    pub(in crate::coordinator) fn may_hedge(&self) -> bool {
+        self.phase == Phase::ReadStage && !self.untried().is_empty()
     }
 
     fn join_queue(&mut self, state: &OperationState, shared: &mut Shared) {
@@ -183,7 +184,12 @@ impl Deciding {
             Some(shared.registers.join(store_key, slot, self.change.clone(), state.now_wall_ms, state.deadline));
     }
 
-    pub(super) fn on_notice(&mut self, notice: Notice, state: &mut OperationState, shared: &mut Shared) -> Transition {
+    pub(in crate::coordinator) fn on_notice(
+        &mut self,
+        notice: Notice,
+        state: &mut OperationState,
+        shared: &mut Shared,
+    ) -> Transition {
         if let (Notice::Turn, Err(failure)) = (&notice, state.check_term(shared)) {
             return self.abandon(failure, state, shared);
         }
@@ -214,19 +220,19 @@ impl Deciding {
 
     /// Asks a majority for its records.
     fn read(&mut self, state: &mut OperationState, shared: &mut Shared) {
-        self.start_phase(Phase::Reading, state, shared);
+        self.start_phase(Phase::ReadStage, state, shared);
         (self.current, self.is_divided) = (Object::new(), false);
         shared.hedges.earn();
         self.spares(shared.silent(&state.route)).iter().for_each(|replica| self.read_from(replica, state, shared));
         self.read_more(state, shared);
     }
 
-    pub(super) fn awaited_reads(&self) -> ReplicaSet {
-        if self.phase == Phase::Reading { self.pending } else { ReplicaSet::NONE }
+    pub(in crate::coordinator) fn awaited_reads(&self) -> ReplicaSet {
+        if self.phase == Phase::ReadStage { self.pending } else { ReplicaSet::NONE }
     }
 
     /// The owners that would have to be asked if the `silent` ones never answered.
-    pub(super) fn spares(&self, silent: ReplicaSet) -> ReplicaSet {
+    pub(in crate::coordinator) fn spares(&self, silent: ReplicaSet) -> ReplicaSet {
         self.quorums.lacking(self.granted.union(self.pending.without(silent)), self.failed.union(silent))
     }
 
@@ -237,7 +243,12 @@ impl Deciding {
         next.iter().for_each(|replica| self.read_from(replica, state, shared));
     }
 
-    pub(super) fn read_from(&mut self, replica: ReplicaIndex, state: &OperationState, shared: &mut Shared) {
+    pub(in crate::coordinator) fn read_from(
+        &mut self,
+        replica: ReplicaIndex,
+        state: &OperationState,
+        shared: &mut Shared,
+    ) {
         self.pending.insert(replica);
         let (call, operation) = (state.call(replica, Ask::Whole), self.request(ReplicaAction::Read, state));
         shared.effects.push(if state.route.is_me(replica) {
@@ -317,7 +328,7 @@ impl Deciding {
         ReplicaRequest { view: state.route.view, store_key: state.operation.address.store_key, action }
     }
 
-    pub(super) fn on_answer(
+    pub(in crate::coordinator) fn on_answer(
         &mut self,
         replica: ReplicaIndex,
         result: PeerCallResult,
@@ -328,13 +339,13 @@ impl Deciding {
             return Transition::Unmatched;
         }
         self.pending.remove(replica);
-        if self.phase == Phase::Reading && must_repeat(&result, state) {
+        if self.phase == Phase::ReadStage && must_repeat(&result, state) {
             self.read_from(replica, state, shared);
             return Transition::Wait;
         }
         let is_granted = match result {
             // A promise is useless without its record, so it takes another ballot.
-            _ if self.phase != Phase::Reading && is_omitted(&result) => {
+            _ if self.phase != Phase::ReadStage && is_omitted(&result) => {
                 (self.is_outbid, self.highest) = (true, self.highest.max(self.ballot));
                 false
             }
@@ -346,7 +357,7 @@ impl Deciding {
             }
             PeerCallResult::Answered(ReplicaReply::Stored) => self.phase == Phase::Accepting,
             PeerCallResult::Answered(ReplicaReply::Absent) => {
-                self.phase == Phase::Reading && self.see(replica, Object::new(), shared)
+                self.phase == Phase::ReadStage && self.see(replica, Object::new(), shared)
             }
             PeerCallResult::Answered(ReplicaReply::Record(bytes)) => {
                 match record::read(&state.operation.address, &bytes) {
@@ -384,7 +395,7 @@ impl Deciding {
             is_accepted && (ballot.reaches(shared.role.ballot_base) || bug::is_on(Bug::ReadTrustsOldTerm));
         let (is_first, former) = (self.granted.is_empty(), self.current.ballot());
         let is_granted = match self.phase {
-            Phase::Reading => true,
+            Phase::ReadStage => true,
             Phase::Preparing => promised == self.ballot,
             Phase::Accepting | Phase::Queued | Phase::Waiting(_) => false,
         };
@@ -423,16 +434,18 @@ impl Deciding {
             }
         }
         match (verdict, self.phase) {
-            (Verdict::Reached, Phase::Reading) if !self.is_divided || bug::is_on(Bug::RegisterReadWithoutAgreement) => {
+            (Verdict::Reached, Phase::ReadStage)
+                if !self.is_divided || bug::is_on(Bug::RegisterReadWithoutAgreement) =>
+            {
                 self.conclude_read(state, shared)
             }
-            (Verdict::Reached, Phase::Reading) => self.conclude_divided(state, shared),
+            (Verdict::Reached, Phase::ReadStage) => self.conclude_divided(state, shared),
             (Verdict::Reached, Phase::Preparing) => {
                 self.propose(state, shared);
                 self.conclude_early(state, shared)
             }
             (Verdict::Reached, Phase::Accepting) => self.succeed(state, shared),
-            (Verdict::Pending, Phase::Reading) => {
+            (Verdict::Pending, Phase::ReadStage) => {
                 self.read_more(state, shared);
                 Transition::Wait
             }
@@ -528,7 +541,7 @@ impl Deciding {
     }
 
     /// A timer has run out before the deadline.
-    pub(super) fn on_timer(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+    pub(in crate::coordinator) fn on_timer(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
         if let Err(failure) = state.check_term(shared) {
             return self.abandon(failure, state, shared);
         }
@@ -540,18 +553,22 @@ impl Deciding {
                     self.prepare(state, shared);
                 }
             }
-            Phase::Reading if self.waits_until.is_some() => return self.conclude(state, shared),
-            Phase::Reading if self.may_hedge() && shared.take_hedge() => {
+            Phase::ReadStage if self.waits_until.is_some() => return self.conclude(state, shared),
+            Phase::ReadStage if self.may_hedge() && shared.take_hedge() => {
                 shared.counters.hedges += 1;
                 let next = self.untried().iter().next();
                 next.into_iter().for_each(|replica| self.read_from(replica, state, shared));
             }
-            Phase::Queued | Phase::Reading | Phase::Preparing | Phase::Accepting | Phase::Waiting(_) => {}
+            Phase::Queued | Phase::ReadStage | Phase::Preparing | Phase::Accepting | Phase::Waiting(_) => {}
         }
         Transition::Wait
     }
 
-    pub(super) fn on_deadline(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+    pub(in crate::coordinator) fn on_deadline(
+        &mut self,
+        state: &mut OperationState,
+        shared: &mut Shared,
+    ) -> Transition {
         shared.counters.timeouts += 1;
         self.leave_queue(state, shared);
         let failure = self.failure(state).timeout();

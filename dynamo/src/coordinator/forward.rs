@@ -14,7 +14,7 @@ use super::{
     call::{Ask, CallId},
     context::{OperationState, Shared, Transition},
     failure::{self, FailureReason, QuorumFailure},
-    witnessing::{self, Witnessing},
+    writes::witness::{self, Witnessing},
 };
 use crate::{
     command::{Attempt, Command},
@@ -38,7 +38,7 @@ enum ForwardTarget {
 }
 
 #[derive(Debug)]
-pub(super) struct Forwarding {
+pub(super) struct ForwardStage {
     untried: ReplicaSet,
     /// The node that it was last forwarded to.
     at: ReplicaIndex,
@@ -54,7 +54,7 @@ pub(super) struct Forwarding {
     witnessing: Option<Box<Witnessing>>,
 }
 
-impl Forwarding {
+impl ForwardStage {
     fn new(untried: ReplicaSet, can_coordinate: bool) -> Self {
         Self {
             untried,
@@ -257,7 +257,7 @@ impl Forwarding {
         shared.counters.forwarded += 1;
         let (call, to) = (state.call(replica, Ask::Whole), state.route.node(replica));
         let mut operation = state.operation.clone();
-        self.is_witness = witnessing::applies(replica, state, shared);
+        self.is_witness = witness::applies(replica, state, shared);
         if self.is_witness {
             operation.consistency.w = WriteQuorum::Count(1);
         }

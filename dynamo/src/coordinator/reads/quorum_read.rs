@@ -1,16 +1,16 @@
 //! The calls of a quorum read (paper, section 4.5): which replicas were asked for their record or its digest, and which
-//! answers count. [`super::reading`] answers a client with it; [`super::catching_up`] finds out with it what this node's
+//! answers count. [`crate::coordinator::reads::get`] answers a client with it; [`crate::coordinator::writes::catch_up`] finds out with it what this node's
 //! replica lacks before a put.
 
 use bytes::Bytes;
 
-use super::{
-    Effect, PeerCallResult,
-    call::Ask,
-    context::{OperationState, Shared},
-    failure::{FailureReason, QuorumFailure, reason},
-};
 use crate::{
+    coordinator::{
+        Effect, PeerCallResult,
+        call::Ask,
+        context::{OperationState, Shared},
+        failure::{FailureReason, QuorumFailure, reason},
+    },
     operation::{Action, ErrorCode},
     quorum::{
         Quorums, ReplicaIndex, ReplicaSet,
@@ -20,15 +20,15 @@ use crate::{
 };
 
 #[derive(Debug)]
-pub(super) struct QuorumRead {
-    pub(super) tally: ReadTally,
+pub(in crate::coordinator) struct QuorumRead {
+    pub(in crate::coordinator) tally: ReadTally,
     /// Calls without an answer yet, at most one of each kind for a replica.
-    pub(super) records_pending: ReplicaSet,
-    pub(super) digests_pending: ReplicaSet,
-    pub(super) failure_reason: FailureReason,
+    pub(in crate::coordinator) records_pending: ReplicaSet,
+    pub(in crate::coordinator) digests_pending: ReplicaSet,
+    pub(in crate::coordinator) failure_reason: FailureReason,
 }
 
-pub(super) enum Found {
+pub(in crate::coordinator) enum Found {
     Nothing,
     Digest(u128),
     /// Its record, not verified yet.
@@ -36,7 +36,7 @@ pub(super) enum Found {
 }
 
 impl QuorumRead {
-    pub(super) fn new(quorums: Quorums, unreachable: ReplicaSet) -> Self {
+    pub(in crate::coordinator) fn new(quorums: Quorums, unreachable: ReplicaSet) -> Self {
         Self {
             tally: ReadTally::new(quorums, unreachable),
             records_pending: ReplicaSet::NONE,
@@ -45,7 +45,13 @@ impl QuorumRead {
         }
     }
 
-    pub(super) fn ask(&mut self, replica: ReplicaIndex, ask: Ask, state: &OperationState, shared: &mut Shared) {
+    pub(in crate::coordinator) fn ask(
+        &mut self,
+        replica: ReplicaIndex,
+        ask: Ask,
+        state: &OperationState,
+        shared: &mut Shared,
+    ) {
         self.pending(ask).insert(replica);
         let call = state.call(replica, ask);
         let operation = state.route.read(state.operation.address.store_key, replica, ask);
@@ -57,42 +63,54 @@ impl QuorumRead {
         });
     }
 
-    pub(super) fn hedge(&mut self, replica: ReplicaIndex, ask: Ask, state: &OperationState, shared: &mut Shared) {
+    pub(in crate::coordinator) fn hedge(
+        &mut self,
+        replica: ReplicaIndex,
+        ask: Ask,
+        state: &OperationState,
+        shared: &mut Shared,
+    ) {
         self.tally.note_asked(replica);
         self.ask(replica, ask, state, shared);
     }
 
-    pub(super) fn awaited(&self) -> ReplicaSet {
+    pub(in crate::coordinator) fn awaited(&self) -> ReplicaSet {
         self.records_pending.union(self.digests_pending)
     }
 
     /// Notes that a call has ended. Returns false if there was none.
-    pub(super) fn end_call(&mut self, replica: ReplicaIndex, ask: Ask) -> bool {
+    pub(in crate::coordinator) fn end_call(&mut self, replica: ReplicaIndex, ask: Ask) -> bool {
         let pending = self.pending(ask);
         let was_pending = pending.contains(replica);
         pending.remove(replica);
         was_pending
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    pub(in crate::coordinator) fn is_over(&self) -> bool {
         self.records_pending.is_empty() && self.digests_pending.is_empty()
     }
 
-    pub(super) fn ignore_pending(&mut self) {
+    pub(in crate::coordinator) fn ignore_pending(&mut self) {
         (self.records_pending, self.digests_pending) = (ReplicaSet::NONE, ReplicaSet::NONE);
     }
 
-    pub(super) fn count(&mut self, replica: ReplicaIndex, answer: ReadAnswer, state: &OperationState) {
+    pub(in crate::coordinator) fn count(&mut self, replica: ReplicaIndex, answer: ReadAnswer, state: &OperationState) {
         self.tally.on_reply(replica, state.route.view, answer);
     }
 
-    pub(super) fn fail(&mut self, replica: ReplicaIndex, code: ErrorCode, state: &OperationState, shared: &mut Shared) {
+    pub(in crate::coordinator) fn fail(
+        &mut self,
+        replica: ReplicaIndex,
+        code: ErrorCode,
+        state: &OperationState,
+        shared: &mut Shared,
+    ) {
         shared.counters.corrupt += u64::from(code == ErrorCode::Corrupt);
         self.failure_reason.add(code);
         self.count(replica, ReadAnswer::Failed, state);
     }
 
-    pub(super) fn failure<'r>(&self, state: &'r OperationState) -> QuorumFailure<'r> {
+    pub(in crate::coordinator) fn failure<'r>(&self, state: &'r OperationState) -> QuorumFailure<'r> {
         QuorumFailure {
             need_and_got: self.tally.quorums().need_and_got(self.tally.read()),
             failure_reason: self.failure_reason,
@@ -112,17 +130,17 @@ impl QuorumRead {
 
 /// Whether a replica omitted this result because its batch had read too much. The first reads of a batch always
 /// succeed, so repeating the others ends.
-pub(super) fn is_omitted(result: &PeerCallResult) -> bool {
+pub(in crate::coordinator) fn is_omitted(result: &PeerCallResult) -> bool {
     matches!(result, PeerCallResult::Answered(ReplicaReply::Failed(it)) if it.code == ErrorCode::TooLarge && it.retryable)
 }
 
 /// Whether an omitted read is repeated here. Values would not fit in the reply either, so their client splits the batch.
-pub(super) fn must_repeat(result: &PeerCallResult, state: &OperationState) -> bool {
+pub(in crate::coordinator) fn must_repeat(result: &PeerCallResult, state: &OperationState) -> bool {
     is_omitted(result) && !state.is_answered && !matches!(state.operation.action, Action::Get { without_values: false })
 }
 
 /// What a replica has, by its answer to `ask`; an error if the answer does not count.
-pub(super) fn found(ask: Ask, result: PeerCallResult) -> Result<Found, ErrorCode> {
+pub(in crate::coordinator) fn found(ask: Ask, result: PeerCallResult) -> Result<Found, ErrorCode> {
     match (ask, result) {
         (_, PeerCallResult::Answered(ReplicaReply::Absent)) => Ok(Found::Nothing),
         (Ask::Digest, PeerCallResult::Answered(ReplicaReply::Digest(digest))) => Ok(Found::Digest(digest)),

@@ -1,18 +1,18 @@
-//! Keeps a client's puts of one key in order while they [catch up](super::catching_up). Their reads run concurrently and
+//! Keeps a client's puts of one key in order while they [catch up](crate::coordinator::writes::catch_up). Their reads run concurrently and
 //! can end in any order, so a put whose read has ended waits here for the earlier ones.
 
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 
-use super::stage::{PendingOperation, Stage};
 use crate::{
     bug::{self, Bug},
+    coordinator::stage::{PendingOperation, Stage},
     ident::StoreKey,
     operation::{Action, Basis},
     replica::Write,
 };
 
 #[derive(Debug, Default)]
-pub(super) struct PutOrder {
+pub(in crate::coordinator) struct PutOrder {
     /// The puts that are catching up, with their writes once they have.
     puts: BTreeMap<Position, Option<Box<Write>>>,
     /// The pipelines from which a put has left.
@@ -28,7 +28,7 @@ struct Pipeline {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Position {
+pub(in crate::coordinator) struct Position {
     pipeline: Pipeline,
     sequence: u64,
     slot: usize,
@@ -37,9 +37,9 @@ pub(super) struct Position {
 impl Position {
     /// `None` unless the operation is a put without a context that is catching up.
     #[inline]
-    pub(super) fn of(PendingOperation { state, stage }: &PendingOperation) -> Option<Self> {
+    pub(in crate::coordinator) fn of(PendingOperation { state, stage }: &PendingOperation) -> Option<Self> {
         let operation = &state.operation;
-        let (Stage::CatchingUp(_), Action::Put { basis: Basis::Local, op_id, .. }) = (stage, &operation.action) else {
+        let (Stage::CatchUp(_), Action::Put { basis: Basis::Local, op_id, .. }) = (stage, &operation.action) else {
             return None;
         };
         let level = operation.consistency.level.map(|level| level as u8);
@@ -51,14 +51,14 @@ impl Position {
 
 impl PutOrder {
     /// A put begins to catch up, or has done so and is ready to `write`.
-    pub(super) fn insert(&mut self, position: Position, write: Option<Box<Write>>) {
+    pub(in crate::coordinator) fn insert(&mut self, position: Position, write: Option<Box<Write>>) {
         self.advanced.extend(write.is_some().then_some(position.pipeline));
         self.puts.insert(position, write);
     }
 
     /// A put ends or enters another stage.
     #[inline]
-    pub(super) fn remove(&mut self, pending: &PendingOperation) {
+    pub(in crate::coordinator) fn remove(&mut self, pending: &PendingOperation) {
         if let Some(position) = Position::of(pending) {
             self.puts.remove(&position);
             self.advanced.push(position.pipeline);
@@ -67,7 +67,7 @@ impl PutOrder {
 
     /// The slot and the write of a put that has caught up, and has no other before it.
     #[inline]
-    pub(super) fn next_write(&mut self) -> Option<(usize, Box<Write>)> {
+    pub(in crate::coordinator) fn next_write(&mut self) -> Option<(usize, Box<Write>)> {
         while let Some(pipeline) = self.advanced.pop() {
             if let Some((first, write)) = self.puts.range_mut(Position { pipeline, sequence: 0, slot: 0 }..).next()
                 && first.pipeline == pipeline

@@ -4,13 +4,13 @@ use alloc::{boxed::Box, string::ToString, vec};
 
 use bytes::Bytes;
 
-use super::super::{
-    context::{OperationState, Shared},
-    proposal::{Change, Decision, Expected, Mutation},
-    reading::show,
-};
+use super::proposal::{Change, Decision, Expected, Mutation};
 use crate::{
     bug::{self, Bug},
+    coordinator::{
+        context::{OperationState, Shared},
+        reads::get::show,
+    },
     hlc,
     layout::ConflictRule,
     operation::{Action, ErrorCode, Failure, Outcome, Sibling, StaleStamp, value_hash},
@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// `is_in_doubt`: an earlier round of this operation has proposed its write.
-pub(super) fn outcome(
+pub(in crate::coordinator) fn outcome(
     change: Option<&Change>,
     (decision, is_in_doubt): (Decision, bool),
     value: &Object,
@@ -86,7 +86,7 @@ fn uncertain() -> Failure {
     Failure { maybe_applied: true, ..Failure::new(ErrorCode::QuorumTimeout, message) }
 }
 
-pub(super) fn conflict(change: Option<&Change>) -> Failure {
+pub(in crate::coordinator) fn conflict(change: Option<&Change>) -> Failure {
     let message = match change.map(|change| &change.mutation) {
         Some(Mutation::Add(increment)) => return increment.out_of_bounds(),
         Some(Mutation::Set(_, Expected::NoValue(Some(_)))) => {

@@ -1,0 +1,8 @@
+//! Coordinates operations on strong (linearizable) keys with single-key Paxos, like Cassandra's lightweight
+//! transactions. The paper has no counterpart. Start at `paxos_round.rs`.
+
+pub(super) mod lock_queue;
+pub(super) mod paxos_round;
+pub(super) mod proposal;
+pub(super) mod registers;
+pub(super) mod replies;
