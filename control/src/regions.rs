@@ -41,7 +41,7 @@ pub use self::{
     codec::Codec,
     generations::{Generation, Series, has_region_state, seal, sealed_epoch},
     host::{Host, LocalState, Sender, Target},
-    import_fence::Stamp,
+    import_fence::ImportTag,
     list::{Change, Membership, OWNERS_MAX, Phase, Region, RegionId, RegionList, RingInfo},
     message::{Answer, Call, Query, Reply, Request, Response},
     report::{LinkReport, Report},
@@ -146,7 +146,7 @@ impl<H: Host> Replicator<H> {
             is_checking_empty: Cell::new(false),
             founders: Rc::default(),
         });
-        this.load_fence();
+        this.load_import_fence();
         this.on_list_changed();
         // The previous process may have lost its queues.
         for link in this.links() {

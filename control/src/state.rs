@@ -182,8 +182,8 @@ pub trait ClusterState: TableStore + Sized {
         edit_staged(self, "; nothing was staged", |staged| {
             staged.forget_completed(&layout);
             changes.into_iter().try_for_each(|change| {
-                let stamp = staged.next_stamp(self.wall_ms(), author);
-                staged.stage(change, stamp).map_err(|error| invalid_change(&error))
+                let timestamp = staged.next_timestamp(self.wall_ms(), author);
+                staged.stage(change, timestamp).map_err(|error| invalid_change(&error))
             })
         })
     }
@@ -199,7 +199,7 @@ pub trait ClusterState: TableStore + Sized {
     /// Discards everything that is staged. Blocks until that is durable.
     fn clear_staged(&self) -> Result<StagedChanges, Failure> {
         edit_staged(self, "; nothing was discarded", |staged| {
-            staged.clear(staged.next_stamp(self.wall_ms(), self.id()));
+            staged.clear(staged.next_timestamp(self.wall_ms(), self.id()));
             Ok(())
         })
     }

@@ -30,7 +30,7 @@ use crate::{
     hlc,
     ident::NodeId,
     layout::codec::Writer,
-    staging::Stamp,
+    staging::Timestamp,
     upgrade::{ClusterVersion, Feature},
 };
 
@@ -153,7 +153,7 @@ pub enum AccessError {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Entry<T> {
-    stamp: Stamp,
+    timestamp: Timestamp,
     /// `None`: deleted.
     value: Option<T>,
 }
@@ -173,7 +173,7 @@ pub struct AccessTable {
     /// See [`Self::track_causality`].
     is_causal: bool,
     /// The latest removal of a last user, with the [`Self::fingerprint`] after it.
-    opening: Option<(Stamp, u128)>,
+    opening: Option<(Timestamp, u128)>,
 }
 
 impl Limits {
@@ -256,11 +256,11 @@ impl User {
     }
 
     /// The entries that grant everything that the user has.
-    fn grants(&self, stamp: Stamp) -> impl Iterator<Item = (Grant, GrantState)> {
+    fn grants(&self, timestamp: Timestamp) -> impl Iterator<Item = (Grant, GrantState)> {
         let rights = self.rights.iter().map(|right| (Grant::Right(right.clone()), 0));
         let all = rights.chain(self.tokens.iter().map(|token| (Grant::Token(token.hash), token.expires_ms)));
         let all = all.chain(self.is_token_only.then_some((Grant::TokenOnly, 0)));
-        all.map(move |(grant, expires)| (grant, Entry { stamp, value: Some(expires) }.into()))
+        all.map(move |(grant, expires)| (grant, Entry { timestamp, value: Some(expires) }.into()))
     }
 
     fn change(&mut self, change: UserChange) -> Result<(), AccessError> {
@@ -399,7 +399,7 @@ impl AccessTable {
     /// Switches to the format in which changes record what they have seen, if the cluster version has it. A change of a
     /// user must follow, because an empty table in that format is closed.
     pub fn track_causality(&mut self, version: ClusterVersion, wall_ms: u64, node: NodeId) {
-        self.keep_rescued(self.next_stamp(wall_ms, node));
+        self.keep_rescued(self.next_timestamp(wall_ms, node));
         self.is_causal |= version >= Feature::Fences.since();
     }
 
@@ -428,13 +428,13 @@ impl AccessTable {
         if self.accounts.len() >= ENTRIES_MAX && !self.accounts.contains_key(&name) {
             return Err(AccessError::TooMany);
         }
-        let stamp = self.next_stamp(wall_ms, node);
-        let limits = Entry { stamp, value: after.as_ref().map(|user| user.limits) };
+        let timestamp = self.next_timestamp(wall_ms, node);
+        let limits = Entry { timestamp, value: after.as_ref().map(|user| user.limits) };
         let account = self.accounts.entry(name);
         let account =
-            account.or_insert_with(|| Account { since: stamp, limits: limits.clone(), grants: BTreeMap::new() });
+            account.or_insert_with(|| Account { since: timestamp, limits: limits.clone(), grants: BTreeMap::new() });
         if before.is_some() != after.is_some() {
-            account.since = stamp;
+            account.since = timestamp;
             // The rescue of an operator needs the grants of its tombstone.
             if self.is_causal || after.is_some() {
                 account.grants.clear();
@@ -445,10 +445,10 @@ impl AccessTable {
             account.limits = limits;
         }
         for (grant, value) in named {
-            account.set(grant, Entry { stamp, value }, self.is_causal);
+            account.set(grant, Entry { timestamp, value }, self.is_causal);
         }
         if is_last && self.is_causal {
-            self.opening = Some((stamp, self.fingerprint()));
+            self.opening = Some((timestamp, self.fingerprint()));
         }
         self.list_users();
         Ok(())
@@ -467,9 +467,9 @@ impl AccessTable {
         if is_token_only && user.tokens.is_empty() {
             return Err(AccessError::NoToken(String::from(name)));
         }
-        let stamp = self.next_stamp(wall_ms, node);
+        let timestamp = self.next_timestamp(wall_ms, node);
         if let Some(account) = self.accounts.get_mut(name) {
-            account.set(Grant::TokenOnly, Entry { stamp, value: is_token_only.then_some(0) }, self.is_causal);
+            account.set(Grant::TokenOnly, Entry { timestamp, value: is_token_only.then_some(0) }, self.is_causal);
         }
         self.list_users();
         Ok(())
@@ -503,18 +503,18 @@ impl AccessTable {
         if self.buckets.len() >= ENTRIES_MAX && !self.buckets.contains_key(&bucket) {
             return Err(AccessError::TooMany);
         }
-        let (stamp, value) = (self.next_stamp(wall_ms, node), (limits != Limits::default()).then_some(limits));
+        let (timestamp, value) = (self.next_timestamp(wall_ms, node), (limits != Limits::default()).then_some(limits));
         let has_quota = limits.stored_bytes > 0 || self.own_max_bytes(&bucket).is_some();
         if !has_quota || !self.bucket_storage(&bucket).evicts {
-            clear(&mut self.options.evicting, &bucket, stamp);
+            clear(&mut self.options.evicting, &bucket, timestamp);
         }
-        self.buckets.insert(bucket, Entry { stamp, value });
+        self.buckets.insert(bucket, Entry { timestamp, value });
         Ok(())
     }
 
     /// Remembers who committed the layout of an epoch.
     pub fn note_commit(&mut self, epoch: u64, user: &str, wall_ms: u64, node: NodeId) {
-        let entry = Entry { stamp: self.next_stamp(wall_ms, node), value: Some(String::from(user)) };
+        let entry = Entry { timestamp: self.next_timestamp(wall_ms, node), value: Some(String::from(user)) };
         self.commits.insert(epoch_key(epoch), entry);
         self.forget_old_commits();
     }
@@ -550,24 +550,27 @@ impl AccessTable {
     /// Creates the users, bucket limits and options of a backup, except those that exist here. They count as new
     /// changes, so no earlier removal hides them.
     pub fn restore(&mut self, backup: &Self, wall_ms: u64, node: NodeId) -> Result<(), AccessError> {
-        let (stamp, mut table) = (self.next_stamp(wall_ms, node), self.clone());
-        table.keep_rescued(stamp);
+        let (timestamp, mut table) = (self.next_timestamp(wall_ms, node), self.clone());
+        table.keep_rescued(timestamp);
         if backup.is_causal && !backup.is_open() {
             // No table has this fingerprint, so authentication is on even if the backup has no users.
-            (table.is_causal, table.opening) = (true, Some((stamp, 0)));
+            (table.is_causal, table.opening) = (true, Some((timestamp, 0)));
         }
         for (name, user) in backup.users().filter(|(name, _)| self.user(name).is_none()) {
-            let limits = Entry { stamp, value: Some(user.limits) };
-            let grants =
-                if backup.is_causal { backup.accounts[name].grants_after(stamp) } else { user.grants(stamp).collect() };
-            table.accounts.insert(name.into(), Account { since: stamp, limits, grants });
+            let limits = Entry { timestamp, value: Some(user.limits) };
+            let grants = if backup.is_causal {
+                backup.accounts[name].grants_after(timestamp)
+            } else {
+                user.grants(timestamp).collect()
+            };
+            table.accounts.insert(name.into(), Account { since: timestamp, limits, grants });
         }
         for (name, _) in backup.limited_buckets().filter(|(name, _)| self.bucket_limits(name) == Limits::default()) {
-            copy(&mut table.buckets, &backup.buckets, name, stamp);
-            copy(&mut table.options.max_bytes, &backup.options.max_bytes, name, stamp);
-            copy(&mut table.options.evicting, &backup.options.evicting, name, stamp);
+            copy(&mut table.buckets, &backup.buckets, name, timestamp);
+            copy(&mut table.options.max_bytes, &backup.options.max_bytes, name, timestamp);
+            copy(&mut table.options.evicting, &backup.options.evicting, name, timestamp);
         }
-        table.options.restore(backup, stamp);
+        table.options.restore(backup, timestamp);
         if table.accounts.len().max(table.buckets.len()) > ENTRIES_MAX {
             return Err(AccessError::TooMany);
         }
@@ -590,12 +593,12 @@ impl AccessTable {
     }
 
     /// Stores an operator that only [`Self::list_users`] has kept, before a change ends that rescue.
-    fn keep_rescued(&mut self, stamp: Stamp) {
+    fn keep_rescued(&mut self, timestamp: Timestamp) {
         for (name, user) in self.users.iter().filter(|(_, user)| user.is_operator()) {
             let Some(account) = self.accounts.get_mut(name) else { continue };
             if !account.user().is_some_and(|known| known.is_operator()) {
-                account.limits = Entry { stamp, value: Some(user.limits) };
-                account.grants.extend(user.grants(stamp));
+                account.limits = Entry { timestamp, value: Some(user.limits) };
+                account.grants.extend(user.grants(timestamp));
             }
         }
     }
@@ -616,13 +619,13 @@ impl AccessTable {
         }
     }
 
-    fn next_stamp(&self, wall_ms: u64, node: NodeId) -> Stamp {
+    fn next_timestamp(&self, wall_ms: u64, node: NodeId) -> Timestamp {
         let users = self.accounts.values().map(Account::newest);
-        let buckets = self.buckets.values().map(|entry| entry.stamp.clock).chain(self.options.clocks());
-        let opening = self.opening.map(|(stamp, _)| stamp.clock);
+        let buckets = self.buckets.values().map(|entry| entry.timestamp.clock).chain(self.options.clocks());
+        let opening = self.opening.map(|(timestamp, _)| timestamp.clock);
         let highest =
-            users.chain(buckets).chain(opening).chain(self.commits.values().map(|entry| entry.stamp.clock)).max();
-        Stamp { clock: hlc::clock_of(wall_ms).max(highest.map_or(0, |clock| clock.saturating_add(1))), node }
+            users.chain(buckets).chain(opening).chain(self.commits.values().map(|entry| entry.timestamp.clock)).max();
+        Timestamp { clock: hlc::clock_of(wall_ms).max(highest.map_or(0, |clock| clock.saturating_add(1))), node }
     }
 }
 
@@ -632,7 +635,7 @@ fn epoch_key(epoch: u64) -> String {
 
 fn join<K: Clone + Ord, T: Clone>(ours: &mut BTreeMap<K, Entry<T>>, theirs: &BTreeMap<K, Entry<T>>) {
     for (key, entry) in theirs {
-        if ours.get(key).is_none_or(|known| known.stamp < entry.stamp) {
+        if ours.get(key).is_none_or(|known| known.timestamp < entry.timestamp) {
             ours.insert(key.clone(), entry.clone());
         }
     }
@@ -653,16 +656,21 @@ fn present_in_either<'t, A: Copy, B>(
 }
 
 /// Deletes a value without adding an entry, which the cluster version may not allow.
-fn clear<T>(entries: &mut BTreeMap<String, Entry<T>>, name: &str, stamp: Stamp) {
+fn clear<T>(entries: &mut BTreeMap<String, Entry<T>>, name: &str, timestamp: Timestamp) {
     if let Some(entry) = entries.get_mut(name) {
-        *entry = Entry { stamp, value: None };
+        *entry = Entry { timestamp, value: None };
     }
 }
 
-fn copy<T: Copy>(to: &mut BTreeMap<String, Entry<T>>, from: &BTreeMap<String, Entry<T>>, name: &str, stamp: Stamp) {
+fn copy<T: Copy>(
+    to: &mut BTreeMap<String, Entry<T>>,
+    from: &BTreeMap<String, Entry<T>>,
+    name: &str,
+    timestamp: Timestamp,
+) {
     match value_of(from, name) {
-        None => clear(to, name, stamp),
-        value => _ = to.insert(name.into(), Entry { stamp, value }),
+        None => clear(to, name, timestamp),
+        value => _ = to.insert(name.into(), Entry { timestamp, value }),
     }
 }
 

@@ -345,7 +345,7 @@ impl Autopilot {
             false => StagedChanges::default(),
         };
         for change in changes {
-            staged.stage(change.clone(), staged.next_stamp(seen.wall_ms, seen.me)).map_err(PlanError::Staging)?;
+            staged.stage(change.clone(), staged.next_timestamp(seen.wall_ms, seen.me)).map_err(PlanError::Staging)?;
         }
         let mut desired = staged.desired(seen.layout(), seen.progress).map_err(PlanError::Staging)?;
         let has_large_store = seen.reports.values().any(|report| report.used_bytes > AUTO_SPLIT_BYTES_MAX);

@@ -43,7 +43,7 @@ bugs! {
     /// A tombstone is reaped without being demoted, so another owner's copy hides a write with a slow clock.
     ClockBelowReaped,
     /// A merge drops every twin of an overwritten operation, even the newest version.
-    TwinsCancelEachOther,
+    DuplicatesCancelEachOther,
     /// A client accepts the acknowledgement of an attempt although it has sent another since.
     EarlierAttemptAcknowledged,
     /// A first owner that was away coordinates puts without reading from the other owners.
@@ -372,7 +372,7 @@ bugs! {
     /// Marks are evicted before they have cancelled their pending retries.
     MarksEvictedBeforeSettling,
     /// Of two pending twins, each writer keeps its own.
-    PendingTwinsDropEachOther,
+    PendingDuplicatesDropEachOther,
     /// An update is sent to peers before its local commit.
     UpdateSentBeforeCommit,
     /// A fallback keeps its writer after its hints were delivered.
@@ -578,7 +578,7 @@ bugs! {
     /// A write spends every pin below the fence that it has read.
     UnreadPinSpent,
     /// A retry gives way to an overwrite that only looks later, because a clock was once fast.
-    RaisedClockRemovesTwin,
+    RaisedClockRemovesDuplicate,
     /// The pin of a third attempt replaces that of the second, although a write has spent it.
     RetryForgetsSpentPin,
     /// An audit removes a dead strong key that only repair has spread.

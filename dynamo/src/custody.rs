@@ -47,7 +47,7 @@ impl Custody {
 
     /// The requested value, while it is not in effect.
     pub fn pending(settings: &Settings) -> Option<Self> {
-        let is_pending = settings.stamp(SETTING_FALLBACKS) > settings.stamp(SETTING_ENFORCED);
+        let is_pending = settings.timestamp(SETTING_FALLBACKS) > settings.timestamp(SETTING_ENFORCED);
         settings.get(SETTING_FALLBACKS).filter(|_| is_pending).map(Self::parse)
     }
 
@@ -61,7 +61,7 @@ impl Custody {
     /// The clock of the last change that took effect; 0 for none. A node refuses hints that were sent before it, for the
     /// same reason as in [`Self::check_hint`].
     pub fn changed_at(settings: &Settings) -> u64 {
-        settings.stamp(SETTING_ENFORCED).map_or(0, |stamp| stamp.clock)
+        settings.timestamp(SETTING_ENFORCED).map_or(0, |timestamp| timestamp.clock)
     }
 
     /// Sets the initial value of a new ring. Any change overrides it.

@@ -209,7 +209,7 @@ impl Feed {
 
     pub fn wake_at(&self) -> Option<Tick> {
         let timers = self.sources.values().flat_map(|source| {
-            let late_at = source.fetch.filter(|fetch| !fetch.is_held).map(|fetch| fetch.sent.after(pass::PATIENCE_MS));
+            let late_at = source.fetch.filter(|fetch| !fetch.is_held).map(|fetch| fetch.sent.after(pass::WAIT_MS));
             [source.retry_at, late_at.unwrap_or(source.poll_at)]
         });
         timers.chain(self.pass_due()).filter(|at| *at > self.polled).min()

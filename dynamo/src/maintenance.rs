@@ -204,7 +204,7 @@ pub enum TransferState {
     Waiting,
     Copying,
     /// The owners of the older configurations store the view with the newer one.
-    Fencing,
+    WriteFencing,
     /// The records of older owners are merged here.
     Merging,
     /// The copy here is complete; the move waits for other owners.
@@ -255,7 +255,7 @@ impl TransferState {
         match self {
             Self::Waiting => "waiting",
             Self::Copying => "copying",
-            Self::Fencing => "fencing",
+            Self::WriteFencing => "fencing",
             Self::Merging => "levelling",
             Self::Full => "full",
             Self::Retiring => "retiring",

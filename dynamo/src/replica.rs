@@ -45,7 +45,7 @@ pub use update::STATE_BYTES_MAX;
 pub(crate) use {
     actors::Actors,
     merge::{Received, StoredRecord, receive},
-    mint::{Minting, check_limit, mint},
+    mint::{MintOutcome, check_limit, mint},
     read::is_unknown_partition,
     update::{Minter, decode as decode_update},
 };
@@ -219,12 +219,12 @@ pub struct Write {
     /// If it updates a counter, set or map. Then its content is the encoded update, and with `expires` 0 the key keeps its
     /// expiry.
     pub update: Option<Box<UpdateTerms>>,
-    pub fencing: Fencing,
+    pub fencing: WriteFencing,
 }
 
 /// How a write deals with its other attempts, and with those of other writes ([`crate::version::guard`]).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Fencing {
+pub struct WriteFencing {
     /// See [`Attempt`](crate::command::Attempt).
     pub limit: u64,
     pub pinning: Pinning,
@@ -307,7 +307,7 @@ pub enum MergeKind {
 }
 
 impl Minted {
-    /// How the record is sent to the other owners. `tag` is [`Fencing::tag`].
+    /// How the record is sent to the other owners. `tag` is [`WriteFencing::tag`].
     pub(crate) fn kind(&self, tag: Option<OpTag>) -> MergeKind {
         let newest = || record::origin(&self.record, None).and_then(|(op_id, _)| OpTag::of(op_id));
         tag.filter(|_| self.retried && newest() != tag).map_or(MergeKind::Write, MergeKind::Retry)

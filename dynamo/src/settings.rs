@@ -16,7 +16,7 @@ use crate::{
     hlc,
     ident::NodeId,
     layout::codec::{DecodeError, Reader, Writer},
-    staging::Stamp,
+    staging::Timestamp,
     upgrade::ClusterVersion,
 };
 
@@ -35,7 +35,7 @@ pub struct Settings {
 /// Ordered by the stamp; the value breaks a tie, so that merging stays commutative for any input.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Entry {
-    stamp: Stamp,
+    timestamp: Timestamp,
     value: Vec<u8>,
 }
 
@@ -61,8 +61,8 @@ impl Settings {
         self.entries.get(name).map(|entry| &*entry.value)
     }
 
-    pub(crate) fn stamp(&self, name: &str) -> Option<Stamp> {
-        self.entries.get(name).map(|entry| entry.stamp)
+    pub(crate) fn timestamp(&self, name: &str) -> Option<Timestamp> {
+        self.entries.get(name).map(|entry| entry.timestamp)
     }
 
     /// Copies an entry with its stamp, so that copies merge in the same order as their originals.
@@ -79,14 +79,14 @@ impl Settings {
 
     /// Writes an entry. It replaces the one that is here, even if the clock of that one's writer was ahead.
     pub fn set(&mut self, name: &str, value: &[u8], wall_ms: u64, node: NodeId) {
-        let above = self.entries.get(name).map_or(0, |entry| entry.stamp.clock.saturating_add(1));
-        let stamp = Stamp { clock: hlc::clock_of(wall_ms).max(above), node };
-        self.entries.insert(name.into(), Entry { stamp, value: value.to_vec() });
+        let above = self.entries.get(name).map_or(0, |entry| entry.timestamp.clock.saturating_add(1));
+        let timestamp = Timestamp { clock: hlc::clock_of(wall_ms).max(above), node };
+        self.entries.insert(name.into(), Entry { timestamp, value: value.to_vec() });
     }
 
     /// Writes an entry whose writers agree on a version. The highest one wins.
     pub fn set_versioned(&mut self, name: &str, value: Vec<u8>, version: u64) {
-        let entry = Entry { stamp: Stamp { clock: version, node: NodeId(0) }, value };
+        let entry = Entry { timestamp: Timestamp { clock: version, node: NodeId(0) }, value };
         if self.entries.get(name).is_none_or(|known| *known < entry) {
             self.entries.insert(name.into(), entry);
         }
@@ -114,8 +114,8 @@ impl Settings {
         }
     }
 
-    fn latest(&self) -> Option<Stamp> {
-        self.entries.values().map(|entry| entry.stamp).max()
+    fn latest(&self) -> Option<Timestamp> {
+        self.entries.values().map(|entry| entry.timestamp).max()
     }
 
     pub fn encode(&self) -> Vec<u8> {
@@ -123,9 +123,9 @@ impl Settings {
         writer.u8(FORMAT);
         writer.bytes(&self.version.0.to_be_bytes());
         writer.count(self.entries.len());
-        for (name, Entry { stamp, value }) in &self.entries {
+        for (name, Entry { timestamp, value }) in &self.entries {
             writer.text(name);
-            stamp.write(&mut writer);
+            timestamp.write(&mut writer);
             writer.count(value.len());
             writer.bytes(value);
         }
@@ -141,11 +141,11 @@ impl Settings {
         }
         let mut settings = Self { version: ClusterVersion(reader.u16()?), entries: BTreeMap::new() };
         for _ in 0..reader.count(ENTRY_BYTES_MIN)? {
-            let (name, stamp, length) = (reader.text()?, Stamp::read(&mut reader)?, reader.count(1)?);
+            let (name, timestamp, length) = (reader.text()?, Timestamp::read(&mut reader)?, reader.count(1)?);
             if settings.entries.last_key_value().is_some_and(|(last, _)| *last >= name) {
                 return Err(SettingsDecodeError::Damaged);
             }
-            settings.entries.insert(name, Entry { stamp, value: reader.take(length)?.to_vec() });
+            settings.entries.insert(name, Entry { timestamp, value: reader.take(length)?.to_vec() });
         }
         let is_whole = reader.0.is_empty() && settings.version >= ClusterVersion::FIRST;
         if is_whole { Ok(settings) } else { Err(SettingsDecodeError::Damaged) }

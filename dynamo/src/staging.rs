@@ -82,7 +82,7 @@ pub enum Subject {
 /// When an entry was made: the later one counts. Clocks need not be right, because a node's next stamp is above all it
 /// has received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Stamp {
+pub struct Timestamp {
     /// A hybrid logical clock ([`crate::hlc`]).
     pub clock: u64,
     /// The node that took the change; breaks ties.
@@ -109,7 +109,7 @@ enum Key {
 /// The latest entry about something.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct StagedEntry {
-    stamp: Stamp,
+    timestamp: Timestamp,
     /// `None`: it stays as the layout has it.
     change: Option<Change>,
 }
@@ -118,47 +118,47 @@ struct StagedEntry {
 pub struct StagedChanges {
     entries: BTreeMap<Key, StagedEntry>,
     /// Entries up to this stamp are dropped, here and on every node that joins this map.
-    cleared: Option<Stamp>,
+    cleared: Option<Timestamp>,
 }
 
 impl StagedChanges {
     /// A stamp above all in the map, for a change that a node takes at this time.
-    pub fn next_stamp(&self, wall_ms: u64, node: NodeId) -> Stamp {
-        let highest = self.entries.values().map(|entry| entry.stamp).chain(self.cleared).max();
-        let above = highest.map_or(0, |stamp| stamp.clock.saturating_add(1));
-        Stamp { clock: hlc::clock_of(wall_ms).max(above), node }
+    pub fn next_timestamp(&self, wall_ms: u64, node: NodeId) -> Timestamp {
+        let highest = self.entries.values().map(|entry| entry.timestamp).chain(self.cleared).max();
+        let above = highest.map_or(0, |timestamp| timestamp.clock.saturating_add(1));
+        Timestamp { clock: hlc::clock_of(wall_ms).max(above), node }
     }
 
     /// Stages a change. Each gets a stamp of its own, in the order in which they were requested.
     ///
     /// Only what could be part of no layout is refused here; what does not fit the present one,
     /// [`crate::planner::plan_change`] reports.
-    pub fn stage(&mut self, change: Change, stamp: Stamp) -> Result<(), StagingError> {
+    pub fn stage(&mut self, change: Change, timestamp: Timestamp) -> Result<(), StagingError> {
         change.check()?;
         match change {
-            Change::Undo(subject) => self.undo(&subject, stamp),
-            Change::Join(member) => self.put(Key::Membership(member.id), stamp, Some(Change::Join(member))),
-            Change::Leave(node) => self.put(Key::Membership(node), stamp, Some(Change::Leave(node))),
+            Change::Undo(subject) => self.undo(&subject, timestamp),
+            Change::Join(member) => self.put(Key::Membership(member.id), timestamp, Some(Change::Join(member))),
+            Change::Leave(node) => self.put(Key::Membership(node), timestamp, Some(Change::Leave(node))),
             Change::Replace { old, new } => {
-                self.put(Key::Replaces(new), stamp, Some(Change::Replace { old, new }));
-                self.put(Key::Membership(old), stamp, Some(Change::Leave(old)));
+                self.put(Key::Replaces(new), timestamp, Some(Change::Replace { old, new }));
+                self.put(Key::Membership(old), timestamp, Some(Change::Leave(old)));
             }
             Change::Lost(node) => {
-                self.put(Key::Loss(node), stamp, Some(Change::Lost(node)));
-                self.put(Key::Membership(node), stamp, Some(Change::Leave(node)));
+                self.put(Key::Loss(node), timestamp, Some(Change::Lost(node)));
+                self.put(Key::Membership(node), timestamp, Some(Change::Leave(node)));
             }
             Change::Reweight { node, weight } => {
-                self.put(Key::Weight(node), stamp, Some(Change::Reweight { node, weight }));
+                self.put(Key::Weight(node), timestamp, Some(Change::Reweight { node, weight }));
             }
-            Change::Zone { node, zone } => self.put(Key::Zone(node), stamp, Some(Change::Zone { node, zone })),
+            Change::Zone { node, zone } => self.put(Key::Zone(node), timestamp, Some(Change::Zone { node, zone })),
             Change::Addresses { node, addresses } => {
-                self.put(Key::Addresses(node), stamp, Some(Change::Addresses { node, addresses }));
+                self.put(Key::Addresses(node), timestamp, Some(Change::Addresses { node, addresses }));
             }
             Change::Bucket { name, properties } => {
-                self.put(Key::Bucket(name.clone()), stamp, Some(Change::Bucket { name, properties }));
+                self.put(Key::Bucket(name.clone()), timestamp, Some(Change::Bucket { name, properties }));
             }
-            Change::Replicas(replicas) => self.put(Key::Replicas, stamp, Some(Change::Replicas(replicas))),
-            Change::PartitionBits(bits) => self.put(Key::PartitionBits, stamp, Some(Change::PartitionBits(bits))),
+            Change::Replicas(replicas) => self.put(Key::Replicas, timestamp, Some(Change::Replicas(replicas))),
+            Change::PartitionBits(bits) => self.put(Key::PartitionBits, timestamp, Some(Change::PartitionBits(bits))),
         }
         self.drop_oldest();
         Ok(())
@@ -168,7 +168,7 @@ impl StagedChanges {
     pub fn join(&mut self, other: &Self) -> bool {
         let before = self.clone();
         for (key, entry) in &other.entries {
-            self.put(key.clone(), entry.stamp, entry.change.clone());
+            self.put(key.clone(), entry.timestamp, entry.change.clone());
         }
         if let Some(cleared) = other.cleared {
             self.clear(cleared);
@@ -178,10 +178,10 @@ impl StagedChanges {
     }
 
     /// Drops everything that was staged up to a stamp.
-    pub fn clear(&mut self, stamp: Stamp) {
-        self.cleared = self.cleared.max(Some(stamp));
+    pub fn clear(&mut self, timestamp: Timestamp) {
+        self.cleared = self.cleared.max(Some(timestamp));
         let cleared = self.cleared;
-        self.entries.retain(|_, entry| Some(entry.stamp) > cleared);
+        self.entries.retain(|_, entry| Some(entry.timestamp) > cleared);
     }
 
     /// When the map is half full, drops the oldest changes as far as the layout has them. Called before a change is
@@ -190,9 +190,9 @@ impl StagedChanges {
         if self.entries.len() < STAGED_CHANGES_MAX / 2 {
             return;
         }
-        let oldest_pending = self.pending_entries(layout).iter().map(|entry| entry.stamp).min();
-        let is_done = |stamp: &Stamp| oldest_pending.is_none_or(|oldest| *stamp < oldest);
-        if let Some(last) = self.entries.values().map(|entry| entry.stamp).filter(is_done).max() {
+        let oldest_pending = self.pending_entries(layout).iter().map(|entry| entry.timestamp).min();
+        let is_done = |timestamp: &Timestamp| oldest_pending.is_none_or(|oldest| *timestamp < oldest);
+        if let Some(last) = self.entries.values().map(|entry| entry.timestamp).filter(is_done).max() {
             self.clear(last);
         }
     }
@@ -213,46 +213,46 @@ impl StagedChanges {
             Change::Addresses { node, .. } => (Key::Addresses(node), node),
             _ => return false,
         };
-        self.entries.get(&key).is_some_and(|entry| entry.stamp.node == node)
+        self.entries.get(&key).is_some_and(|entry| entry.timestamp.node == node)
     }
 
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    fn undo(&mut self, subject: &Subject, stamp: Stamp) {
+    fn undo(&mut self, subject: &Subject, timestamp: Timestamp) {
         match subject {
-            Subject::Node(node) => self.undo_node(*node, stamp),
-            Subject::Bucket(name) => self.put(Key::Bucket(name.clone()), stamp, None),
-            Subject::Replicas => self.put(Key::Replicas, stamp, None),
-            Subject::PartitionBits => self.put(Key::PartitionBits, stamp, None),
+            Subject::Node(node) => self.undo_node(*node, timestamp),
+            Subject::Bucket(name) => self.put(Key::Bucket(name.clone()), timestamp, None),
+            Subject::Replicas => self.put(Key::Replicas, timestamp, None),
+            Subject::PartitionBits => self.put(Key::PartitionBits, timestamp, None),
         }
     }
 
-    fn undo_node(&mut self, node: NodeId, stamp: Stamp) {
+    fn undo_node(&mut self, node: NodeId, timestamp: Timestamp) {
         // Without the replacement, the node that was to be replaced stays.
-        if let Some(StagedEntry { stamp: replaced_at, change: Some(Change::Replace { old, .. }) }) =
+        if let Some(StagedEntry { timestamp: replaced_at, change: Some(Change::Replace { old, .. }) }) =
             self.entries.get(&Key::Replaces(node))
         {
             let (replaced_at, old) = (*replaced_at, *old);
-            if self.entries.get(&Key::Membership(old)).is_some_and(|entry| entry.stamp == replaced_at) {
-                self.put(Key::Membership(old), stamp, None);
+            if self.entries.get(&Key::Membership(old)).is_some_and(|entry| entry.timestamp == replaced_at) {
+                self.put(Key::Membership(old), timestamp, None);
             }
         }
         for key in [Key::Membership, Key::Replaces, Key::Loss, Key::Weight, Key::Zone, Key::Addresses] {
-            self.put(key(node), stamp, None);
+            self.put(key(node), timestamp, None);
         }
     }
 
     /// The later entry counts. Two with one stamp, which only a faulty node makes, are ordered by their content.
-    fn put(&mut self, key: Key, stamp: Stamp, change: Option<Change>) {
-        if Some(stamp) <= self.cleared {
+    fn put(&mut self, key: Key, timestamp: Timestamp, change: Option<Change>) {
+        if Some(timestamp) <= self.cleared {
             return;
         }
-        let entry = StagedEntry { stamp, change };
+        let entry = StagedEntry { timestamp, change };
         let counts = self.entries.get(&key).is_none_or(|known| {
-            (known.stamp, codec::change_bytes(known.change.as_ref()))
-                < (entry.stamp, codec::change_bytes(entry.change.as_ref()))
+            (known.timestamp, codec::change_bytes(known.change.as_ref()))
+                < (entry.timestamp, codec::change_bytes(entry.change.as_ref()))
         });
         if counts {
             self.entries.insert(key, entry);
@@ -264,7 +264,8 @@ impl StagedChanges {
         if self.entries.len() <= STAGED_CHANGES_MAX {
             return;
         }
-        let mut order: Vec<(Stamp, &Key)> = self.entries.iter().map(|(key, entry)| (entry.stamp, key)).collect();
+        let mut order: Vec<(Timestamp, &Key)> =
+            self.entries.iter().map(|(key, entry)| (entry.timestamp, key)).collect();
         order.sort_unstable();
         let excess: Vec<Key> = order[..order.len() - STAGED_CHANGES_MAX].iter().map(|&(_, key)| key.clone()).collect();
         for key in excess {
@@ -327,17 +328,17 @@ impl StagedChanges {
     /// The changes that the layout does not have yet, in the order in which they were staged.
     pub fn pending(&self, layout: &Layout) -> Vec<Change> {
         let mut entries = self.pending_entries(layout);
-        entries.sort_by_key(|entry| entry.stamp);
+        entries.sort_by_key(|entry| entry.timestamp);
         // The departure of a node that is replaced or force-removed is part of that change, and not listed by itself.
-        let implied: BTreeSet<(Stamp, NodeId)> = entries
+        let implied: BTreeSet<(Timestamp, NodeId)> = entries
             .iter()
             .filter_map(|entry| match entry.change {
-                Some(Change::Replace { old, .. } | Change::Lost(old)) => Some((entry.stamp, old)),
+                Some(Change::Replace { old, .. } | Change::Lost(old)) => Some((entry.timestamp, old)),
                 Some(_) | None => None,
             })
             .collect();
         let is_implied = |entry: &StagedEntry| match entry.change {
-            Some(Change::Leave(node)) => implied.contains(&(entry.stamp, node)),
+            Some(Change::Leave(node)) => implied.contains(&(entry.timestamp, node)),
             Some(_) | None => false,
         };
         entries.into_iter().filter(|entry| !is_implied(entry)).filter_map(|entry| entry.change.clone()).collect()
@@ -346,24 +347,26 @@ impl StagedChanges {
     fn pending_entries(&self, layout: &Layout) -> Vec<&StagedEntry> {
         let present: Present<'_> = layout.members.iter().map(|member| (member.id, member)).collect();
         let is_pending = |entry: &&StagedEntry| {
-            entry.change.as_ref().is_some_and(|change| !self.is_done(change, entry.stamp, layout, &present))
+            entry.change.as_ref().is_some_and(|change| !self.is_done(change, entry.timestamp, layout, &present))
         };
         self.entries.values().filter(is_pending).collect()
     }
 
     /// Whether a change would change nothing, or is about a node that is no member.
-    fn is_done(&self, change: &Change, stamp: Stamp, layout: &Layout, present: &Present<'_>) -> bool {
+    fn is_done(&self, change: &Change, timestamp: Timestamp, layout: &Layout, present: &Present<'_>) -> bool {
         let state = |node: &NodeId| present.get(node).map(|member| member.state);
         match change {
             Change::Join(member) => state(&member.id) == Some(MemberState::Active),
             Change::Leave(node) => state(node) != Some(MemberState::Active),
             // Once the new node is a member it replaces no other any more, whatever becomes of it.
-            Change::Replace { new, .. } => state(new).is_some() || self.was_dismissed(*new, stamp),
+            Change::Replace { new, .. } => state(new).is_some() || self.was_dismissed(*new, timestamp),
             Change::Lost(node) => matches!(state(node), None | Some(MemberState::Lost | MemberState::Gone)),
-            Change::Reweight { node, weight } => self.is_idle(*node, stamp, present, |member| member.weight == *weight),
-            Change::Zone { node, zone } => self.is_idle(*node, stamp, present, |member| member.zone == *zone),
+            Change::Reweight { node, weight } => {
+                self.is_idle(*node, timestamp, present, |member| member.weight == *weight)
+            }
+            Change::Zone { node, zone } => self.is_idle(*node, timestamp, present, |member| member.zone == *zone),
             Change::Addresses { node, addresses } => {
-                self.is_idle(*node, stamp, present, |member| member.addresses == *addresses)
+                self.is_idle(*node, timestamp, present, |member| member.addresses == *addresses)
             }
             Change::Bucket { name, properties } => layout.bucket(name) == *properties,
             Change::Replicas(replicas) => layout.replicas == *replicas,
@@ -375,20 +378,26 @@ impl StagedChanges {
 
     /// Whether an entry about a property of a node has no effect: the node has the property, or is no member and does
     /// not join, or the entry is older than the one by which it joins, which has all its properties.
-    fn is_idle(&self, node: NodeId, stamp: Stamp, present: &Present<'_>, has: impl Fn(&Member) -> bool) -> bool {
+    fn is_idle(
+        &self,
+        node: NodeId,
+        timestamp: Timestamp,
+        present: &Present<'_>,
+        has: impl Fn(&Member) -> bool,
+    ) -> bool {
         let member = present.get(&node).filter(|member| member.state != MemberState::Gone);
         match self.entries.get(&Key::Membership(node)) {
-            Some(StagedEntry { stamp: joined_at, change: Some(Change::Join(joining)) }) => {
+            Some(StagedEntry { timestamp: joined_at, change: Some(Change::Join(joining)) }) => {
                 let is_active = member.filter(|member| member.state == MemberState::Active);
-                stamp < *joined_at || is_active.map_or_else(|| has(joining), |member| has(member))
+                timestamp < *joined_at || is_active.map_or_else(|| has(joining), |member| has(member))
             }
             Some(_) | None => member.is_none_or(|member| has(member)),
         }
     }
 
     /// Whether a later entry made the node leave before it had joined.
-    fn was_dismissed(&self, node: NodeId, stamp: Stamp) -> bool {
+    fn was_dismissed(&self, node: NodeId, timestamp: Timestamp) -> bool {
         let entry = self.entries.get(&Key::Membership(node));
-        entry.is_some_and(|entry| entry.stamp > stamp && matches!(entry.change, Some(Change::Leave(_))))
+        entry.is_some_and(|entry| entry.timestamp > timestamp && matches!(entry.change, Some(Change::Leave(_))))
     }
 }

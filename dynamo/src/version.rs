@@ -243,7 +243,7 @@ impl Object {
             version.content.bytes().is_some()
                 && !version.is_expired(now)
                 && match rule {
-                    ConflictRule::Siblings | ConflictRule::Strong => self.is_first_twin(version, now),
+                    ConflictRule::Siblings | ConflictRule::Strong => self.is_first_duplicate(version, now),
                     ConflictRule::LastWriterWins => {
                         winner.map_or(version.is_state(), |winner| winner.dot == version.dot)
                     }
@@ -278,17 +278,17 @@ impl Object {
     }
 
     /// Twins may expire at different times, so expired ones do not count.
-    fn is_first_twin(&self, version: &Version, now: u64) -> bool {
+    fn is_first_duplicate(&self, version: &Version, now: u64) -> bool {
         if self.versions.len() < 2 {
             return true;
         }
         let Some(fingerprint) = version.fingerprint() else {
             return true;
         };
-        let twins = |other: &&Version| {
+        let duplicates = |other: &&Version| {
             other.op_id == version.op_id && other.fingerprint() == Some(fingerprint) && !other.is_expired(now)
         };
-        self.versions.iter().find(twins).is_none_or(|first| first.dot == version.dot)
+        self.versions.iter().find(duplicates).is_none_or(|first| first.dot == version.dot)
     }
 }
 

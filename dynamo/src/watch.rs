@@ -88,8 +88,8 @@ pub struct Page {
     pub writes_begun: u64,
     /// All of them up to this number had ended before the log was read.
     pub writes_ended: u64,
-    /// See [`is_fenced`].
-    pub is_fenced: bool,
+    /// See [`has_view_fence`].
+    pub has_view_fence: bool,
     /// Leaving members that have handed everything over or were replaced. They may be switched off.
     pub departed: Vec<NodeIndex>,
     /// See [`has_primary_moved`].
@@ -119,13 +119,13 @@ impl StoredChange {
 
 /// Whether a node is leaving, and every write that it still accepts also needs a majority of the new owners. A watch that
 /// has read its log up to here does not need the rest. `fence` returns the node's view of a partition, if it has one.
-pub fn is_fenced(layout: &Layout, node: NodeIndex, fence: impl Fn(&View) -> Option<View>) -> bool {
-    let is_fenced = |partition: u32| {
+pub fn has_view_fence(layout: &Layout, node: NodeIndex, fence: impl Fn(&View) -> Option<View>) -> bool {
+    let has_view_fence = |partition: u32| {
         let newest = layout.settled_view(partition);
         layout.spans.of(partition).is_stable() || fence(&newest).is_none_or(|view| view.hi >= newest.hi)
     };
     layout.member(node).is_some_and(|member| member.state == MemberState::Leaving)
-        && (0..layout.partitions()).all(is_fenced)
+        && (0..layout.partitions()).all(has_view_fence)
 }
 
 /// The id under which a node serves its log to the watch of a bucket, or of all. Only the primary region logs strong

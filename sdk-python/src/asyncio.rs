@@ -6,7 +6,7 @@
 //! closing the loop drops the mailbox, and later answers are dropped.
 
 mod calls;
-mod lookout;
+mod poller;
 mod signal;
 
 use std::{
@@ -29,7 +29,7 @@ use quorate::{
 
 use crate::{answer::Shape, blocking, bucket::AsyncBucket, error, fork::ProcessBound, log, thread_exit::ExitGuard};
 use calls::{Calls, Open, Purpose};
-use lookout::Lookout;
+use poller::Poller;
 pub(crate) use signal::Signal;
 
 /// The attribute by which a loop without `add_reader` owns its mailbox.
@@ -78,7 +78,7 @@ pub(crate) fn call<'py>(
         calls.is_worth_looking()
     };
     if lonely || lease.is_some() {
-        Lookout::begin(&event_loop, mailbox, lease)?;
+        Poller::begin(&event_loop, mailbox, lease)?;
     }
     Ok(future)
 }

@@ -247,7 +247,7 @@ impl Bucket {
     }
 
     /// Carries out one operation by a deadline.
-    pub(crate) fn carry_out(&self, operation: Operation, deadline: Instant) -> Request {
+    pub(crate) fn execute(&self, operation: Operation, deadline: Instant) -> Request {
         Request::with_deadline(Arc::clone(self.handle.fresh()), operation, deadline, self.defaults)
     }
 
@@ -264,7 +264,7 @@ impl Bucket {
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send,
     {
-        let mut read = self.carry_out(self.operation(key, Action::Get { without_values }), until);
+        let mut read = self.execute(self.operation(key, Action::Get { without_values }), until);
         let (guard, bucket) = (read.submit_holding(true), self.clone().unordered());
         let call = async move { then(bucket, Lookup::from_reply(read.await?)?).await };
         Box::pin(self.handle.shared.run_guarded(guard, call))

@@ -6,9 +6,9 @@
 mod empty;
 mod ensure;
 mod options;
+pub(crate) mod partition_scan;
 mod properties;
 mod survey;
-pub(crate) mod tour;
 mod usage;
 
 use std::{collections::BTreeSet, pin::Pin, time::Duration};

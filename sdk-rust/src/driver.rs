@@ -51,7 +51,7 @@ use queue::Job;
 pub(crate) use shared::{Config, Shared};
 
 /// How often the file of a token is read.
-const TOKEN_LOOK: Duration = Duration::from_secs(1);
+const TOKEN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The shortest interval between two checks for idle connections.
 const IDLE_CHECK_MIN: Duration = Duration::from_millis(50);
@@ -278,7 +278,7 @@ impl Driver {
         let credentials = &self.shared.config.credentials;
         let mut shown = credentials.token().unwrap_or_default();
         loop {
-            tokio::time::sleep(TOKEN_LOOK).await;
+            tokio::time::sleep(TOKEN_POLL_INTERVAL).await;
             // Without the file, the connections that there are go on.
             if let Ok(token) = credentials.token()
                 && !token.is_empty()

@@ -52,7 +52,7 @@ use crate::{
     random::Random,
     retry::{AttemptError, Budget},
     routing::{self, Health, Kind, Route},
-    submission::{Nobody, Order, Submission},
+    submission::{NoCompleter, Order, Submission},
     trace::Trace,
 };
 use backlog::Backlog;
@@ -149,7 +149,7 @@ struct Call {
     link: LinkId,
     traffic: Traffic,
     tickets: Vec<OperationTicket>,
-    /// Its share of [`large::UNDER_WAY_MAX`].
+    /// Its share of [`large::IN_FLIGHT_MAX`].
     large_bytes: usize,
     sent_at: Instant,
     /// Whether an operation in it has timed out. The call is then counted as lost by the breaker, once.
@@ -264,7 +264,7 @@ impl Engine {
         // All are removed before any other starts, or one of them might be sent in another's place.
         for ticket in self.table.find(sequences) {
             match self.table.get_mut(ticket).filter(|entry| entry.answers_gets) {
-                Some(put) => put.submission.completer = Arc::new(Nobody(Order::Ordered)),
+                Some(put) => put.submission.completer = Arc::new(NoCompleter(Order::Ordered)),
                 None => self.counts.cancelled += u64::from(self.remove(ticket, false).is_some()),
             }
         }

@@ -44,7 +44,7 @@ impl Bucket {
                 bucket.expire_after(key, before, ttl, until).await
             }),
             None => {
-                let mut touch = bucket.carry_out(bucket.operation(key, expiry::touch(Duration::MAX)), until);
+                let mut touch = bucket.execute(bucket.operation(key, expiry::touch(Duration::MAX)), until);
                 touch.submit();
                 Box::pin(Touch(touch))
             }
@@ -109,10 +109,10 @@ impl Bucket {
     }
 
     async fn write_ttl(&self, key: &Bytes, action: Action, until: Instant) -> Result<bool, Error> {
-        self.carry_out(self.operation(key.clone(), action), until).await.and_then(Stored::from_reply).map(|_| true)
+        self.execute(self.operation(key.clone(), action), until).await.and_then(Stored::from_reply).map(|_| true)
     }
 
     async fn find(&self, key: &Bytes, action: Action, until: Instant) -> Result<Option<Found>, Error> {
-        Lookup::from_reply(self.carry_out(self.operation(key.clone(), action), until).await?).map(Lookup::found)
+        Lookup::from_reply(self.execute(self.operation(key.clone(), action), until).await?).map(Lookup::found)
     }
 }

@@ -199,10 +199,10 @@ fn distinct(mut siblings: Vec<Sibling>) -> Vec<Sibling> {
     siblings.sort_by_key(|sibling| (sibling.clock, sibling.hash));
     let mut distinct: Vec<Sibling> = Vec::with_capacity(siblings.len());
     for sibling in siblings {
-        let is_twin = |other: &Sibling| {
+        let is_duplicate = |other: &Sibling| {
             (other.hash, other.value_bytes) == (sibling.hash, sibling.value_bytes) && other.value == sibling.value
         };
-        let expires = match distinct.iter().position(is_twin) {
+        let expires = match distinct.iter().position(is_duplicate) {
             Some(at) => last_expiry([&distinct.remove(at), &sibling]),
             None => sibling.expires,
         };

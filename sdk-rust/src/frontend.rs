@@ -23,7 +23,7 @@ use schema::{
 
 use crate::{
     Client, Error, Session,
-    buckets::tour::{Concurrency, Tour},
+    buckets::partition_scan::{Concurrency, PartitionScan},
     driver::{
         Contents, Shared,
         simulated::{Request, Simulated},
@@ -67,8 +67,13 @@ impl Frontend {
     }
 
     /// Visits the owners of every partition, as emptying a bucket does.
-    pub async fn tour(&self, visit: impl AsyncFn(NodeIndex, Cursor) -> Result<(), Error>) -> Result<(), Error> {
-        Tour::new(&self.0, Required::Majority).run(Concurrency { groups: 2, owners: 1 }, visit, drop, drop).await
+    pub async fn partition_scan(
+        &self,
+        visit: impl AsyncFn(NodeIndex, Cursor) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        PartitionScan::new(&self.0, Required::Majority)
+            .run(Concurrency { groups: 2, owners: 1 }, visit, drop, drop)
+            .await
     }
 
     /// Polls a future that uses this client, and passes its requests to the backend.

@@ -11,7 +11,9 @@ use dynamo::{
 };
 use tokio::sync::watch;
 
-use crate::{Completer, Error, Session, client_level, driver::Shared, outlet::Outlet, submission::Order, trace::Trace};
+use crate::{
+    Completer, Error, Session, client_level, driver::Shared, read_cache::ReadCache, submission::Order, trace::Trace,
+};
 
 /// Through it operations are submitted. Dropping the last clone closes the client.
 pub(crate) struct Handle {
@@ -143,10 +145,10 @@ impl Route<'_> {
         if session.is_none() && !shared.has_recent_reads() {
             return shared.submit(operation, deadline, trace, token, completer);
         }
-        let outlet = Outlet { shared: Arc::clone(shared), max_staleness };
+        let read_cache = ReadCache { shared: Arc::clone(shared), max_staleness };
         match session {
-            None => outlet.submit(operation, (deadline, trace), token, completer),
-            Some(session) => session.submit(outlet, operation, (deadline, trace), token, completer),
+            None => read_cache.submit(operation, (deadline, trace), token, completer),
+            Some(session) => session.submit(read_cache, operation, (deadline, trace), token, completer),
         }
     }
 }

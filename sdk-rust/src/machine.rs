@@ -18,7 +18,7 @@ use crate::{
     Error,
     engine::{Effect, Engine, Settings, link::LinkId, region::RegionRules},
     random::Random,
-    submission::{Nobody, Order, Submission},
+    submission::{NoCompleter, Order, Submission},
 };
 
 /// The settings of a machine, as in [`crate::Builder`].
@@ -113,7 +113,7 @@ impl Machine {
             deadline: self.start + deadline,
             trace: None,
             token,
-            completer: Arc::new(Nobody(order)),
+            completer: Arc::new(NoCompleter(order)),
         };
         self.engine.submit(self.start + now, submission);
     }

@@ -111,7 +111,7 @@ impl Ranking {
                 }
                 tokio::time::sleep(pause_after(refusals)).await;
                 let read = group.operation(member.clone(), Action::Get { without_values: false });
-                seen = Lookup::from_reply(group.carry_out(read, until).await?)?;
+                seen = Lookup::from_reply(group.execute(read, until).await?)?;
             }
         })
     }
@@ -128,7 +128,7 @@ async fn raise(group: &Bucket, member: &Bytes, seen: &Lookup, score: i64, until:
     let replaces = best == score || seen.siblings().len() >= VERSIONS_MAX;
     let (score, context) = if replaces { (best, seen.context().clone()) } else { (score, Context::EMPTY) };
     let put = group.put_operation(PutEntry::new(member.clone(), PlainScore::Best(score).encode()).context(context))?;
-    group.carry_out(put, until).await.and_then(Stored::from_reply).map(|_| best)
+    group.execute(put, until).await.and_then(Stored::from_reply).map(|_| best)
 }
 
 /// Whether what a read has found is as safe as a write would make it: a majority of the owners agreed on it.

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// How often the client looks whether it has heard of a new bucket.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Bucket {
     /// Atomically adds `by` to a counter and returns the new value. Requires a strong bucket.
@@ -93,7 +93,7 @@ impl Bucket {
             return self.add_in_client(key, increment, ttl_ms, until);
         }
         let action = Action::Increment { increment, op_id: OpId::NONE, seen_clock: 0, ttl_ms };
-        let (bucket, mut request) = (self.clone(), self.carry_out(self.operation(key.clone(), action), until));
+        let (bucket, mut request) = (self.clone(), self.execute(self.operation(key.clone(), action), until));
         request.submit();
         Box::pin(async move { bucket.finish_add(request.await, key, increment, ttl_ms, until).await })
     }
@@ -120,7 +120,7 @@ impl Bucket {
                 Ok(sum)
             }
             Err(error @ Error::InvalidRequest(_)) if !error.maybe_applied() && !self.is_strong() => {
-                let read = self.carry_out(self.operation(key, Action::Get { without_values: true }), until).await?;
+                let read = self.execute(self.operation(key, Action::Get { without_values: true }), until).await?;
                 self.check_strong(read.receipt.epoch, until).await.and(Err(error))
             }
             // An earlier attempt that is still in flight may find a number that is within the bounds.
@@ -159,7 +159,7 @@ impl Bucket {
         let (value, waiter, ttl_ms) = (entry.value, Some(waiter), entry.ttl.map_or(0, request::ttl_ms));
         let action = Action::PutIfAbsent { value, hash: None, waiter, op_id: OpId::NONE, seen_clock: 0, ttl_ms };
         let operation = self.operation(entry.key, action);
-        self.carry_out(operation, deadline::after(self.defaults().timeout)).await.and_then(Stored::from_reply)
+        self.execute(operation, deadline::after(self.defaults().timeout)).await.and_then(Stored::from_reply)
     }
 
     /// Writes a value if the current value equals the expected one, and fails with [`Error::Conflict`] otherwise.
@@ -216,11 +216,11 @@ impl Bucket {
             let read = self.operation(key.clone(), Action::Get { without_values: false });
             let seen = match first_read.take() {
                 Some(seen) => seen,
-                None => Lookup::from_reply(self.carry_out(read, until).await?)?,
+                None => Lookup::from_reply(self.execute(read, until).await?)?,
             };
             let mut put = decide(seen.siblings().first())?;
             request::set_context(&mut put, seen.context().clone())?;
-            let written = self.carry_out(self.operation(key.clone(), put), until).await.and_then(Stored::from_reply);
+            let written = self.execute(self.operation(key.clone(), put), until).await.and_then(Stored::from_reply);
             match written {
                 Err(ref error @ Error::Conflict(_)) if !error.maybe_applied() && Instant::now() < until => {
                     conflicts += 1;
@@ -237,7 +237,7 @@ impl Bucket {
         let waiting = self.clone();
         let follow = move |_| async move {
             while waiting.handle().shared.layout().epoch < epoch && Instant::now() < until {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         self.handle().shared.on_thread(0, follow).await

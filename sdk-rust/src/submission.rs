@@ -86,9 +86,9 @@ pub(crate) fn for_application(mut result: Result<Reply, Error>) -> Result<Reply,
 }
 
 /// The completer of an operation whose result is taken from the engine itself.
-pub(crate) struct Nobody(pub(crate) Order);
+pub(crate) struct NoCompleter(pub(crate) Order);
 
-impl Completer for Nobody {
+impl Completer for NoCompleter {
     fn complete(&self, _token: u64, _result: Result<Reply, Error>) {}
 
     fn order(&self) -> Order {

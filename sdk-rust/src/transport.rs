@@ -42,11 +42,11 @@ pub(crate) struct Connection {
     /// `None` from a node that is too old to have it.
     pub(crate) admin: Option<admin::Client>,
     pub(crate) hello: HelloReply,
-    handle: Closing,
+    handle: CloseOnDrop,
 }
 
 /// Closes the connection when it is dropped.
-struct Closing(ConnectionHandle);
+struct CloseOnDrop(ConnectionHandle);
 
 /// Who connects, and how long it waits.
 #[derive(Clone, Copy, Debug)]
@@ -116,7 +116,7 @@ async fn open(caller: Caller<'_>, address: &str, budget: &Budget) -> Result<Open
         ..Limits::client(VALUE_BYTES_MAX)
     };
     let (node, handle, calls, answers) = wire::connect_direct::<node::Client, _>(stream, limits, budget.clone());
-    let handle = Closing(handle);
+    let handle = CloseOnDrop(handle);
     let unusable = |error: capnp::Error| {
         let reason = handle.0.reason().map_or_else(|| error.to_string(), |reason| reason.to_string());
         Error::connection(format!("{address}: {reason}"))
@@ -173,7 +173,7 @@ impl Connection {
     }
 }
 
-impl Drop for Closing {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         self.0.close();
     }

@@ -109,7 +109,7 @@ impl Bucket {
         let update = &update.0;
         loop {
             let values = if update.has_turn() {
-                let read = self.carry_out(update.read(), update.deadline()).await;
+                let read = self.execute(update.read(), update.deadline()).await;
                 update.values(read.and_then(Lookup::from_reply))?
             } else {
                 let update = Arc::clone(update);
@@ -120,7 +120,7 @@ impl Bucket {
                 let update = Arc::clone(update);
                 self.handle().shared.on_thread(0, |_| async move { update.written_by_next(result).await }).await??
             } else {
-                let written = self.carry_out(update.write(merged)?, update.deadline()).await;
+                let written = self.execute(update.write(merged)?, update.deadline()).await;
                 update.finish_round(written.and_then(Stored::from_reply))?
             };
             if let Some(stored) = ended {
@@ -220,7 +220,7 @@ impl Update {
                 return Ok(vec![handed.value]);
             }
         }
-        let read = self.bucket.carry_out(self.read(), self.deadline).await;
+        let read = self.bucket.execute(self.read(), self.deadline).await;
         self.values(read.and_then(Lookup::from_reply))
     }
 

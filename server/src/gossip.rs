@@ -52,7 +52,7 @@ pub use swim::{GossipEvent, GossipStats, Liveness, MemberAddresses, PACKET_BYTES
 
 /// How often this node announces itself to members that it has no news of, refreshes its own report, and updates the view for the rest of
 /// the node.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often host names are resolved again: a name may come to mean another host.
 const LOCATE_EVERY: Duration = Duration::from_secs(60);
@@ -173,7 +173,7 @@ impl<'n> Conversation<'n> {
             self.read(&mut buffer);
             self.swim.wake(self.started.elapsed());
             if Instant::now() >= next_look {
-                next_look = Instant::now() + LOOK_EVERY;
+                next_look = Instant::now() + POLL_INTERVAL;
                 self.look();
             }
             self.write();
@@ -299,7 +299,7 @@ impl<'n> Conversation<'n> {
                     tracing::warn!("gossip reported this node as down; the node refuted the report");
                 }
                 GossipEvent::DuplicateNode(address) => {
-                    if node.view.set_twin() {
+                    if node.view.set_duplicate() {
                         tracing::error!(%address, "another process is running with this node's identity; stop one of the two");
                     }
                 }

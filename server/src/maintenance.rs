@@ -58,9 +58,9 @@ pub struct NodeParts {
 }
 
 /// Stops the node if a background thread panics: its replicas would fall behind or its disk fill up unnoticed.
-pub struct TellWhenPanicking(pub Arc<Lifecycle>);
+pub struct StopOnPanic(pub Arc<Lifecycle>);
 
-impl Drop for TellWhenPanicking {
+impl Drop for StopOnPanic {
     fn drop(&mut self) {
         if thread::panicking() {
             tracing::error!("the maintenance thread panicked; shutting down. Please report this with the log");

@@ -40,7 +40,8 @@ use crate::{
 
 pub use self::local_caller::{LocalCall, LocalCaller, WorkerHandle};
 pub(crate) use self::{
-    admission::Admitted, driver::Terms, intake::Begun, pending_calls::Results, replica_requests::ReplicaRequests,
+    admission::Admitted, driver::Terms, intake::StartedOperations, pending_calls::Results,
+    replica_requests::ReplicaRequests,
 };
 pub use self::{
     admission::{AdmissionLimit, ConnectionQuota},
@@ -141,7 +142,7 @@ fn start_tasks(driver: &Rc<Driver>) -> Vec<JoinHandle<()>> {
         tokio::task::spawn_local(Rc::clone(driver).complete_writes()),
         tokio::task::spawn_local(ReplicaRequests::complete(Rc::clone(driver))),
         tokio::task::spawn_local(Rc::clone(driver).watch_deadlines()),
-        tokio::task::spawn_local(worker_tasks::carry_out(Rc::clone(driver))),
+        tokio::task::spawn_local(worker_tasks::execute(Rc::clone(driver))),
         tokio::task::spawn_local(Rc::clone(driver).serve_relay()),
         tokio::task::spawn_local(follow_ring(Rc::clone(driver))),
         tokio::task::spawn_local(Rc::clone(driver).follow_secrets()),
@@ -200,8 +201,8 @@ async fn save_known_peers(driver: Rc<Driver>) {
 /// Waits until one of the tasks has ended, which only a panic can cause.
 async fn ended(mut tasks: Vec<JoinHandle<()>>) {
     /// How often to check: meanwhile a worker without one of its tasks answers with timeouts.
-    const LOOK_EVERY: Duration = Duration::from_millis(500);
+    const POLL_INTERVAL: Duration = Duration::from_millis(500);
     while !tasks.iter_mut().any(|task| task.is_finished()) {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -85,7 +85,7 @@ const SDK_RANKS: &[(&str, u8)] = &[
     ("driver", 4),
     ("machine", 4),
     ("builder", 5),
-    ("outlet", 5),
+    ("read_cache", 5),
     ("view", 5),
     ("session", 6),
     ("handle", 7),
@@ -194,7 +194,7 @@ const STORE_MODULES: &[(&str, &str)] = &[
     ("group_commit", "latency polling completion pipelines queue replies"),
     (
         "lmdb",
-        "schema stamps lock_file compression_state file_state mapping traits page header cursor pages outline prefetch audit \
+        "schema metadata lock_file compression_state file_state mapping traits page header cursor pages outline prefetch audit \
          free_list carving dictionaries packing compression packing_writer guard space tables raw",
     ),
     (

@@ -8,7 +8,7 @@ use dynamo::reap::CacheSize;
 const WARM_UP_MAX: Duration = Duration::from_secs(60);
 
 /// If no delete arrives for this long at a cache that exceeds its quota, the other owners are not evicting either.
-const PATIENCE: Duration = Duration::from_secs(10);
+const WAIT_MAX: Duration = Duration::from_secs(10);
 
 pub(super) struct WarmUp {
     began: Duration,
@@ -27,7 +27,7 @@ impl WarmUp {
             self.relieved_at = now;
         }
         self.tombstone_bytes = size.tombstone_bytes;
-        now < self.began + WARM_UP_MAX && now < self.relieved_at + PATIENCE
+        now < self.began + WARM_UP_MAX && now < self.relieved_at + WAIT_MAX
     }
 }
 

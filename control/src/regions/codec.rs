@@ -154,7 +154,7 @@ integers!(u8, u16, u32, u64, u128);
 converted!(bool as u8, |flag| (*flag).into(), |byte| (byte <= 1).then_some(byte == 1));
 converted!(String as Bytes, |text| text.clone().into(), |bytes| Self::from_utf8(bytes.into()).ok());
 converted!(Cow<'static, str> as String, |text| text.as_ref().into(), |text| Some(text.into()));
-converted!(Box<StaleStamp> as StaleStamp, |stamp| **stamp, |stamp| Some(stamp.into()));
+converted!(Box<StaleStamp> as StaleStamp, |stale| **stale, |stale| Some(stale.into()));
 converted!(Address as (Bytes, Bytes), |it| (it.bucket.clone(), it.key.clone()), |it| Some(Self::new(it.0, it.1)));
 converted!(TreePath as (u64, u8), |it| (it.prefix, it.bits), |(prefix, bits)| {
     Some(Self { prefix, bits }).filter(Self::is_sound)

@@ -18,7 +18,7 @@ use dynamo::{
 };
 
 use super::{
-    Answer, Host, Query, RegionId, Replicator, Reply, Request, Stamp,
+    Answer, Host, ImportTag, Query, RegionId, Replicator, Reply, Request,
     message::Budget,
     queue::merge_records,
     tasks::{Guard, Pending},
@@ -99,11 +99,12 @@ impl<H: Host> Replicator<H> {
         refusals.into_iter().for_each(|(at, answer)| result.answers[at] = answer);
         for _ in 0..ATTEMPTS_MAX {
             if !open.is_empty() {
-                let (ring, stamp) = (self.host.ring(), self.stamp());
-                if imports && self.has_fence() && token.is_some_and(|token| token != self.token_for(stamp, &ring)) {
+                let (ring, tag) = (self.host.ring(), self.tag());
+                if imports && self.has_import_fence() && token.is_some_and(|token| token != self.token_for(tag, &ring))
+                {
                     return Ok(Reply::NeedsToken);
                 }
-                self.attempt((&ring, stamp), &queries, &open, needs_all, &mut result, guard.clone()).await;
+                self.attempt((&ring, tag), &queries, &open, needs_all, &mut result, guard.clone()).await;
                 open.retain(|at| matches!(result.answers[*at], Answer::Stale(_)));
             }
         }
@@ -141,7 +142,7 @@ impl<H: Host> Replicator<H> {
     /// Answers the `open` queries. Those that have to start again get [`Answer::Stale`].
     async fn attempt(
         self: &Rc<Self>,
-        (ring, stamp): (&Ring, Stamp),
+        (ring, tag): (&Ring, ImportTag),
         queries: &[Query],
         open: &[usize],
         needs_all: bool,
@@ -162,9 +163,9 @@ impl<H: Host> Replicator<H> {
             let queries =
                 places.iter().map(|at| (tallies[at].view, tallies[at].query_for(node, &queries[*at]))).collect();
             let (this, sender) = (Rc::clone(self), self.host.sender());
-            let request = match stamp.fence {
+            let request = match tag.fence {
                 0 => Request::Replica { sender, queries },
-                _ => Request::Stamped { stamp, sender, queries },
+                _ => Request::Tagged { tag, sender, queries },
             };
             async move { (node, places, this.ask_owner(node, request).await) }
         }));
@@ -204,7 +205,7 @@ impl<H: Host> Replicator<H> {
     async fn ask_owner(self: &Rc<Self>, node: NodeIndex, request: Request) -> Result<Reply, Failure> {
         let reply = self.ask_node(node, request).await?;
         if let Reply::Fenced(fence) = reply {
-            self.store_fence(fence).await?;
+            self.store_import_fence(fence).await?;
         }
         Ok(reply)
     }
@@ -219,7 +220,9 @@ impl<H: Host> Replicator<H> {
             views.clear();
         }
         let partition = layout.partition(&id);
-        if matches!(query, Query::Confirm(..)) && self.has_fence() && !layout.owners(partition).all(|it| self.is_up(it))
+        if matches!(query, Query::Confirm(..))
+            && self.has_import_fence()
+            && !layout.owners(partition).all(|it| self.is_up(it))
         {
             return Err(Answer::OwnerAbsent);
         }

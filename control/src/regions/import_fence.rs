@@ -25,12 +25,12 @@ const FIRST: u64 = 1;
 
 /// What a gateway knew when it issued a token. With an old term, it may have admitted a removed node or region.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Stamp {
+pub struct ImportTag {
     pub(super) fence: u64,
     term: u64,
 }
 
-structure!(Stamp { fence, term });
+structure!(ImportTag { fence, term });
 
 impl<H: Host> Replicator<H> {
     /// Whether this ring's audits go on without absent nodes.
@@ -40,17 +40,17 @@ impl<H: Host> Replicator<H> {
     }
 
     /// A node without a fence was never cleared, so every audit waits for it.
-    pub(super) fn has_fence(&self) -> bool {
+    pub(super) fn has_import_fence(&self) -> bool {
         self.import_fence.get() > 0
     }
 
-    pub(super) fn load_fence(&self) {
+    pub(super) fn load_import_fence(&self) {
         self.import_fence.set(self.generation(PUBLISHED).number);
     }
 
     /// Chooses the fence that the next drain stores. Returns whether this ring needs one.
-    pub(super) async fn raise_fence(self: &Rc<Self>) -> Result<bool, Failure> {
-        if !self.has_fence() && !self.tolerates_absence() {
+    pub(super) async fn raise_import_fence(self: &Rc<Self>) -> Result<bool, Failure> {
+        if !self.has_import_fence() && !self.tolerates_absence() {
             return Ok(false);
         }
         let (latest, _) = self.merge_on_acceptors(RESERVED, &Generation::default()).await?;
@@ -59,44 +59,44 @@ impl<H: Host> Replicator<H> {
         self.merge_on_acceptors(PUBLISHED, &next).await.map(|_| true)
     }
 
-    pub(super) async fn fetch_fence(self: &Rc<Self>) -> Result<(), Failure> {
+    pub(super) async fn fetch_import_fence(self: &Rc<Self>) -> Result<(), Failure> {
         if !self.tolerates_absence() {
             return Ok(());
         }
         let (latest, _) = self.merge_on_acceptors(PUBLISHED, &Generation::default()).await?;
-        self.store_fence(latest.number.max(FIRST)).await
+        self.store_import_fence(latest.number.max(FIRST)).await
     }
 
     /// It must be durable, because a gateway can outlast an owner's restart.
-    pub(super) async fn store_fence(&self, fence: u64) -> Result<(), Failure> {
+    pub(super) async fn store_import_fence(&self, fence: u64) -> Result<(), Failure> {
         self.merge_generation(PUBLISHED, Generation::numbered(fence), ANY_EPOCH).await?;
         self.import_fence.update(|own| own.max(fence));
         Ok(())
     }
 
-    pub(super) fn stamp(&self) -> Stamp {
-        Stamp { fence: self.import_fence.get(), term: self.term() }
+    pub(super) fn tag(&self) -> ImportTag {
+        ImportTag { fence: self.import_fence.get(), term: self.term() }
     }
 
-    pub(super) fn passes_fence(&self, stamp: Stamp) -> bool {
-        !self.has_fence() || stamp.fence >= self.import_fence.get() && stamp.term >= self.term()
+    pub(super) fn passes_import_fence(&self, tag: ImportTag) -> bool {
+        !self.has_import_fence() || tag.fence >= self.import_fence.get() && tag.term >= self.term()
     }
 
     pub(super) fn token(&self) -> u64 {
-        self.token_for(self.stamp(), &self.host.ring())
+        self.token_for(self.tag(), &self.host.ring())
     }
 
     /// It also depends on the epoch, because the owners in a later layout may lack the fence.
-    pub(super) fn token_for(&self, stamp: Stamp, ring: &Ring) -> u64 {
-        match stamp.fence {
+    pub(super) fn token_for(&self, tag: ImportTag, ring: &Ring) -> u64 {
+        match tag.fence {
             0 => self.token.get(),
-            _ => xxhash_rust::xxh3::xxh3_64_with_seed(&(stamp, ring.epoch()).encode(), self.token.get()),
+            _ => xxhash_rust::xxh3::xxh3_64_with_seed(&(tag, ring.epoch()).encode(), self.token.get()),
         }
     }
 
     /// The only token with which this node may import keys that it fetches now; `None` if audits wait for it anyway.
     pub(super) fn pin(&self, sink: RegionId, keys: &[StoreKey]) -> Option<u64> {
-        let custody = self.has_fence().then(|| Custody::of(&self.host.settings()))?;
+        let custody = self.has_import_fence().then(|| Custody::of(&self.host.settings()))?;
         let (ring, me) = (self.host.ring(), self.host.me());
         let mut partitions: Vec<u32> = keys.iter().map(|key| ring.newest().partition(&key.id())).collect();
         partitions.dedup();

@@ -11,7 +11,7 @@ use dynamo::{
 };
 
 use super::{
-    Command, Generation, RegionId, RegionList, Report, RingInfo, Sender, Series, Stamp,
+    Command, Generation, ImportTag, RegionId, RegionList, Report, RingInfo, Sender, Series,
     codec::{structure, variants},
 };
 
@@ -53,7 +53,7 @@ pub enum Request {
     /// From a gateway to an owner: [`Reply::Answers`].
     Replica { sender: Sender, queries: Vec<(View, Query)> },
     /// The same from a gateway that has an import fence.
-    Stamped { stamp: Stamp, sender: Sender, queries: Vec<(View, Query)> },
+    Tagged { tag: ImportTag, sender: Sender, queries: Vec<(View, Query)> },
     /// To a gateway: imports that must not be repeated with another token. [`Reply::Answers`].
     Pinned { token: u64, queries: Vec<Query> },
     /// Operations on strong keys: [`Reply::Executed`].
@@ -172,7 +172,7 @@ variants!(Request {
     4 Report, 5 Survey, 6 Shared { tables, buckets }, 7 SetBucket { name, before, after },
     8 MakeStrong { name, properties }, 9 Barrier { id, salt, bits }, 10 Command(command), 11 TakeOver(list),
     12 Vote { version, ballot, value }, 13 Vouch(node), 14 Witness(series, generation),
-    15 Generation(series, generation, epoch), 16 Hurry { full }, 17 Stamped { stamp, sender, queries },
+    15 Generation(series, generation, epoch), 16 Hurry { full }, 17 Tagged { tag, sender, queries },
     18 Pinned { token, queries },
 });
 variants!(Reply {
@@ -206,7 +206,7 @@ impl Request {
             Self::Report | Self::Vouch(_) | Self::Vote { .. } | Self::Generation(..) => 2_000,
             Self::Ping
             | Self::Replica { .. }
-            | Self::Stamped { .. }
+            | Self::Tagged { .. }
             | Self::Barrier { .. }
             | Self::Hurry { .. }
             | Self::Shared { .. }

@@ -12,7 +12,7 @@ use dynamo::{
     replica::{ReplicaReply, WriteOperation},
 };
 
-use super::{Answer, Host, Query, Replicator, Reply, Sender, Stamp, message::Budget, unexpected};
+use super::{Answer, Host, ImportTag, Query, Replicator, Reply, Sender, message::Budget, unexpected};
 
 /// Reads between two yields to other tasks, such as the stream.
 const READS_PER_TURN: usize = 16;
@@ -20,7 +20,7 @@ const READS_PER_TURN: usize = 16;
 impl<H: Host> Replicator<H> {
     pub(super) async fn answer_queries(
         &self,
-        stamp: Stamp,
+        tag: ImportTag,
         sender: Sender,
         queries: Vec<(View, Query)>,
     ) -> Result<Reply, Failure> {
@@ -50,7 +50,7 @@ impl<H: Host> Replicator<H> {
                 }
             });
         }
-        if !self.passes_fence(stamp) && writes.iter().any(|write| matches!(write, WriteOperation::Import { .. })) {
+        if !self.passes_import_fence(tag) && writes.iter().any(|write| matches!(write, WriteOperation::Import { .. })) {
             return Ok(Reply::Fenced(self.import_fence.get()));
         }
         if !writes.is_empty() {

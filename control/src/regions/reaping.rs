@@ -60,7 +60,7 @@ impl<H: Host> Replicator<H> {
             }
             link.queue.borrow_mut().discard_below(serial).iter().for_each(|key| self.mark_dirty(&link, key));
         }
-        self.fetch_fence().await?;
+        self.fetch_import_fence().await?;
         self.token.set(self.host.random());
         // Twice, because a sync that ends may leave an import that still waits for its slowest owner.
         self.in_flight.drain().await;
@@ -89,13 +89,13 @@ impl<H: Host> Replicator<H> {
 
     /// Serves [`Request::Vouch`].
     pub(super) fn vouch(&self, node: NodeId) -> Result<Reply, Failure> {
-        self.check_audited(&[node]).map(|()| if self.has_fence() { Reply::NeedsMajority } else { Reply::Done })
+        self.check_audited(&[node]).map(|()| if self.has_import_fence() { Reply::NeedsMajority } else { Reply::Done })
     }
 
     /// Fails unless the listed acceptors learn from an audit which nodes it omits. With absent nodes, it only reaches a
     /// majority of the layout's.
     fn check_acceptors(&self, listed: &[NodeId]) -> Result<(), Failure> {
-        if self.has_fence() && listed != RingInfo::of(self.host.ring().newest()).acceptors {
+        if self.has_import_fence() && listed != RingInfo::of(self.host.ring().newest()).acceptors {
             return Err(unavailable("the ring is changing"));
         }
         self.check_audited(listed)
@@ -133,7 +133,7 @@ impl<H: Host> Replicator<H> {
                     notes.join(&result?);
                 }
                 self.outdate_copies().await?;
-                self.raise_fence().await?;
+                self.raise_import_fence().await?;
                 return Ok(reap::Reply::Fenced(notes));
             }
         };
@@ -214,9 +214,9 @@ impl<H: Host> Replicator<H> {
 
     async fn lead_barrier(self: &Rc<Self>, salt: u64, bits: u8) -> Result<Notes, Failure> {
         self.outdate_copies().await?;
-        let is_raised = self.raise_fence().await?;
+        let is_raised = self.raise_import_fence().await?;
         let notes = self.host.barrier(salt, bits).await?;
         // The ring may have got custodians in between.
-        if is_raised || !self.has_fence() { Ok(notes) } else { Err(unavailable("the ring is changing")) }
+        if is_raised || !self.has_import_fence() { Ok(notes) } else { Err(unavailable("the ring is changing")) }
     }
 }

@@ -10,8 +10,8 @@ use dynamo::{
 };
 
 use super::{
-    Call, Host, Link, LocalState, Membership, Phase, Query, Region, RegionId, RegionList, Replicator, Reply, Report,
-    Request, Response, Stamp, Target, unavailable,
+    Call, Host, ImportTag, Link, LocalState, Membership, Phase, Query, Region, RegionId, RegionList, Replicator, Reply,
+    Report, Request, Response, Target, unavailable,
 };
 
 /// A call may have to be repeated for the list and for the token, and once more if either has changed meanwhile.
@@ -68,7 +68,7 @@ impl<H: Host> Replicator<H> {
                 _ if call.to == RegionId::default() && call.request == Request::Survey => return Ok(None),
                 _ if matches!(
                     call.request,
-                    Request::Replica { .. } | Request::Stamped { .. } | Request::Vote { .. } | Request::Generation(..)
+                    Request::Replica { .. } | Request::Tagged { .. } | Request::Vote { .. } | Request::Generation(..)
                 ) || call.version == 0 =>
                 {
                     return refuse("only members of the ring may send this request");
@@ -153,8 +153,10 @@ impl<H: Host> Replicator<H> {
             Request::Ping => Box::pin(async { Ok(Reply::Done) }),
             Request::Records { queries, needs_all } => Box::pin(self.ask_owners(queries, needs_all, None)),
             Request::Pinned { token, queries } => Box::pin(self.import_pinned(token, queries)),
-            Request::Replica { sender, queries } => Box::pin(self.answer_queries(Stamp::default(), sender, queries)),
-            Request::Stamped { stamp, sender, queries } => Box::pin(self.answer_queries(stamp, sender, queries)),
+            Request::Replica { sender, queries } => {
+                Box::pin(self.answer_queries(ImportTag::default(), sender, queries))
+            }
+            Request::Tagged { tag, sender, queries } => Box::pin(self.answer_queries(tag, sender, queries)),
             Request::Execute { operations, budget_ms } => Box::pin(self.execute(operations, budget_ms)),
             Request::Report => Box::pin(async { Ok(Reply::Report(self.drained_report().await)) }),
             Request::Survey => Box::pin(async { Ok(Reply::Report(self.survey_ring().await)) }),

@@ -130,8 +130,8 @@ fn staged(host: &impl Host, batch: &[Arc<BucketRequest>]) -> Result<StagedChange
     let mut staged = StagedChanges::default();
     for SetBucket { bucket, properties, .. } in batch.iter().map(|request| &request.change) {
         let change = Change::Bucket { name: bucket.clone(), properties: properties.clone() };
-        let stamp = staged.next_stamp(host.wall_ms(), host.id());
-        staged.stage(change, stamp).map_err(|error| refused(format!("{error}; nothing was done")))?;
+        let timestamp = staged.next_timestamp(host.wall_ms(), host.id());
+        staged.stage(change, timestamp).map_err(|error| refused(format!("{error}; nothing was done")))?;
     }
     Ok(staged)
 }

@@ -279,7 +279,7 @@ mod tests {
         survey.answers[0].1.used_bytes = 1;
         survey.answers[4].1.used_bytes = used_bytes;
         for change in changes {
-            survey.staged.stage(change.clone(), survey.staged.next_stamp(1, ids[0])).unwrap();
+            survey.staged.stage(change.clone(), survey.staged.next_timestamp(1, ids[0])).unwrap();
         }
         let may_split = large_store_bytes(&survey).is_none();
         let new = plan_staged((&old).into(), &survey.staged, &RebalanceProgress::Complete, may_split).unwrap().layout;

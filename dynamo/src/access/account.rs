@@ -6,7 +6,7 @@ use super::{Credential, Entry, Limits, Right, Role, User};
 use crate::{
     bug::{self, Bug},
     ident::NodeId,
-    staging::Stamp,
+    staging::Timestamp,
 };
 
 /// What a user can be given and lose again. The derived order is part of the format.
@@ -33,7 +33,7 @@ pub(super) struct GrantState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Account {
     /// When the user was made or deleted: what was granted before that does not count.
-    pub(super) since: Stamp,
+    pub(super) since: Timestamp,
     pub(super) limits: Entry<Limits>,
     /// What was taken away stays here, so that it does not come back from a node that has not heard of it.
     pub(super) grants: BTreeMap<Grant, GrantState>,
@@ -46,12 +46,12 @@ impl From<Entry<u64>> for GrantState {
 }
 
 impl GrantState {
-    fn rank(&self) -> (u64, Stamp) {
-        (if bug::is_on(Bug::GrantBeatsRevocation) { 0 } else { self.revocations }, self.entry.stamp)
+    fn rank(&self) -> (u64, Timestamp) {
+        (if bug::is_on(Bug::GrantBeatsRevocation) { 0 } else { self.revocations }, self.entry.timestamp)
     }
 
     fn has_seen(&self, other: &Self) -> bool {
-        self.seen.get(&other.entry.stamp.node).is_some_and(|clock| *clock >= other.entry.stamp.clock)
+        self.seen.get(&other.entry.timestamp.node).is_some_and(|clock| *clock >= other.entry.timestamp.clock)
     }
 
     fn is_concurrent_with(&self, other: &Self) -> bool {
@@ -59,8 +59,8 @@ impl GrantState {
         !(is_untracked || self.has_seen(other) || other.has_seen(self) || bug::is_on(Bug::MergeCombinesGrants))
     }
 
-    fn see(&mut self, stamps: impl Iterator<Item = (NodeId, u64)>) {
-        for (node, clock) in stamps {
+    fn see(&mut self, timestamps: impl Iterator<Item = (NodeId, u64)>) {
+        for (node, clock) in timestamps {
             let seen = self.seen.entry(node).or_default();
             *seen = clock.max(*seen);
         }
@@ -75,13 +75,13 @@ impl Account {
     }
 
     /// When the user was demoted or deleted as an operator, and what it was until then.
-    pub(super) fn former_operator(&self) -> Option<(Stamp, User)> {
+    pub(super) fn former_operator(&self) -> Option<(Timestamp, User)> {
         let right = Right { role: Role::Operator, buckets: "*".into() };
         let entry = &self.grants.get(&Grant::Right(right.clone()))?.entry;
         match (entry.value, self.user()) {
             (None, Some(mut user)) => {
                 user.rights.push(right);
-                Some((entry.stamp, user))
+                Some((entry.timestamp, user))
             }
             (Some(_), None) => {
                 let all = self.grants.iter().filter_map(|(grant, state)| Some((grant, state.entry.value?)));
@@ -92,18 +92,18 @@ impl Account {
     }
 
     /// The grants with clocks just after `since`, in the same order, so that restricted credentials stay restricted.
-    pub(super) fn grants_after(&self, since: Stamp) -> BTreeMap<Grant, GrantState> {
-        let mut clocks: Vec<u64> = self.current().map(|(_, state)| state.entry.stamp.clock).collect();
+    pub(super) fn grants_after(&self, since: Timestamp) -> BTreeMap<Grant, GrantState> {
+        let mut clocks: Vec<u64> = self.current().map(|(_, state)| state.entry.timestamp.clock).collect();
         clocks.sort_unstable();
         let mut grants: BTreeMap<_, _> = self.current().map(|(grant, state)| (grant.clone(), state.clone())).collect();
-        for clock in grants.values_mut().flat_map(|it| it.seen.values_mut().chain([&mut it.entry.stamp.clock])) {
+        for clock in grants.values_mut().flat_map(|it| it.seen.values_mut().chain([&mut it.entry.timestamp.clock])) {
             *clock = since.clock.saturating_add(clocks.partition_point(|other| *other <= *clock) as u64);
         }
         grants
     }
 
     fn current(&self) -> impl Iterator<Item = (&Grant, &GrantState)> {
-        self.grants.iter().filter(|(_, state)| state.entry.stamp >= self.since)
+        self.grants.iter().filter(|(_, state)| state.entry.timestamp >= self.since)
     }
 
     /// The credentials that lack some of the user's rights, because they were added concurrently with them.
@@ -129,7 +129,8 @@ impl Account {
         if is_causal && is_default {
             return;
         }
-        let known: Vec<Stamp> = self.current().map(|(_, state)| state.entry.stamp).chain([entry.stamp]).collect();
+        let known: Vec<Timestamp> =
+            self.current().map(|(_, state)| state.entry.timestamp).chain([entry.timestamp]).collect();
         let is_revocation = entry.value.is_some() == (grant == Grant::TokenOnly);
         let state = self.grants.entry(grant).or_insert_with(|| entry.clone().into());
         if !is_causal {
@@ -138,10 +139,10 @@ impl Account {
             *state = GrantState { revocations: state.revocations.saturating_add(1), ..entry.into() };
         } else {
             // A repeated grant keeps its stamp, which concurrently added tokens have seen.
-            if state.entry.value != entry.value || state.entry.stamp < self.since {
+            if state.entry.value != entry.value || state.entry.timestamp < self.since {
                 state.entry = entry;
             }
-            state.see(known.iter().map(|stamp| (stamp.node, stamp.clock)));
+            state.see(known.iter().map(|timestamp| (timestamp.node, timestamp.clock)));
         }
     }
 
@@ -154,7 +155,7 @@ impl Account {
             return;
         }
         self.since = self.since.max(other.since);
-        if self.limits.stamp < other.limits.stamp {
+        if self.limits.timestamp < other.limits.timestamp {
             self.limits = other.limits.clone();
         }
         for (grant, theirs) in &other.grants {
@@ -168,7 +169,7 @@ impl Account {
     }
 
     pub(super) fn newest(&self) -> u64 {
-        let clocks = self.grants.values().flat_map(|state| state.seen.values().chain([&state.entry.stamp.clock]));
-        clocks.copied().fold(self.limits.stamp.clock.max(self.since.clock), u64::max)
+        let clocks = self.grants.values().flat_map(|state| state.seen.values().chain([&state.entry.timestamp.clock]));
+        clocks.copied().fold(self.limits.timestamp.clock.max(self.since.clock), u64::max)
     }
 }

@@ -41,7 +41,7 @@ use super::{AccessTable, Account, Entry, Grant, GrantState, Limits, Options, Rig
 use crate::{
     ident::NodeId,
     layout::codec::{DecodeError, Reader, Writer},
-    staging::Stamp,
+    staging::Timestamp,
 };
 
 const FORMAT_CAUSAL: u8 = 4;
@@ -93,8 +93,8 @@ impl AccessTable {
         if self.is_causal {
             writer.u8(self.opening.is_some().into());
         }
-        if let Some((stamp, fingerprint)) = self.opening {
-            stamp.write(&mut writer);
+        if let Some((timestamp, fingerprint)) = self.opening {
+            timestamp.write(&mut writer);
             writer.bytes(&fingerprint.to_be_bytes());
         }
         if self.options != Options::default() {
@@ -122,7 +122,7 @@ impl AccessTable {
             other => return Err(DecodeError::Choice { field: "format for users and permissions", value: other }),
         };
         if table.is_causal && reader.flag()? {
-            table.opening = Some((Stamp::read(&mut reader)?, u128::from_be_bytes(reader.array()?)));
+            table.opening = Some((Timestamp::read(&mut reader)?, u128::from_be_bytes(reader.array()?)));
         }
         if !reader.0.is_empty() {
             table.options = Options {
@@ -149,8 +149,8 @@ fn write_entries<T>(writer: &mut Writer, entries: &BTreeMap<String, Entry<T>>, w
     }
 }
 
-fn write_entry<T>(writer: &mut Writer, Entry { stamp, value }: &Entry<T>, write: fn(&mut Writer, &T)) {
-    stamp.write(writer);
+fn write_entry<T>(writer: &mut Writer, Entry { timestamp, value }: &Entry<T>, write: fn(&mut Writer, &T)) {
+    timestamp.write(writer);
     writer.u8(u8::from(value.is_some()));
     if let Some(value) = value {
         write(writer, value);
@@ -202,12 +202,12 @@ fn read_entry<T>(
     reader: &mut Reader<'_>,
     read: fn(&mut Reader<'_>) -> Result<T, DecodeError>,
 ) -> Result<Entry<T>, DecodeError> {
-    let stamp = Stamp::read(reader)?;
-    Ok(Entry { stamp, value: if reader.flag()? { Some(read(reader)?) } else { None } })
+    let timestamp = Timestamp::read(reader)?;
+    Ok(Entry { timestamp, value: if reader.flag()? { Some(read(reader)?) } else { None } })
 }
 
 fn read_account(reader: &mut Reader<'_>, format: u8) -> Result<Account, DecodeError> {
-    let since = Stamp::read(reader)?;
+    let since = Timestamp::read(reader)?;
     let limits = read_entry(reader, if format >= FORMAT { read_limits } else { read_rates })?;
     let grants = read_map(reader, GRANT_BYTES_MIN, read_grant, |reader| {
         let mut state = GrantState::from(read_entry(reader, read_u64)?);

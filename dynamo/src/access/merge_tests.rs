@@ -181,7 +181,7 @@ fn a_table_that_merges_have_grown_past_its_bounds_still_takes_revocations() {
     let full = |node: u8| {
         let grant = (1..PER_USER_MAX).flat_map(|at| read(&format!("{node}-{at}"))).collect();
         let mut table = changed(&two_operators(), node, UserChange { grant, ..of("ann") });
-        let entry = Entry { stamp: table.next_stamp(0, NodeId(node.into())), value: None };
+        let entry = Entry { timestamp: table.next_timestamp(0, NodeId(node.into())), value: None };
         table.buckets.extend((0..ENTRIES_MAX).map(|at| (format!("{node}-{at}"), entry.clone())));
         table
     };

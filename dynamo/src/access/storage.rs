@@ -9,7 +9,7 @@ use alloc::{
 };
 
 use super::{AccessError, AccessTable, ENTRIES_MAX, Entry, clear, copy, is_name, join, value_of};
-use crate::{ident::NodeId, staging::Stamp};
+use crate::{ident::NodeId, staging::Timestamp};
 
 /// The name of the feed that covers every bucket.
 pub const ALL_BUCKETS: &str = "*";
@@ -113,24 +113,24 @@ impl AccessTable {
         if evicts && !has_quota {
             return Err(AccessError::NoQuota(bucket.into()));
         }
-        let stamp = self.next_stamp(wall_ms, node);
+        let timestamp = self.next_timestamp(wall_ms, node);
         if change.max_bytes.is_some() {
-            self.options.max_bytes.insert(bucket.into(), Entry { stamp, value: own });
+            self.options.max_bytes.insert(bucket.into(), Entry { timestamp, value: own });
         }
         if change.evicts.is_some() {
-            self.options.evicting.insert(bucket.into(), Entry { stamp, value: evicts.then_some(()) });
+            self.options.evicting.insert(bucket.into(), Entry { timestamp, value: evicts.then_some(()) });
         } else if !evicts && change.max_bytes.is_some() {
             // A merge may have left the option without a quota, and the new quota must not activate it.
-            clear(&mut self.options.evicting, bucket, stamp);
+            clear(&mut self.options.evicting, bucket, timestamp);
         }
         if let Some(compresses) = change.compresses {
-            self.options.compressed.insert(bucket.into(), Entry { stamp, value: compresses.then_some(()) });
+            self.options.compressed.insert(bucket.into(), Entry { timestamp, value: compresses.then_some(()) });
         }
         if let Some(feed_ms) = change.feed_ms {
-            self.options.feeds.insert(bucket.into(), Entry { stamp, value: (feed_ms > 0).then_some(feed_ms) });
+            self.options.feeds.insert(bucket.into(), Entry { timestamp, value: (feed_ms > 0).then_some(feed_ms) });
         }
         if let Some(is_protected) = change.is_protected {
-            self.options.protected.insert(bucket.into(), Entry { stamp, value: is_protected.then_some(()) });
+            self.options.protected.insert(bucket.into(), Entry { timestamp, value: is_protected.then_some(()) });
         }
         Ok(())
     }
@@ -146,16 +146,16 @@ impl Options {
     }
 
     /// Turns on the options of a backup that do not depend on a quota.
-    pub(super) fn restore(&mut self, backup: &AccessTable, stamp: Stamp) {
+    pub(super) fn restore(&mut self, backup: &AccessTable, timestamp: Timestamp) {
         for (name, storage) in backup.bucket_storages() {
             if storage.compresses {
-                copy(&mut self.compressed, &backup.options.compressed, name, stamp);
+                copy(&mut self.compressed, &backup.options.compressed, name, timestamp);
             }
             if storage.feed_ms > value_of(&self.feeds, name).unwrap_or(0) {
-                copy(&mut self.feeds, &backup.options.feeds, name, stamp);
+                copy(&mut self.feeds, &backup.options.feeds, name, timestamp);
             }
             if storage.is_protected {
-                copy(&mut self.protected, &backup.options.protected, name, stamp);
+                copy(&mut self.protected, &backup.options.protected, name, timestamp);
             }
         }
     }
@@ -163,7 +163,7 @@ impl Options {
     pub(super) fn clocks(&self) -> impl Iterator<Item = u64> {
         let flags = self.evicting.values().chain(self.compressed.values()).chain(self.protected.values());
         let numbers = self.max_bytes.values().chain(self.feeds.values());
-        flags.map(|entry| entry.stamp.clock).chain(numbers.map(|entry| entry.stamp.clock))
+        flags.map(|entry| entry.timestamp.clock).chain(numbers.map(|entry| entry.timestamp.clock))
     }
 }
 

@@ -74,7 +74,7 @@ impl Cluster {
     }
 
     fn stage(&mut self, at: NodeId, change: Change) {
-        self.staged.stage(change, self.staged.next_stamp(self.now.0, at)).unwrap();
+        self.staged.stage(change, self.staged.next_timestamp(self.now.0, at)).unwrap();
     }
 
     /// The report of a node, which answers from now on.

@@ -14,7 +14,7 @@ use super::{
     call::{Ask, CallId},
     context::{OperationState, Shared, Transition},
     failure::{self, FailureReason, QuorumFailure},
-    writes::witness::{self, Witnessing},
+    writes::witness::{self, WitnessRead},
 };
 use crate::{
     command::{Attempt, Command},
@@ -51,7 +51,7 @@ pub(super) struct ForwardStage {
     /// Whether an owner has refused a deadline that has not passed here, as can happen with a wrong clock in a ring of two.
     has_other_time: bool,
     /// Set once that write is acknowledged.
-    witnessing: Option<Box<Witnessing>>,
+    witnessing: Option<Box<WitnessRead>>,
 }
 
 impl ForwardStage {
@@ -169,7 +169,7 @@ impl ForwardStage {
             }
             Ok(reply) => {
                 if self.is_witness && matches!(reply.outcome, Outcome::Stored { .. }) {
-                    let witnessing = Box::new(Witnessing::new(reply, shared.now));
+                    let witnessing = Box::new(WitnessRead::new(reply, shared.now));
                     return self.witnessing.insert(witnessing).begin(state, shared);
                 }
                 state.reply(reply.outcome, reply.receipt, shared);

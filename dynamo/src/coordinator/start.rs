@@ -41,7 +41,7 @@ use crate::{
     layout::{BucketProperties, ConflictRule},
     operation::{Action, Address, Basis, ErrorCode, Failure, Operation, TTL_IS_CLOCK_FROM, WriteQuorum},
     quorum::CONFIGURATIONS_MAX,
-    replica::{Fencing, MintBasis, UpdateTerms, Write, decode_update},
+    replica::{MintBasis, UpdateTerms, Write, WriteFencing, decode_update},
     ring::LookupError,
     tick::Tick,
     token,
@@ -308,7 +308,7 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
 impl OperationState {
     /// Its write of a version that never expires.
     pub(super) fn write(&self, content: Content, basis: MintBasis, op_id: OpId, seen_clock: u64) -> Write {
-        let (rule, wall_ms, fencing) = (self.consistency.rule, self.now_wall_ms, Fencing::default());
+        let (rule, wall_ms, fencing) = (self.consistency.rule, self.now_wall_ms, WriteFencing::default());
         Write { content, basis, rule, op_id, seen_clock, wall_ms, expires: 0, update: None, fencing }
     }
 }

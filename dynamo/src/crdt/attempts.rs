@@ -83,13 +83,17 @@ impl State {
             canceled.extend(marks.filter_map(|mark| locate(operation, mark.dot, amount)));
         }
         let mut counted = BTreeSet::new();
-        let has_twins = folded.len() < with(Status::Folded).count();
+        let has_duplicates = folded.len() < with(Status::Folded).count();
         for (dot, note) in with(Status::Applied).filter(|(_, note)| note.amount.is_none()).chain(with(Status::Folded)) {
             // A first attempt stands for its retries. A put's does not: two puts may have replaced each other's.
             let is_put = note.amount.is_none() && field[0].field.kind == Kind::Map;
             // Of writers that have folded the same retry concurrently, the first counts it.
-            let is_twin = has_twins && note.status == Status::Folded && !counted.insert((note.operation, note.amount));
-            if is_twin || removed.contains(&(note.operation, note.amount)) || !is_put && self.has_mark(note.operation) {
+            let is_duplicate =
+                has_duplicates && note.status == Status::Folded && !counted.insert((note.operation, note.amount));
+            if is_duplicate
+                || removed.contains(&(note.operation, note.amount))
+                || !is_put && self.has_mark(note.operation)
+            {
                 canceled.extend(locate(note.operation, dot, note.amount));
             }
         }

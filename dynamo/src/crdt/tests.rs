@@ -212,8 +212,8 @@ fn a_retry_elsewhere_counts_once_in_whichever_order_the_attempts_meet() {
 }
 
 #[test]
-fn writers_that_settle_twins_concurrently_keep_the_same_one() {
-    assert_noticed(Bug::PendingTwinsDropEachOther, || {
+fn writers_that_settle_duplicates_concurrently_keep_the_same_one() {
+    assert_noticed(Bug::PendingDuplicatesDropEachOther, || {
         let [mut a, mut b] = replicas(Bounds::DEFAULT);
         a.retry(lane(1), 5);
         b.retry(lane(1), 5);

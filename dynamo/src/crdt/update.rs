@@ -259,7 +259,7 @@ impl State {
                 Item::Reset { share, .. } => share.writer != me || entry.is_active_reset(field),
                 Item::Member | Item::Register { .. } | Item::Share { .. } | Item::MergedMember | Item::Note(_) => true,
             }));
-            let yields = |entry: &Entry| bug::is_on(Bug::PendingTwinsDropEachOther) && entry.dot.writer != me;
+            let yields = |entry: &Entry| bug::is_on(Bug::PendingDuplicatesDropEachOther) && entry.dot.writer != me;
             let pending =
                 (first..).zip(field).filter_map(|(index, entry)| Some((entry.retry()?, yields(entry), index)));
             let mut pending: Vec<_> = pending.filter(|(operation, ..)| !self.has_mark(*operation)).collect();

@@ -25,7 +25,7 @@ use crate::{
 const IDLE_MS: u64 = 10_000;
 
 /// How long a pass waits for a page that it does not need. Skipping a node repeats events after the next resume.
-pub(super) const PATIENCE_MS: u64 = 1_000;
+pub(super) const WAIT_MS: u64 = 1_000;
 
 /// How long a pass waits for a node that could avert a reset: longer than a restart takes.
 const RESET_WAIT_MS: u64 = 60_000;
@@ -108,7 +108,7 @@ impl Feed {
             return self.reset();
         }
         let is_late =
-            |source: &Source| source.fetch.is_some_and(|fetch| !fetch.is_held && now.since(fetch.sent) >= PATIENCE_MS);
+            |source: &Source| source.fetch.is_some_and(|fetch| !fetch.is_held && now.since(fetch.sent) >= WAIT_MS);
         // A feed that starts without a node later reads all of its log, so it tries a little harder.
         let has_failed = |source: &Source| source.failures > if source.fetched.is_none() { 2 } else { 0 };
         if !self.sources.values().all(|source| source.reached.is_some() || has_failed(source) || is_late(source)) {

@@ -25,8 +25,8 @@ use crate::{
     operation::Address,
     record,
     replica::{
-        Actors, Limits, Minted, Minter, Minting, Nonce, PartitionId, Received, ReplicaReply, StoredRecord, Write, mint,
-        receive,
+        Actors, Limits, MintOutcome, Minted, Minter, Nonce, PartitionId, Received, ReplicaReply, StoredRecord, Write,
+        mint, receive,
     },
     version::{CausalContext, Object},
 };
@@ -170,8 +170,8 @@ impl<R: HintRows> Work<'_, R> {
         let partition = self.partition();
         let minter = Minter { actors: &mut self.table.actors, partition, writer: None, floor: 0 };
         let minted = match mint(minter, &self.table.limits, stored, address, write) {
-            Minting::Ended(outcome) => return Ok(outcome),
-            Minting::New { minted, .. } => minted,
+            MintOutcome::Ended(outcome) => return Ok(outcome),
+            MintOutcome::New { minted, .. } => minted,
         };
         // Must come first: if anything fails from here on, this actor must not mint again.
         self.changed.partitions.insert(partition);

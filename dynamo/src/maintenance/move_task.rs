@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use super::{
     Transfer, TransferState,
-    moves::{Lane, NO_ROOM, Shown},
+    moves::{Lane, NO_SPACE, Shown},
 };
 use crate::{
     ident::StoreKey,
@@ -130,7 +130,7 @@ impl MoveTask {
         let peer = match self.doing() {
             MoveActivity::Copying(peer) => peer,
             MoveActivity::Merging(peer) | MoveActivity::HandingOver(peer) => Some(peer),
-            MoveActivity::Fencing | MoveActivity::Asking | MoveActivity::Retiring | MoveActivity::Deleting => None,
+            MoveActivity::WriteFencing | MoveActivity::Asking | MoveActivity::Retiring | MoveActivity::Deleting => None,
         };
         let (records, records_total, bytes) = match self {
             Self::FetchLayout { .. } | Self::Retire(_) => (0, 0, 0),
@@ -145,7 +145,7 @@ impl MoveTask {
         let state = match self.doing() {
             MoveActivity::Copying(_) if self.is_waiting_for_space() => TransferState::Waiting,
             MoveActivity::Copying(_) => TransferState::Copying,
-            MoveActivity::Fencing => TransferState::Fencing,
+            MoveActivity::WriteFencing => TransferState::WriteFencing,
             MoveActivity::Merging(_) => TransferState::Merging,
             MoveActivity::Asking => TransferState::Waiting,
             MoveActivity::Retiring => TransferState::Retiring,
@@ -154,7 +154,7 @@ impl MoveTask {
         };
         let Shown { peer, records, records_total, bytes, .. } = self.shown();
         // Any other reason is known only when the step has ended.
-        let reason = self.is_waiting_for_space().then(|| NO_ROOM.into());
+        let reason = self.is_waiting_for_space().then(|| NO_SPACE.into());
         Transfer { view: holdings.view(self.view().prefix), state, peer, records, records_total, bytes, reason }
     }
 }

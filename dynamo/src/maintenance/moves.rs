@@ -34,10 +34,10 @@ const LOOKS_MAX: isize = 64;
 const LEAVES_MAX: isize = 4;
 
 /// Attempts in a row that must fail before the reason is shown: by then it has lasted for a quarter of a minute.
-const FAILURES_TOLD_MIN: u32 = 5;
+const FAILURES_REPORTED_MIN: u32 = 5;
 
 /// The reason that is shown while this node's store is full.
-pub(super) const NO_ROOM: &str = "the move is waiting for space on this node; free disk space or raise max_bytes";
+pub(super) const NO_SPACE: &str = "the move is waiting for space on this node; free disk space or raise max_bytes";
 
 /// The lanes, in the order in which their steps are started: quick steps that let other nodes continue come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -338,7 +338,7 @@ fn describe_error(
     error: &MoveError,
     failures: u32,
 ) -> Option<String> {
-    let lasts = failures >= FAILURES_TOLD_MIN;
+    let lasts = failures >= FAILURES_REPORTED_MIN;
     let names = |nodes: &[NodeIndex]| {
         let name = |node: &NodeIndex| holdings.layout().member(*node).map_or("?", |member| member.name.as_str());
         let names: Vec<&str> = nodes.iter().map(name).collect();
@@ -353,7 +353,7 @@ fn describe_error(
              lost: quorate ring stage force-remove NAME"
                 .into()
         }
-        MoveError::StoreFull => NO_ROOM.into(),
+        MoveError::StoreFull => NO_SPACE.into(),
         MoveError::PeerStoresFull(nodes) => {
             alloc::format!(
                 "the move is waiting for space on {}; free disk space there or raise max_bytes",

@@ -9,7 +9,7 @@ use alloc::{vec, vec::Vec};
 
 /// A zone or node, and its claim.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Party {
+pub(super) struct Claimant {
     /// Its weight, at least 1 and below 2^48: at most 65,535 nodes of 32 bits each.
     pub weight: u64,
     pub cap: u32,
@@ -25,9 +25,9 @@ const PRICE_FRACTION_BITS: u32 = 56;
 const TOTAL_BITS: u32 = 23;
 
 /// Divides `total` slots, which the caps have room for, into whole numbers.
-pub(super) fn whole(total: u32, parties: &[Party]) -> Vec<u32> {
+pub(super) fn whole(total: u32, parties: &[Claimant]) -> Vec<u32> {
     debug_assert!(u64::from(total) <= parties.iter().map(|party| u64::from(party.cap)).sum());
-    let at = |price: u128, party: &Party| {
+    let at = |price: u128, party: &Claimant| {
         let slots = (u128::from(party.weight) * price) >> PRICE_FRACTION_BITS;
         u32::try_from(slots).unwrap_or(u32::MAX).min(party.cap)
     };
@@ -54,7 +54,7 @@ pub(super) fn whole(total: u32, parties: &[Party]) -> Vec<u32> {
 }
 
 /// Divides `total` slots exactly, in fractions: what a perfect balance under the caps would be.
-pub(super) fn ideal(total: f64, parties: &[Party]) -> Vec<f64> {
+pub(super) fn ideal(total: f64, parties: &[Claimant]) -> Vec<f64> {
     let mut shares = vec![None; parties.len()];
     loop {
         let capped: f64 = shares.iter().flatten().sum();
@@ -67,7 +67,7 @@ pub(super) fn ideal(total: f64, parties: &[Party]) -> Vec<f64> {
             .map(|(party, share)| share.is_none() && party.weight as f64 * price > f64::from(party.cap))
             .collect();
         if !above.contains(&true) {
-            let share = |(party, share): (&Party, &Option<f64>)| share.unwrap_or(party.weight as f64 * price);
+            let share = |(party, share): (&Claimant, &Option<f64>)| share.unwrap_or(party.weight as f64 * price);
             return parties.iter().zip(&shares).map(share).collect();
         }
         for ((party, share), above) in parties.iter().zip(&mut shares).zip(above) {
@@ -82,10 +82,10 @@ pub(super) fn ideal(total: f64, parties: &[Party]) -> Vec<f64> {
 mod tests {
     use std::{vec, vec::Vec};
 
-    use super::{Party, ideal, whole};
+    use super::{Claimant, ideal, whole};
 
-    fn parties(weights: &[u64], cap: u32) -> Vec<Party> {
-        weights.iter().map(|&weight| Party { weight, cap, held: 0 }).collect()
+    fn parties(weights: &[u64], cap: u32) -> Vec<Claimant> {
+        weights.iter().map(|&weight| Claimant { weight, cap, held: 0 }).collect()
     }
 
     #[test]
@@ -110,8 +110,10 @@ mod tests {
 
     #[test]
     fn the_largest_numbers_do_not_overflow() {
-        let largest =
-            vec![Party { weight: (1 << 48) - 1, cap: 7 << 20, held: 0 }, Party { weight: 1, cap: 7 << 20, held: 0 }];
+        let largest = vec![
+            Claimant { weight: (1 << 48) - 1, cap: 7 << 20, held: 0 },
+            Claimant { weight: 1, cap: 7 << 20, held: 0 },
+        ];
         assert_eq!(whole(7 << 20, &largest), [7 << 20, 0]);
         assert_eq!(whole(7 << 20, &largest[1..]), [7 << 20]);
     }

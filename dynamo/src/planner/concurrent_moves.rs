@@ -16,7 +16,7 @@ use crate::layout::{Layout, MemberState, NodeIndex, SLOT_EMPTY, spans::CONFIGURA
 
 /// The decision about a partition that would get other owners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum MoveDecision {
     Move,
     Stay,
     /// Neither: there is no plan.
@@ -43,10 +43,10 @@ pub(super) fn keep(
             continue;
         }
         let fate = match fate(past, desired, next, parent) {
-            Fate::Stay => stay(old.owners(parent), &moved, zones, next),
-            fate @ (Fate::Move | Fate::Refuse) => fate,
+            MoveDecision::Stay => stay(old.owners(parent), &moved, zones, next),
+            fate @ (MoveDecision::Move | MoveDecision::Refuse) => fate,
         };
-        if fate == Fate::Refuse {
+        if fate == MoveDecision::Refuse {
             refused_count += 1;
             refused = refused.or(Some(parent));
         }
@@ -63,7 +63,7 @@ pub(super) fn has_lost_owners(layout: &Layout) -> bool {
     layout.slots.iter().any(lost)
 }
 
-fn fate(past: &RingHistory<'_>, desired: &Desired, next: &Layout, partition: u32) -> Fate {
+fn fate(past: &RingHistory<'_>, desired: &Desired, next: &Layout, partition: u32) -> MoveDecision {
     let old = past.newest();
     let is_lost = |owner: &NodeIndex| state(next, *owner) == Some(MemberState::Lost);
     let leavers: Vec<NodeIndex> =
@@ -80,30 +80,30 @@ fn fate(past: &RingHistory<'_>, desired: &Desired, next: &Layout, partition: u32
     });
     let most = if are_forced { CONFIGURATIONS_MAX } else { CONFIGURATIONS_MAX - 1 };
     if count < most as u64 {
-        Fate::Move
+        MoveDecision::Move
     } else if leavers.iter().all(is_lost) {
-        Fate::Stay
+        MoveDecision::Stay
     } else {
-        Fate::Refuse
+        MoveDecision::Refuse
     }
 }
 
 /// Gives these children of a partition the owners of their parent, if the rules for owners allow it.
-fn stay(owners: impl Iterator<Item = NodeIndex>, children: &[u32], zones: &Zones, next: &mut Layout) -> Fate {
+fn stay(owners: impl Iterator<Item = NodeIndex>, children: &[u32], zones: &Zones, next: &mut Layout) -> MoveDecision {
     let replicas = usize::from(next.replicas);
     let mut row: Vec<u16> = owners.map(|owner| owner.0).collect();
     if row.len() > replicas {
-        return Fate::Refuse;
+        return MoveDecision::Refuse;
     }
     row.resize(replicas, SLOT_EMPTY);
     for child in children {
         let first = *child as usize * replicas;
         next.slots[first..first + replicas].copy_from_slice(&row);
         if next.check_partition(*child, &row, zones, true).is_err() {
-            return Fate::Refuse;
+            return MoveDecision::Refuse;
         }
     }
-    Fate::Stay
+    MoveDecision::Stay
 }
 
 fn state(layout: &Layout, node: NodeIndex) -> Option<MemberState> {

@@ -3,7 +3,7 @@
 use alloc::{vec, vec::Vec};
 
 use super::{
-    apportion::{Party, ideal, whole},
+    apportion::{Claimant, ideal, whole},
     bins::{Bins, NONE},
     members::InheritedSlots,
     occupants::Occupants,
@@ -37,14 +37,17 @@ impl Targets {
         for (node, &zone) in zones.of_member.iter().enumerate().filter(|&(_, &zone)| zone != ZONE_NONE) {
             nodes_of[usize::from(zone)].push(node);
         }
-        let party =
-            |&node: &usize| Party { weight: u64::from(layout.members[node].weight), cap: partitions, held: held[node] };
-        let parties_of: Vec<Vec<Party>> = nodes_of.iter().map(|nodes| nodes.iter().map(party).collect()).collect();
+        let party = |&node: &usize| Claimant {
+            weight: u64::from(layout.members[node].weight),
+            cap: partitions,
+            held: held[node],
+        };
+        let parties_of: Vec<Vec<Claimant>> = nodes_of.iter().map(|nodes| nodes.iter().map(party).collect()).collect();
         let zone_limit: Vec<u32> = zones.nodes.iter().map(|&nodes| nodes.min(limit)).collect();
-        let zone_parties: Vec<Party> = parties_of
+        let zone_parties: Vec<Claimant> = parties_of
             .iter()
             .zip(&zone_limit)
-            .map(|(parties, &limit)| Party {
+            .map(|(parties, &limit)| Claimant {
                 weight: parties.iter().map(|party| party.weight).sum(),
                 cap: limit * partitions,
                 held: parties.iter().map(|party| party.held).sum(),

@@ -34,7 +34,7 @@ pub fn unavailable<'a>(
 ) -> UnavailablePartitions {
     let past = past.into();
     let old = past.newest();
-    let (now, then) = (Roll::new(old, &is_silent), Roll::new(next, &is_silent));
+    let (now, then) = (NodeAvailability::new(old, &is_silent), NodeAvailability::new(next, &is_silent));
     let mut unavailable = UnavailablePartitions::default();
     if !now.is_anyone_silent() && !then.is_anyone_silent() {
         return unavailable;
@@ -42,7 +42,7 @@ pub fn unavailable<'a>(
     for partition in 0..next.partitions() {
         let before = partition >> (next.partition_bits - old.partition_bits);
         let active: Vec<Vec<NodeIndex>> = past.configurations(before, past.oldest(before, proven)).flatten().collect();
-        let lacks = |roll: &Roll| active.iter().any(|owners| !roll.has_majority(owners.iter().copied()));
+        let lacks = |roll: &NodeAvailability| active.iter().any(|owners| !roll.has_majority(owners.iter().copied()));
         unavailable.now += u32::from(lacks(&now));
         unavailable.on_the_way += u32::from(lacks(&then) || !then.has_majority(next.owners(partition)));
     }
@@ -68,7 +68,7 @@ pub fn coverage<'a>(
 ) -> QuorumCoverage {
     let past = past.into();
     let layout = past.newest();
-    let roll = Roll::new(layout, is_silent);
+    let roll = NodeAvailability::new(layout, is_silent);
     let mut coverage = QuorumCoverage::default();
     for partition in 0..layout.partitions() {
         let (mut spare, mut is_deserted) = (usize::MAX, false);
@@ -94,7 +94,7 @@ pub fn active_owners<'a>(past: impl Into<RingHistory<'a>>, proven: &RebalancePro
 }
 
 /// Whether each node can answer for a quorum, by node index.
-struct Roll(Vec<Availability>);
+struct NodeAvailability(Vec<Availability>);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Availability {
@@ -104,7 +104,7 @@ enum Availability {
     Lost,
 }
 
-impl Roll {
+impl NodeAvailability {
     fn new(layout: &Layout, is_silent: impl Fn(&Member) -> bool) -> Self {
         let availability = |member: &Member| match member.state {
             MemberState::Active | MemberState::Leaving if is_silent(member) => Availability::Silent,

@@ -79,7 +79,7 @@ pub struct Audit {
     clearances: Clearances,
     opened: BTreeSet<NodeId>,
     /// The nodes that have missed no step.
-    present: BTreeMap<NodeIndex, Seat>,
+    present: BTreeMap<NodeIndex, NodeProgress>,
     failures: BTreeMap<NodeIndex, Failure>,
     absent: BTreeMap<NodeIndex, Held>,
     /// The partitions that absent nodes may hold.
@@ -102,7 +102,7 @@ pub struct Audit {
 }
 
 #[derive(Debug)]
-struct Seat {
+struct NodeProgress {
     ticket: Ticket,
     /// The partitions of which the node is the first owner.
     partitions: Vec<u32>,
@@ -275,7 +275,7 @@ impl Audit {
     }
 
     /// Tells a first owner about its own partitions only.
-    fn part(&self, mut step: Step, seat: &Seat) -> Step {
+    fn part(&self, mut step: Step, seat: &NodeProgress) -> Step {
         if let Step::Sweep { blocked, .. } = &mut step {
             blocked.extend(seat.partitions.iter().filter(|at| self.blocked.contains(at)));
         } else if let (Step::Release { notes }, Some(_)) = (&mut step, self.number) {
@@ -288,7 +288,7 @@ impl Audit {
         let Answer::Reply(reply) = answer else { return Err(answer.into_failure()) };
         match (self.phase, reply) {
             (Phase::Open, Reply::Opened { ticket, wall_ms, is_stable, mark }) => {
-                self.present.insert(node, Seat { ticket, partitions: Vec::new() });
+                self.present.insert(node, NodeProgress { ticket, partitions: Vec::new() });
                 self.opened.insert(self.id(node));
                 self.clocks_ms.push(wall_ms);
                 self.is_ring_stable &= is_stable;

@@ -155,7 +155,7 @@ impl Filter {
         }
         let (is_selected, bytes) = match self.purpose {
             Purpose::Remove => {
-                let is_fence_near = object.fence() <= self.horizon.expired.saturating_add(FENCE_AHEAD_MAX);
+                let is_fence_near = object.write_fence() <= self.horizon.expired.saturating_add(FENCE_AHEAD_MAX);
                 let is_due = is_covered || !has_delete(&object) || bug::is_on(Bug::PressureReapsDeletes);
                 (object.is_settled() && is_fence_near && is_due, bytes.len() as u64)
             }

@@ -28,7 +28,7 @@ const MARKS_RESERVED: u64 = 1 << 16;
 #[derive(Debug)]
 pub struct Participant {
     mark: Mark,
-    fence: Option<Fence>,
+    audit_fence: Option<AuditFence>,
     tickets: u64,
     run: Option<Run>,
     role: RegionRole,
@@ -85,7 +85,7 @@ pub(super) enum Phase {
 
 /// The lowest mark and epoch that are accepted from each node of a layout.
 #[derive(Debug)]
-struct Fence {
+struct AuditFence {
     epoch: u64,
     lowest: BTreeMap<NodeId, (Mark, u64)>,
 }
@@ -117,7 +117,7 @@ impl Participant {
     pub fn new(process: u64) -> Self {
         Self {
             mark: Mark { process, count: 0 },
-            fence: None,
+            audit_fence: None,
             tickets: 0,
             run: None,
             role: RegionRole::STANDALONE,
@@ -154,12 +154,12 @@ impl Participant {
     /// Whether a peer's write passes the fence. The driver must submit the write before a [`Job::Flush`] can start. The
     /// fence need not be durable, because calls do not outlive their connection.
     pub fn admits(&self, sender: NodeId, mark: Mark, sender_epoch: u64) -> bool {
-        let Some(fence) = &self.fence else { return true };
-        match fence.lowest.get(&sender) {
+        let Some(audit_fence) = &self.audit_fence else { return true };
+        match audit_fence.lowest.get(&sender) {
             Some((_, epoch)) if sender_epoch < *epoch => false,
             Some((lowest, _)) if lowest.count >= NUMBER_MIN => mark.count >= lowest.count,
             Some((lowest, _)) => mark >= *lowest,
-            None => sender_epoch > fence.epoch || bug::is_on(Bug::RemovedNodeHeard),
+            None => sender_epoch > audit_fence.epoch || bug::is_on(Bug::RemovedNodeHeard),
         }
     }
 
@@ -220,20 +220,23 @@ impl Participant {
             }
             Step::Drain => run.drain(None, &mut self.mark),
             Step::DrainTo { number } => run.drain(Some(number), &mut self.mark),
-            Step::Fence { marks } => {
-                run.fence(marks.iter().map(|(id, mark)| (*id, (*mark, 0))).collect(), &mut self.fence, node)?
-            }
+            Step::Fence { marks } => run.raise_audit_fence(
+                marks.iter().map(|(id, mark)| (*id, (*mark, 0))).collect(),
+                &mut self.audit_fence,
+                node,
+            )?,
             Step::FenceExcept { absent } => {
-                let previous = self.fence.as_ref().filter(|_| !bug::is_on(Bug::FenceLowered));
+                let previous = self.audit_fence.as_ref().filter(|_| !bug::is_on(Bug::FenceLowered));
                 let lowest = participants(node.layout, &run.departures).map(|(index, id)| {
                     let Some(cleared) = absent.get(&index) else { return (id, (self.mark, 0)) };
-                    let unlisted = (Mark::default(), previous.map_or(0, |fence| fence.epoch + 1));
-                    let (mark, epoch) = *previous.and_then(|fence| fence.lowest.get(&id)).unwrap_or(&unlisted);
+                    let unlisted = (Mark::default(), previous.map_or(0, |audit_fence| audit_fence.epoch + 1));
+                    let (mark, epoch) =
+                        *previous.and_then(|audit_fence| audit_fence.lowest.get(&id)).unwrap_or(&unlisted);
                     (id, (Mark { count: mark.count.max(*cleared), ..mark }, epoch))
                 });
                 let lowest = lowest.collect();
                 run.absent = absent;
-                run.fence(lowest, &mut self.fence, node)?
+                run.raise_audit_fence(lowest, &mut self.audit_fence, node)?
             }
             Step::Release { notes } => Job::Release(Release::new(mem::take(&mut run.swept), notes)),
         };
@@ -308,16 +311,16 @@ impl Run {
         }
     }
 
-    fn fence(
+    fn raise_audit_fence(
         &mut self,
         lowest: BTreeMap<NodeId, (Mark, u64)>,
-        fence: &mut Option<Fence>,
+        audit_fence: &mut Option<AuditFence>,
         node: &NodeState<'_>,
     ) -> Result<Job, Failure> {
         if participants(node.layout, node.departures).any(|(_, id)| !lowest.contains_key(&id)) {
             return Err(unavailable("the audit omits a node that may have data; nothing was done"));
         }
-        *fence = (!bug::is_on(Bug::AuditWithoutFence)).then_some(Fence { epoch: self.epoch, lowest });
+        *audit_fence = (!bug::is_on(Bug::AuditWithoutFence)).then_some(AuditFence { epoch: self.epoch, lowest });
         if bug::is_on(Bug::OnlyPresentHintsNoted) {
             self.notes.words.clear();
             return Ok(self.note_hints());

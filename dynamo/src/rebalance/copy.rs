@@ -27,7 +27,7 @@ const MERGES_MAX: usize = 1024;
 
 /// How often a full store is tried again, with one record: disk space is not freed by the second, and a refusal costs
 /// next to nothing.
-const ROOM_PAUSE_MS: u64 = 1_000;
+const SPACE_PAUSE_MS: u64 = 1_000;
 
 /// The first copy of one partition.
 #[derive(Debug)]
@@ -224,7 +224,7 @@ impl CopyStep {
         }
         left.into_iter().rev().for_each(|record| self.waiting.push_front(record));
         (self.error, self.phase) = (Some(MoveError::StoreFull), Phase::Full);
-        TaskStep::Wait(now.after(ROOM_PAUSE_MS))
+        TaskStep::Wait(now.after(SPACE_PAUSE_MS))
     }
 
     /// Takes in a page; `false` if it is none.

@@ -54,7 +54,7 @@ pub struct Report {
 enum Phase {
     Idle,
     /// This node and these were asked to store the view with the newest configuration.
-    Fencing(Vec<NodeIndex>),
+    WriteFencing(Vec<NodeIndex>),
     /// The records of one of them are being merged.
     Levelling(Box<Exchange>),
     RaisingFloor,
@@ -84,7 +84,7 @@ impl FillStep {
 
     pub fn doing(&self) -> MoveActivity {
         match &self.phase {
-            Phase::Idle | Phase::Fencing(_) => MoveActivity::Fencing,
+            Phase::Idle | Phase::WriteFencing(_) => MoveActivity::WriteFencing,
             Phase::Levelling(exchange) => MoveActivity::Merging(exchange.peer()),
             Phase::RaisingFloor | Phase::Filling => MoveActivity::Merging(self.me),
         }
@@ -97,8 +97,8 @@ impl FillStep {
                 self.fenced = self.active.members();
                 self.level(now)
             }
-            Phase::Idle => self.fence(),
-            Phase::Fencing(asked) => self.fence_answered(now, &asked, &answers),
+            Phase::Idle => self.raise_view_fence(),
+            Phase::WriteFencing(asked) => self.on_view_fence_answers(now, &asked, &answers),
             Phase::Levelling(exchange) => self.go_on(now, exchange, answers, size),
             Phase::RaisingFloor if answers.first().and_then(status_of).is_some() => self.fill(),
             Phase::RaisingFloor => self.fail(MoveError::Changed),
@@ -110,18 +110,18 @@ impl FillStep {
     }
 
     /// Has this node and all owners of the active configurations store the view with the newest one.
-    fn fence(&mut self) -> TaskStep {
+    fn raise_view_fence(&mut self) -> TaskStep {
         let view = self.active.view;
         let members = if is_on(Bug::NoFence) { Vec::new() } else { self.active.members() };
         let others: Vec<NodeIndex> = members.into_iter().filter(|member| *member != self.me).collect();
         let ask = |&to| RoundRequest::Move { to, question: MoveRequest { view, ask: MoveQuery::Adopt } };
         let mut asks = alloc::vec![write(MoveOperation::Adopt { view })];
         asks.extend(others.iter().map(ask));
-        self.phase = Phase::Fencing(others);
+        self.phase = Phase::WriteFencing(others);
         TaskStep::Ask(asks)
     }
 
-    fn fence_answered(&mut self, now: Tick, asked: &[NodeIndex], answers: &[RoundAnswer]) -> TaskStep {
+    fn on_view_fence_answers(&mut self, now: Tick, asked: &[NodeIndex], answers: &[RoundAnswer]) -> TaskStep {
         let view = self.active.view;
         let Some((mine, others)) = answers.split_first() else { return self.fail(MoveError::Changed) };
         if merge_result(mine) == MergeResult::Full {
@@ -154,7 +154,7 @@ impl FillStep {
         let Some(lacking) = self.active.first_without_majority(&self.merged).filter(|_| !self.is_enough_for_the_bug())
         else {
             let is_fenced = !is_on(Bug::NoFence) && !is_on(Bug::SyncBeforeFence);
-            return if is_fenced { self.fill() } else { self.fence() };
+            return if is_fenced { self.fill() } else { self.raise_view_fence() };
         };
         let is_free = |node: &&NodeIndex| {
             self.fenced.contains(node) && !self.merged.contains(node) && !self.failed.contains(node)

@@ -46,8 +46,8 @@ impl<R: Rows> Work<'_, R> {
         let minter =
             Minter { actors: &mut self.replica.actors, partition: self.partition, writer: Some(&mut writer), floor };
         let (object, minted) = match mint(minter, &self.replica.limits, stored, address, write) {
-            Minting::Ended(outcome) => return Ok(outcome),
-            Minting::New { object, minted } => (object, minted),
+            MintOutcome::Ended(outcome) => return Ok(outcome),
+            MintOutcome::New { object, minted } => (object, minted),
         };
         // Must come first: if anything fails from here on, this actor must not mint again.
         self.changed.insert(self.partition);
@@ -59,7 +59,7 @@ impl<R: Rows> Work<'_, R> {
     }
 }
 
-pub(crate) enum Minting {
+pub(crate) enum MintOutcome {
     /// Nothing is to be stored: the write was refused, or was a retry that changes nothing.
     Ended(ReplicaReply),
     /// A version was minted or pinned, and its record must be stored. If that fails, its actor must not mint again.
@@ -79,7 +79,7 @@ pub(crate) fn mint(
     stored: Option<StoredRecord>,
     address: &Address,
     mut write: Write,
-) -> Minting {
+) -> MintOutcome {
     let minting = stored.iter().try_for_each(|stored| check_record(stored, address)).and_then(|()| {
         let (bytes, object) = stored.map(|stored| (stored.bytes, stored.record.object)).unwrap_or_default();
         match write.update.take() {
@@ -87,7 +87,7 @@ pub(crate) fn mint(
             None => mint_plain(minter, limits, (bytes, object), address, write),
         }
     });
-    minting.unwrap_or_else(|failure| Minting::Ended(ReplicaReply::Failed(failure)))
+    minting.unwrap_or_else(|failure| MintOutcome::Ended(ReplicaReply::Failed(failure)))
 }
 
 fn mint_plain(
@@ -96,7 +96,7 @@ fn mint_plain(
     (stored, mut object): (Bytes, Object),
     address: &Address,
     write: Write,
-) -> Result<Minting, Failure> {
+) -> Result<MintOutcome, Failure> {
     let Minter { partition, floor, .. } = minter;
     let (now, pinning) = (hlc::clock_of(write.wall_ms), write.fencing.pinning);
     if let Some(read) = write.fencing.read.as_ref().filter(|read| read.register.is_none()) {
@@ -107,12 +107,12 @@ fn mint_plain(
         if write.fencing.may_catch_up
             && object.guard_summary().is_none_or(|own| (own.fence, own.digest) != (seen.fence, seen.digest))
         {
-            return Ok(Minting::Ended(ReplicaReply::Absent));
+            return Ok(MintOutcome::Ended(ReplicaReply::Absent));
         }
-        object.raise_fence(seen.fence);
+        object.raise_write_fence(seen.fence);
     }
     if write.fencing.may_catch_up_later && object.fenced_pins() >= CONTENDED_PINS {
-        return Ok(Minting::Ended(ReplicaReply::Absent));
+        return Ok(MintOutcome::Ended(ReplicaReply::Absent));
     }
     let (is_known, mut version) = match object.recognise(&write.op_id, &write.content) {
         DuplicateCheck::New => (write.fencing.minted.is_some_and(|dot| object.context.covers(dot)), None),
@@ -123,13 +123,13 @@ fn mint_plain(
     };
     // Probably nobody waits for it, and its notice could end the watches that are younger than the write.
     if is_known && version.is_none() && write.fencing.tag.is_some() && write.fencing.minted.is_none() {
-        check_limit(now.max(object.fence().saturating_add(1)), write.fencing.limit, write.wall_ms)?;
+        check_limit(now.max(object.write_fence().saturating_add(1)), write.fencing.limit, write.wall_ms)?;
     }
     let pin_clock = match pinning {
         _ if is_known && bug::is_on(Bug::RecognizedRetrySetsNoFence) => None,
         _ if is_known && write.fencing.minted.is_some() => None,
         Pinning::Never => None,
-        Pinning::Fenced { after } => Some(fence(&mut object, after, &write)?)
+        Pinning::Fenced { after } => Some(apply_write_fence(&mut object, after, &write)?)
             .filter(|_| !is_known || !object.is_pinned_after(&write.op_id, &write.content, after)),
         Pinning::Unfenced { may_be_retry } => (is_known || may_be_retry).then(|| object.next_pin_clock(now)),
     };
@@ -178,7 +178,7 @@ fn mint_plain(
         // Pruning has judged those versions by their expiries here, which may lack a touch.
         if write.rule == ConflictRule::Siblings && !write.fencing.is_caught_up && count_touchable(&object) < touchable {
             return if write.fencing.may_catch_up {
-                Ok(Minting::Ended(ReplicaReply::Absent))
+                Ok(MintOutcome::Ended(ReplicaReply::Absent))
             } else {
                 Err(cannot_prune())
             };
@@ -197,8 +197,8 @@ fn mint_plain(
     let record = Bytes::from(record::encode(address, &object));
     let minted = Minted { retried, ..Minted::of(&object, version.as_ref(), record, now) };
     Ok(match is_known && minted.record == stored {
-        true => Minting::Ended(ReplicaReply::Minted(minted)),
-        false => Minting::New { object, minted },
+        true => MintOutcome::Ended(ReplicaReply::Minted(minted)),
+        false => MintOutcome::New { object, minted },
     })
 }
 
@@ -264,21 +264,21 @@ fn undelete_clock(
 
 /// Fences off the earlier attempts of a retry, and returns the new fence. The retry may be late itself: then it must
 /// not replace the pin of a later one, even if it is recognized.
-pub(super) fn fence(object: &mut Object, after: u64, write: &Write) -> Result<u64, Failure> {
+pub(super) fn apply_write_fence(object: &mut Object, after: u64, write: &Write) -> Result<u64, Failure> {
     if hlc::wall_ms_of(after) > write.wall_ms.saturating_add(FENCE_AHEAD_MS_MAX) {
         let message = "the limit of an earlier attempt is centuries in the future; nothing was done";
         return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }
     let fence = object.next_pin_clock(after);
     check_limit(fence, write.fencing.limit, write.wall_ms)?;
-    object.raise_fence(fence);
+    object.raise_write_fence(fence);
     Ok(fence)
 }
 
 /// The clock of a write's version, unless the write is too late.
 pub(super) fn clock_within_limit(object: &Object, floor: u64, write: &Write) -> Result<u64, Failure> {
     let clock = object.next_clock(write.wall_ms, write.seen_clock);
-    let least = clock.max(floor.max(object.fence()).saturating_add(1));
+    let least = clock.max(floor.max(object.write_fence()).saturating_add(1));
     check_limit(least, write.fencing.limit, write.wall_ms).map(|()| clock)
 }
 
@@ -303,8 +303,8 @@ impl Minted {
         let shown = object.present(ConflictRule::Siblings, now).filter(|other| !records_removal(other));
         let is_ours = |other: &Version| {
             version.is_some_and(|ours| {
-                let twins = ours.fingerprint().is_some() && ours.fingerprint() == other.fingerprint();
-                twins || ours.dot == other.dot || records_removal(other)
+                let duplicates = ours.fingerprint().is_some() && ours.fingerprint() == other.fingerprint();
+                duplicates || ours.dot == other.dot || records_removal(other)
             })
         };
         // Expired siblings count here, although reads do not return them: this node's clock alone must not decide that

@@ -46,7 +46,7 @@ impl<R: Rows> Work<'_, R> {
         }
         // New owners take the floor when they fence the partition, so it must not rise after that.
         let is_moving = self.replica.partitions.get(&self.partition).is_some_and(|row| row.view.lo != row.view.hi);
-        if is_moving && (stored.record.object.register.is_some() || stored.record.object.fence() > 0) {
+        if is_moving && (stored.record.object.register.is_some() || stored.record.object.write_fence() > 0) {
             return Ok(refuse("the key's partition is moving; nothing was done, reap again when the ring is stable"));
         }
         if !is_hidden && stored.record.object.live().any(|version| !version.is_expired(clock)) {

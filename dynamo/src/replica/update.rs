@@ -9,9 +9,9 @@ use alloc::{boxed::Box, format, vec::Vec};
 use bytes::Bytes;
 
 use super::{
-    Limits, Minted, Minting, OBJECT_BYTES_MAX, PartitionId, Pinning, UpdateTerms, Write,
+    Limits, MintOutcome, Minted, OBJECT_BYTES_MAX, PartitionId, Pinning, UpdateTerms, Write,
     actors::Actors,
-    mint::{clock_within_limit, fence},
+    mint::{apply_write_fence, clock_within_limit},
 };
 use crate::{
     bug::{self, Bug},
@@ -98,7 +98,7 @@ pub(super) fn mint(
     mut object: Object,
     address: &Address,
     (write, terms): (Write, UpdateTerms),
-) -> Result<Minting, Failure> {
+) -> Result<MintOutcome, Failure> {
     let update = decode(write.content.bytes().unwrap_or(&Bytes::new()))?;
     if let Some(read) = &terms.read {
         minter.actors.detect_lost_state(minter.partition, &object.context, &read.context);
@@ -107,7 +107,7 @@ pub(super) fn mint(
     let now = hlc::clock_of(write.wall_ms);
     // The state forgets old operations, and a late removal would then erase later updates. It needs no pins.
     if let Pinning::Fenced { after } = write.fencing.pinning {
-        fence(&mut object, after, &write)?;
+        apply_write_fence(&mut object, after, &write)?;
     }
     let clock = clock_within_limit(&object, minter.floor, &write)?;
     let joined = Joined::of(&object, now);
@@ -117,7 +117,7 @@ pub(super) fn mint(
         let record = Bytes::from(record::encode(address, &object));
         let minted =
             Minted { record, dot: None, retried: true, clock, siblings: 0, seen: None, is_held: true, retained: None };
-        return Ok(Minting::New { object, minted });
+        return Ok(MintOutcome::New { object, minted });
     }
     let bytes_max = STATE_BYTES_MAX.min(limits.value_bytes_max);
     let bounds = terms.retention.bounds;
@@ -163,7 +163,7 @@ pub(super) fn mint(
         is_held: !bug::is_on(Bug::UpdateSentBeforeCommit),
         retained: (retained != Retained::default()).then(|| Box::new(retained)),
     };
-    Ok(Minting::New { object, minted })
+    Ok(MintOutcome::New { object, minted })
 }
 
 /// The limit applies to [`State::limited_bytes`]. What only joins need may take more, so that removals make room.

@@ -11,7 +11,7 @@
 use alloc::{collections::BTreeMap, vec::Vec};
 use core::fmt;
 
-use super::{Change, Key, STAGED_CHANGES_MAX, StagedChanges, StagedEntry, Stamp};
+use super::{Change, Key, STAGED_CHANGES_MAX, StagedChanges, StagedEntry, Timestamp};
 use crate::layout::codec::{DecodeError, Reader, Writer};
 
 /// The format, as the first byte.
@@ -42,7 +42,7 @@ impl StagedChanges {
         writer.count(self.entries.len());
         for (key, entry) in &self.entries {
             write_key(&mut writer, key);
-            entry.stamp.write(&mut writer);
+            entry.timestamp.write(&mut writer);
             writer.u8(u8::from(entry.change.is_some()));
             if let Some(change) = &entry.change {
                 write_change(&mut writer, change);
@@ -58,7 +58,7 @@ impl StagedChanges {
         if format != STAGED_FORMAT {
             return Err(StagedDecodeError::Format(format));
         }
-        let cleared = if reader.flag()? { Some(Stamp::read(&mut reader)?) } else { None };
+        let cleared = if reader.flag()? { Some(Timestamp::read(&mut reader)?) } else { None };
         let count = reader.count(ENTRY_BYTES_MIN)?;
         if count > STAGED_CHANGES_MAX {
             return Err(StagedDecodeError::TooMany(count));
@@ -66,13 +66,13 @@ impl StagedChanges {
         let mut entries = BTreeMap::new();
         for _ in 0..count {
             let key = read_key(&mut reader)?;
-            let stamp = Stamp::read(&mut reader)?;
+            let timestamp = Timestamp::read(&mut reader)?;
             let change = if reader.flag()? { Some(read_change(&mut reader)?) } else { None };
             let is_ordered = entries.last_key_value().is_none_or(|(last, _)| *last < key);
-            if !is_ordered || !fits(&key, change.as_ref()) || Some(stamp) <= cleared {
+            if !is_ordered || !fits(&key, change.as_ref()) || Some(timestamp) <= cleared {
                 return Err(StagedDecodeError::Damaged);
             }
-            entries.insert(key, StagedEntry { stamp, change });
+            entries.insert(key, StagedEntry { timestamp, change });
         }
         if reader.0.is_empty() { Ok(Self { entries, cleared }) } else { Err(StagedDecodeError::Damaged) }
     }
@@ -105,7 +105,7 @@ fn fits(key: &Key, change: Option<&Change>) -> bool {
     is_theirs && change.check().is_ok()
 }
 
-impl Stamp {
+impl Timestamp {
     pub(crate) fn write(self, writer: &mut Writer) {
         writer.bytes(&self.clock.to_be_bytes());
         writer.node(self.node);

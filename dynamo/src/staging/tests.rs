@@ -4,7 +4,7 @@ use std::{format, string::String, vec, vec::Vec};
 
 use proptest::prelude::{Just, Strategy, any, prop_assert, prop_assert_eq, prop_oneof, proptest};
 
-use super::{Change, STAGED_CHANGES_MAX, StagedChanges, StagedDecodeError, StagingError, Stamp, Subject};
+use super::{Change, STAGED_CHANGES_MAX, StagedChanges, StagedDecodeError, StagingError, Subject, Timestamp};
 use crate::{
     ident::NodeId,
     layout::{BucketProperties, Layout, Level, Member},
@@ -23,14 +23,14 @@ fn ring_of_three() -> Layout {
     Layout::round_robin(3, 8, 3)
 }
 
-fn stamp(clock: u64) -> Stamp {
-    Stamp { clock, node: node(0) }
+fn timestamp(clock: u64) -> Timestamp {
+    Timestamp { clock, node: node(0) }
 }
 
 fn staged(changes: impl IntoIterator<Item = Change>) -> StagedChanges {
     let mut staged = StagedChanges::default();
     for (change, clock) in changes.into_iter().zip(1..) {
-        staged.stage(change, stamp(clock)).expect("it could be part of a layout");
+        staged.stage(change, timestamp(clock)).expect("it could be part of a layout");
     }
     staged
 }
@@ -72,10 +72,10 @@ fn any_staged() -> impl Strategy<Value = StagedChanges> {
     (proptest::collection::vec(change, 0..12), clear).prop_map(|(changes, clear)| {
         let mut staged = StagedChanges::default();
         for (change, clock, by) in changes {
-            staged.stage(change, Stamp { clock, node: node(by) }).expect("it could be part of a layout");
+            staged.stage(change, Timestamp { clock, node: node(by) }).expect("it could be part of a layout");
         }
         if let Some(clock) = clear {
-            staged.clear(stamp(clock));
+            staged.clear(timestamp(clock));
         }
         staged
     })
@@ -121,18 +121,18 @@ proptest! {
 
     #[test]
     fn a_stamp_that_a_node_takes_is_above_all_it_has_seen(staged in any_staged(), wall_ms in 0..2_u64, by in 0..3_u8) {
-        let next = staged.next_stamp(wall_ms, node(by));
+        let next = staged.next_timestamp(wall_ms, node(by));
         let mut after = staged.clone();
         after.stage(Change::Replicas(5), next).expect("five replicas can be");
         prop_assert!(after.pending(&ring_of_three()).contains(&Change::Replicas(5)));
-        after.clear(after.next_stamp(wall_ms, node(by)));
+        after.clear(after.next_timestamp(wall_ms, node(by)));
         prop_assert!(after.is_empty());
     }
 
     #[test]
     fn undoing_a_node_leaves_nothing_to_do_about_it(staged in any_staged(), number in 0..6_u8) {
         let mut undone = staged;
-        undone.stage(Change::Undo(Subject::Node(node(number))), stamp(1000)).expect("undoing can be");
+        undone.stage(Change::Undo(Subject::Node(node(number))), timestamp(1000)).expect("undoing can be");
         let about = |change: &Change| match change {
             Change::Join(member) => member.id,
             Change::Leave(node) | Change::Lost(node) | Change::Replace { new: node, .. } => *node,
@@ -149,7 +149,7 @@ fn the_later_word_counts_in_whatever_order_they_come() {
     for order in [[(&early, 1), (&late, 2)], [(&late, 2), (&early, 1)]] {
         let mut staged = StagedChanges::default();
         for (change, clock) in order {
-            staged.stage(change.clone(), stamp(clock)).unwrap();
+            staged.stage(change.clone(), timestamp(clock)).unwrap();
         }
         assert_eq!(staged.pending(&ring_of_three()), std::slice::from_ref(&late));
     }
@@ -159,7 +159,7 @@ fn the_later_word_counts_in_whatever_order_they_come() {
 fn what_is_cleared_does_not_come_back_from_others() {
     let other = staged([Change::Leave(node(1)), Change::Replicas(5)]);
     let mut here = other.clone();
-    here.clear(here.next_stamp(0, node(2)));
+    here.clear(here.next_timestamp(0, node(2)));
     assert!(!here.join(&other) && here.is_empty());
     assert!(joined(&other, &here).is_empty());
 }
@@ -213,7 +213,7 @@ fn a_change_that_could_be_in_no_layout_is_refused() {
     ];
     for change in refused {
         let mut staged = StagedChanges::default();
-        assert!(matches!(staged.stage(change.clone(), stamp(1)), Err(StagingError::Unsound(_))), "{change:?}");
+        assert!(matches!(staged.stage(change.clone(), timestamp(1)), Err(StagingError::Unsound(_))), "{change:?}");
         assert!(staged.is_empty());
     }
 }
@@ -222,7 +222,7 @@ fn a_change_that_could_be_in_no_layout_is_refused() {
 fn the_map_is_bounded_and_room_is_made_of_what_is_done() {
     let bucket = |number: usize| Change::Bucket { name: format!("b{number}"), properties: BucketProperties::default() };
     let mut full = staged((0..STAGED_CHANGES_MAX + 10).map(bucket));
-    full.stage(Change::Replicas(5), stamp(1 << 40)).unwrap();
+    full.stage(Change::Replicas(5), timestamp(1 << 40)).unwrap();
     assert_eq!(full.entries.len(), STAGED_CHANGES_MAX);
     let mut many = Vec::from([1, 0, 0, 0, 0x10, 0x01]);
     many.resize(1 << 20, 0);

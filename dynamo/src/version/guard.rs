@@ -78,7 +78,7 @@ impl Memory {
 }
 
 impl Object {
-    pub fn fence(&self) -> u64 {
+    pub fn write_fence(&self) -> u64 {
         self.guard.as_ref().map_or(0, |guard| guard.fence)
     }
 
@@ -92,13 +92,13 @@ impl Object {
 
     /// The clock of a new version. The fence counts however far ahead it is.
     pub fn next_clock(&self, wall_ms: u64, seen_clock: u64) -> u64 {
-        let fence = if bug::is_on(Bug::ClockBelowFence) { 0 } else { self.fence() };
+        let fence = if bug::is_on(Bug::ClockBelowFence) { 0 } else { self.write_fence() };
         let known = self.versions.iter().map(|version| version.clock).chain([seen_clock, fence]);
         hlc::next(wall_ms.max(hlc::wall_ms_of(fence)), known)
     }
 
-    pub(crate) fn raise_fence(&mut self, fence: u64) {
-        if fence > self.fence() {
+    pub(crate) fn raise_write_fence(&mut self, fence: u64) {
+        if fence > self.write_fence() {
             self.guard.get_or_insert_default().fence = fence;
         }
     }
@@ -218,13 +218,13 @@ impl Object {
         let pins = self.guard.as_ref().map_or(&[][..], |guard| &guard.pins);
         // A write over a counter, set or map records what it removes, so it needs the state itself.
         let needs_versions = self.has_overflowed() || self.has_state();
-        let mut digest = pins.iter().fold(self.fence(), Pin::digest);
+        let mut digest = pins.iter().fold(self.write_fence(), Pin::digest);
         if needs_versions {
             digest = self.context.iter().fold(digest, |digest, (actor, seq)| mix(digest, actor.0, seq));
         }
         let unspent = pins.iter().filter(|pin| pin.is_fenced && !pin.is_spent).map(|pin| [pin.hash, pin.clock]);
         (needs_versions || !pins.is_empty()).then(|| GuardSummary {
-            fence: self.fence(),
+            fence: self.write_fence(),
             digest,
             unspent: Some(unspent.collect()),
         })
@@ -245,8 +245,8 @@ impl Object {
         let last = guard.clocks().filter(|clock| *clock <= horizon).max()?;
         let is_old = |pin: &Pin| pin.clock <= last;
         let pins = guard.pins.iter().filter(|pin| is_old(pin)).fold(0, Pin::digest);
-        let twins = self.versions.iter().filter(|it| it.clock <= last || self.pin_of(it).is_some_and(is_old));
-        let hash = twins.fold(pins, |digest, version| mix(digest, version.dot.actor.0, version.dot.seq));
+        let duplicates = self.versions.iter().filter(|it| it.clock <= last || self.pin_of(it).is_some_and(is_old));
+        let hash = duplicates.fold(pins, |digest, version| mix(digest, version.dot.actor.0, version.dot.seq));
         Some(u128::from(last) << 64 | u128::from(hash))
     }
 

@@ -80,38 +80,38 @@ impl Object {
     /// Two retried writes can overwrite each other at different replicas, so if all are twins, the newest stays.
     pub fn settle(&mut self) {
         if self.guard.is_some() {
-            self.revise_twins();
+            self.revise_duplicates();
             self.spend_pins();
         }
-        let keeps_last = !bug::is_on(Bug::TwinsCancelEachOther);
+        let keeps_last = !bug::is_on(Bug::DuplicatesCancelEachOther);
         if self.versions.len() < 2 && keeps_last {
             return;
         }
-        let twins = self.versions.iter().filter(|version| self.is_spent_twin(version));
-        let mut twins: Vec<_> = twins.map(|version| (version.clock, version.dot)).collect();
-        if twins.len() == self.versions.len() && keeps_last {
-            twins.sort_unstable();
-            twins.pop();
+        let duplicates = self.versions.iter().filter(|version| self.is_spent_duplicate(version));
+        let mut duplicates: Vec<_> = duplicates.map(|version| (version.clock, version.dot)).collect();
+        if duplicates.len() == self.versions.len() && keeps_last {
+            duplicates.sort_unstable();
+            duplicates.pop();
         }
-        if !twins.is_empty() {
-            self.versions.retain(|version| !twins.contains(&(version.clock, version.dot)));
+        if !duplicates.is_empty() {
+            self.versions.retain(|version| !duplicates.contains(&(version.clock, version.dot)));
             self.spend_pins();
         }
     }
 
     /// A fenced twin gives way only to later clocks. Every write that began after its acknowledgement has one, and no
     /// set of such twins can remove each other. Once the key's clocks have fallen, only its pin can prove a later clock.
-    fn is_spent_twin(&self, version: &Version) -> bool {
+    fn is_spent_duplicate(&self, version: &Version) -> bool {
         let pin = self.pin_of(version);
         let is_fenced = pin.is_some_and(|pin| pin.is_fenced);
-        let trusts_any = !is_fenced || bug::is_on(Bug::RaisedClockRemovesTwin);
+        let trusts_any = !is_fenced || bug::is_on(Bug::RaisedClockRemovesDuplicate);
         let mut trusted = self.spent.iter().take_while(|known| trusts_any || known.clock & RAISED == 0);
         let entry = version.fingerprint().and_then(|hash| trusted.find(|known| known.hash == hash));
         let clocks = [entry.map(|entry| entry.clock), pin.map(|pin| pin.spent_clock()).filter(|clock| *clock > 0)];
         let Some(overwritten) = clocks.into_iter().flatten().max() else { return false };
         let is_later = |other: &Version| other.clock > version.clock && other.op_id != version.op_id;
         !is_fenced
-            || bug::is_on(Bug::TwinsCancelEachOther)
+            || bug::is_on(Bug::DuplicatesCancelEachOther)
             || overwritten > version.clock && self.versions.iter().any(is_later)
     }
 

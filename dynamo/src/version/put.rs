@@ -74,7 +74,7 @@ impl Object {
         spent.retain(|fingerprint| Some(*fingerprint) != by);
         self.spend(clock, &spent);
         if !bug::is_on(Bug::ForgetSpent) {
-            self.versions.retain(|twin| twin.fingerprint().is_none_or(|hash| !spent.contains(&hash)));
+            self.versions.retain(|duplicate| duplicate.fingerprint().is_none_or(|hash| !spent.contains(&hash)));
         }
         if let Some(guard) = &seen.guard {
             self.spend_read_pins(guard, clock);

@@ -112,7 +112,7 @@ impl Floor {
     /// To be called before a record is removed.
     pub fn raise(&mut self, removed: &Object) {
         if !bug::is_on(Bug::ReapForgetsFence) {
-            self.clock = self.clock.max(removed.fence());
+            self.clock = self.clock.max(removed.write_fence());
         }
         let Some(register) = &removed.register else { return };
         if bug::is_on(Bug::RemovedRegisterForgetsPromise) {

@@ -46,14 +46,14 @@ impl Object {
     }
 
     /// Applies each revision to the twins of its version, which would otherwise restore the old TTL.
-    pub(super) fn revise_twins(&mut self) {
+    pub(super) fn revise_duplicates(&mut self) {
         let named = self.versions.iter().filter(|version| !version.op_id.is_none());
         let revised: Vec<_> = named.filter_map(|it| Some((self.revision(it.dot)?, it.clone()))).collect();
         for (revision, version) in revised {
-            self.revise(revision, version.expires, |twin| {
-                twin.op_id == version.op_id
-                    && twin.content.bytes().is_some()
-                    && (version.is_stripped() || twin.content.digest() == version.content.digest())
+            self.revise(revision, version.expires, |duplicate| {
+                duplicate.op_id == version.op_id
+                    && duplicate.content.bytes().is_some()
+                    && (version.is_stripped() || duplicate.content.digest() == version.content.digest())
             });
         }
     }

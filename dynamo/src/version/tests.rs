@@ -62,7 +62,7 @@ impl Oracle {
         self.versions.retain(|dot, _| !seen.known.contains(dot));
         let clock = version.clock.max(latest);
         let others = hashes.into_iter().filter(|hash| Some(*hash) != version.fingerprint());
-        self.versions.retain(|_, twin| others.clone().all(|hash| twin.fingerprint() != Some(hash)));
+        self.versions.retain(|_, duplicate| others.clone().all(|hash| duplicate.fingerprint() != Some(hash)));
         self.spent.extend(others.map(|hash| (hash, clock)));
         self.known.extend(&seen.known);
         self.known.insert(version.dot);
@@ -323,7 +323,7 @@ proptest! {
 }
 
 #[test]
-fn beyond_eight_overwrites_and_a_minute_a_late_twin_may_be_shown_but_meetings_end_the_same() {
+fn beyond_eight_overwrites_and_a_minute_a_late_duplicate_may_be_shown_but_meetings_end_the_same() {
     // The price of a bounded memory: y remembers operation 9 as overwritten, z has overwritten eight others a minute
     // later.
     let mut x = Object::new();
@@ -341,7 +341,7 @@ fn beyond_eight_overwrites_and_a_minute_a_late_twin_may_be_shown_but_meetings_en
 }
 
 #[test]
-fn a_twin_that_arrives_within_a_minute_stays_away_after_dozens_of_overwrites() {
+fn a_duplicate_that_arrives_within_a_minute_stays_away_after_dozens_of_overwrites() {
     // Its coordinator failed. A node that hands the partition over still has it, and sends it with the rest of its
     // data.
     let mut leaver = Object::new();
@@ -362,7 +362,7 @@ fn a_twin_that_arrives_within_a_minute_stays_away_after_dozens_of_overwrites() {
 }
 
 #[test]
-fn a_twin_is_shown_once_and_an_id_used_twice_shows_both_values() {
+fn a_duplicate_is_shown_once_and_an_id_used_twice_shows_both_values() {
     let mut object = Object::new();
     let beside = ReadContext::default();
     object.put(&beside, version(Dot { actor: Actor(1), seq: 1 }, 5, 1, false));

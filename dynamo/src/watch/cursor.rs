@@ -89,7 +89,7 @@ impl Cursor {
             (self.read_until, self.quiet_until) = (self.read_until.max(read), self.quiet_until.max(quiet));
             self.ends.pop_front();
         }
-        self.fenced = page.is_fenced.then(|| self.fenced.unwrap_or(turn));
+        self.fenced = page.has_view_fence.then(|| self.fenced.unwrap_or(turn));
         // A later request, because a write in the same commit as the fence is logged after it.
         let is_read = self.fenced.is_some_and(|fenced| self.read_until > fenced);
         self.needed_until = is_read.then(|| self.needed_until.unwrap_or(page.next));

@@ -121,7 +121,7 @@ pub struct Merger {
     /// The nodes whose logs `skipped` does not cover yet. See [`Token::UNKNOWN`].
     unbounded: BTreeSet<u64>,
     /// By operation.
-    owed: BTreeMap<u64, notices::Owed>,
+    owed: BTreeMap<u64, notices::PendingNotices>,
     /// Whether the watch has begun, or continues one that had.
     is_running: bool,
     is_incomplete: bool,

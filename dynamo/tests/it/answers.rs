@@ -291,16 +291,16 @@ fn a_read_fetches_the_data_first_and_the_view_after() {
 /// A put is retried on a second, cut-off coordinator, which mints a twin. The client reads the first and deletes. Then the
 /// link heals.
 #[test]
-fn the_twin_of_a_deleted_version_does_not_come_back() {
+fn the_duplicate_of_a_deleted_version_does_not_come_back() {
     let story = |rule| {
         let (address, mut node, mut cut_off) = key_and_two_nodes();
         let first = node.mint(named(put(&address, "a"), 1));
-        let twin = cut_off.mint(named(put(&address, "a"), 1));
+        let duplicate = cut_off.mint(named(put(&address, "a"), 1));
         let basis = MintBasis::Context(first.seen.unwrap());
         node.mint(named(mint(&address, write(Content::Tombstone, basis)), 2));
         match rule {
             Rule::Kept => {
-                node.merge(&address, &twin.record);
+                node.merge(&address, &duplicate.record);
                 cut_off.merge(&address, &node.record(&address).unwrap());
                 assert_eq!(node.record(&address), cut_off.record(&address));
                 shown(&node.object(&address))
@@ -317,8 +317,8 @@ fn the_twin_of_a_deleted_version_does_not_come_back() {
 
 /// Collapsing twins *in merge* instead: three replicas, and the order of meetings decides what is left.
 #[test]
-fn twins_are_not_collapsed_in_merge() {
-    let twin = |actor| version(Dot { actor: Actor(actor), seq: 1 }, 1, 10, "a");
+fn duplicates_are_not_collapsed_in_merge() {
+    let duplicate = |actor| version(Dot { actor: Actor(actor), seq: 1 }, 1, 10, "a");
     let overwrite = |object: &Object| {
         let mut object = object.clone();
         // Without the memory of overwritten operations, which is the other rule's.
@@ -327,9 +327,9 @@ fn twins_are_not_collapsed_in_merge() {
         object
     };
     let mut x = Object::new();
-    x.put(&ReadContext::default(), twin(1));
+    x.put(&ReadContext::default(), duplicate(1));
     let mut y = Object::new();
-    y.put(&ReadContext::default(), twin(2));
+    y.put(&ReadContext::default(), duplicate(2));
     let z = overwrite(&x);
     let collapse = |left: &Object, right: &Object| {
         let mut object = left.clone();

@@ -120,7 +120,7 @@ fn a_retried_put_still_survives_an_earlier_delete_of_its_first_attempt() {
 }
 
 #[test]
-fn neither_a_twin_nor_a_retry_of_the_put_restores_its_ttl() {
+fn neither_a_duplicate_nor_a_retry_of_the_put_restores_its_ttl() {
     let (address, mut node, mut other) = key_and_two_nodes();
     let original = named(put(&address, "old"), 1);
     node.mint(original.clone());

@@ -83,7 +83,7 @@ fn a_ring_with_strong_buckets_stops_changing_before_its_ballots_stop_growing() {
     let with_strong = Layout { buckets: [("locks".to_owned(), strong.clone())].into(), ..plain.clone() };
     let refusal = |old: &Layout, epoch: u64, change: &Change| {
         let mut staged = StagedChanges::default();
-        staged.stage(change.clone(), staged.next_stamp(1, old.members[0].id)).unwrap();
+        staged.stage(change.clone(), staged.next_timestamp(1, old.members[0].id)).unwrap();
         plan_change(
             &Layout { epoch: epoch - 1, parent_hash: [1; 16], ..old.clone() },
             &staged,

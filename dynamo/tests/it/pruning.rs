@@ -4,7 +4,7 @@ use dynamo::{
     hlc,
     layout::ConflictRule::{self, LastWriterWins, Siblings},
     operation::ErrorCode,
-    replica::{Fencing, MintBasis, ReplicaReply, Write},
+    replica::{MintBasis, ReplicaReply, Write, WriteFencing},
     version::{Content, Object, SIBLINGS_MAX, prune::HIDDEN_KEPT},
 };
 
@@ -15,7 +15,7 @@ const PAST_LIMIT: u64 = SIBLINGS_MAX as u64 + 1;
 
 /// A write that replaces nothing, as one with an old context does.
 fn beside(content: Content, rule: ConflictRule, wall_ms: u64) -> Write {
-    let fencing = Fencing { is_caught_up: true, ..Fencing::default() };
+    let fencing = WriteFencing { is_caught_up: true, ..WriteFencing::default() };
     Write { rule, wall_ms, fencing, ..write(content, MintBasis::Beside) }
 }
 

@@ -401,9 +401,9 @@ fn without_an_operation_id_equal_writes_are_different_writes() {
 fn a_retry_on_two_coordinators_is_shown_once() {
     let (address, mut here, mut there) = key_and_two_nodes();
     let first = here.mint(named(put(&address, "a"), 1));
-    let twin = there.mint(named(put(&address, "a"), 1));
-    assert_ne!(first.dot, twin.dot);
-    here.merge(&address, &twin.record);
+    let duplicate = there.mint(named(put(&address, "a"), 1));
+    assert_ne!(first.dot, duplicate.dot);
+    here.merge(&address, &duplicate.record);
     assert_eq!(here.object(&address).versions.len(), 2);
     let again = here.mint(named(put(&address, "a"), 1));
     assert_eq!((again.siblings, again.is_sole()), (1, true));

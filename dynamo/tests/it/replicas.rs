@@ -371,8 +371,8 @@ impl World {
         let mut expected = surviving(&self.mintings, key, known);
         if expected.is_empty() {
             // Twins that have overwritten each other leave one version.
-            let twins = surviving(&self.mintings, key, &Known { spent: BTreeSet::new(), ..known.clone() });
-            expected.extend(found.intersection(&twins).next());
+            let duplicates = surviving(&self.mintings, key, &Known { spent: BTreeSet::new(), ..known.clone() });
+            expected.extend(found.intersection(&duplicates).next());
         }
         assert_eq!(found, expected, "{object:?}");
         let spent: BTreeSet<u64> = object.spent.iter().map(|spent| spent.hash).collect();
@@ -456,23 +456,24 @@ proptest! {
 
 /// The random runs above would prove little if they never came to the interesting places.
 #[test]
-fn random_runs_reach_siblings_twins_retries_and_lost_transactions() {
+fn random_runs_reach_siblings_duplicates_retries_and_lost_transactions() {
     use proptest::{strategy::ValueTree, test_runner::TestRunner};
     let mut runner = TestRunner::deterministic();
-    let (mut siblings, mut twins, mut spent, mut acknowledged, mut actors) = (0, 0, 0, 0, 0);
+    let (mut siblings, mut duplicates, mut spent, mut acknowledged, mut actors) = (0, 0, 0, 0, 0);
     for _ in 0..100 {
         let steps = vec(step(), 40..80).new_tree(&mut runner).unwrap().current();
         let mut world = World::new();
         steps.into_iter().for_each(|step| world.step(step));
         let objects = || world.nodes.iter().flat_map(|node| world.keys.iter().map(|key| node.object(key)));
         siblings += objects().filter(|object| object.versions.len() > 1).count();
-        twins += objects().filter(|object| crate::support::node::shown(object).len() < object.live().count()).count();
+        duplicates +=
+            objects().filter(|object| crate::support::node::shown(object).len() < object.live().count()).count();
         spent += objects().filter(|object| !object.spent.is_empty()).count();
         acknowledged += world.mintings.values().filter(|minting| minting.durable_at.len() >= W).count();
         actors += world.mintings.keys().map(|dot| dot.actor).collect::<BTreeSet<_>>().len();
     }
     assert!(
-        siblings > 50 && twins > 5 && spent > 50 && acknowledged > 200 && actors > 400,
-        "{siblings} {twins} {spent} {acknowledged} {actors}"
+        siblings > 50 && duplicates > 5 && spent > 50 && acknowledged > 200 && actors > 400,
+        "{siblings} {duplicates} {spent} {acknowledged} {actors}"
     );
 }

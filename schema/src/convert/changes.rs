@@ -63,7 +63,7 @@ pub struct ChangesPage {
     pub now_ms: u64,
     pub writes_begun: u64,
     pub writes_ended: u64,
-    pub is_fenced: bool,
+    pub has_view_fence: bool,
     /// An epoch in which the node's partitions of the segment have finished moving, or 0.
     pub rebalanced_epoch: u64,
     pub departed: Vec<NodeIndex>,
@@ -86,7 +86,7 @@ impl From<ChangesPage> for Page {
             now_ms: page.now_ms,
             writes_begun: page.writes_begun,
             writes_ended: page.writes_ended,
-            is_fenced: page.is_fenced,
+            has_view_fence: page.has_view_fence,
             departed: page.departed,
             has_primary_moved: page.has_primary_moved,
             replicated_since: page.replicated_since,
@@ -146,7 +146,7 @@ pub fn encode_changes_page(mut wire: wire::changes_reply::Builder<'_>, page: &Re
     wire.set_now_ms(page.now_ms);
     wire.set_writes_begun(page.writes_begun);
     wire.set_writes_ended(page.writes_ended);
-    wire.set_is_fenced(page.is_fenced);
+    wire.set_is_fenced(page.has_view_fence);
     wire.set_rebalanced_epoch(page.rebalanced_epoch);
     wire.set_has_primary_moved(page.has_primary_moved);
     wire.set_replicated_since(page.replicated_since);
@@ -242,7 +242,7 @@ pub fn decode_changes_page(
         now_ms: wire.get_now_ms(),
         writes_begun: wire.get_writes_begun(),
         writes_ended: wire.get_writes_ended(),
-        is_fenced: wire.get_is_fenced(),
+        has_view_fence: wire.get_is_fenced(),
         rebalanced_epoch: wire.get_rebalanced_epoch(),
         departed: wire.get_departed().into_iter().flatten().take(NODES_MAX).map(NodeIndex).collect(),
         has_primary_moved: wire.get_has_primary_moved(),

@@ -31,7 +31,7 @@ use tokio_rustls::{
 
 pub use certificate::{Certificate, CertificateKind};
 pub use defects::{Defect, DefectKind};
-use files::{Loaded, Stamps};
+use files::{FileVersions, Loaded};
 pub use files::{TlsError, TlsFiles};
 
 /// How often the files are checked for changes, at most: a connection that is made must not wait for the disk each time.
@@ -53,7 +53,7 @@ struct State {
     loaded: Arc<Loaded>,
     /// The address at which other nodes call this one; `None` while there are no others.
     peer_address: Option<String>,
-    stamps: Stamps,
+    file_versions: FileVersions,
     checked: Instant,
     /// Why the files as they are now can't be used. The certificates before them still are.
     problem: Option<TlsError>,
@@ -83,9 +83,9 @@ impl Tls {
     }
 
     fn new(files: TlsFiles, is_node: bool, peer_address: Option<String>) -> Result<Arc<Self>, TlsError> {
-        let stamps = files.stamps();
+        let file_versions = files.file_versions();
         let loaded = Arc::new(files.load()?);
-        let state = State { loaded, peer_address, stamps, checked: Instant::now(), problem: None };
+        let state = State { loaded, peer_address, file_versions, checked: Instant::now(), problem: None };
         Ok(Arc::new(Self { files, is_node, state: Mutex::new(state) }))
     }
 
@@ -148,21 +148,21 @@ impl Tls {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if state.checked.elapsed() >= CHECK_EVERY {
             state.checked = Instant::now();
-            let stamps = self.files.stamps();
+            let file_versions = self.files.file_versions();
             // A problem can end without a change of the stamps: permissions are fixed, or a certificate becomes valid.
-            if stamps != state.stamps || state.problem.is_some() {
-                self.reload(&mut state, stamps);
+            if file_versions != state.file_versions || state.problem.is_some() {
+                self.reload(&mut state, file_versions);
             }
         }
         state
     }
 
-    fn reload(&self, state: &mut State, stamps: Stamps) {
+    fn reload(&self, state: &mut State, file_versions: FileVersions) {
         match self.files.load().and_then(|loaded| self.check_replacement(state, loaded)) {
             Ok(loaded) => (state.loaded, state.problem) = (Arc::new(loaded), None),
             Err(error) => {
                 // The trusted CAs change even so: a bad certificate must not keep a removed CA trusted.
-                if stamps != state.stamps
+                if file_versions != state.file_versions
                     && let Ok(loaded) = self.files.load_with(state.loaded.identity.clone())
                 {
                     state.loaded = Arc::new(loaded);
@@ -170,7 +170,7 @@ impl Tls {
                 state.problem = Some(error);
             }
         }
-        state.stamps = stamps;
+        state.file_versions = file_versions;
     }
 
     /// Refuses a node's new certificate if it has a defect that the one in use does not have.

@@ -9,7 +9,7 @@ use std::{
 use pyo3::{Bound, Py, PyAny, PyTraverseError, PyVisit};
 use quorate::bridge::{Ended, Ticket};
 
-use super::lookout::Habit;
+use super::poller::Habit;
 use crate::{answer::Shape, bucket::AsyncBucket};
 
 /// A call that has not ended.

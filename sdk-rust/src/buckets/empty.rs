@@ -19,9 +19,9 @@ use tokio::time::sleep;
 
 use super::{
     NODE_TIMEOUT_MIN, Survey, check_name, options, overlapping_level,
+    partition_scan::{Concurrency, PartitionScan},
     properties::{Keys, await_regions, commit_properties},
     retrying, timeout,
-    tour::{Concurrency, Tour},
     usage::count_on,
 };
 use crate::{Client, Error, Scanned};
@@ -38,27 +38,27 @@ const KEYS_PER_REPORT: u64 = 1_000;
 
 /// Counts the keys that [`empty`] would delete. `on_progress` is that of [`super::count`].
 pub async fn count_all_keys(client: &Client, name: &str, on_progress: impl FnMut(u32, u64)) -> Result<u64, Error> {
-    let (tour, level) = complete_tour(client, name).await?;
-    Ok(count_on(&tour, Some(name), Some(level), on_progress).await?.keys())
+    let (partition_scan, level) = complete_scan(client, name).await?;
+    Ok(count_on(&partition_scan, Some(name), Some(level), on_progress).await?.keys())
 }
 
 /// Deletes all keys of a bucket, and returns how many. `on_progress` gets the number of finished partitions and the count
 /// so far.
 pub async fn empty(client: &Client, name: &str, on_progress: impl FnMut(u32, u64)) -> Result<u64, Error> {
-    let (tour, level) = complete_tour(client, name).await?;
-    Ok(delete_keys(&tour, name, level, false, on_progress).await?.0)
+    let (partition_scan, level) = complete_scan(client, name).await?;
+    Ok(delete_keys(&partition_scan, name, level, false, on_progress).await?.0)
 }
 
 /// The same, and then resets the bucket's properties. That comes last: if the call is interrupted, the remaining keys are
 /// still read with the properties that they were written with.
 pub async fn remove(client: &Client, name: &str, on_progress: impl FnMut(u32, u64)) -> Result<u64, Error> {
-    let (tour, level) = complete_tour(client, name).await?;
+    let (partition_scan, level) = complete_scan(client, name).await?;
     // This changes nothing, but fails if the caller may not reset the bucket.
     change_properties(client, name, Ok).await?;
     let is_lww = client.cached_ring().bucket(name).conflict_rule == ConflictRule::LastWriterWins;
     let unchanged = |error: Error| error.in_context(&format!("nothing was deleted from {name}"));
     let in_all_regions = is_lww && await_regions(client, name).await.map_err(unchanged)?;
-    let (deleted, covers_losers) = delete_keys(&tour, name, level, in_all_regions, on_progress).await?;
+    let (deleted, covers_losers) = delete_keys(&partition_scan, name, level, in_all_regions, on_progress).await?;
     if is_lww && !covers_losers {
         delete_losers(client, name, level).await.map_err(Error::with_something_applied)?;
     }
@@ -84,7 +84,7 @@ async fn delete_losers(client: &Client, name: &str, level: Level) -> Result<(), 
 }
 
 /// A tour that finds every acknowledged write, and its level. Fails if the nodes that respond can't guarantee that.
-async fn complete_tour<'c>(client: &'c Client, name: &str) -> Result<(Tour<'c>, Level), Error> {
+async fn complete_scan<'c>(client: &'c Client, name: &str) -> Result<(PartitionScan<'c>, Level), Error> {
     check_name(name)?;
     let check = async || {
         let survey = Survey::of(client).await.follow(client).await?;
@@ -93,7 +93,7 @@ async fn complete_tour<'c>(client: &'c Client, name: &str) -> Result<(Tour<'c>, 
         survey.check_owners(&layout, level)?;
         survey.check_hints(&layout, Some(name), level)?;
         let required = if level == Level::All { Required::All } else { Required::Majority };
-        Ok((Tour::new(client, required).avoiding(&survey.silent), level))
+        Ok((PartitionScan::new(client, required).avoiding(&survey.silent), level))
     };
     retrying(client, check).await.map_err(|error| error.in_context(&format!("nothing was deleted from {name}")))
 }
@@ -114,13 +114,13 @@ async fn change_properties(
 /// none is missed. A failed call may have deleted keys that are not counted. Returns the count, and whether every node
 /// [covers losers](DropPage::covers_losers).
 async fn delete_keys(
-    tour: &Tour<'_>,
+    partition_scan: &PartitionScan<'_>,
     name: &str,
     level: Level,
     in_all_regions: bool,
     on_progress: impl FnMut(u32, u64),
 ) -> Result<(u64, bool), Error> {
-    let (client, covers_losers) = (tour.client, Cell::new(true));
+    let (client, covers_losers) = (partition_scan.client, Cell::new(true));
     let is_each_quorum = in_all_regions || client.shared().config.level.is_each_quorum();
     let (done, deleted, on_progress) = (Cell::new(0_u32), Cell::new(0_u64), RefCell::new(on_progress));
     let report = |keys: u64| {
@@ -143,7 +143,7 @@ async fn delete_keys(
     };
     // Owners that worked at the same time would delete and count the same keys.
     let concurrency = Concurrency { groups: client.cached_ring().members.len().max(GROUPS_IN_FLIGHT_MIN), owners: 1 };
-    let mut result = tour.run(concurrency, visit, drop, |partitions| done.set(partitions)).await;
+    let mut result = partition_scan.run(concurrency, visit, drop, |partitions| done.set(partitions)).await;
     if result.as_ref().is_err_and(|error| error.code() == "unsupported") {
         // For clusters with nodes that can't delete a bucket's keys themselves.
         covers_losers.set(false);

@@ -13,9 +13,9 @@ use tokio::time::sleep;
 use super::{
     OptionChange, Survey, check_name, effective, level_name,
     options::{check_options, set_on},
+    partition_scan::PartitionScan,
     properties::{Keys, propose},
     retrying, rule_name,
-    tour::Tour,
     usage::count_on,
 };
 use crate::{Client, Error};
@@ -68,8 +68,8 @@ pub(crate) async fn ensure(client: &Client, name: &str, wanted: Wanted) -> Resul
 }
 
 async fn create(client: &Client, survey: &Survey, name: &str, properties: &BucketProperties) -> Result<(), Error> {
-    let tour = Tour::new(client, Required::Majority).avoiding(&survey.silent);
-    if count_on(&tour, Some(name), None, |_, _| ()).await?.keys() > 0 {
+    let partition_scan = PartitionScan::new(client, Required::Majority).avoiding(&survey.silent);
+    if count_on(&partition_scan, Some(name), None, |_, _| ()).await?.keys() > 0 {
         return Err(conflict(name, "already has keys, which were written with the default properties"));
     }
     let change =

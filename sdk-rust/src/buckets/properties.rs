@@ -10,10 +10,11 @@ use schema::{
 };
 
 use super::{
-    NODE_TIMEOUT_MIN, Survey, retrying,
+    NODE_TIMEOUT_MIN, Survey,
+    partition_scan::{Concurrency, PartitionScan},
+    retrying,
     survey::fetch_layout,
     timeout,
-    tour::{Concurrency, Tour},
 };
 use crate::{Client, Error};
 
@@ -70,7 +71,7 @@ async fn visit_owners(client: &Client, request: impl Fn(Cursor) -> DropRequest) 
         Ok(())
     };
     let concurrency = Concurrency { groups: client.cached_ring().members.len(), owners: 1 };
-    Tour::new(client, Required::All).run(concurrency, visit, drop, drop).await
+    PartitionScan::new(client, Required::All).run(concurrency, visit, drop, drop).await
 }
 
 /// Waits for the writes that other regions have yet to send, since they may have lost to a write in this one. Returns

@@ -14,8 +14,8 @@ use schema::{
 };
 
 use super::{
+    partition_scan::{Concurrency, PartitionScan},
     timeout,
-    tour::{Concurrency, Tour},
 };
 use crate::{Client, Error, Scan};
 
@@ -47,17 +47,17 @@ impl Contents {
 /// Counts one bucket, or all that the caller may read. One owner of each partition is enough. `on_progress` gets the
 /// number of finished partitions and of the records in them.
 pub async fn count(client: &Client, name: Option<&str>, on_progress: impl FnMut(u32, u64)) -> Result<Contents, Error> {
-    count_on(&Tour::new(client, Required::Count(1)), name, None, on_progress).await
+    count_on(&PartitionScan::new(client, Required::Count(1)), name, None, on_progress).await
 }
 
 /// The same on any tour. `level` is that of the scan which stands in for it in an older cluster.
 pub(super) async fn count_on(
-    tour: &Tour<'_>,
+    partition_scan: &PartitionScan<'_>,
     name: Option<&str>,
     level: Option<Level>,
     mut on_progress: impl FnMut(u32, u64),
 ) -> Result<Contents, Error> {
-    let client = tour.client;
+    let client = partition_scan.client;
     let (mut buckets, records, is_restricted) = (BTreeMap::<String, Usage>::new(), Cell::new(0), Cell::new(false));
     let visit = async |owner: NodeIndex, start: Cursor| -> Result<Replica, Error> {
         let (node, mut replica, mut next) = (client.node(owner).timeout(timeout(client)), Replica::new(), Some(start));
@@ -79,7 +79,7 @@ pub(super) async fn count_on(
         }
     };
     let concurrency = Concurrency { groups: GROUPS_PER_NODE * client.cached_ring().members.len(), owners: usize::MAX };
-    let counted = tour.run(concurrency, visit, add, |done| on_progress(done, records.get())).await;
+    let counted = partition_scan.run(concurrency, visit, add, |done| on_progress(done, records.get())).await;
     match counted {
         Ok(()) => Ok(Contents { buckets, is_restricted: is_restricted.get(), is_keys_only: false }),
         Err(error) if error.code() == "unsupported" => count_by_scan(client, name, level).await,

@@ -29,7 +29,7 @@ struct Starter {
 }
 
 /// The place of one I/O thread. Dropping it reports the end of the thread, even one that never ran.
-struct Seat {
+struct ThreadGuard {
     shared: Arc<Shared>,
     at: usize,
 }
@@ -53,7 +53,7 @@ impl Wake for Starter {
     }
 }
 
-impl Drop for Seat {
+impl Drop for ThreadGuard {
     fn drop(&mut self) {
         self.shared.abandon(&Error::internal("an I/O thread could not be started or has panicked; nothing was sent"));
         drop(self.shared.queues[self.at].close());
@@ -65,17 +65,17 @@ impl Drop for Seat {
 type MakeRuntime = fn(usize) -> Result<LocalRuntime, Error>;
 
 fn start(shared: &Arc<Shared>, make: MakeRuntime) {
-    let seat = |at| Seat { shared: Arc::clone(shared), at };
-    let (first, others) = (seat(0), (1..shared.config.io_threads).map(seat).collect::<Vec<_>>());
+    let thread_guard = |at| ThreadGuard { shared: Arc::clone(shared), at };
+    let (first, others) = (thread_guard(0), (1..shared.config.io_threads).map(thread_guard).collect::<Vec<_>>());
     if shared.is_closed() {
         return;
     }
     // The client has all of its threads or none: the first connects only when the others have their runtimes.
     spawn(first, make, move || {
         let (begun, others_begun) = mpsc::channel::<()>();
-        for seat in others {
+        for thread_guard in others {
             let begun = begun.clone();
-            spawn(seat, make, move || drop(begun));
+            spawn(thread_guard, make, move || drop(begun));
         }
         // Each thread drops its sender when it has begun or failed.
         drop(begun);
@@ -84,18 +84,18 @@ fn start(shared: &Arc<Shared>, make: MakeRuntime) {
 }
 
 /// Starts a thread, which calls `begun` once it has its runtime.
-fn spawn(seat: Seat, make: MakeRuntime, begun: impl FnOnce() + Send + 'static) {
-    let name = format!("quorate-io-{}", seat.at);
+fn spawn(thread_guard: ThreadGuard, make: MakeRuntime, begun: impl FnOnce() + Send + 'static) {
+    let name = format!("quorate-io-{}", thread_guard.at);
     let run = move || {
         // Dropped after the seat, so that a client which fails here is closed before the first thread goes on.
         let begun = begun;
-        let seat = seat;
-        match make(seat.at) {
+        let thread_guard = thread_guard;
+        match make(thread_guard.at) {
             Ok(runtime) => {
                 begun();
-                drive(runtime, &seat.shared, seat.at);
+                drive(runtime, &thread_guard.shared, thread_guard.at);
             }
-            Err(error) => seat.shared.abandon(&error),
+            Err(error) => thread_guard.shared.abandon(&error),
         }
     };
     if let Err(error) = thread::Builder::new().name(name).spawn(run) {

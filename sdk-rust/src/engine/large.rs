@@ -13,7 +13,7 @@ const LARGE_BYTES: usize = 64 * 1024;
 
 /// Most bytes of large operations in flight from one queue: two values of the default maximum length with their
 /// overhead. That keeps a connection within a data centre busy, and no attempt has to wait for more.
-pub(super) const UNDER_WAY_MAX: usize = 2 * 1024 * 1024 + LARGE_BYTES;
+pub(super) const IN_FLIGHT_MAX: usize = 2 * 1024 * 1024 + LARGE_BYTES;
 
 /// The lowest throughput to expect, in bytes per millisecond: 2 MiB a second, what a busy disk still takes.
 const BYTES_PER_MS: usize = 2 * 1024;
@@ -25,7 +25,7 @@ const ANSWER_BYTES: usize = 1024 * 1024;
 /// Weight of one reply in a connection's average: a single value of 1 MiB among small ones does not make reads large.
 const ANSWER_WEIGHT: f32 = 1.0 / 32.0;
 
-/// The bytes that an operation counts towards [`UNDER_WAY_MAX`]. `answer_bytes` is the average reply size of reads on
+/// The bytes that an operation counts towards [`IN_FLIGHT_MAX`]. `answer_bytes` is the average reply size of reads on
 /// its connection: the size of a value is not known before it is read, but where all values are large, the average is
 /// good enough.
 pub(super) fn large_bytes(entry: &Entry, answer_bytes: f32) -> usize {
@@ -52,7 +52,7 @@ pub(super) fn average_answer(mut average: f32, replies: &[Reply]) -> f32 {
 
 /// Whether `more` bytes of large operations may join those under way. One operation may always go alone.
 pub(super) fn has_room(under_way: usize, more: usize) -> bool {
-    under_way == 0 || more == 0 || under_way + more <= UNDER_WAY_MAX
+    under_way == 0 || more == 0 || under_way + more <= IN_FLIGHT_MAX
 }
 
 /// The time that attempts get beyond their timeout while so many bytes of large operations are under way.

@@ -28,7 +28,7 @@ use super::{
 use crate::{
     Error,
     routing::Kind,
-    submission::{Nobody, Order, Submission},
+    submission::{NoCompleter, Order, Submission},
 };
 
 /// Updates are combined up to this size: some thousand increments, and little beside the state that they are applied to.
@@ -226,7 +226,7 @@ impl Engine {
             deadline: submissions.iter().map(|rider| rider.deadline).max()?,
             trace: None,
             token: 0,
-            completer: Arc::new(Nobody(Order::Unordered)),
+            completer: Arc::new(NoCompleter(Order::Unordered)),
         };
         let carrier = self.table.insert(Entry::new(submission, Kind::Write));
         let mut later = 0;

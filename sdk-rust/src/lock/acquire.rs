@@ -76,7 +76,7 @@ pub(super) async fn acquire(
 
 /// Writes an entry again under its context. It is one operation until `until`, so that a retry is no conflict.
 pub(super) async fn renew(bucket: &Bucket, entry: PutEntry, until: Instant) -> Result<Stored, Error> {
-    let reply = bucket.carry_out(bucket.put_operation(entry)?, until).await?;
+    let reply = bucket.execute(bucket.put_operation(entry)?, until).await?;
     still_current(Stored::from_reply(reply)?)
 }
 

@@ -194,7 +194,7 @@ impl Task {
 
     async fn release(&self, grant: &Grant, timeout: Duration) -> Result<(), Error> {
         let entry = DeleteEntry { key: self.entry.key.clone(), context: grant.stored.context.clone() };
-        let reply = self.bucket.carry_out(self.bucket.delete_operation(entry)?, deadline::after(timeout)).await;
+        let reply = self.bucket.execute(self.bucket.delete_operation(entry)?, deadline::after(timeout)).await;
         reply.and_then(Stored::from_reply).map(drop)
     }
 

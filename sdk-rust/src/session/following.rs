@@ -22,20 +22,20 @@ use super::{
 use crate::{
     Completer, Error,
     driver::KeyGuard,
-    outlet::Outlet,
+    read_cache::ReadCache,
     submission::{Order, for_application},
     trace::Trace,
 };
 
 /// An operation of a session that is under way.
 #[derive(Clone)]
-struct Following {
+struct SessionOperation {
     session: Session,
-    outlet: Outlet,
+    read_cache: ReadCache,
     completer: Arc<dyn Completer>,
     until: (Instant, Option<Trace>),
     address: Address,
-    what: What,
+    what: OperationKind,
     reach: Reach,
     /// The client's region generation when the operation was submitted. `None` if a cached reply may be older than that.
     generation: Option<u64>,
@@ -47,7 +47,7 @@ struct Following {
 }
 
 #[derive(Clone, Copy)]
-enum What {
+enum OperationKind {
     /// `is_behind` if an earlier answer was older than what the session has seen.
     Read {
         without_values: bool,
@@ -75,27 +75,27 @@ impl Session {
     /// Submits an operation of this session; see [`crate::driver::Shared::submit`].
     pub(crate) fn submit(
         &self,
-        outlet: Outlet,
+        read_cache: ReadCache,
         mut operation: Operation,
         until: (Instant, Option<Trace>),
         token: u64,
         completer: Arc<dyn Completer>,
     ) -> Result<OpId, Error> {
-        let (layout, address) = (outlet.shared.layout(), operation.address.clone());
+        let (layout, address) = (read_cache.shared.layout(), operation.address.clone());
         let bucket = layout.bucket(std::str::from_utf8(&address.bucket).unwrap_or_default());
         if bucket.conflict_rule == ConflictRule::Strong {
-            return outlet.submit(operation, until, token, completer);
+            return read_cache.submit(operation, until, token, completer);
         }
         let key = ShortId::of(&address);
         let mut seen = self.lock();
-        seen.change_region(layout.cluster, &outlet.shared.regions.linked_rings());
+        seen.change_region(layout.cluster, &read_cache.shared.regions.linked_rings());
         seen.enter(layout.cluster)?;
         let what = match operation.action {
             Action::Get { without_values } => {
                 if seen.needs_majority(key) && asked(&operation.consistency) == Asked::Some {
                     operation.consistency = Consistency::ATOMIC;
                 }
-                What::Read { without_values, asked: asked(&operation.consistency), is_behind: false }
+                OperationKind::Read { without_values, asked: asked(&operation.consistency), is_behind: false }
             }
             Action::Put { .. }
             | Action::PutIfAbsent { .. }
@@ -110,17 +110,17 @@ impl Session {
                     operation.consistency = Consistency { level: Some(Level::Quorum), ..Consistency::default() };
                 }
                 let is_delete = matches!(operation.action, Action::Delete { .. });
-                What::Write { is_safe: is_safe(&operation.consistency, &bucket), is_delete }
+                OperationKind::Write { is_safe: is_safe(&operation.consistency, &bucket), is_delete }
             }
         };
         drop(seen);
         let reach = Reach::Local;
-        let is_ordered_read = matches!((what, completer.order()), (What::Read { .. }, Order::Ordered));
-        let guard = is_ordered_read.then(|| KeyGuard::new(&outlet.shared, address.store_key, false));
+        let is_ordered_read = matches!((what, completer.order()), (OperationKind::Read { .. }, Order::Ordered));
+        let guard = is_ordered_read.then(|| KeyGuard::new(&read_cache.shared, address.store_key, false));
         let order = guard.as_ref().map_or_else(|| completer.order(), KeyGuard::order);
-        Following {
+        SessionOperation {
             session: self.clone(),
-            outlet,
+            read_cache,
             completer,
             until,
             address,
@@ -135,25 +135,26 @@ impl Session {
     }
 }
 
-impl Following {
+impl SessionOperation {
     fn submit(mut self, operation: Operation, token: u64) -> Result<OpId, Error> {
-        let may_be_cached = matches!(self.what, What::Read { asked: Asked::Some, .. });
-        self.generation = self.outlet.shared.region_generation(self.outlet.max_staleness.filter(|_| may_be_cached));
-        if matches!(self.what, What::Read { asked: Asked::Majority | Asked::All, .. }) {
+        let may_be_cached = matches!(self.what, OperationKind::Read { asked: Asked::Some, .. });
+        self.generation =
+            self.read_cache.shared.region_generation(self.read_cache.max_staleness.filter(|_| may_be_cached));
+        if matches!(self.what, OperationKind::Read { asked: Asked::Majority | Asked::All, .. }) {
             let before = self.seen().0.keys.get(&ShortId::of(&self.address)).cloned();
             self.before = before;
         }
-        let (outlet, until) = (self.outlet.clone(), self.until.clone());
-        outlet.submit(operation, until, token, Arc::new(self))
+        let (read_cache, until) = (self.read_cache.clone(), self.until.clone());
+        read_cache.submit(operation, until, token, Arc::new(self))
     }
 
     /// Locks the session for the client's current region. Also returns whether that has changed since the operation was
     /// submitted, in which case any region may have answered.
     fn seen(&self) -> (MutexGuard<'_, Seen>, bool) {
-        let (ring, linked) = (self.outlet.shared.layout().cluster, self.outlet.shared.regions.linked_rings());
+        let (ring, linked) = (self.read_cache.shared.layout().cluster, self.read_cache.shared.regions.linked_rings());
         let mut seen = self.session.lock();
         seen.change_region(ring, &linked);
-        (seen, self.outlet.shared.region_generation(None) != self.generation)
+        (seen, self.read_cache.shared.region_generation(None) != self.generation)
     }
 
     /// Whether the answer to a read shows enough, and what to do if not.
@@ -167,7 +168,7 @@ impl Following {
             Ok(context) => context,
             Err(error) => return Next::Answer(Err(error)),
         };
-        let now_s = self.outlet.shared.wall().as_secs();
+        let now_s = self.read_cache.shared.wall().as_secs();
         let receipt = &reply.receipt;
         let (mut seen, has_moved) = self.seen();
         let evidence = Evidence {
@@ -177,10 +178,10 @@ impl Following {
             is_one_record: !receipt.repaired,
         };
         let is_from_every_node = asked == Asked::All && {
-            let layout = self.outlet.shared.layout();
+            let layout = self.read_cache.shared.layout();
             receipt.epoch == layout.epoch
                 && receipt.answered.len() >= layout.members.len()
-                && self.outlet.shared.regions.linked_rings().iter().all(|ring| *ring == layout.cluster)
+                && self.read_cache.shared.regions.linked_rings().iter().all(|ring| *ring == layout.cluster)
         };
         let answer = Answer { context, clocks, now_s, evidence, is_from_every_node, reach: self.reach };
         match seen.read(ShortId::of(&self.address), answer, asked, self.before.as_ref().filter(|_| !has_moved)) {
@@ -216,7 +217,7 @@ impl Following {
             (Asked::Some | Asked::Majority, false) => Consistency::ATOMIC,
         };
         let (address, action) = (self.address.clone(), Action::Get { without_values });
-        let what = What::Read { without_values, asked, is_behind };
+        let what = OperationKind::Read { without_values, asked, is_behind };
         let following = Self { what, reach, order: Order::Unordered, ..self.clone() };
         following.submit(Operation { address, consistency, action }, token)
     }
@@ -234,14 +235,14 @@ impl Following {
     }
 }
 
-impl Completer for Following {
+impl Completer for SessionOperation {
     fn complete(&self, token: u64, result: Result<Reply, Error>) {
         let result = match self.what {
-            What::Write { is_safe, is_delete } => {
+            OperationKind::Write { is_safe, is_delete } => {
                 result.iter().for_each(|reply| self.remember(reply, is_safe, is_delete));
                 for_application(result)
             }
-            What::Read { without_values, asked, is_behind } => {
+            OperationKind::Read { without_values, asked, is_behind } => {
                 let next = match result {
                     Ok(reply) => self.judge(reply, asked, is_behind),
                     Err(_) if self.reach == Reach::AllRegions => Next::Elsewhere(Asked::All, Reach::LocalAgain),

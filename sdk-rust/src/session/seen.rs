@@ -15,7 +15,7 @@ const SIZE_MAX: usize = 400;
 const SIZE_OF_WRITES_MAX: usize = 488;
 
 /// How long the session waits for versions that no owner has and that it cannot prove were reaped: they may be hints.
-const UNDER_WAY_S: u64 = 600;
+const IN_FLIGHT_S: u64 = 600;
 
 /// 48 bits of a key's hashes. Two keys of a session share them once in billions of sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -177,7 +177,7 @@ impl Seen {
             }
             // All owners have nothing, or only later writes. What was seen may be a hint, lost, or reaped: after a while
             // the session gives it up, and says so once.
-            let is_settled = known.newest_s + UNDER_WAY_S < now_s;
+            let is_settled = known.newest_s + IN_FLIGHT_S < now_s;
             let is_last = asked == Asked::All && !(reach == Reach::Local && known.evidence.has_remote_holders());
             if is_settled && is_last && clocks.iter().all(|clock| seconds(*clock) >= known.newest_s) {
                 self.forget(key);

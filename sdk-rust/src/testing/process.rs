@@ -20,7 +20,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Interval of the checks whether the process has ended.
-const CLOSE_LOOK: Duration = Duration::from_millis(2);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A running testkit. Dropping it ends it.
 #[derive(Debug)]
@@ -104,7 +104,7 @@ impl Drop for Testkit {
                 // An error means that it has ended.
                 let _ = self.process.kill();
             }
-            thread::sleep(CLOSE_LOOK);
+            thread::sleep(EXIT_POLL_INTERVAL);
         }
     }
 }

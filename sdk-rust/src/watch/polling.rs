@@ -89,7 +89,7 @@ struct Ended {
     result: Option<(Result<ChangesPage, Error>, bool)>,
 }
 
-struct Watching {
+struct WatchState {
     driver: Rc<Driver>,
     plan: Plan,
     merger: Merger,
@@ -118,7 +118,7 @@ pub(super) async fn run(driver: Rc<Driver>, plan: Plan, sender: Sender) {
         if let Err(error) = plan.bucket.ready().await {
             return drop(sender.send(Err(error)).await);
         }
-        let mut watching = Watching::new(&driver, plan.clone());
+        let mut watching = WatchState::new(&driver, plan.clone());
         let mut error = watching.run(&sender, false).await;
         let mut has_gap = false;
         while plan.resync && (error.code() == "compacted" || has_gap && error.retryable() && watching.closed.is_none())
@@ -127,7 +127,7 @@ pub(super) async fn run(driver: Rc<Driver>, plan: Plan, sender: Sender) {
             if std::mem::replace(&mut has_gap, true) && error.code() != "compacted" {
                 tokio::time::sleep(RESYNC_RETRY).await;
             }
-            watching = Watching::new(&driver, Plan { since: None, ..plan.clone() });
+            watching = WatchState::new(&driver, Plan { since: None, ..plan.clone() });
             error = watching.run(&sender, true).await;
         }
         drop(watching);
@@ -139,7 +139,7 @@ pub(super) async fn run(driver: Rc<Driver>, plan: Plan, sender: Sender) {
     }
 }
 
-impl Watching {
+impl WatchState {
     fn new(driver: &Rc<Driver>, plan: Plan) -> Self {
         Self {
             merger: match &plan.since {

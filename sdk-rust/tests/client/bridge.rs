@@ -1,7 +1,7 @@
 //! The bridge for other languages: every call gets one answer in time, and one wake announces many.
 
-mod aside;
 mod batches;
+mod other_calls;
 
 use std::{
     sync::{

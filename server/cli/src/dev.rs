@@ -42,7 +42,7 @@ const OWNERS_TO_LOSE_ONE: usize = 3;
 
 /// How long the demonstration waits until a killed node has caught up, and how often it checks.
 const REPAIR_SHOWN: Duration = Duration::from_secs(4);
-const REPAIR_LOOK: Duration = Duration::from_millis(100);
+const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Start a local development cluster and run a short demo.
 #[derive(Debug, Args)]
@@ -182,7 +182,7 @@ async fn serve(
             _ = endings.next() => return Ok(()),
             _ = watch.tick() => cluster.check()?,
             order = control.next() => select! {
-                () = control::carry_out(order, cluster, control) => {}
+                () = control::serve_request(order, cluster, control) => {}
                 _ = endings.next() => return Ok(()),
             },
         }
@@ -300,7 +300,7 @@ async fn show_a_death(cluster: &mut LocalCluster, connection: &ClusterConnection
             output::say!("{} is back and has caught up: all owners agree", last.name)?;
             return Ok(());
         }
-        sleep(REPAIR_LOOK).await;
+        sleep(REPAIR_POLL_INTERVAL).await;
     }
     output::say!("{} is back and still catching up; see quorate repair status", last.name)?;
     Ok(())

@@ -190,7 +190,7 @@ impl Session {
             let names: Vec<String> = self.cluster.nodes().iter().map(|node| node.files.name.clone()).collect();
             let request = Request::parse(&line, &names);
             let outcome = match &request.command {
-                Ok(command) => self.carry_out(command).await.map_err(|error| error.to_string()),
+                Ok(command) => self.execute(command).await.map_err(|error| error.to_string()),
                 Err(why) => Err(why.clone()),
             };
             say(match outcome {
@@ -203,7 +203,7 @@ impl Session {
         std::future::pending().await
     }
 
-    async fn carry_out(&mut self, command: &Command) -> Result<Value, CommandError> {
+    async fn execute(&mut self, command: &Command) -> Result<Value, CommandError> {
         match command {
             Command::Kill(nodes) => {
                 self.each_running(nodes)?;

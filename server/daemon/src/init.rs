@@ -20,7 +20,7 @@ use dynamo::operation::{ErrorCode, Failure};
 use futures_util::future::join_all;
 use reports::{autopilot::AutopilotAction, names::list};
 use schema::{convert::decode_json_reply, node_capnp::node};
-use server::{config::Secret, peer::connecting::Closing};
+use server::{config::Secret, peer::connecting::CloseOnDrop};
 use tokio::time::{sleep, timeout};
 use wire::Tls;
 
@@ -182,7 +182,7 @@ impl Init {
             let stream = wire::open(address, self.tls.as_deref()).await.map_err(unavailable)?;
             let (client, connection): (node::Client, _) =
                 wire::connect(stream, wire::Limits::client(MESSAGE_BYTES_MAX), wire::Budget::new(MESSAGE_BYTES_MAX));
-            let _connection = Closing(connection);
+            let _connection = CloseOnDrop(connection);
             let mut call = client.init_request();
             call.get().init_request().set_json(&request.sign(&self.secret)?);
             let response = match call.send().promise.await {

@@ -38,7 +38,7 @@ const TOKEN_BYTES_MAX: usize = 60 << 10;
 const HTTP2_TOKEN_BYTES_MAX: usize = 12 << 10;
 
 /// What is left to do for a request.
-struct Watching {
+struct WatchState {
     watch: Watch,
     until: Instant,
     left: usize,
@@ -68,7 +68,7 @@ pub(super) async fn watch(
     watch.start().await.map_err(refusal)?;
     let until = Instant::now() + parameters.timeout.unwrap_or(WAIT).min(WAIT_MAX);
     let (left, stopped) = (parameters.limit.unwrap_or(usize::MAX), gateway.stopped.clone());
-    let lines = lines(Watching { watch, until, left, is_listing: false, stopped, _session: session });
+    let lines = lines(WatchState { watch, until, left, is_listing: false, stopped, _session: session });
     Ok(lines_response(Body::from_stream(lines.map(|line| Ok::<_, Infallible>(Bytes::from(line))))))
 }
 
@@ -130,7 +130,7 @@ fn refusal(error: Error) -> Problem {
     }
 }
 
-fn lines(watching: Watching) -> impl Stream<Item = String> + Send {
+fn lines(watching: WatchState) -> impl Stream<Item = String> + Send {
     stream::unfold(Some(watching), |watching| async {
         let mut watching = watching?;
         // The token moves on when everything that came together was returned, and the next request must not begin again.

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Until the cluster has accepted a caller, its requests need only hold a token.
-const STRANGER_BYTES_MAX: usize = 16 << 10;
+const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
 
 /// The commands that are not [plans](Plan), with their arities.
 const OWN_COMMANDS: [(&str, i8); 19] = [
@@ -53,12 +53,12 @@ pub(crate) struct Session {
     pub(crate) has_quit: bool,
     user: Option<Rc<User>>,
     database: u16,
-    watch: Watching,
+    watch: WatchState,
     multi: Option<Multi>,
 }
 
 #[derive(Default)]
-enum Watching {
+enum WatchState {
     #[default]
     Nothing,
     /// With its database.
@@ -94,7 +94,7 @@ impl Session {
             has_quit: false,
             user,
             database: 0,
-            watch: Watching::Nothing,
+            watch: WatchState::Nothing,
             multi: None,
         }
     }
@@ -104,7 +104,7 @@ impl Session {
     }
 
     pub(crate) fn request_bytes_max(&self) -> usize {
-        if self.is_admitted() { BUFFER_BYTES_MAX } else { STRANGER_BYTES_MAX }
+        if self.is_admitted() { BUFFER_BYTES_MAX } else { UNAUTHENTICATED_BYTES_MAX }
     }
 
     pub(crate) fn queued_bytes(&self) -> usize {
@@ -149,7 +149,7 @@ impl Session {
             ("", true) => self.queue(request),
             ("EXEC", true) => self.exec().await,
             ("DISCARD", true) => {
-                (self.multi, self.watch) = (None, Watching::Nothing);
+                (self.multi, self.watch) = (None, WatchState::Nothing);
                 Ok(OK)
             }
             ("MULTI" | "WATCH", true) => Err(error(format!("ERR {name} inside MULTI is not allowed"))),
@@ -160,10 +160,10 @@ impl Session {
                 Ok(OK)
             }
             ("UNWATCH", false) => {
-                self.watch = Watching::Nothing;
+                self.watch = WatchState::Nothing;
                 Ok(OK)
             }
-            ("WATCH", false) => self.watch(arguments).await.inspect_err(|_| self.watch = Watching::Failed),
+            ("WATCH", false) => self.watch(arguments).await.inspect_err(|_| self.watch = WatchState::Failed),
             ("AUTH", false) if arguments.len() > 2 => Err(SYNTAX),
             // The token names its user.
             ("AUTH", false) => self.log_in(&arguments[arguments.len() - 1]).await.map(|()| OK),
@@ -232,14 +232,14 @@ impl Session {
     async fn exec(&mut self) -> Result<Reply, Reply> {
         let Multi { plans, has_failed, .. } = self.multi.take().unwrap_or_default();
         let watch = match (std::mem::take(&mut self.watch), has_failed) {
-            (Watching::Failed, _) | (_, true) => {
+            (WatchState::Failed, _) | (_, true) => {
                 return Err(error("EXECABORT Transaction discarded because of previous errors."));
             }
-            (Watching::Key(database, _), _) if database != self.database => {
+            (WatchState::Key(database, _), _) if database != self.database => {
                 return Err(refusal("the watched key is in another database; nothing was changed"));
             }
-            (Watching::Key(_, watch), _) => Some(watch),
-            (Watching::Nothing, _) => None,
+            (WatchState::Key(_, watch), _) => Some(watch),
+            (WatchState::Nothing, _) => None,
         };
         if has_several_keys(&plans) && !self.has_independent_keys() {
             return Err(not_atomic("MULTI"));
@@ -249,16 +249,16 @@ impl Session {
 
     async fn watch(&mut self, keys: &[Bytes]) -> Result<Reply, Reply> {
         let first = match &self.watch {
-            Watching::Key(database, watch) => (*database, &watch.key),
-            Watching::Nothing | Watching::Failed => (self.database, &keys[0]),
+            WatchState::Key(database, watch) => (*database, &watch.key),
+            WatchState::Nothing | WatchState::Failed => (self.database, &keys[0]),
         };
         if keys.iter().any(|key| (self.database, key) != first) {
             return Err(refusal("only one key can be watched"));
         }
         // After a failure, this is the caller's next attempt.
-        if !matches!(self.watch, Watching::Key(..)) {
+        if !matches!(self.watch, WatchState::Key(..)) {
             let (version, _) = transaction::observe(&self.queues()?, &keys[0]).await?;
-            self.watch = Watching::Key(self.database, Watch { key: keys[0].clone(), version });
+            self.watch = WatchState::Key(self.database, Watch { key: keys[0].clone(), version });
         }
         Ok(OK)
     }

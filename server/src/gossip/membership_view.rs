@@ -17,7 +17,7 @@ use crate::process::counters::Count;
 pub struct MembershipView {
     liveness_by_node: Mutex<BTreeMap<NodeId, Liveness>>,
     is_running: AtomicBool,
-    has_twin: AtomicBool,
+    has_duplicate: AtomicBool,
     silent: Mutex<Vec<NodeId>>,
     tally: Tallies,
 }
@@ -46,8 +46,8 @@ impl MembershipView {
     }
 
     /// Whether another process gossips under this node's identity.
-    pub fn has_twin(&self) -> bool {
-        self.has_twin.load(Ordering::Relaxed)
+    pub fn has_duplicate(&self) -> bool {
+        self.has_duplicate.load(Ordering::Relaxed)
     }
 
     /// The nodes that answer calls but send no gossip.
@@ -95,8 +95,8 @@ impl MembershipView {
     }
 
     /// Records that another process gossips under this node's identity, and returns whether that is new.
-    pub(super) fn set_twin(&self) -> bool {
-        !self.has_twin.swap(true, Ordering::Relaxed)
+    pub(super) fn set_duplicate(&self) -> bool {
+        !self.has_duplicate.swap(true, Ordering::Relaxed)
     }
 
     pub(super) fn publish(&self, tally: &GossipStats, timeout_factor: u32) {

@@ -297,11 +297,11 @@ fn packets_that_are_forged_foreign_copied_or_too_long_are_dropped_and_counted() 
 fn another_process_under_this_nodes_name_is_noticed() {
     let mut village = Village::new(3);
     village.pass(Duration::from_secs(2));
-    let mut twin = swim(0, 3, 500, seal());
+    let mut duplicate = swim(0, 3, 500, seal());
     // It reaches this node because it has this node's address for another member.
-    twin.locate(id(1), address(0));
-    twin.join(village.now, 0);
-    let packets: Vec<_> = twin.outgoing().filter(|(to, _)| *to == address(0)).collect();
+    duplicate.locate(id(1), address(0));
+    duplicate.join(village.now, 0);
+    let packets: Vec<_> = duplicate.outgoing().filter(|(to, _)| *to == address(0)).collect();
     village.nodes[0].receive(village.now, &packets[0].1);
     village.post(0);
     assert!(village.events.iter().any(|(at, event)| *at == 0 && matches!(event, GossipEvent::DuplicateNode(_))));

@@ -266,9 +266,9 @@ impl Driver {
             let mut answers = Vec::new();
             while !effects.is_empty() {
                 for Effect { call, ask } in mem::take(&mut effects) {
-                    self.carry_out(state, call, ask, &mut answers);
+                    self.execute(state, call, ask, &mut answers);
                 }
-                state.local.carry_out((&self.node.store, &self.node.maintenance), &self.writes, &mut answers);
+                state.local.execute((&self.node.store, &self.node.maintenance), &self.writes, &mut answers);
                 for (call, answer) in answers.drain(..) {
                     state.scheduler.step(now, Input::Answer { call, answer }, &mut effects);
                 }
@@ -291,7 +291,7 @@ impl Driver {
         }
     }
 
-    fn carry_out(&self, state: &mut State, call: CallId, ask: RoundRequest, answers: &mut Vec<Answered>) {
+    fn execute(&self, state: &mut State, call: CallId, ask: RoundRequest, answers: &mut Vec<Answered>) {
         let (node, local) = (&*self.node, &mut state.local);
         match ask {
             RoundRequest::Tree { to, question } => {

@@ -48,7 +48,7 @@ impl Local {
 
     /// Carries out the queued requests. Reads are answered at once; the results of writes arrive in the completion queues, unless the
     /// writes are refused.
-    pub(super) fn carry_out(
+    pub(super) fn execute(
         &mut self,
         (store, handle): (&Store, &MaintenanceHandle),
         writes: &Arc<CompletionQueue>,

@@ -24,7 +24,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(3_600);
 const PAUSE_URGENT_MAX: Duration = Duration::from_millis(500);
 
 /// How often to check whether damaged records have been rebuilt.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long the writers check indexes between two pauses.
 const INDEX_STEP: Duration = Duration::from_millis(5);
@@ -78,7 +78,7 @@ pub(super) async fn keep(driver: Rc<Driver>) {
             // More damaged records were found than the scheduler remembers; the others are found again when some of these are rebuilt.
             forgotten = now_forgotten;
             while driver.node.maintenance.seen().status.unreadable > 0 {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
             is_wanted = true;
         }

@@ -67,7 +67,7 @@ pub type FindConnection = Box<dyn Fn(NodeId) -> Option<Rc<PeerConnection>>>;
 
 /// An open connection to a peer.
 pub struct PeerConnection {
-    pub connection: Closing,
+    pub connection: CloseOnDrop,
     /// The peer's first capability.
     pub node: node::Client,
     /// The capabilities that the peer gave to this node.
@@ -84,9 +84,9 @@ pub struct PeerConnection {
 
 /// Closes a connection when it is dropped. Otherwise the connection of an abandoned attempt would stay open, because the peer may have
 /// accepted this node.
-pub struct Closing(pub ConnectionHandle);
+pub struct CloseOnDrop(pub ConnectionHandle);
 
-impl Drop for Closing {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         self.0.close();
     }
@@ -307,12 +307,12 @@ fn capabilities(
     Ok(Capabilities { process, kv_execute: Rc::new(kv_execute), peer_execute: Rc::new(peer_execute), peer })
 }
 
-pub fn start_rpc(connector: &Connector, stream: wire::Socket) -> (node::Client, Closing) {
+pub fn start_rpc(connector: &Connector, stream: wire::Socket) -> (node::Client, CloseOnDrop) {
     let Connector { config, membership, budgets, .. } = connector;
     let limits = fit_records(Limits::client(config.value_bytes_max as usize), membership.record_bytes_max());
     let limits = Limits { frame_bytes_before_hello: limits.frame_bytes, ..limits };
     let (client, connection) = wire::connect(stream, limits, budgets.replies.clone());
-    (client, Closing(connection))
+    (client, CloseOnDrop(connection))
 }
 
 /// The introduction of this node to the member that it expects at the address.

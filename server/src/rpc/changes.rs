@@ -41,7 +41,7 @@ pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Resul
     let role = node.membership.regions.role();
     let log = watch::served_log(recent.id(), known.layout(), asked.bucket.as_deref(), role.ballot_base);
     let mut from = ReadFrom::of_request(log, asked.log, asked.after, asked.since_ms);
-    let is_fenced = is_fenced(node, &known);
+    let has_view_fence = has_view_fence(node, &known);
     let is_rebalanced = !asked.segment.is_whole() && is_rebalanced(node, &known, asked.segment);
     // Where the reply begins, and up to where the log was read.
     let (mut begin, mut reached) = (None, 0);
@@ -63,7 +63,7 @@ pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Resul
             now_ms: wall_ms(),
             writes_begun,
             writes_ended,
-            is_fenced,
+            has_view_fence,
             rebalanced_epoch: if is_rebalanced { known.layout().epoch } else { 0 },
             departed: departed(node, &known),
             has_primary_moved: watch::has_primary_moved(asked.log, log),
@@ -104,13 +104,13 @@ fn departed(node: &NodeParts, known: &RingSnapshot) -> Vec<NodeIndex> {
     (0..).zip(&known.layout().members).filter(|(_, member)| has_departed(member)).map(|(at, _)| NodeIndex(at)).collect()
 }
 
-fn is_fenced(node: &NodeParts, known: &RingSnapshot) -> bool {
+fn has_view_fence(node: &NodeParts, known: &RingSnapshot) -> bool {
     let fence = |view: &View| match node.store.check(view, &view.first_key()) {
         Ok(()) => Some(*view),
         Err(Refusal::Stale(own) | Refusal::Behind(own)) => Some(own),
         Err(Refusal::Failed(_)) => None,
     };
-    known.me.is_some_and(|me| watch::is_fenced(known.layout(), me, fence))
+    known.me.is_some_and(|me| watch::has_view_fence(known.layout(), me, fence))
 }
 
 /// Whether the former owners of this node's partitions in a segment can no longer acknowledge writes.

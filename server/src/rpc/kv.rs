@@ -26,7 +26,7 @@ use schema::{
 use wire::ConnectionHandle;
 
 use super::{Arrival, changes, feed, list_length, listing, rules};
-use crate::worker::{AdmissionLimit, Begun, Intake, Kind, NodeParts, RangeRead, Target, Terms};
+use crate::worker::{AdmissionLimit, Intake, Kind, NodeParts, RangeRead, StartedOperations, Target, Terms};
 
 /// Cap'n Proto counts sizes in words.
 const BYTES_PER_WORD: u64 = 8;
@@ -63,7 +63,7 @@ impl Kv {
         count: usize,
         (is_unrouted, is_background): (bool, bool),
         decode: impl FnOnce(usize) -> Result<Vec<Result<Command, Failure>>, Failure>,
-    ) -> Result<Begun, Failure> {
+    ) -> Result<StartedOperations, Failure> {
         let begun = RequestHeader::decode(header).and_then(|header| {
             arrival.lifecycle().check_welcome()?;
             let trace = header.traceparent.as_deref().and_then(TraceContext::parse);
@@ -85,7 +85,7 @@ impl Kv {
         arrival: &Arrival<'_>,
         header: capnp::Result<request_header::Reader<'_>>,
         decode: impl FnOnce(usize) -> Result<Command, Failure>,
-    ) -> Result<Begun, Failure> {
+    ) -> Result<StartedOperations, Failure> {
         self.begin(arrival, header, 1, (false, false), |value_bytes_max| Ok(vec![decode(value_bytes_max)]))
     }
 
@@ -93,10 +93,10 @@ impl Kv {
     async fn replies(
         &self,
         arrival: &Arrival<'_>,
-        begun: Result<Begun, Failure>,
+        begun: Result<StartedOperations, Failure>,
     ) -> Result<Result<Vec<Reply>, Failure>, Error> {
         let (results, buckets) = match begun {
-            Ok(Begun { results, buckets }) => (Ok(results), buckets),
+            Ok(StartedOperations { results, buckets }) => (Ok(results), buckets),
             Err(failure) => (Err(failure), Vec::new()),
         };
         let mut replies = super::results(results).await?;

@@ -257,11 +257,11 @@ impl Driver {
     /// Follows the cluster's secrets, with which contexts are sealed, for ever.
     pub(super) async fn follow_secrets(self: Rc<Self>) {
         /// A node that has not noticed yet refuses no context: both secrets are accepted for longer than that.
-        const LOOK_EVERY: Duration = Duration::from_secs(1);
+        const POLL_INTERVAL: Duration = Duration::from_secs(1);
         let secrets = &self.node.membership.secrets;
         let mut seen = secrets.version();
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             if mem::replace(&mut seen, secrets.version()) != seen {
                 let (token_key, accepted) = secrets.known().token_keys();
                 self.state.borrow_mut().coordinator.set_token_keys(token_key, accepted);
@@ -484,7 +484,7 @@ impl Driver {
             self.follow_regions(state);
             happen(now, state, &mut effects);
             loop {
-                self.carry_out(now, state, &mut effects);
+                self.execute_effects(now, state, &mut effects);
                 self.read(now, state, &mut following);
                 self.submit(now, state, &mut following);
                 state.links.depart(now, &mut departures);
@@ -511,7 +511,7 @@ impl Driver {
     }
 
     /// Carries out effects, or collects them for the end of this round.
-    fn carry_out(&self, now: Tick, state: &mut State, effects: &mut Vec<Effect>) {
+    fn execute_effects(&self, now: Tick, state: &mut State, effects: &mut Vec<Effect>) {
         for effect in effects.drain(..) {
             match effect {
                 Effect::LocalRead { call, operation } if operation.action == ReplicaAction::ReadHint => {

@@ -23,7 +23,7 @@ pub struct Intake {
 }
 
 /// Operations that were started.
-pub(crate) struct Begun {
+pub(crate) struct StartedOperations {
     pub(crate) results: Results<Reply>,
     /// Their buckets, if what they read counts for limits.
     pub buckets: Vec<Bytes>,
@@ -37,7 +37,7 @@ impl Intake {
         terms: Terms,
         count: usize,
         decode: impl FnOnce(usize) -> Result<Vec<Result<Command, Failure>>, Failure>,
-    ) -> Result<Begun, Failure> {
+    ) -> Result<StartedOperations, Failure> {
         let admitted = self.quota.admit(count)?;
         let mut admitted = if self.is_for_clients { admitted.for_client() } else { admitted };
         let mut operations = decode(self.driver.node.config.value_bytes_max as usize)?;
@@ -50,7 +50,7 @@ impl Intake {
             self.driver.counters.forwarded_here.add(count as u64);
         }
         let identity = self.caller.as_ref().map(|caller| Arc::clone(caller.identity()));
-        Ok(Begun { results: self.driver.execute(operations, terms, admitted, identity), buckets })
+        Ok(StartedOperations { results: self.driver.execute(operations, terms, admitted, identity), buckets })
     }
 
     /// Runs and counts a range read, if the caller may make it. Rate limits do not refuse it: a scan would miss keys, and
@@ -76,7 +76,7 @@ impl Intake {
         if read.request.asked.kind == Kind::Feed { caller.check_feed(bucket) } else { caller.check_page(bucket) }
     }
 
-    /// Counts what the caller has read. `buckets` are those of [`Begun`].
+    /// Counts what the caller has read. `buckets` are those of [`StartedOperations`].
     pub(crate) fn note_read(&self, buckets: &[Bytes], replies: &[Reply]) {
         if let Some(caller) = &self.caller {
             caller.note_read(buckets, replies.iter().map(|reply| found_bytes(reply) as u64));

@@ -23,7 +23,7 @@ use tokio::{
 };
 use wire::Certificate;
 
-use super::{Begun, ConnectionQuota, Driver, Intake, Results, Terms, local_writes::Tracked, refusal};
+use super::{ConnectionQuota, Driver, Intake, Results, StartedOperations, Terms, local_writes::Tracked, refusal};
 use crate::{
     access::{Caller, Origin, audit},
     process::clock::wall_ms,
@@ -289,7 +289,7 @@ impl LocalCaller {
             return vec![refusal(Failure::new(ErrorCode::Overloaded, message)); count];
         }
         let has_writes = operations.iter().any(|operation| operation.action.is_write());
-        let (intake, Begun { results, buckets }) = match self.begin(call, operations, attempts_in_doubt) {
+        let (intake, StartedOperations { results, buckets }) = match self.begin(call, operations, attempts_in_doubt) {
             Ok(begun) => begun,
             Err(failure) => {
                 driver.refuse(failure.code, count);
@@ -316,7 +316,7 @@ impl LocalCaller {
         call: LocalCall<'_>,
         operations: Vec<Command>,
         attempts_in_doubt: u32,
-    ) -> Result<(Rc<Intake>, Begun), Failure> {
+    ) -> Result<(Rc<Intake>, StartedOperations), Failure> {
         let (driver, lifecycle) = (&self.driver, &self.driver.node.lifecycle);
         // A drained node finishes its writes in doubt: no other node has their ids.
         if attempts_in_doubt == 0 {

@@ -30,7 +30,7 @@ const SHARED_FOR: Duration = Duration::from_millis(500);
 const HELPERS_MAX: usize = 2;
 
 /// Calls that others have at a time. Their replies count for no limit yet, and a worker that is busy with something else gets no more.
-const UNDER_WAY_MAX: usize = 2 * HELPERS_MAX;
+const IN_FLIGHT_MAX: usize = 2 * HELPERS_MAX;
 
 /// A worker is idle after so long without a call of its own.
 const IDLE_MS: u64 = 20;
@@ -82,7 +82,7 @@ impl Sharing {
     /// The worker that is to carry out the next long call of reads, if it is another one. Then [`Sharing::ended`] must follow.
     pub(super) fn helper(&self, calls: &LastCalls, now: Instant, tick: Tick) -> Option<usize> {
         let workers = calls.0.len();
-        if workers < WORKERS_MIN || now >= self.shares_until.get() || self.under_way.get() == UNDER_WAY_MAX {
+        if workers < WORKERS_MIN || now >= self.shares_until.get() || self.under_way.get() == IN_FLIGHT_MAX {
             return None;
         }
         let is_idle = |other: &usize| tick.since(Tick(calls.0[*other].0.load(Ordering::Relaxed))) >= IDLE_MS;

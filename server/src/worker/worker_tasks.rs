@@ -56,7 +56,7 @@ impl WorkerTasks {
 }
 
 /// Carries out the tasks that are given to a worker, for ever.
-pub(super) async fn carry_out(driver: Rc<Driver>) {
+pub(super) async fn execute(driver: Rc<Driver>) {
     let queue = &driver.node.worker_tasks.0[driver.number];
     let receiver = queue.receiver.lock().unwrap_or_else(PoisonError::into_inner).take();
     let Some(mut receiver) = receiver else { return };

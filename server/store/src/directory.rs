@@ -51,9 +51,9 @@ use crate::{
     },
     error::{OpenError, is_out_of_space},
     lmdb::{
+        metadata::{metadata_entry, metadata_if_any, put_metadata},
         pages::Pages,
-        schema::{DATA_FILE, STAMP_CLOSED, Table},
-        stamps::{put_stamp, stamp, stamp_if_any},
+        schema::{DATA_FILE, METADATA_CLOSED, Table},
         tables::{Environment, Tables},
         traits::Journalled,
     },
@@ -106,10 +106,10 @@ const NODE_STEP_BYTES: u64 = 1 << 20;
 /// Pages that storing a stamp may take besides its own: copies of the pages above it, and LMDB's list of free pages.
 const NODE_OVERHEAD_PAGES: u64 = 32;
 
-const STAMP_IDENTITY: &str = "identity";
-pub(crate) const STAMP_LAYOUT: &str = "layout";
-const STAMP_KNOWN_PEERS: &str = "acquaintances";
-const STAMP_SHARD: &str = "shard";
+const METADATA_IDENTITY: &str = "identity";
+pub(crate) const METADATA_LAYOUT: &str = "layout";
+const METADATA_KNOWN_PEERS: &str = "acquaintances";
+const METADATA_SHARD: &str = "shard";
 
 /// Creates the hints of a new store, given the data directory and the folder in which the store is being built.
 type CreateHints = fn(&StoreConfig, &Path, &Path, &StoreIdentity) -> Result<(), OpenError>;
@@ -305,9 +305,9 @@ impl Directory {
     fn open_tables(&self, shard: u8, map_bytes: u64) -> Result<Tables, OpenError> {
         let path = shard_path(&self.root.join(DATA), shard);
         let tables = Tables::open(&path, map_bytes)?;
-        let expected = shard_stamp(&self.identity, shard);
+        let expected = shard_metadata(&self.identity, shard);
         let transaction = tables.env.read_txn().map_err(OpenError::engine(&path, "begin a transaction"))?;
-        let found = stamp(&path, &tables.stamps, &transaction, STAMP_SHARD)?;
+        let found = metadata_entry(&path, &tables.metadata, &transaction, METADATA_SHARD)?;
         if found != expected {
             let (found, expected) = (hex(found), hex(&expected));
             return Err(OpenError::WrongIdentity { path, what: "directory and shard", found, expected });
@@ -318,12 +318,12 @@ impl Directory {
 
     /// The node's record of known peers, as it was last stored.
     pub(crate) fn known_peers(&self) -> Result<Vec<u8>, OpenError> {
-        self.stamp(STAMP_KNOWN_PEERS)
+        self.metadata_entry(METADATA_KNOWN_PEERS)
     }
 
     /// Stores the node's record of known peers durably.
     pub(crate) fn put_known_peers(&self, known_peers: &[u8]) -> Result<(), OpenError> {
-        self.put_stamp(STAMP_KNOWN_PEERS, known_peers)
+        self.put_metadata(METADATA_KNOWN_PEERS, known_peers)
     }
 
     pub(crate) fn data(&self) -> PathBuf {
@@ -331,28 +331,28 @@ impl Directory {
     }
 
     /// A stamp that every node has had since its directory was created.
-    pub(crate) fn stamp(&self, name: &str) -> Result<Vec<u8>, OpenError> {
+    pub(crate) fn metadata_entry(&self, name: &str) -> Result<Vec<u8>, OpenError> {
         let (path, node) = (self.data().join("node"), self.node.for_reading());
         let transaction =
             audit(&node).and_then(|()| node.env.read_txn()).map_err(OpenError::engine(&path, "begin a transaction"))?;
-        stamp(&path, &node.stamps, &transaction, name).map(<[u8]>::to_vec)
+        metadata_entry(&path, &node.metadata, &transaction, name).map(<[u8]>::to_vec)
     }
 
     /// A stamp that may not exist.
-    pub(crate) fn stamp_if_any(&self, name: &str) -> Result<Option<Vec<u8>>, OpenError> {
+    pub(crate) fn metadata_if_any(&self, name: &str) -> Result<Option<Vec<u8>>, OpenError> {
         let (path, node) = (self.data().join("node"), self.node.for_reading());
         let transaction =
             audit(&node).and_then(|()| node.env.read_txn()).map_err(OpenError::engine(&path, "begin a transaction"))?;
-        Ok(stamp_if_any(&path, &node.stamps, &transaction, name)?.map(<[u8]>::to_vec))
+        Ok(metadata_if_any(&path, &node.metadata, &transaction, name)?.map(<[u8]>::to_vec))
     }
 
     /// All stamps whose names begin with `prefix`, in the order of their names.
-    pub(crate) fn stamps_with_prefix(&self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, OpenError> {
+    pub(crate) fn metadata_with_prefix(&self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, OpenError> {
         let names = || {
             let node = self.node.for_reading();
             audit(&node)?;
             let transaction = node.env.read_txn()?;
-            let found = node.stamps.prefix_iter(&transaction, prefix.as_bytes())?;
+            let found = node.metadata.prefix_iter(&transaction, prefix.as_bytes())?;
             let name =
                 |entry: heed::Result<(&[u8], _)>| entry.map(|(name, _)| String::from_utf8_lossy(name).into_owned());
             found.map(name).collect::<heed::Result<Vec<String>>>()
@@ -360,7 +360,7 @@ impl Directory {
         let names = names().map_err(OpenError::engine(self.data().join("node"), "list the stamps of the node"))?;
         let mut facts = Vec::new();
         for name in names {
-            if let Some(content) = self.stamp_if_any(&name)? {
+            if let Some(content) = self.metadata_if_any(&name)? {
                 facts.push((name, content));
             }
         }
@@ -368,12 +368,12 @@ impl Directory {
     }
 
     /// Removes stamps of the node durably, in one transaction.
-    pub(crate) fn remove_stamps(&self, names: &[String]) -> Result<(), OpenError> {
+    pub(crate) fn remove_metadata(&self, names: &[String]) -> Result<(), OpenError> {
         if names.is_empty() {
             return Ok(());
         }
-        let forget = |stamps: &Table, transaction: &mut RwTxn<'_>| {
-            names.iter().try_for_each(|name| stamps.delete(transaction, name.as_bytes()).map(drop))
+        let forget = |metadata: &Table, transaction: &mut RwTxn<'_>| {
+            names.iter().try_for_each(|name| metadata.delete(transaction, name.as_bytes()).map(drop))
         };
         self.change("remove stamps of the node", 0, forget)
     }
@@ -384,8 +384,8 @@ impl Directory {
     }
 
     /// Stores a stamp of the node durably.
-    pub(crate) fn put_stamp(&self, name: &str, content: &[u8]) -> Result<(), OpenError> {
-        let put = |stamps: &Table, transaction: &mut RwTxn<'_>| put_stamp(stamps, transaction, name, content);
+    pub(crate) fn put_metadata(&self, name: &str, content: &[u8]) -> Result<(), OpenError> {
+        let put = |metadata: &Table, transaction: &mut RwTxn<'_>| put_metadata(metadata, transaction, name, content);
         self.change("store a stamp of the node", content.len() as u64, put)
     }
 
@@ -402,7 +402,7 @@ impl Directory {
             audit(&node)?;
             self.make_room(bytes)?;
             let mut transaction = node.env.write_txn()?;
-            change(&node.stamps, &mut transaction)?;
+            change(&node.metadata, &mut transaction)?;
             transaction.commit()
         };
         let is_full = |error: &heed::Error| matches!(error, heed::Error::Io(error) if is_out_of_space(error));
@@ -478,9 +478,9 @@ fn create_store(root: &Path, config: &StoreConfig, layout: &[u8], create_hints: 
     let environment = Environment::open(&node, NODE_MAP_BYTES)?;
     let write = || {
         let mut transaction = environment.env.write_txn()?;
-        put_stamp(&environment.stamps, &mut transaction, STAMP_IDENTITY, &encode_identity(&identity))?;
-        put_stamp(&environment.stamps, &mut transaction, STAMP_LAYOUT, layout)?;
-        put_stamp(&environment.stamps, &mut transaction, STAMP_KNOWN_PEERS, &[])?;
+        put_metadata(&environment.metadata, &mut transaction, METADATA_IDENTITY, &encode_identity(&identity))?;
+        put_metadata(&environment.metadata, &mut transaction, METADATA_LAYOUT, layout)?;
+        put_metadata(&environment.metadata, &mut transaction, METADATA_KNOWN_PEERS, &[])?;
         transaction.commit()
     };
     write().map_err(OpenError::engine(&node, "write the node's identity"))?;
@@ -500,8 +500,8 @@ fn create_shard(founding: &Path, identity: &StoreIdentity, shard: u8, map_bytes:
     let tables = Tables::create(&path, map_bytes)?;
     let write = || {
         let mut transaction = tables.env.write_txn()?;
-        put_stamp(&tables.stamps, &mut transaction, STAMP_SHARD, &shard_stamp(identity, shard))?;
-        put_stamp(&tables.stamps, &mut transaction, STAMP_CLOSED, &0_u64.to_le_bytes())?;
+        put_metadata(&tables.metadata, &mut transaction, METADATA_SHARD, &shard_metadata(identity, shard))?;
+        put_metadata(&tables.metadata, &mut transaction, METADATA_CLOSED, &0_u64.to_le_bytes())?;
         transaction.commit()
     };
     write().map_err(OpenError::engine(&path, "stamp the shard"))?;
@@ -565,7 +565,7 @@ fn check_owner(root: &Path, config: &StoreConfig, identity: &StoreIdentity) -> R
 
 fn read_identity(path: &Path, node: &Environment) -> Result<StoreIdentity, OpenError> {
     let transaction = node.env.read_txn().map_err(OpenError::engine(path, "begin a transaction"))?;
-    let bytes = stamp(path, &node.stamps, &transaction, STAMP_IDENTITY)?;
+    let bytes = metadata_entry(path, &node.metadata, &transaction, METADATA_IDENTITY)?;
     decode_identity(bytes)
         .ok_or_else(|| OpenError::Damaged { path: path.to_owned(), detail: "the identity is malformed".to_owned() })
 }
@@ -589,12 +589,12 @@ fn decode_identity(bytes: &[u8]) -> Option<StoreIdentity> {
     is_possible.then_some(StoreIdentity { cluster, node, directory: *directory, shards })
 }
 
-fn shard_stamp(identity: &StoreIdentity, shard: u8) -> [u8; 18] {
-    let mut stamp = [0; 18];
-    stamp[..16].copy_from_slice(&identity.directory);
-    stamp[16] = shard;
-    stamp[17] = identity.shards;
-    stamp
+fn shard_metadata(identity: &StoreIdentity, shard: u8) -> [u8; 18] {
+    let mut metadata_entry = [0; 18];
+    metadata_entry[..16].copy_from_slice(&identity.directory);
+    metadata_entry[16] = shard;
+    metadata_entry[17] = identity.shards;
+    metadata_entry
 }
 
 /// Tells the journal of a shard, or of the hints ([`HINTS_NUMBER`]), from all others.

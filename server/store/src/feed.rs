@@ -28,15 +28,15 @@ use crate::{
     bug::{self, Bug},
     format::changeset::Changeset,
     lmdb::{
-        schema::{FEEDS, STAMPS, TREES},
-        stamps::{encode_stamp, stamp_content},
+        metadata::{encode_metadata, metadata_content},
+        schema::{FEEDS, METADATA, TREES},
         tables::Tables,
     },
     wal::read_view::{ReadError, View},
     wall_clock::wall_ms,
 };
 
-const STAMP_PREFIX: &str = "feed/";
+const METADATA_PREFIX: &str = "feed/";
 
 /// A block ends once its entries take this much, so that about three share a page.
 const BLOCK_BYTES: usize = 1_152;
@@ -113,9 +113,9 @@ impl FeedLogs {
 
     /// To be called before the first write. A log with a damaged head counts as disabled.
     pub(crate) fn load(&self, view: &View<'_, Tables>) -> Result<(), ReadError> {
-        view.walk(STAMPS, STAMP_PREFIX.as_bytes(), &mut |key, stamp| {
-            let Some(name) = key.strip_prefix(STAMP_PREFIX.as_bytes()) else { return ControlFlow::Break(()) };
-            let head = stamp_content(&stamp_name(name), stamp).and_then(Head::decode);
+        view.walk(METADATA, METADATA_PREFIX.as_bytes(), &mut |key, metadata_entry| {
+            let Some(name) = key.strip_prefix(METADATA_PREFIX.as_bytes()) else { return ControlFlow::Break(()) };
+            let head = metadata_content(&metadata_name(name), metadata_entry).and_then(Head::decode);
             self.heads_mut().insert(name.to_vec(), head.unwrap_or(Head { bytes: 1, ..Head::default() }));
             ControlFlow::Continue(())
         })
@@ -196,9 +196,9 @@ impl Head {
 
 impl LogEdit {
     pub(crate) fn put_head(&mut self, name: &[u8], head: Head) {
-        let key = stamp_name(name);
-        let stamp = head.is_needed().then(|| encode_stamp(&key, &head.encode()).into());
-        self.changes.put(STAMPS, key.as_bytes().into(), stamp);
+        let key = metadata_name(name);
+        let metadata_entry = head.is_needed().then(|| encode_metadata(&key, &head.encode()).into());
+        self.changes.put(METADATA, key.as_bytes().into(), metadata_entry);
         self.heads.insert(name.to_vec(), head);
     }
 
@@ -325,8 +325,8 @@ pub(crate) fn run_of(name: &[u8], run: u64) -> u64 {
     xxh3_64_with_seed(name, run)
 }
 
-fn stamp_name(name: &[u8]) -> String {
-    format!("{STAMP_PREFIX}{}", String::from_utf8_lossy(name))
+fn metadata_name(name: &[u8]) -> String {
+    format!("{METADATA_PREFIX}{}", String::from_utf8_lossy(name))
 }
 
 fn block_key(name: &[u8], index: u64) -> Vec<u8> {

@@ -46,7 +46,7 @@ struct Table {
 }
 
 /// Notes the reads of one batch, which share a time.
-pub(crate) struct ReadNoter {
+pub(crate) struct ReadRecorder {
     table: Arc<Table>,
     now_ms: u64,
 }
@@ -78,8 +78,8 @@ impl RecentReads {
         self.table()?.reads(store_key, record, self.now_ms())
     }
 
-    pub(crate) fn noter(&self) -> Option<ReadNoter> {
-        self.table().map(|table| ReadNoter { table, now_ms: self.now_ms() })
+    pub(crate) fn noter(&self) -> Option<ReadRecorder> {
+        self.table().map(|table| ReadRecorder { table, now_ms: self.now_ms() })
     }
 
     fn table(&self) -> Option<Arc<Table>> {
@@ -91,7 +91,7 @@ impl RecentReads {
     }
 }
 
-impl ReadNoter {
+impl ReadRecorder {
     pub(crate) fn note(&self, store_key: &StoreKey, record: &[u8]) {
         let Table { buckets, .. } = &*self.table;
         let is_cache = |name| buckets.binary_search_by(|cache| cache.as_bytes().cmp(bucket_of(name))).is_ok();
@@ -143,7 +143,7 @@ mod tests {
         version::{Actor, Content, Dot, Object, Version},
     };
 
-    use super::{ReadNoter, RecentReads, SLOTS_MIN};
+    use super::{ReadRecorder, RecentReads, SLOTS_MIN};
 
     fn entry(bucket: &'static str, key: u64, clock: u64) -> (StoreKey, Vec<u8>) {
         let (mut object, content) = (Object::new(), Content::Value { bytes: "v".into(), hash: value_hash(b"v") });
@@ -153,7 +153,7 @@ mod tests {
     }
 
     fn read(reads: &RecentReads, (key, record): &(StoreKey, Vec<u8>), now_ms: u64) {
-        ReadNoter { now_ms, ..reads.noter().unwrap() }.note(key, record);
+        ReadRecorder { now_ms, ..reads.noter().unwrap() }.note(key, record);
     }
 
     fn seen(reads: &RecentReads, (key, record): &(StoreKey, Vec<u8>), now_ms: u64) -> Option<(u64, u8)> {

@@ -8,7 +8,7 @@ use quorate::{Client, Level, NodeIndex, PeerStatus};
 use quorate_tests::{TEST_TIMEOUT, cluster::Cluster, run, scaled};
 
 /// The interval of the checks.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What node `from` knows of node 2.
 async fn seen(db: &Client, from: u16) -> PeerStatus {
@@ -65,7 +65,7 @@ async fn wait_until_seen(db: &Client, from: u16, states: &[&str]) -> Duration {
             return began.elapsed();
         }
         assert!(began.elapsed() < TEST_TIMEOUT, "node 2 stays {state} for node {from}, and is not one of {states:?}");
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -282,8 +282,8 @@ pub fn layouts() -> Seeds {
         Change::PartitionBits(5),
     ];
     for change in changes {
-        let stamp = staged.next_stamp(0, NodeId(1));
-        staged.stage(change, stamp).expect("few changes fit");
+        let timestamp = staged.next_timestamp(0, NodeId(1));
+        staged.stage(change, timestamp).expect("few changes fit");
     }
     let (mut acceptor, ballot) = (Acceptor::new(layout.epoch), Ballot { round: 3, proposer: NodeId(2) });
     acceptor.prepare(NodeId(1), &layout, layout.epoch + 1, ballot);

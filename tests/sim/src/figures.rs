@@ -41,7 +41,7 @@ sometimes! {
     /// Reads that hid an expired value.
     expired,
     /// Operations that minted two versions.
-    twins,
+    duplicates,
     /// Retries that were recognised.
     recognised,
     /// Attempts that were refused because of their limits.

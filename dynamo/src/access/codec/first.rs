@@ -26,11 +26,11 @@ const TOKEN_BYTES: usize = HASH_BYTES + 8;
 
 pub(super) fn read(reader: &mut Reader<'_>) -> Result<AccessTable, DecodeError> {
     let users = read_entries(reader, read_user)?;
-    let accounts = users.into_iter().map(|(name, Entry { stamp, value })| {
+    let accounts = users.into_iter().map(|(name, Entry { timestamp, value })| {
         let (limits, granted) = value.map_or((None, BTreeMap::new()), |(limits, granted)| (Some(limits), granted));
         let grants =
-            granted.into_iter().map(|(grant, expires_ms)| (grant, Entry { stamp, value: Some(expires_ms) }.into()));
-        (name, Account { since: stamp, limits: Entry { stamp, value: limits }, grants: grants.collect() })
+            granted.into_iter().map(|(grant, expires_ms)| (grant, Entry { timestamp, value: Some(expires_ms) }.into()));
+        (name, Account { since: timestamp, limits: Entry { timestamp, value: limits }, grants: grants.collect() })
     });
     let accounts = accounts.collect();
     let buckets = read_entries(reader, read_rates)?;

@@ -28,8 +28,8 @@ use crate::{
     quorum::{ReplicaIndex, ReplicaSet, Verdict, get::ReadAnswer},
     record::{self, RecordError},
     replica::{
-        Fencing, MergeKind, MintBasis, ReplicaAction, ReplicaReply, ReplicaRequest, UpdateTerms, Write, WriteOperation,
-        check_limit,
+        MergeKind, MintBasis, ReplicaAction, ReplicaReply, ReplicaRequest, UpdateTerms, Write, WriteFencing,
+        WriteOperation, check_limit,
     },
     token,
     version::{Actor, Content, Dot, Object, Version, put::ReadContext},
@@ -376,7 +376,7 @@ impl ReadStage {
         let (has_notes, read) = (shared.config.has_fences, Some(read.object));
         let update = Some(Box::new(UpdateTerms { is_touch: true, has_notes, read, ..UpdateTerms::default() }));
         let content = Content::Value { bytes: Update { kind: Kind::Set, changes: Vec::new() }.encode(), hash: 0 };
-        let (basis, fencing) = (MintBasis::Local, Fencing::default());
+        let (basis, fencing) = (MintBasis::Local, WriteFencing::default());
         Some(Write { content, basis, rule, op_id, seen_clock: 0, wall_ms, expires, update, fencing })
     }
 
@@ -474,7 +474,7 @@ impl ReadStage {
             Some(object) if object.has_state() => MintBasis::Local,
             Some(object) => MintBasis::Context(object.seen()),
         };
-        let fencing = Fencing { read, is_caught_up: self.has_read_majority(state), ..Fencing::default() };
+        let fencing = WriteFencing { read, is_caught_up: self.has_read_majority(state), ..WriteFencing::default() };
         Write { fencing, ..state.write(Content::Tombstone, basis, op_id, seen_clock) }
     }
 

@@ -13,7 +13,7 @@ use crate::{
     layout::BucketProperties,
     layout::ConflictRule,
     reap::{Filter, Horizon, Purpose, Scope, confirms},
-    replica::{Actors, Limits, MergeKind, Minter, Minting, Nonce, StoredRecord, mint},
+    replica::{Actors, Limits, MergeKind, MintOutcome, Minter, Nonce, StoredRecord, mint},
     version::{SPENT_RECENT_MAX, guard::PINS_MAX, register::Floor},
 };
 
@@ -119,8 +119,8 @@ impl Owners {
         let stored = StoredRecord::read(&address().store_key, record_of(held)).unwrap();
         let minter = Minter { actors, partition: (0, 0), writer: None, floor: self.floor.clock };
         match mint(minter, &Limits::new(1 << 20), Some(stored), &address(), write) {
-            Minting::Ended(reply) => reply,
-            Minting::New { object, minted } => {
+            MintOutcome::Ended(reply) => reply,
+            MintOutcome::New { object, minted } => {
                 *held = object;
                 ReplicaReply::Minted(minted)
             }
@@ -189,7 +189,7 @@ fn a_fence_stops_a_late_put_or_delete_although_no_pin_is_left() {
             owners.fill_pins(PINS_MAX);
             let late = owners.retry(text);
             assert!(matches!(owners.run(&[0, 1], late.clone()), Outcome::Stored { .. }), "it is still recognized");
-            assert!(owners.nodes[0].2.fence() >= late.1.limit);
+            assert!(owners.nodes[0].2.write_fence() >= late.1.limit);
             owners.bury(&[1, 2], "new");
             let refused = owners.run(&[0, 1, 2], late);
             assert!(matches!(refused, Outcome::Failed(Failure { stale_stamp: Some(_), maybe_applied: false, .. })));
@@ -254,16 +254,16 @@ fn a_node_that_missed_a_touch_catches_up_before_it_prunes() {
 }
 
 #[test]
-fn a_pin_removes_a_twin_and_past_the_bound_the_twin_is_a_reported_sibling() {
+fn a_pin_removes_a_duplicate_and_past_the_bound_the_duplicate_is_a_reported_sibling() {
     fn rule() {
         for (pins, siblings) in [(PINS_MAX - 1, 1), (PINS_MAX, 2)] {
             let mut owners = Owners::new(Level::Quorum);
             owners.fill_pins(pins);
-            let (mut twin, attempt) = owners.retry("old");
-            if let Action::Put { seen_clock, .. } = &mut twin {
+            let (mut duplicate, attempt) = owners.retry("old");
+            if let Action::Put { seen_clock, .. } = &mut duplicate {
                 *seen_clock = attempt.limit - 1;
             }
-            owners.strand(0, (twin, attempt));
+            owners.strand(0, (duplicate, attempt));
             owners.bury(&[1, 2], "new");
             assert_eq!(owners.values().len(), siblings);
             assert_eq!(owners.sync(ConflictRule::LastWriterWins), ["new"]);
@@ -317,7 +317,7 @@ fn a_put_as_a_sibling_fetches_the_fence() {
     let mut owners = Owners::new(Level::Quorum);
     let (late, sibling) = (owners.retry("old").1, owners.call("new", Basis::Beside));
     owners.finish(&[0, 1], sibling);
-    assert!(owners.nodes[0].2.fence() >= late.limit);
+    assert!(owners.nodes[0].2.write_fence() >= late.limit);
 }
 
 #[test]
@@ -325,12 +325,12 @@ fn quick_failures_do_not_push_the_fence_into_the_future() {
     let mut owners = Owners::new(Level::Quorum);
     let mut call = owners.call("old", Basis::Local);
     (0..1_000).for_each(|_| drop(owners.run(&[0, 1], call.doubtful())));
-    assert!((MARGIN_MS..MARGIN_MS + 10).contains(&(hlc::wall_ms_of(owners.nodes[0].2.fence()) - WALL_MS)));
+    assert!((MARGIN_MS..MARGIN_MS + 10).contains(&(hlc::wall_ms_of(owners.nodes[0].2.write_fence()) - WALL_MS)));
 }
 
 #[test]
 fn two_retried_puts_that_overwrite_each_other_leave_a_value() {
-    assert_noticed(Bug::TwinsCancelEachOther, || {
+    assert_noticed(Bug::DuplicatesCancelEachOther, || {
         let mut owners = Owners::new(Level::Quorum);
         let [mut first, mut second] = ["x", "y"].map(|text| owners.call(text, Basis::Local));
         owners.strand(0, first.doubtful());
@@ -380,7 +380,7 @@ fn a_recognized_retry_does_not_count_as_a_write_over_its_earlier_attempts() {
 }
 
 #[test]
-fn a_delete_that_has_read_a_retry_as_overwritten_removes_a_twin_that_arrives_meanwhile() {
+fn a_delete_that_has_read_a_retry_as_overwritten_removes_a_duplicate_that_arrives_meanwhile() {
     let mut owners = Owners::new(Level::Quorum);
     let mut call = owners.call("x", Basis::Local);
     owners.run(&[1, 2], call.doubtful());
@@ -396,7 +396,7 @@ fn a_delete_that_has_read_a_retry_as_overwritten_removes_a_twin_that_arrives_mea
 }
 
 #[test]
-fn an_overflow_does_not_protect_an_older_clients_twin() {
+fn an_overflow_does_not_protect_an_older_clients_duplicate() {
     for rule in [ConflictRule::LastWriterWins, ConflictRule::Siblings] {
         let mut owners = Owners::new(Level::Quorum);
         owners.fill_pins(PINS_MAX + 1);
@@ -478,11 +478,11 @@ fn the_fence_of_a_reaped_record_stays_in_the_floor() {
 }
 
 #[test]
-fn pins_of_a_hot_key_are_released_once_no_owner_has_a_twin_and_do_not_return() {
+fn pins_of_a_hot_key_are_released_once_no_owner_has_a_duplicate_and_do_not_return() {
     let (mut owners, key) = (Owners::new(Level::Quorum), address().store_key);
     owners.fill_pins(PINS_MAX);
-    let twin = owners.retry("old");
-    owners.strand(0, twin);
+    let duplicate = owners.retry("old");
+    owners.strand(0, duplicate);
     owners.bury(&[1, 2], "new");
     let horizon = Horizon::agreed(vec![WALL_MS + 60_000], 1);
     let filter = Filter::new(Scope::All, horizon, Purpose::Remove);
@@ -493,7 +493,7 @@ fn pins_of_a_hot_key_are_released_once_no_owner_has_a_twin_and_do_not_return() {
     owners.nodes[0].2.release_pins(digest);
     assert_eq!(owners.values(), ["newer"]);
     for (_, _, object) in &owners.nodes {
-        assert!(object.guard_summary().is_none() && object.fence() > hlc::clock_of(WALL_MS));
+        assert!(object.guard_summary().is_none() && object.write_fence() > hlc::clock_of(WALL_MS));
         assert_eq!(record::due_since(&record_of(object)), None);
     }
 }
@@ -636,9 +636,9 @@ fn pins_of_older_clients_have_their_own_bound_and_leave_room_for_a_new_retry() {
     for at in 1..=PINS_MAX as u64 + 1 {
         owners.nodes[1].2.pin(&OpId { client: 2, sequence: at }, &value("x"), at, false);
     }
-    let (twin, older) = (owners.retry("old"), (owners.call("older", Basis::Beside).0, Attempt::default()));
+    let (duplicate, older) = (owners.retry("old"), (owners.call("older", Basis::Beside).0, Attempt::default()));
     owners.run(&[1, 2], older.clone());
-    owners.strand(0, twin);
+    owners.strand(0, duplicate);
     owners.strand(0, older);
     owners.bury(&[1, 2], "new");
     assert_eq!(owners.values(), ["new"]);
@@ -652,7 +652,7 @@ fn a_fence_that_would_leave_no_clocks_is_refused() {
     let put = owners.call("old", Basis::Local).0;
     let refused = owners.run(&[0, 1, 2], (put, attempt));
     assert!(matches!(refused, Outcome::Failed(Failure { code: ErrorCode::InvalidRequest, .. })), "{refused:?}");
-    assert!(owners.values().is_empty() && owners.nodes[0].2.fence() == 0);
+    assert!(owners.values().is_empty() && owners.nodes[0].2.write_fence() == 0);
 }
 
 #[test]

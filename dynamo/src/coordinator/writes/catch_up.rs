@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// A write that can do without catching up waits for it for a third of its time, and at most this long.
-const PATIENCE_MS_MAX: u64 = 1_000;
+const WAIT_MS_MAX: u64 = 1_000;
 
 #[derive(Debug)]
 pub(in crate::coordinator) struct CatchUpStage {
@@ -140,7 +140,7 @@ impl CatchUpStage {
             self.read.ask(replica, Ask::Digest, state, shared);
         }
         let awaited = self.read.awaited();
-        let gives_up = state.waiting_since.after((state.deadline.since(state.waiting_since) / 3).min(PATIENCE_MS_MAX));
+        let gives_up = state.waiting_since.after((state.deadline.since(state.waiting_since) / 3).min(WAIT_MS_MAX));
         let unreachable = shared.unreachable(&state.route);
         // An owner whose record is on its way has responded, and is known to have something else.
         let is_fetching = !self.read.records_pending.without(unreachable).is_empty();

@@ -40,7 +40,7 @@ pub(in crate::coordinator) struct WriteStage {
     /// The object with the minted version, as a record; `None` before it is minted.
     record: Option<Bytes>,
     version: Option<MintedVersion>,
-    /// See [`crate::replica::Fencing::tag`].
+    /// See [`crate::replica::WriteFencing::tag`].
     tag: Option<OpTag>,
     kind: MergeKind,
     fallbacks: FallbackAssignments,

@@ -33,7 +33,7 @@ pub(in crate::coordinator) const COPIES: u8 = 2;
 const WITNESS: ReplicaIndex = ReplicaIndex::FIRST;
 
 /// How long the witness may take beyond one round trip: several flushes of a hard disk.
-const PATIENCE_MS: u64 = 100;
+const WAIT_MS: u64 = 100;
 
 /// Each pause between reads of the witness is this fraction of the time waited so far, and at least a millisecond.
 const BACKOFF_DIVISOR: u64 = 4;
@@ -42,7 +42,7 @@ const BACKOFF_DIVISOR: u64 = 4;
 const SUSPENSION_MS: u64 = 2_000;
 
 #[derive(Debug)]
-pub(in crate::coordinator) struct Witnessing {
+pub(in crate::coordinator) struct WitnessRead {
     /// The coordinator's acknowledgement, and when it arrived.
     reply: Reply,
     replied: Tick,
@@ -87,7 +87,7 @@ pub(in crate::coordinator) fn applies(coordinator: ReplicaIndex, state: &Operati
         && !shared.is_disk_slow(route.node(WITNESS), route.node(coordinator))
 }
 
-impl Witnessing {
+impl WitnessRead {
     pub(in crate::coordinator) fn new(mut reply: Reply, now: Tick) -> Self {
         let has_read_first = core::mem::take(&mut reply.receipt.repaired);
         Self { reply, replied: now, has_read_first, is_reading: false, overwritten: None }
@@ -114,7 +114,7 @@ impl Witnessing {
     /// Reads the witness's record again, or gives up.
     pub(in crate::coordinator) fn poll(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
         let waited_ms = shared.now.since(self.replied);
-        if waited_ms >= PATIENCE_MS + u64::from(shared.distances.across(&state.route)) {
+        if waited_ms >= WAIT_MS + u64::from(shared.distances.across(&state.route)) {
             shared.witnesses_resume = shared.now.after(SUSPENSION_MS);
             return Transition::Restart;
         }

@@ -180,14 +180,14 @@ impl Ring {
                     if let Ask::Node { request: Request::Start { step, .. }, .. } = &asks[0] {
                         before(self, step);
                     }
-                    answers = asks.into_iter().map(|ask| self.carry_out(at, ask)).collect();
+                    answers = asks.into_iter().map(|ask| self.execute(at, ask)).collect();
                 }
             }
         }
         panic!("the task does not end");
     }
 
-    fn carry_out(&mut self, at: usize, ask: Ask) -> Answer {
+    fn execute(&mut self, at: usize, ask: Ask) -> Answer {
         match ask {
             Ask::Node { to, request } => {
                 let reply = self.answer(to.0.into(), request.clone());

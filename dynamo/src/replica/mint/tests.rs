@@ -5,7 +5,7 @@ use alloc::{collections::BTreeSet, vec::Vec};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Limits, MintBasis, Minter, Minting, Pinning, Write, mint_plain};
+use super::{Limits, MintBasis, MintOutcome, Minter, Pinning, Write, mint_plain};
 use crate::{
     bug::{Bug, assert_noticed},
     crdt::{
@@ -16,7 +16,7 @@ use crate::{
     ident::OpId,
     operation::{Address, value_hash},
     record,
-    replica::{Actors, Fencing, Nonce, UpdateTerms, update},
+    replica::{Actors, Nonce, UpdateTerms, WriteFencing, update},
     token::{self, LISTED_PINS_MAX, TokenKey, Undelete},
     version::{Content, Dot, Object},
 };
@@ -46,7 +46,7 @@ fn write(operation: u64, basis: MintBasis, wall_ms: u64) -> Write {
         expires: 0,
         rule: Default::default(),
         update: None,
-        fencing: Fencing::default(),
+        fencing: WriteFencing::default(),
     }
 }
 
@@ -79,18 +79,19 @@ impl Replicas {
             MintBasis::Context(seen) => seen.context.clone(),
         };
         let pinning = if after == 0 { Pinning::Never } else { Pinning::Fenced { after } };
-        let write = Write { fencing: Fencing { pinning, ..Fencing::default() }, ..write(operation, basis, wall_ms) };
+        let write =
+            Write { fencing: WriteFencing { pinning, ..WriteFencing::default() }, ..write(operation, basis, wall_ms) };
         let minter = Minter { actors: &mut self.actors[at], partition: (0, 0), writer: None, floor: 0 };
         let minting =
             mint_plain(minter, &Limits::new(100), (Bytes::new(), self.objects[at].clone()), &address(), write);
-        let Ok(Minting::New { object, minted }) = minting else { panic!("the attempt was refused") };
+        let Ok(MintOutcome::New { object, minted }) = minting else { panic!("the attempt was refused") };
         if !minted.retried {
             self.reads.extend(self.minted.iter().filter(|it| seen.covers(it.0)).map(|it| (operation, it.1)));
             self.minted.extend(minted.dot.map(|dot| (dot, operation)));
         }
         assert_eq!(record::decode_of(&address(), &minted.record).as_ref(), Ok(&object));
         self.objects[at] = object;
-        minted.clock.max(self.objects[at].fence())
+        minted.clock.max(self.objects[at].write_fence())
     }
 
     /// Each pair of replicas syncs at the same time.
@@ -147,7 +148,7 @@ fn check_history(seed: u64) {
 
 #[test]
 fn retried_writes_are_removed_exactly_by_the_writes_that_have_read_them() {
-    assert_noticed(Bug::RaisedClockRemovesTwin, || (0..HISTORIES).for_each(check_history));
+    assert_noticed(Bug::RaisedClockRemovesDuplicate, || (0..HISTORIES).for_each(check_history));
 }
 
 /// Write 2 has replaced write 1 at replica 0, which has pinned its last attempt. At replica 1, the opposite has happened.
@@ -179,7 +180,7 @@ fn a_duplicate_of_the_last_attempt_leaves_its_pin_spent() {
 }
 
 #[test]
-fn a_context_replaces_twins_even_if_their_pins_do_not_fit_into_its_token() {
+fn a_context_replaces_duplicates_even_if_their_pins_do_not_fit_into_its_token() {
     for (others, is_listed) in [(LISTED_PINS_MAX - 1, true), (LISTED_PINS_MAX, false)] {
         let mut replicas = cycle();
         for sequence in 1..=others as u64 {
@@ -216,7 +217,7 @@ fn a_touch_of_a_counter_keeps_a_retried_sibling() {
         let minter = Minter { actors: &mut replicas.actors[0], partition: (0, 0), writer: None, floor: 0 };
         let minting =
             update::mint(minter, &Limits::new(1_000), replicas.objects[0].clone(), &address(), (write, terms));
-        let Ok(Minting::New { object, .. }) = minting else { panic!("the update was refused") };
+        let Ok(MintOutcome::New { object, .. }) = minting else { panic!("the update was refused") };
         replicas.objects[0] = object;
     };
     update(&mut replicas, &[Change::Increment(Bytes::new(), 1)], 10_000);
@@ -247,13 +248,13 @@ fn the_last_undelete_spends_the_pin_of_the_delete_but_not_those_of_its_siblings(
         // The pins are above the earlier siblings and below the last, so spending one would remove its sibling.
         let pinning = Pinning::Fenced { after: hlc::clock_of(100 * operation) };
         let mut retry = write(operation, MintBasis::Local, 1_000 * operation);
-        retry.fencing = Fencing { pinning, undeletes, ..Fencing::default() };
+        retry.fencing = WriteFencing { pinning, undeletes, ..WriteFencing::default() };
         if undeletes.is_none() {
             retry.content = Content::Tombstone;
         }
         let minter = Minter { actors: &mut actors, partition: (0, 0), writer: None, floor: 0 };
         let minting = mint_plain(minter, &Limits::new(100), (Bytes::new(), stored), &address(), retry);
-        let Ok(Minting::New { object, .. }) = minting else { panic!("the attempt was refused") };
+        let Ok(MintOutcome::New { object, .. }) = minting else { panic!("the attempt was refused") };
         stored = object;
     }
     assert_eq!(operations(&stored), [2, 3, 4].into());

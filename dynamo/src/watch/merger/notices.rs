@@ -7,7 +7,7 @@ use crate::{ident::StoreKey, watch::Notice};
 
 /// The notices of an operation that the watch is not known to have delivered. No token passes them.
 #[derive(Debug)]
-pub(super) struct Owed {
+pub(super) struct PendingNotices {
     store_key: StoreKey,
     /// The highest [`Notice::logged_clock`].
     logged_clock: u64,
@@ -26,7 +26,14 @@ impl Merger {
         if !self.segment.contains(&store_key.id()) {
             return;
         }
-        let first = Owed { store_key, logged_clock, received: self.turn, renewed: 0, ended: None, holders: Vec::new() };
+        let first = PendingNotices {
+            store_key,
+            logged_clock,
+            received: self.turn,
+            renewed: 0,
+            ended: None,
+            holders: Vec::new(),
+        };
         let owed = self.owed.entry(operation).or_insert(first);
         owed.logged_clock = owed.logged_clock.max(logged_clock);
         owed.holders.push((node, position));

@@ -35,7 +35,7 @@ struct Node {
     notices: Vec<crate::watch::Notice>,
     is_cut: bool,
     is_writing: bool,
-    is_fenced: bool,
+    has_view_fence: bool,
     ahead_ms: u64,
     replicated_since: u64,
     announcement: Announcement,
@@ -128,7 +128,7 @@ impl World {
             highest_clock: node.changes.iter().map(|it| it.clock).max().unwrap_or(0),
             writes_begun: 1,
             writes_ended: u64::from(!node.is_writing),
-            is_fenced: node.is_fenced,
+            has_view_fence: node.has_view_fence,
             departed: self.departed.clone(),
             changes: node.changes[from as usize..].iter().filter(|it| !it.key.is_empty()).cloned().collect(),
         };
@@ -476,7 +476,7 @@ fn nodes_that_leave_without_a_gap_are_noticed() {
 #[test]
 fn nodes_that_were_read_after_their_fence_leave_no_gap() {
     let mut world = World::new(5);
-    (3..5).for_each(|node| world.nodes[node].is_fenced = true);
+    (3..5).for_each(|node| world.nodes[node].has_view_fence = true);
     world.poll();
     remove_two(&mut world);
     world.poll();

@@ -211,7 +211,7 @@ impl<'a> World<'a> {
         self.denied.remove(&wanted);
         let proposer = proposer.expect("the plan follows its parent");
         self.nodes[at].proposals.push(Proposal { number, wanted, proposer });
-        self.carry_out(at, number, effects);
+        self.execute(at, number, effects);
         self.arm(at);
     }
 
@@ -309,11 +309,11 @@ impl<'a> World<'a> {
             return;
         };
         input(&mut proposal.proposer, now, &mut effects);
-        self.carry_out(at, number, effects);
+        self.execute(at, number, effects);
         self.arm(at);
     }
 
-    fn carry_out(&mut self, at: usize, proposal: u64, effects: Vec<Effect>) {
+    fn execute(&mut self, at: usize, proposal: u64, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
                 Effect::Done(outcome) => {

@@ -9,7 +9,7 @@ use dynamo::{
     planner::{Desired, Plan, PlanError, plan, plan_change},
     rebalance_progress::RebalanceProgress::{self, Complete, Unknown},
     ring::Ring,
-    staging::{Change, StagedChanges, StagingError, Stamp, changes_to_revert},
+    staging::{Change, StagedChanges, StagingError, Timestamp, changes_to_revert},
 };
 
 pub(crate) use crate::support::sample::member;
@@ -27,8 +27,8 @@ pub(crate) fn first_of(nodes: u16) -> Layout {
 pub(crate) fn staged(changes: impl IntoIterator<Item = Change>) -> StagedChanges {
     let mut staged = StagedChanges::default();
     for change in changes {
-        let stamp: Stamp = staged.next_stamp(0, NodeId(1));
-        staged.stage(change, stamp).expect("it could be part of a layout");
+        let timestamp: Timestamp = staged.next_timestamp(0, NodeId(1));
+        staged.stage(change, timestamp).expect("it could be part of a layout");
     }
     staged
 }
@@ -272,10 +272,10 @@ fn staged_changes_stay_in_the_map_after_they_are_done_and_are_not_done_again() {
     let next = plan_change(&old, &all, &Complete).unwrap().layout;
     assert_eq!(all.pending(&next), []);
     // The newcomer leaves, another takes its place, and the first word about it does not bring it back.
-    let stamp = all.next_stamp(0, NodeId(9));
-    all.stage(Change::Join(Member { weight: 0, zone: String::new(), ..member(5, 0, 1) }), stamp).unwrap();
-    let stamp = all.next_stamp(0, NodeId(9));
-    all.stage(Change::Replace { old: id(4), new: id(5) }, stamp).unwrap();
+    let timestamp = all.next_timestamp(0, NodeId(9));
+    all.stage(Change::Join(Member { weight: 0, zone: String::new(), ..member(5, 0, 1) }), timestamp).unwrap();
+    let timestamp = all.next_timestamp(0, NodeId(9));
+    all.stage(Change::Replace { old: id(4), new: id(5) }, timestamp).unwrap();
     let last = plan_change(&next, &all, &Complete).unwrap().layout;
     assert_eq!(all.pending(&last), []);
     assert_eq!(last.member(last.index_of(id(5)).unwrap()).unwrap().weight, 2);

@@ -226,8 +226,8 @@ fn what_can_not_be_planned_is_refused_with_the_reason() {
         error
     };
     assert_eq!(refused(None, &desired(Vec::new())), PlanError::Desired(LayoutError::NoActiveNode));
-    let twins = vec![member(1, 1, 1), member(1, 2, 1)];
-    assert_eq!(refused(None, &desired(twins)), PlanError::Desired(LayoutError::DuplicateName("n1".into())));
+    let duplicates = vec![member(1, 1, 1), member(1, 2, 1)];
+    assert_eq!(refused(None, &desired(duplicates)), PlanError::Desired(LayoutError::DuplicateName("n1".into())));
     let weightless = PlanError::Desired(LayoutError::WeightZero("n1".into()));
     assert_eq!(refused(Some(&first), &desired(vec![member(1, 1, 0)])), weightless);
     let eight = Desired { replicas: 8, ..desired(apart(9)) };

@@ -59,7 +59,7 @@ impl Loaded {
 }
 
 /// By which a changed file is noticed: when it was written last, and its length.
-pub(super) type Stamps = Vec<Option<(SystemTime, u64)>>;
+pub(super) type FileVersions = Vec<Option<(SystemTime, u64)>>;
 
 /// What a program shows of itself.
 pub(super) struct Identity {
@@ -69,10 +69,10 @@ pub(super) struct Identity {
 }
 
 impl TlsFiles {
-    pub(super) fn stamps(&self) -> Stamps {
+    pub(super) fn file_versions(&self) -> FileVersions {
         let paths = [Some(&self.ca), self.certificate.as_ref(), self.key.as_ref()];
-        let stamp = |path: &PathBuf| fs::metadata(path).and_then(|found| Ok((found.modified()?, found.len()))).ok();
-        paths.into_iter().flatten().map(stamp).collect()
+        let version = |path: &PathBuf| fs::metadata(path).and_then(|found| Ok((found.modified()?, found.len()))).ok();
+        paths.into_iter().flatten().map(version).collect()
     }
 
     pub(super) fn load(&self) -> Result<Loaded, TlsError> {

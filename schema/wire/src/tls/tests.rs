@@ -94,8 +94,8 @@ impl Folder {
 /// Reloads at once, as if the files' times had changed.
 fn reload(tls: &Tls) {
     let mut state = tls.state.lock().unwrap();
-    state.stamps.clear();
-    tls.reload(&mut state, tls.files.stamps());
+    state.file_versions.clear();
+    tls.reload(&mut state, tls.files.file_versions());
 }
 
 fn kinds(tls: &Tls) -> Vec<DefectKind> {

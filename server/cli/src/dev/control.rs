@@ -196,7 +196,7 @@ fn path(address: SocketAddr) -> io::Result<PathBuf> {
     system::socket_path(&format!("quorate-dev-{address}"))
 }
 
-pub(super) async fn carry_out(order: PendingRequest, cluster: &mut LocalCluster, control: &Control) {
+pub(super) async fn serve_request(order: PendingRequest, cluster: &mut LocalCluster, control: &Control) {
     let outcome = execute(&order.request, cluster, control).await.map_err(|error| error.to_string());
     // The client may have been interrupted: what was done is done.
     let _ = order.answer.send(outcome);

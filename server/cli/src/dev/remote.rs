@@ -26,7 +26,7 @@ use crate::{
 
 const STAGING_TIMEOUT: Duration = Duration::from_secs(30);
 
-const STAGING_LOOK: Duration = Duration::from_millis(100);
+const STAGING_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const REBALANCE_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -160,7 +160,7 @@ async fn added(
     // The node that answers may not have received the new layout yet.
     let until = Instant::now() + STAGING_TIMEOUT;
     while connection.layout().epoch < plan.epoch && Instant::now() < until {
-        sleep(STAGING_LOOK).await;
+        sleep(STAGING_POLL_INTERVAL).await;
     }
     output::print_line("\n# quorate ring show")?;
     let shown = ring::current_table(&connection).await.print();
@@ -189,7 +189,7 @@ async fn staged(connection: &ClusterConnection, node: &str) -> Result<StagedPlan
             let message = format!("{node} was not staged within {} s", STAGING_TIMEOUT.as_secs());
             return Err(CommandError::new(Exit::Unavailable, message).next("quorate status; quorate ring plan"));
         }
-        sleep(STAGING_LOOK).await;
+        sleep(STAGING_POLL_INTERVAL).await;
     }
 }
 

@@ -190,7 +190,7 @@ impl Reader<'_> {
             let order = |value: &Value| value.expires_unix_ms.is_some();
             one.bytes.cmp(&other.bytes).then(order(one).cmp(&order(other)))
         });
-        expected.dedup_by(|twin, first| twin.bytes == first.bytes);
+        expected.dedup_by(|duplicate, first| duplicate.bytes == first.bytes);
         let found = match read {
             Lookup::Absent(_) if expected.is_empty() => return Err(NotDone::Expired),
             Lookup::Absent(_) => {

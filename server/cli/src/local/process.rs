@@ -32,7 +32,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// How often it is checked whether a node has paused: that takes a fraction of a millisecond, unless the disk is busy.
-const PAUSE_LOOK: Duration = Duration::from_millis(1);
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// How many of a dead node's last log lines are shown.
 const LOG_LINES_SHOWN: usize = 12;
@@ -114,7 +114,7 @@ impl Node {
                 let message = format!("{} did not pause within {} s", self.files.name, STOP_TIMEOUT.as_secs());
                 return Err(CommandError::failed(message));
             }
-            sleep(PAUSE_LOOK).await;
+            sleep(PAUSE_POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ use super::super::{
 
 const STAGING_TIMEOUT: Duration = Duration::from_secs(30);
 
-const STAGING_LOOK: Duration = Duration::from_millis(50);
+const STAGING_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The timeout of the rebalance: a test has little data.
 const WAIT_TIMEOUT: &str = "90s";
@@ -72,7 +72,7 @@ async fn commit(through: &[String], name: &str) -> Result<(), CommandError> {
                 format!("{name} is not staged: {}", answer.map_or_else(|error| error.message, |it| it.to_string()));
             return Err(CommandError::failed(message));
         }
-        sleep(STAGING_LOOK).await;
+        sleep(STAGING_POLL_INTERVAL).await;
     };
     let (epoch, hash) = (plan["epoch"].to_string(), plan["hash"].as_str().unwrap_or_default().to_owned());
     ring(through, &["commit", "--epoch", &epoch, "--plan", &hash, "--wait", "--wait-timeout", WAIT_TIMEOUT])

@@ -21,7 +21,7 @@ pub(super) const LINE_BYTES_MAX: usize = 64 << 10;
 const LINES_MAX: usize = 256;
 
 /// How often the parent is checked: a system call of less than a microsecond.
-const PARENT_LOOK: Duration = Duration::from_millis(100);
+const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct Shutdown {
     closed: mpsc::Receiver<()>,
@@ -49,7 +49,7 @@ impl Shutdown {
         let parent = async {
             // A process whose parent has died gets another one.
             while getppid() == self.parent {
-                sleep(PARENT_LOOK).await;
+                sleep(PARENT_POLL_INTERVAL).await;
             }
         };
         select! {

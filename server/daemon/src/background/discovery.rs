@@ -13,7 +13,7 @@ use server::{
     membership::{PeerGauge, PeerHealth, founding::drawn_id},
     peer::{
         Connector,
-        connecting::{Closing, open_to, outsider_introduction},
+        connecting::{CloseOnDrop, open_to, outsider_introduction},
     },
 };
 use tokio::time::{sleep, timeout};
@@ -107,7 +107,7 @@ async fn handshake(connector: &Connector, address: &str, secret: &Secret) -> Opt
     let stream = connector.dial(address, TCP_TIMEOUT).await.ok()?;
     let (client, connection): (node::Client, _) =
         wire::connect(stream, wire::Limits::client(BUDGET_BYTES), wire::Budget::new(BUDGET_BYTES));
-    let _connection = Closing(connection);
+    let _connection = CloseOnDrop(connection);
     let hello = outsider_introduction(&connector.config, secret, drawn_id().ok()?);
     let mut request = client.hello_request();
     hello.encode(request.get().init_request());

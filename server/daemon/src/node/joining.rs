@@ -21,7 +21,7 @@ use server::{
     config::Config,
     membership::founding::drawn_id,
     peer::{
-        connecting::{Closing, outsider_introduction},
+        connecting::{CloseOnDrop, outsider_introduction},
         dial,
     },
 };
@@ -219,7 +219,7 @@ async fn ask(config: &Config, tls: Option<&Tls>, me: NodeId, address: &str) -> R
     let stream = dial(address, tls, config.tls.optional, ATTEMPT_TIMEOUT).await.map_err(transient)?;
     let limits = wire::Limits::client(config.value_bytes_max as usize);
     let (client, connection): (node::Client, _) = wire::connect(stream, limits, wire::Budget::new(BUDGET_BYTES));
-    let _connection = Closing(connection);
+    let _connection = CloseOnDrop(connection);
     let mut request = client.hello_request();
     outsider_introduction(config, &config.cluster.secret, me).encode(request.get().init_request());
     let response = request.send().promise.await.map_err(transient)?;

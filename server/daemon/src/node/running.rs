@@ -205,7 +205,7 @@ impl RunningNode {
     ) -> io::Result<()> {
         let node = Arc::clone(&self.node.workers);
         self.threads.push(threads::spawn(name, move |runtime| {
-            let _lifecycle = maintenance::TellWhenPanicking(Arc::clone(&node.lifecycle));
+            let _lifecycle = maintenance::StopOnPanic(Arc::clone(&node.lifecycle));
             runtime.block_on(serve(&node));
         })?);
         Ok(())

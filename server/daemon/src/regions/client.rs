@@ -28,7 +28,7 @@ use schema::{
 use server::{
     peer::{
         Connector,
-        connecting::{Closing, introduction, open_to, start_rpc},
+        connecting::{CloseOnDrop, introduction, open_to, start_rpc},
     },
     process::clock::jitter,
 };
@@ -74,7 +74,7 @@ struct Slot {
     used: Cell<Option<Instant>>,
 }
 
-type Connection = (regions::Client, Closing);
+type Connection = (regions::Client, CloseOnDrop);
 
 impl RegionClient {
     pub(crate) fn new(connector: Arc<Connector>) -> Self {
@@ -146,7 +146,7 @@ impl RegionClient {
         let exchange = async {
             let connecting = timeout(CONNECT_TIMEOUT.min(limit), slot.connection.get_or_init(|| Box::pin(open)));
             let connected = connecting.await.map_err(|_| unavailable("connecting timed out"))?;
-            let (client, Closing(connection)) = connected.as_ref().map_err(Failure::clone)?;
+            let (client, CloseOnDrop(connection)) = connected.as_ref().map_err(Failure::clone)?;
             let mut request = client.call_request();
             request.get().set_request(&call.encode());
             let latest = began + limit * if matches!(callee, Callee::Region(_)) { BUSY_LINK_FACTOR } else { 1 };
@@ -176,7 +176,7 @@ impl RegionClient {
             slots.clear();
         }
         let slot = slots.entry(callee).or_default();
-        if matches!(slot.connection.get(), Some(Ok((_, Closing(handle)))) if handle.reason().is_some()) {
+        if matches!(slot.connection.get(), Some(Ok((_, CloseOnDrop(handle)))) if handle.reason().is_some()) {
             *slot = Rc::default();
         }
         slot.used.set(Some(Instant::now()));

@@ -56,8 +56,8 @@ fn while_any_two_nodes_can_be_reached_every_put_is_accepted_and_read_back() {
             let receipts = || stored.iter().map(|stored| &stored.receipt);
             assert!(down == 1 || receipts().any(|receipt| receipt.stand_ins > 0), "{down} down");
             // A slow machine may take a node for gone; only the other way round is certain.
-            let by_stand_ins_alone = receipts().any(|receipt| usize::from(receipt.stand_ins) == receipt.answered.len());
-            assert!(down < 3 || by_stand_ins_alone, "some keys have lost all their owners");
+            let by_fallbacks_alone = receipts().any(|receipt| usize::from(receipt.stand_ins) == receipt.answered.len());
+            assert!(down < 3 || by_fallbacks_alone, "some keys have lost all their owners");
             if down == 3 {
                 // Both nodes that are left are met. What they kept of the same key in turn may stand side by side.
                 for client in [&first, &second] {
@@ -74,7 +74,7 @@ fn while_any_two_nodes_can_be_reached_every_put_is_accepted_and_read_back() {
 }
 
 #[test]
-fn strict_levels_do_without_stand_ins_and_say_what_is_missing() {
+fn strict_levels_do_without_fallbacks_and_say_what_is_missing() {
     let mut cluster = start();
     // Otherwise a node that is not connected yet could count as one of the two that are down.
     local(cluster.settle(0));

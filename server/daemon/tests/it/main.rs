@@ -1,11 +1,11 @@
 //! Nodes inside the test process, through their ports.
 
 mod background;
+mod fallbacks;
 mod five_nodes;
 mod joining;
 mod one_node;
 mod rights;
-mod stand_ins;
 mod three_nodes;
 mod upgrades;
 

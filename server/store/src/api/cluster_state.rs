@@ -8,24 +8,24 @@ use dynamo::{layout::Layout, upgrade::ClusterVersion};
 
 use super::store::Store;
 use crate::{
-    directory::{Directory, STAMP_LAYOUT},
+    directory::{Directory, METADATA_LAYOUT},
     error::OpenError,
 };
 
 /// The stamp of a layout is named by this and the epoch as 16 hexadecimal digits, so that stamps are sorted by epoch.
 const LAYOUT_PREFIX: &str = "layout/";
-const STAMP_ACCEPTOR: &str = "acceptor";
-const STAMP_ACCESS_PENDING: &str = "access-pending";
-const STAMP_REGION_VOTES: &str = "region-votes";
-const STAMP_WRITER_SALT: &str = "writer-salt";
-const STAMP_WRITERS_CLAIMED: &str = "writers-claimed";
+const METADATA_ACCEPTOR: &str = "acceptor";
+const METADATA_ACCESS_PENDING: &str = "access-pending";
+const METADATA_REGION_VOTES: &str = "region-votes";
+const METADATA_WRITER_SALT: &str = "writer-salt";
+const METADATA_WRITERS_CLAIMED: &str = "writers-claimed";
 
 impl Store {
     /// The newest layout, encoded.
     pub fn layout(&self) -> Result<Vec<u8>, OpenError> {
-        match self.directory.stamps_with_prefix(LAYOUT_PREFIX)?.pop() {
+        match self.directory.metadata_with_prefix(LAYOUT_PREFIX)?.pop() {
             Some((name, content)) => Ok(self.directory.parse_layout(&name, content)?.bytes),
-            None => self.directory.stamp(STAMP_LAYOUT),
+            None => self.directory.metadata_entry(METADATA_LAYOUT),
         }
     }
 
@@ -33,11 +33,11 @@ impl Store {
     /// missing.
     pub fn layouts(&self) -> Result<Vec<(u64, Vec<u8>)>, OpenError> {
         let mut layouts = Vec::new();
-        for (name, content) in self.directory.stamps_with_prefix(LAYOUT_PREFIX)? {
+        for (name, content) in self.directory.metadata_with_prefix(LAYOUT_PREFIX)? {
             let stored = self.directory.parse_layout(&name, content)?;
             layouts.push((stored.epoch, stored.bytes));
         }
-        let founding = self.directory.stamp(STAMP_LAYOUT)?;
+        let founding = self.directory.metadata_entry(METADATA_LAYOUT)?;
         // The layout that the directory was created with has a stamp of its own, without an epoch. It counts until the
         // layouts that followed it directly are forgotten.
         match (Layout::decode(&founding), layouts.first()) {
@@ -56,7 +56,7 @@ impl Store {
     /// two was never decided.
     pub fn put_layout(&self, epoch: u64, layout: &[u8], learned_ms: u64) -> Result<(), OpenError> {
         let name = layout_name(epoch);
-        if let Some(content) = self.directory.stamp_if_any(&name)? {
+        if let Some(content) = self.directory.metadata_if_any(&name)? {
             let stored = self.directory.parse_layout(&name, content)?;
             if stored.bytes == layout {
                 return Ok(());
@@ -64,72 +64,72 @@ impl Store {
             return Err(self.directory.damaged(format!("a different layout is already stored for epoch {epoch}")));
         }
         let content = [&learned_ms.to_le_bytes()[..], layout].concat();
-        self.directory.put_stamp(&name, &content)
+        self.directory.put_metadata(&name, &content)
     }
 
     /// When this node received the layout of an epoch, in milliseconds since 1970; `None` if the directory was created
     /// with it, or it is no longer stored.
     pub fn learned_ms(&self, epoch: u64) -> Result<Option<u64>, OpenError> {
         let name = layout_name(epoch);
-        let Some(content) = self.directory.stamp_if_any(&name)? else { return Ok(None) };
+        let Some(content) = self.directory.metadata_if_any(&name)? else { return Ok(None) };
         Ok(Some(self.directory.parse_layout(&name, content)?.learned_ms))
     }
 
     /// Deletes the layouts of epochs before this one, but never the newest.
     pub fn forget_layouts_before(&self, epoch: u64) -> Result<(), OpenError> {
-        let mut stored = self.directory.stamps_with_prefix(LAYOUT_PREFIX)?;
+        let mut stored = self.directory.metadata_with_prefix(LAYOUT_PREFIX)?;
         stored.pop();
         let bound = layout_name(epoch);
         let old: Vec<String> = stored.into_iter().map(|(name, _)| name).filter(|name| *name < bound).collect();
-        self.directory.remove_stamps(&old)
+        self.directory.remove_metadata(&old)
     }
 
     /// The acceptor's state as it was last stored; `None` if there is none.
     pub fn acceptor(&self) -> Result<Option<Vec<u8>>, OpenError> {
-        self.directory.stamp_if_any(STAMP_ACCEPTOR)
+        self.directory.metadata_if_any(METADATA_ACCEPTOR)
     }
 
     /// Stores the acceptor's state durably. To be called before a promise or vote is answered.
     pub fn put_acceptor(&self, acceptor: &[u8]) -> Result<(), OpenError> {
-        self.directory.put_stamp(STAMP_ACCEPTOR, acceptor)
+        self.directory.put_metadata(METADATA_ACCEPTOR, acceptor)
     }
 
     /// Reads a replicated table. `load` gets `None` if it was never stored, and its error is reported as damage.
     pub fn table<T>(&self, name: &str, load: fn(Option<&[u8]>) -> Result<T, String>) -> Result<T, OpenError> {
-        load(self.directory.stamp_if_any(name)?.as_deref()).map_err(|error| self.directory.damaged(error))
+        load(self.directory.metadata_if_any(name)?.as_deref()).map_err(|error| self.directory.damaged(error))
     }
 
     /// Stores a replicated table durably. Releases that do not know its name ignore and keep it.
     pub fn put_table(&self, name: &str, bytes: &[u8]) -> Result<(), OpenError> {
-        self.directory.put_stamp(name, bytes)
+        self.directory.put_metadata(name, bytes)
     }
 
     /// The node's votes on the list of regions; empty if there are none.
     pub fn region_votes(&self) -> Result<Vec<u8>, OpenError> {
-        self.directory.stamp_if_any(STAMP_REGION_VOTES).map(Option::unwrap_or_default)
+        self.directory.metadata_if_any(METADATA_REGION_VOTES).map(Option::unwrap_or_default)
     }
 
     /// Stores them durably.
     pub fn put_region_votes(&self, votes: &[u8]) -> Result<(), OpenError> {
-        self.directory.put_stamp(STAMP_REGION_VOTES, votes)
+        self.directory.put_metadata(METADATA_REGION_VOTES, votes)
     }
 
     /// Whether the node has yet to learn the cluster's users; `None` if that was never stored.
     pub fn is_access_pending(&self) -> Result<Option<bool>, OpenError> {
-        Ok(self.directory.stamp_if_any(STAMP_ACCESS_PENDING)?.map(|stored| stored != [0]))
+        Ok(self.directory.metadata_if_any(METADATA_ACCESS_PENDING)?.map(|stored| stored != [0]))
     }
 
     /// Stores that durably. Releases before 0.2.0 ignore and keep it.
     pub fn put_access_pending(&self, is_pending: bool) -> Result<(), OpenError> {
-        self.directory.put_stamp(STAMP_ACCESS_PENDING, &[u8::from(is_pending)])
+        self.directory.put_metadata(METADATA_ACCESS_PENDING, &[u8::from(is_pending)])
     }
 
     /// Durably marks the writers of counters, sets and maps as in use. Returns whether the last process to claim them
     /// has released them; otherwise it crashed, or the directory was copied while it ran.
     pub fn claim_writers(&self) -> Result<bool, OpenError> {
-        let were_released = self.directory.stamp_if_any(STAMP_WRITERS_CLAIMED)?.is_none();
+        let were_released = self.directory.metadata_if_any(METADATA_WRITERS_CLAIMED)?.is_none();
         if were_released {
-            self.directory.put_stamp(STAMP_WRITERS_CLAIMED, &[1])?;
+            self.directory.put_metadata(METADATA_WRITERS_CLAIMED, &[1])?;
         }
         Ok(were_released)
     }
@@ -138,9 +138,9 @@ impl Store {
     /// write. Closing the store then releases them.
     pub fn resume_writers(&self, new_salt: Option<u64>) -> Result<(), OpenError> {
         if let Some(salt) = new_salt {
-            self.directory.put_stamp(STAMP_WRITER_SALT, &salt.to_le_bytes())?;
+            self.directory.put_metadata(METADATA_WRITER_SALT, &salt.to_le_bytes())?;
         }
-        let stored = self.directory.stamp_if_any(STAMP_WRITER_SALT)?.unwrap_or_default();
+        let stored = self.directory.metadata_if_any(METADATA_WRITER_SALT)?.unwrap_or_default();
         let salt = stored.first_chunk().copied().map_or(0, u64::from_le_bytes);
         self.shards().for_each(|shard| shard.writer_salt.store(salt, Ordering::Release));
         self.has_resumed_writers.store(true, Ordering::Release);
@@ -150,7 +150,7 @@ impl Store {
     /// A process that has not resumed the writers keeps the claim, which may be that of an earlier one.
     pub(super) fn release_writers(&self) {
         if self.has_resumed_writers.load(Ordering::Acquire)
-            && let Err(error) = self.directory.remove_stamps(&[STAMP_WRITERS_CLAIMED.to_owned()])
+            && let Err(error) = self.directory.remove_metadata(&[METADATA_WRITERS_CLAIMED.to_owned()])
         {
             tracing::warn!(%error, "could not record the graceful stop");
         }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use super::store::Store;
 use crate::{
     lmdb::{dictionaries, pages::Pages},
-    shard::bucket_sizes::bucket_stamp_name,
+    shard::bucket_sizes::bucket_metadata_name,
 };
 
 impl Store {
@@ -25,7 +25,7 @@ impl Store {
         for shard in self.shards() {
             let usage = dictionaries::usage(&Pages::mapped(&*shard.tables.for_reading()).ok()?, bucket);
             plain_bytes +=
-                shard.bucket_bytes(&bucket_stamp_name(bucket.as_bytes())).unwrap_or(0).max(usage.plain_bytes);
+                shard.bucket_bytes(&bucket_metadata_name(bucket.as_bytes())).unwrap_or(0).max(usage.plain_bytes);
             saved_bytes += usage.plain_bytes.saturating_sub(usage.stored_bytes);
         }
         (saved_bytes > 0).then_some((plain_bytes, plain_bytes - saved_bytes))

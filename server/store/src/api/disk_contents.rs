@@ -16,9 +16,9 @@ use crate::{
     lmdb::{
         dictionaries,
         pages::Pages,
-        schema::{BLOCKS, CHANGES, EXPIRY, FEEDS, PARTITIONS, RECORDS, STAMPS, TREES},
+        schema::{BLOCKS, CHANGES, EXPIRY, FEEDS, METADATA, PARTITIONS, RECORDS, TREES},
     },
-    shard::{bucket_sizes::bucket_stamp_name, state::Shard},
+    shard::{bucket_sizes::bucket_metadata_name, state::Shard},
     wal::{commit_log, read_view::ReadError},
 };
 
@@ -86,7 +86,7 @@ impl DiskContents {
 
         let (names, _) = shard.counted_buckets()?;
         let size = |name: &[u8]| {
-            let bytes = shard.bucket_bytes(&bucket_stamp_name(name)).filter(|bytes| *bytes > 0)?;
+            let bytes = shard.bucket_bytes(&bucket_metadata_name(name)).filter(|bytes| *bytes > 0)?;
             let tombstones = shard.entry_bytes(name).map_or(0, |entries| bytes.saturating_sub(entries));
             Some((String::from_utf8_lossy(name).into_owned(), bytes, tombstones))
         };
@@ -104,7 +104,7 @@ impl DiskContents {
         let of_logs = outline.iter().filter(|key| key[..] >= [FEEDS][..] && key[..] < EXPIRY[..]).count() as u64;
         let stored_logs = bytes_of(&[TREES])? / outline.len() as u64 * of_logs;
         let pending_logs = logs.saturating_sub(stored_logs).min(pending);
-        let others = bytes_of(&[TREES, CHANGES, PARTITIONS, STAMPS])?;
+        let others = bytes_of(&[TREES, CHANGES, PARTITIONS, METADATA])?;
         self.indexes += others.saturating_sub(stored_logs.max(logs - pending_logs));
 
         let records = bytes_of(&[RECORDS, BLOCKS])? + (pending - pending_logs);

@@ -8,7 +8,7 @@ use dynamo::reap::CacheSize;
 use super::store::Store;
 use crate::{
     lmdb::space::Space,
-    shard::{bucket_sizes::bucket_stamp_name, state::Shard},
+    shard::{bucket_sizes::bucket_metadata_name, state::Shard},
 };
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,7 +32,7 @@ impl Store {
     /// How many bytes the records of a bucket take here. `None` while they are being counted, which happens once after
     /// an upgrade, and if that can't be read.
     pub fn bucket_bytes(&self, bucket: &str) -> Option<u64> {
-        let name = bucket_stamp_name(bucket.as_bytes());
+        let name = bucket_metadata_name(bucket.as_bytes());
         self.shards().map(|shard| shard.bucket_bytes(&name)).sum()
     }
 
@@ -50,7 +50,7 @@ impl Store {
 
     /// [`Self::bucket_bytes`] for all buckets whose names begin alike.
     pub fn bucket_bytes_from(&self, beginning: &str) -> Option<u64> {
-        let name = bucket_stamp_name(beginning.as_bytes());
+        let name = bucket_metadata_name(beginning.as_bytes());
         self.shards().map(|shard| shard.bucket_bytes_from(&name)).sum()
     }
 }

@@ -19,7 +19,7 @@ use crate::{
     error::StorageErrorKind,
     format::partitioning::{row_of, shard_of},
     lmdb::{schema::RECORDS, tables::Tables},
-    recent_reads::ReadNoter,
+    recent_reads::ReadRecorder,
     shard::state::Shard,
     wal::read_view::{ReadError, View},
 };
@@ -34,7 +34,7 @@ pub struct Snapshot<'s> {
     cached: (u64, u64),
     /// Whether it looks up records while the store is cold.
     may_wait: bool,
-    noter: Option<ReadNoter>,
+    noter: Option<ReadRecorder>,
 }
 
 /// What was found under a key.

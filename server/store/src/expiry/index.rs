@@ -21,8 +21,8 @@ use crate::{
     bug::{self, Bug},
     format::changeset::Changeset,
     lmdb::{
+        metadata::{encode_metadata, metadata_content},
         schema::{EXPIRY, TREES},
-        stamps::{encode_stamp, stamp_content},
         tables::Tables,
     },
     wal::{
@@ -38,7 +38,7 @@ pub(crate) const ALL_KEYS: StoreKey = StoreKey([u8::MAX; 32]);
 /// About 2 MiB. Further corrections are dropped, and a later sweep or scrub finds them again.
 pub(crate) const CORRECTIONS_MAX: usize = 16_384;
 
-const STAMP_NAME: &str = "expiry";
+const METADATA_NAME: &str = "expiry";
 
 /// What a shard's writer and its sweeps share.
 #[derive(Default)]
@@ -129,12 +129,15 @@ impl Header {
 
     fn encode(self, position: u64) -> Vec<u8> {
         let covered = if self.covered == ALL_KEYS { &[][..] } else { &self.covered.0 };
-        encode_stamp(STAMP_NAME, &[&position.to_le_bytes()[..], &self.merged_before.to_le_bytes(), covered].concat())
+        encode_metadata(
+            METADATA_NAME,
+            &[&position.to_le_bytes()[..], &self.merged_before.to_le_bytes(), covered].concat(),
+        )
     }
 
     /// `None` if it is damaged or outdated.
-    fn decode(stamp: &[u8], position: u64) -> Option<Self> {
-        let (stored_position, rest) = stamp_content(STAMP_NAME, stamp)?.split_first_chunk()?;
+    fn decode(metadata_entry: &[u8], position: u64) -> Option<Self> {
+        let (stored_position, rest) = metadata_content(METADATA_NAME, metadata_entry)?.split_first_chunk()?;
         let (merged_before, covered) = rest.split_first_chunk()?;
         let covered = if covered.is_empty() { ALL_KEYS } else { StoreKey(covered.try_into().ok()?) };
         let is_current = *stored_position == position.to_le_bytes() || bug::is_on(Bug::ExpiryIndexSurvivesRollback);

@@ -5,7 +5,7 @@
 //! | `hints` | target, bits, prefix, store key ([`dynamo::hint::HintKey`]) | record ([`dynamo::record`]) |
 //! | `aside` | the same | a value that could not be verified under this name, unchanged |
 //! | `usages` | target | row ([`dynamo::hint::HintUsage`]) |
-//! | `stamps` | `hints`, `journal` | which data directory this is, and the position of the journal |
+//! | `metadata` | `hints`, `journal` | which data directory this is, and the position of the journal |
 //!
 //! It is created together with the data directory, so one that is missing was lost.
 
@@ -27,9 +27,9 @@ use crate::{
         cursor::Visit,
         guard,
         mapping::Mapping,
+        metadata::{metadata_entry, put_metadata},
         pages::Pages,
-        schema::{DATA_FILE, STAMPS, Table},
-        stamps::{put_stamp, stamp},
+        schema::{DATA_FILE, METADATA, Table},
         tables::{Environment, reopen},
         traits::{Journalled, Reopen},
     },
@@ -50,7 +50,7 @@ pub(super) const ASIDE: &str = "aside";
 pub(super) const USAGES: &str = "usages";
 
 /// The stamp that identifies the data directory.
-const STAMP: &str = "hints";
+const METADATA_ENTRY: &str = "hints";
 
 #[derive(Clone, Debug)]
 pub(super) struct HintTables {
@@ -58,7 +58,7 @@ pub(super) struct HintTables {
     pub(super) hints: Table,
     pub(super) aside: Table,
     pub(super) usages: Table,
-    stamps: Table,
+    metadata: Table,
     pub(super) file: Arc<File>,
     pub(super) mapping: Mapping,
 }
@@ -72,14 +72,14 @@ pub(super) struct OpenHints {
 }
 
 impl Journalled for HintTables {
-    const TABLES: &'static [&'static str] = &[HINTS, ASIDE, USAGES, STAMPS];
+    const TABLES: &'static [&'static str] = &[HINTS, ASIDE, USAGES, METADATA];
 
     fn table(&self, name: &str) -> Table {
         match name {
             HINTS => self.hints,
             ASIDE => self.aside,
             USAGES => self.usages,
-            _ => self.stamps,
+            _ => self.metadata,
         }
     }
 
@@ -98,10 +98,10 @@ impl Reopen for HintTables {
     }
 
     fn reopen(&self) -> Result<Self, OpenError> {
-        let (env, [hints, aside, usages, stamps]) =
-            reopen(&self.env, &self.mapping.path, [HINTS, ASIDE, USAGES, STAMPS])?;
+        let (env, [hints, aside, usages, metadata]) =
+            reopen(&self.env, &self.mapping.path, [HINTS, ASIDE, USAGES, METADATA])?;
         let mapping = self.mapping.reopened(&env);
-        Ok(Self { env, hints, aside, usages, stamps, file: Arc::clone(&self.file), mapping })
+        Ok(Self { env, hints, aside, usages, metadata, file: Arc::clone(&self.file), mapping })
     }
 }
 
@@ -117,14 +117,14 @@ pub(super) fn make(identity: &StoreIdentity, data: &Path, map_bytes: u64) -> Res
 /// Creates empty tables, with the stamp of a data directory if one is given.
 pub(super) fn create(path: &Path, map_bytes: u64, identity: Option<&StoreIdentity>) -> Result<HintTables, OpenError> {
     let environment = Environment::open(path, map_bytes)?;
-    let (env, stamps) = (&environment.env, environment.stamps);
+    let (env, metadata) = (&environment.env, environment.metadata);
     let create = || {
         env.create_databases_and_commit(env.write_txn()?, |opener, transaction| -> heed::Result<_> {
             for name in [HINTS, ASIDE, USAGES] {
                 opener.create_database::<heed::types::Bytes, heed::types::Bytes>(transaction, Some(name))?;
             }
             if let Some(identity) = identity {
-                put_stamp(&stamps, transaction, STAMP, &identity.directory)?;
+                put_metadata(&metadata, transaction, METADATA_ENTRY, &identity.directory)?;
             }
             Ok(CommitOrAbort::<_, ()>::Commit(()))
         })
@@ -175,7 +175,7 @@ fn open_tables(directory: &Directory, map_bytes: u64) -> Result<HintTables, Open
     let environment = Environment::open(path, map_bytes)?;
     let tables = tables(&environment, &file)?;
     let transaction = tables.env.read_txn().map_err(OpenError::engine(path, "begin a transaction"))?;
-    let found = stamp(path, &environment.stamps, &transaction, STAMP)?;
+    let found = metadata_entry(path, &environment.metadata, &transaction, METADATA_ENTRY)?;
     if found != directory.identity.directory {
         let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let (found, expected) = (hex(found), hex(&directory.identity.directory));
@@ -210,7 +210,7 @@ fn tables(environment: &Environment, path: &Path) -> Result<HintTables, OpenErro
     };
     let file = env.try_clone_inner_file().map_err(OpenError::engine(path, "share the data file"))?;
     let mapping = Mapping::of(&env, path, Arc::clone(&environment.state), None);
-    Ok(HintTables { env, hints, aside, usages, stamps: environment.stamps, file: Arc::new(file), mapping })
+    Ok(HintTables { env, hints, aside, usages, metadata: environment.metadata, file: Arc::new(file), mapping })
 }
 
 /// The rows of all owners that have hints, as of the last checkpoint.

@@ -15,7 +15,7 @@ use super::{
     header::Header,
     page::Result,
     pages::Pages,
-    schema::STAMPS,
+    schema::METADATA,
 };
 use crate::error::PageError;
 
@@ -76,7 +76,7 @@ impl Pages<'_> {
         audit.tree(self, roots.main)?;
         for (name, tree) in &roots.tables {
             match audit.tree(self, *tree) {
-                Err(error) if name == STAMPS.as_bytes() => return Err(error),
+                Err(error) if name == METADATA.as_bytes() => return Err(error),
                 audited => damage = damage.or(audited.err()),
             }
         }

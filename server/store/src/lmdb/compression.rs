@@ -11,10 +11,10 @@ use dynamo::record;
 
 use super::{
     dictionaries::{self, COPIES, Copies, Usage, bucket_name, usage_name},
+    metadata::encode_metadata,
     packing,
     pages::Pages,
-    schema::{BLOCKS, RECORDS, STAMPS},
-    stamps::encode_stamp,
+    schema::{BLOCKS, METADATA, RECORDS},
     traits::Journalled,
 };
 use crate::{
@@ -57,7 +57,7 @@ pub(crate) fn compress(tables: &impl Journalled, changes: &mut Vec<StoredChange<
     if buckets.is_empty() {
         return Ok(());
     }
-    let (pages, mut encoder, mut stamps) = (Pages::mapped(tables)?, Encoder::default(), Vec::new());
+    let (pages, mut encoder, mut metadata) = (Pages::mapped(tables)?, Encoder::default(), Vec::new());
     let (state, has_room) = (&*tables.mapping().state, has_room(tables)?);
     for (bucket, BucketChanges { records, replaced, is_selected, has_damaged_copy }) in buckets {
         if !records.is_empty() || has_damaged_copy {
@@ -77,7 +77,7 @@ pub(crate) fn compress(tables: &impl Journalled, changes: &mut Vec<StoredChange<
                 }
                 let numbered = (0_u32..).map(|number| format!("{}{number}", usage_name(&bucket)));
                 let unused = numbered.filter(|name| !names.contains(name));
-                stamps.extend(unused.take(missing).map(|name| stamp(name, dictionary)));
+                metadata.extend(unused.take(missing).map(|name| metadata_entry(name, dictionary)));
             }
             encoder.set_dictionary(dictionary.as_deref());
         }
@@ -94,14 +94,17 @@ pub(crate) fn compress(tables: &impl Journalled, changes: &mut Vec<StoredChange<
             }
         }
         if before != (Usage { plain_bytes, stored_bytes }) {
-            stamps.push(stamp(usage_name(&bucket), [plain_bytes, stored_bytes].map(u64::to_le_bytes).as_flattened()));
+            metadata.push(metadata_entry(
+                usage_name(&bucket),
+                [plain_bytes, stored_bytes].map(u64::to_le_bytes).as_flattened(),
+            ));
             let mut stored = state.compression.stored();
             if !stored.contains(&bucket) {
                 Arc::make_mut(&mut stored).insert(bucket);
             }
         }
     }
-    changes.append(&mut stamps);
+    changes.append(&mut metadata);
     Ok(())
 }
 
@@ -179,9 +182,9 @@ fn stored_record<'p>(pages: &'p Pages<'_>, key: &[u8]) -> Option<Cow<'p, [u8]>> 
     packing::find_in_blocks(&pages.seek(BLOCKS, key).ok()?, key).ok()?
 }
 
-fn stamp(name: String, content: &[u8]) -> StoredChange<'static> {
-    let stamp = encode_stamp(&name, content);
-    (STAMPS, name.into_bytes().into(), Some(stamp.into()))
+fn metadata_entry(name: String, content: &[u8]) -> StoredChange<'static> {
+    let metadata_entry = encode_metadata(&name, content);
+    (METADATA, name.into_bytes().into(), Some(metadata_entry.into()))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::{borrow::Cow, ops::ControlFlow};
 
 use super::{
     file_state::Tree,
-    page::{Fence, Page, Reader, Result},
+    page::{KeyBounds, Page, Reader, Result},
 };
 use crate::error::PageError;
 
@@ -127,16 +127,16 @@ impl<'p> Cursor<'p> {
 
     /// Checks a page of the path, within the limits that the pages above give it.
     pub(super) fn check_page(&self, level: usize) -> Result<()> {
-        let mut fence: Fence<'_> = (None, None);
+        let mut bounds: KeyBounds<'_> = (None, None);
         for (page, at) in &self.path[..level] {
             if *at > 0 {
-                fence.0 = Some(page.node(*at)?.key);
+                bounds.0 = Some(page.node(*at)?.key);
             }
             if at + 1 < page.count {
-                fence.1 = Some(page.node(at + 1)?.key);
+                bounds.1 = Some(page.node(at + 1)?.key);
             }
         }
-        self.path[level].0.check(fence, self.tree.is_free_list)
+        self.path[level].0.check(bounds, self.tree.is_free_list)
     }
 
     /// The leaf and the position of the entry.

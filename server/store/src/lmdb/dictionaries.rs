@@ -13,7 +13,7 @@ use std::{collections::BTreeSet, ops::ControlFlow};
 use dynamo::{layout::bucket_of, record};
 use zstd::zstd_safe::{self, DDict};
 
-use super::{cursor::Cursor, page::Result, pages::Pages, schema::STAMPS, stamps::stamp_content};
+use super::{cursor::Cursor, metadata::metadata_content, page::Result, pages::Pages, schema::METADATA};
 use crate::format::compressed::Compressed;
 
 /// Sorts after all other stamps, so that no lookup of those meets a damaged dictionary.
@@ -71,26 +71,26 @@ pub(crate) fn scrub(pages: &Pages<'_>) -> Result<BTreeSet<String>> {
 pub(crate) fn usage(pages: &Pages<'_>, bucket: &str) -> Usage {
     let name = usage_name(bucket);
     let read = || {
-        let cursor = pages.seek(STAMPS, name.as_bytes()).ok()?;
+        let cursor = pages.seek(METADATA, name.as_bytes()).ok()?;
         cursor.key().ok()?.filter(|key| *key == name.as_bytes())?;
-        let stamp = cursor.value().ok()?;
-        let [plain, stored] = stamp_content(&name, &stamp)?.as_chunks().0 else { return None };
+        let metadata_entry = cursor.value().ok()?;
+        let [plain, stored] = metadata_content(&name, &metadata_entry)?.as_chunks().0 else { return None };
         Some(Usage { plain_bytes: u64::from_le_bytes(*plain), stored_bytes: u64::from_le_bytes(*stored) })
     };
     read().unwrap_or_default()
 }
 
 /// The number of stamps that this module describes.
-pub(crate) fn stamp_count(pages: &Pages<'_>) -> Result<u64> {
+pub(crate) fn metadata_count(pages: &Pages<'_>) -> Result<u64> {
     let mut count = 0;
-    visit_stamps(pages, PREFIX, |_, _| count += 1)?;
+    visit_metadata(pages, PREFIX, |_, _| count += 1)?;
     Ok(count)
 }
 
 /// The buckets that have had compressed records in a file.
 pub(super) fn buckets(pages: &Pages<'_>) -> Result<BTreeSet<String>> {
     let mut buckets = BTreeSet::new();
-    visit_stamps(pages, PREFIX, |name, _| {
+    visit_metadata(pages, PREFIX, |name, _| {
         buckets.extend(name[PREFIX.len()..].rsplit_once('/').map(|(bucket, _)| bucket.to_owned()));
     })?;
     Ok(buckets)
@@ -98,10 +98,15 @@ pub(super) fn buckets(pages: &Pages<'_>) -> Result<BTreeSet<String>> {
 
 pub(super) fn copies(pages: &Pages<'_>, bucket: &str) -> Result<Copies> {
     let (prefix, mut copies) = (usage_name(bucket), Copies::default());
-    visit_stamps(pages, &prefix, |name, cursor| {
+    visit_metadata(pages, &prefix, |name, cursor| {
         if name != prefix {
             copies.names.push(name.to_owned());
-            copies.sound.extend(cursor.value().ok().and_then(|stamp| stamp_content(name, &stamp).map(<[u8]>::to_vec)));
+            copies.sound.extend(
+                cursor
+                    .value()
+                    .ok()
+                    .and_then(|metadata_entry| metadata_content(name, &metadata_entry).map(<[u8]>::to_vec)),
+            );
         }
     })?;
     Ok(copies)
@@ -116,8 +121,8 @@ pub(super) fn bucket_name(in_record: &[u8]) -> Option<&str> {
     str::from_utf8(bucket_of(in_record)).ok()
 }
 
-fn visit_stamps(pages: &Pages<'_>, prefix: &str, mut visit: impl FnMut(&str, &Cursor<'_>)) -> Result<()> {
-    let visited = pages.seek(STAMPS, prefix.as_bytes())?.for_each(|cursor| {
+fn visit_metadata(pages: &Pages<'_>, prefix: &str, mut visit: impl FnMut(&str, &Cursor<'_>)) -> Result<()> {
+    let visited = pages.seek(METADATA, prefix.as_bytes())?.for_each(|cursor| {
         let Some(name) = cursor.key()?.filter(|name| name.starts_with(prefix.as_bytes())) else {
             return Ok(ControlFlow::Break(()));
         };

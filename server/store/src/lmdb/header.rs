@@ -146,7 +146,7 @@ mod tests {
         let tables = crate::lmdb::tables::Environment::open(directory, 1 << 24).unwrap();
         for round in 0..3_u8 {
             let mut transaction = tables.env.write_txn().unwrap();
-            tables.stamps.put(&mut transaction, b"round", &[round; 100]).unwrap();
+            tables.metadata.put(&mut transaction, b"round", &[round; 100]).unwrap();
             transaction.commit().unwrap();
         }
         directory.join("data.mdb")
@@ -198,7 +198,7 @@ mod tests {
         make_durable(&file, &before).unwrap();
         let tables = crate::lmdb::tables::Environment::open(directory.path(), 1 << 24).unwrap();
         let transaction = tables.env.read_txn().unwrap();
-        assert_eq!(tables.stamps.get(&transaction, b"round").unwrap(), Some(&[2; 100][..]));
+        assert_eq!(tables.metadata.get(&transaction, b"round").unwrap(), Some(&[2; 100][..]));
     }
 
     #[test]

@@ -11,9 +11,9 @@ use std::{borrow::Cow, collections::VecDeque, ops::ControlFlow};
 use super::{
     cursor::{Cursor, Visit},
     dictionaries,
+    metadata::metadata_content,
     pages::Pages,
-    schema::{BLOCKS, RECORDS, STAMP_IN_BLOCKS, STAMPS},
-    stamps::stamp_content,
+    schema::{BLOCKS, METADATA, METADATA_IN_BLOCKS, RECORDS},
 };
 use crate::{
     bug::{self, Bug},
@@ -112,8 +112,8 @@ pub(crate) fn walk(
     from: Option<&[u8]>,
     visit: &mut Visit<'_>,
 ) -> Result<bool, PageError> {
-    if table == STAMPS {
-        return pages.seek(STAMPS, from.unwrap_or_default())?.for_each(|cursor| {
+    if table == METADATA {
+        return pages.seek(METADATA, from.unwrap_or_default())?.for_each(|cursor| {
             let name = cursor.key()?.unwrap_or_default();
             let is_hidden = name.starts_with(dictionaries::PREFIX.as_bytes());
             Ok(if is_hidden { ControlFlow::Continue(()) } else { visit(name, &cursor.value()?) })
@@ -205,8 +205,8 @@ impl BlockReadAhead<'_, '_> {
 /// How many records the tables should have.
 pub(crate) fn records(pages: &Pages<'_>) -> Result<u64, PageError> {
     let mut in_blocks = None;
-    pages.walk(&pages.table(STAMPS)?, Some(STAMP_IN_BLOCKS.as_bytes()), &mut |_, stamp| {
-        in_blocks = counted(stamp);
+    pages.walk(&pages.table(METADATA)?, Some(METADATA_IN_BLOCKS.as_bytes()), &mut |_, metadata_entry| {
+        in_blocks = counted(metadata_entry);
         ControlFlow::Break(())
     })?;
     let in_blocks = in_blocks.map_or_else(|| count_in_blocks(pages), Ok)?;
@@ -224,8 +224,8 @@ fn count_in_blocks(pages: &Pages<'_>) -> Result<u64, PageError> {
 }
 
 /// The number of records in blocks; `None` if its stamp is damaged.
-pub(super) fn counted(stamp: &[u8]) -> Option<u64> {
-    stamp_content(STAMP_IN_BLOCKS, stamp)?.try_into().ok().map(u64::from_le_bytes)
+pub(super) fn counted(metadata_entry: &[u8]) -> Option<u64> {
+    metadata_content(METADATA_IN_BLOCKS, metadata_entry)?.try_into().ok().map(u64::from_le_bytes)
 }
 
 #[cfg(test)]

@@ -8,10 +8,10 @@ use dynamo::record;
 use heed::{MdbError, PutFlags, RwTxn};
 
 use super::{
+    metadata::put_metadata,
     packing::{SHORT_BYTES_MAX, counted},
     page,
-    schema::{BLOCKS, RECORDS, STAMP_IN_BLOCKS, STAMPS, Table, replace},
-    stamps::put_stamp,
+    schema::{BLOCKS, METADATA, METADATA_IN_BLOCKS, RECORDS, Table, replace},
     traits::Journalled,
 };
 use crate::{
@@ -109,7 +109,7 @@ impl RecordChanges {
             }
             replaced.into_iter().flatten().try_for_each(|old| blocks.delete(transaction, old).map(drop))?;
         }
-        count(&tables.table(STAMPS), transaction, added)
+        count(&tables.table(METADATA), transaction, added)
     }
 
     /// Leaves a damaged block as it is, and stores its changes in the table that is read first, so that LMDB does not
@@ -212,10 +212,10 @@ fn emptier_neighbour<'t>(
 }
 
 /// A damaged count stays as it is: whoever needs it counts the records.
-fn count(stamps: &Table, transaction: &mut RwTxn<'_>, added: i64) -> heed::Result<()> {
-    match stamps.get(transaction, STAMP_IN_BLOCKS.as_bytes())?.and_then(counted) {
+fn count(metadata: &Table, transaction: &mut RwTxn<'_>, added: i64) -> heed::Result<()> {
+    match metadata.get(transaction, METADATA_IN_BLOCKS.as_bytes())?.and_then(counted) {
         Some(before) if added != 0 => {
-            put_stamp(stamps, transaction, STAMP_IN_BLOCKS, &before.saturating_add_signed(added).to_le_bytes())
+            put_metadata(metadata, transaction, METADATA_IN_BLOCKS, &before.saturating_add_signed(added).to_le_bytes())
         }
         Some(_) | None => Ok(()),
     }

@@ -59,7 +59,7 @@ pub(super) struct Node<'n> {
 }
 
 /// The limits for all keys below a page: from the first on, and less than the second.
-pub(super) type Fence<'k> = (Option<&'k [u8]>, Option<&'k [u8]>);
+pub(super) type KeyBounds<'k> = (Option<&'k [u8]>, Option<&'k [u8]>);
 
 impl<'p> Reader<'p> {
     pub(super) fn new(file: &'p File, page_bytes: usize, end: u64) -> Self {
@@ -168,13 +168,13 @@ impl Page<'_> {
     }
 
     /// Checks the whole page: its nodes fill it exactly, and their keys ascend within the fence.
-    pub(super) fn check(&self, fence: Fence<'_>, is_free_list: bool) -> Result<()> {
+    pub(super) fn check(&self, bounds: KeyBounds<'_>, is_free_list: bool) -> Result<()> {
         let number = |key: &[u8]| <[u8; 8]>::try_from(key).ok().map(u64::from_ne_bytes);
         let order = |left: &[u8], right: &[u8]| match is_free_list {
             true => number(left).cmp(&number(right)),
             false => left.cmp(right),
         };
-        let (first, mut before, mut filled) = (usize::from(self.is_branch), fence.0, 0);
+        let (first, mut before, mut filled) = (usize::from(self.is_branch), bounds.0, 0);
         for at in 0..self.count {
             let node = self.node(at)?;
             let value_bytes = if self.is_branch { 0 } else { self.inline(&node)?.len() };
@@ -188,7 +188,7 @@ impl Page<'_> {
             }
             before = Some(node.key);
         }
-        if before.zip(fence.1).is_some_and(|(last, end)| order(last, end).is_ge()) {
+        if before.zip(bounds.1).is_some_and(|(last, end)| order(last, end).is_ge()) {
             return Err(self.error("its keys are not in order"));
         }
         if filled != self.bytes.len() - self.upper || self.is_branch && !is_free_list && self.count < 2 {

@@ -46,6 +46,6 @@ impl RawEngine {
     }
 
     fn table(&self) -> &Table {
-        &self.environment.stamps
+        &self.environment.metadata
     }
 }

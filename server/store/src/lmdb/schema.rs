@@ -10,8 +10,8 @@
 //! | shard | `trees` | from `0x41` on | [logs](crate::feed) of changed keys |
 //! | shard | `trees` | from `0x41ff` on | the [expiry index](crate::expiry) |
 //! | shard | `trees` | from `0x80` on | [indexes](crate::index::entries) of groups and buckets |
-//! | shard | `stamps` | name | stamp: the shard's number and directory, where it was closed, the journal's position, the number of records in blocks, the bytes of each bucket, and [compression dictionaries](super::dictionaries) |
-//! | node | `stamps` | name | stamp: the node's identity, its layouts, and what else it stores of the cluster's state |
+//! | shard | `metadata` | name | stamp: the shard's number and directory, where it was closed, the journal's position, the number of records in blocks, the bytes of each bucket, and [compression dictionaries](super::dictionaries) |
+//! | node | `metadata` | name | stamp: the node's identity, its layouts, and what else it stores of the cluster's state |
 //!
 //! A *stamp* is a small value with a name and a checksum that describes the node, the directory or a shard. The tables
 //! of the hints are described in [`crate::hints`].
@@ -30,7 +30,7 @@ pub(crate) const BLOCKS: &str = "blocks";
 pub(crate) const PARTITIONS: &str = "partitions";
 pub(crate) const CHANGES: &str = "changes";
 pub(crate) const TREES: &str = "trees";
-pub(crate) const STAMPS: &str = "stamps";
+pub(crate) const METADATA: &str = "stamps";
 
 /// In the table of trees, keys that begin with this byte or a higher one belong to indexes.
 pub(crate) const INDEXES: u8 = FEEDS + 1;
@@ -42,10 +42,10 @@ pub(crate) const FEEDS: u8 = 65;
 pub(crate) const EXPIRY: [u8; 2] = [FEEDS, u8::MAX];
 
 /// The stamp of a shard with the position at which it was closed.
-pub(crate) const STAMP_CLOSED: &str = "closed";
+pub(crate) const METADATA_CLOSED: &str = "closed";
 
 /// The stamp of a shard with the number of records in its blocks. It is created together with their table.
-pub(crate) const STAMP_IN_BLOCKS: &str = "blocked";
+pub(crate) const METADATA_IN_BLOCKS: &str = "blocked";
 
 /// A value that shrinks by more than this, an eighth of a page, may leave its page too empty.
 const SHRINK_BYTES: usize = 512;

@@ -15,8 +15,8 @@ use super::{
     guard, header,
     lock_file::{READERS_MAX, ReaderTable},
     mapping::Mapping,
-    schema::{BLOCKS, CHANGES, DATA_FILE, PARTITIONS, RECORDS, STAMP_IN_BLOCKS, STAMPS, TREES, Table},
-    stamps::put_stamp,
+    metadata::put_metadata,
+    schema::{BLOCKS, CHANGES, DATA_FILE, METADATA, METADATA_IN_BLOCKS, PARTITIONS, RECORDS, TREES, Table},
     traits::{Journalled, Reopen},
 };
 use crate::error::{OpenError, PageError};
@@ -34,7 +34,7 @@ const SLACK_BYTES: u64 = 128 << 10;
 #[derive(Clone, Debug)]
 pub(crate) struct Environment {
     pub(crate) env: Env<WithoutTls>,
-    pub(crate) stamps: Table,
+    pub(crate) metadata: Table,
     pub(crate) state: Arc<FileState>,
     /// The data file, for reserving space.
     pub(crate) file: Arc<File>,
@@ -48,7 +48,7 @@ pub(crate) struct Tables {
     pub(crate) partitions: Table,
     pub(crate) changes: Table,
     pub(crate) trees: Table,
-    pub(crate) stamps: Table,
+    pub(crate) metadata: Table,
     pub(crate) mapping: Mapping,
     /// The data file, for reading it page by page.
     pub(crate) file: Arc<File>,
@@ -60,12 +60,12 @@ impl Environment {
         let (env, state) = open_environment(directory, map_bytes, EnvFlags::empty())?;
         let create = || {
             env.create_databases_and_commit(env.write_txn()?, |opener, transaction| -> heed::Result<_> {
-                Ok(CommitOrAbort::<_, ()>::Commit(opener.create_database(transaction, Some(STAMPS))?))
+                Ok(CommitOrAbort::<_, ()>::Commit(opener.create_database(transaction, Some(METADATA))?))
             })
         };
-        let stamps = create().map_err(OpenError::engine(directory, "open its tables"))?.unwrap_commit();
+        let metadata = create().map_err(OpenError::engine(directory, "open its tables"))?.unwrap_commit();
         let file = env.try_clone_inner_file().map_err(OpenError::engine(directory, "share the data file"))?;
-        Ok(Self { env, stamps, state, file: Arc::new(file) })
+        Ok(Self { env, metadata, state, file: Arc::new(file) })
     }
 }
 
@@ -75,8 +75,8 @@ impl Reopen for Environment {
     }
 
     fn reopen(&self) -> Result<Self, OpenError> {
-        let (env, [stamps]) = reopen(&self.env, &self.env.path().join(DATA_FILE), [STAMPS])?;
-        Ok(Self { env, stamps, state: Arc::clone(&self.state), file: Arc::clone(&self.file) })
+        let (env, [metadata]) = reopen(&self.env, &self.env.path().join(DATA_FILE), [METADATA])?;
+        Ok(Self { env, metadata, state: Arc::clone(&self.state), file: Arc::clone(&self.file) })
     }
 }
 
@@ -111,15 +111,15 @@ impl Tables {
     /// Writes only to a shard that has never had a table of blocks.
     fn new(env: Env<WithoutTls>, state: Arc<FileState>) -> Result<Self, OpenError> {
         let path = env.path().join(DATA_FILE);
-        let [records, partitions, changes, trees, stamps] =
-            open_tables(&env, [RECORDS, PARTITIONS, CHANGES, TREES, STAMPS])?;
+        let [records, partitions, changes, trees, metadata] =
+            open_tables(&env, [RECORDS, PARTITIONS, CHANGES, TREES, METADATA])?;
         let file = env.try_clone_inner_file().map_err(OpenError::engine(&path, "share the data file"))?;
         if open_tables(&env, [BLOCKS]).is_err() {
-            add_blocks(&env, &stamps).map_err(OpenError::of_write(&path, &file, "create the table of blocks"))?;
+            add_blocks(&env, &metadata).map_err(OpenError::of_write(&path, &file, "create the table of blocks"))?;
         }
         let [blocks] = open_tables(&env, [BLOCKS])?;
         let mapping = Mapping::of(&env, &path, state, None);
-        let tables = Self { env, records, blocks, partitions, changes, trees, stamps, mapping, file: Arc::new(file) };
+        let tables = Self { env, records, blocks, partitions, changes, trees, metadata, mapping, file: Arc::new(file) };
         guard::seal(&tables);
         compression::open(&tables);
         Ok(tables)
@@ -127,15 +127,15 @@ impl Tables {
 }
 
 /// Does nothing if the stamp shows that the table was lost.
-fn add_blocks(env: &Env<WithoutTls>, stamps: &Table) -> heed::Result<()> {
+fn add_blocks(env: &Env<WithoutTls>, metadata: &Table) -> heed::Result<()> {
     let read = env.read_txn()?;
-    if stamps.get(&read, STAMP_IN_BLOCKS.as_bytes())?.is_some() {
+    if metadata.get(&read, METADATA_IN_BLOCKS.as_bytes())?.is_some() {
         return Ok(());
     }
     drop(read);
     let created = env.create_databases_and_commit(env.write_txn()?, |opener, transaction| -> heed::Result<_> {
         opener.create_database::<types::Bytes, types::Bytes>(transaction, Some(BLOCKS))?;
-        put_stamp(stamps, transaction, STAMP_IN_BLOCKS, &0_u64.to_le_bytes())?;
+        put_metadata(metadata, transaction, METADATA_IN_BLOCKS, &0_u64.to_le_bytes())?;
         Ok(CommitOrAbort::<_, ()>::Commit(()))
     });
     created.map(drop)
@@ -147,16 +147,16 @@ impl Reopen for Tables {
     }
 
     fn reopen(&self) -> Result<Self, OpenError> {
-        let (env, [records, blocks, partitions, changes, trees, stamps]) =
-            reopen(&self.env, &self.mapping.path, [RECORDS, BLOCKS, PARTITIONS, CHANGES, TREES, STAMPS])?;
+        let (env, [records, blocks, partitions, changes, trees, metadata]) =
+            reopen(&self.env, &self.mapping.path, [RECORDS, BLOCKS, PARTITIONS, CHANGES, TREES, METADATA])?;
         let mapping = self.mapping.reopened(&env);
         let file = Arc::clone(&self.file);
-        Ok(Self { env, records, blocks, partitions, changes, trees, stamps, mapping, file })
+        Ok(Self { env, records, blocks, partitions, changes, trees, metadata, mapping, file })
     }
 }
 
 impl Journalled for Tables {
-    const TABLES: &'static [&'static str] = &[RECORDS, BLOCKS, PARTITIONS, CHANGES, TREES, STAMPS];
+    const TABLES: &'static [&'static str] = &[RECORDS, BLOCKS, PARTITIONS, CHANGES, TREES, METADATA];
 
     fn table(&self, name: &str) -> Table {
         match name {
@@ -165,7 +165,7 @@ impl Journalled for Tables {
             PARTITIONS => self.partitions,
             CHANGES => self.changes,
             TREES => self.trees,
-            _ => self.stamps,
+            _ => self.metadata,
         }
     }
 

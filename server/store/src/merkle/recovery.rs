@@ -24,8 +24,8 @@ use crate::{
     format::partitioning::PartitionRows,
     limits::SCAN_RECORDS_MAX,
     lmdb::{
-        schema::{CHANGES, FEEDS, STAMP_CLOSED, STAMPS, TREES, parse_node_key},
-        stamps::parse_stamp,
+        metadata::parse_metadata,
+        schema::{CHANGES, FEEDS, METADATA, METADATA_CLOSED, TREES, parse_node_key},
         tables::Tables,
     },
     wal::{read_view::PagesView, shared_tables::SharedTables},
@@ -77,10 +77,11 @@ pub(crate) fn closed_at(tables: &SharedTables<Tables>) -> Result<Option<u64>, Op
     let current = tables.current();
     let path = current.env.path();
     let view = tables.view().map_err(OpenError::engine(path, "begin a transaction"))?;
-    let stamp = view.get(STAMPS, STAMP_CLOSED.as_bytes());
-    let stamp = stamp.map_err(|error| OpenError::Damaged { path: path.to_owned(), detail: error.to_string() })?;
-    let Some(stamp) = stamp else { return Ok(None) };
-    let position = <[u8; 8]>::try_from(parse_stamp(path, STAMP_CLOSED, &stamp)?);
+    let metadata_entry = view.get(METADATA, METADATA_CLOSED.as_bytes());
+    let metadata_entry =
+        metadata_entry.map_err(|error| OpenError::Damaged { path: path.to_owned(), detail: error.to_string() })?;
+    let Some(metadata_entry) = metadata_entry else { return Ok(None) };
+    let position = <[u8; 8]>::try_from(parse_metadata(path, METADATA_CLOSED, &metadata_entry)?);
     Ok(position.ok().map(u64::from_le_bytes))
 }
 

@@ -18,7 +18,7 @@ use dynamo::{ident::StoreKey, tick::Tick};
 
 use crate::{
     bug::{self, Bug},
-    lmdb::stamps::{encode_stamp, stamp_content},
+    lmdb::metadata::{encode_metadata, metadata_content},
     wall_clock::{tick, wall_ms},
 };
 
@@ -154,11 +154,11 @@ impl State {
         let cursor = self.cursor.map_or([0; 32], |cursor| cursor.0);
         let flags = [self.cursor.is_some(), self.is_requested, self.has_completed, self.has_gaps || self.has_damage]
             .map(u8::from);
-        encode_stamp(FILE, &[&cursor[..], &since_wall_ms.to_le_bytes(), &uptime_ms.to_le_bytes(), &flags].concat())
+        encode_metadata(FILE, &[&cursor[..], &since_wall_ms.to_le_bytes(), &uptime_ms.to_le_bytes(), &flags].concat())
     }
 
-    fn decode(stamp: &[u8]) -> Option<Self> {
-        let (cursor, rest) = stamp_content(FILE, stamp)?.split_first_chunk()?;
+    fn decode(metadata_entry: &[u8]) -> Option<Self> {
+        let (cursor, rest) = metadata_content(FILE, metadata_entry)?.split_first_chunk()?;
         let (since_wall_ms, rest) = rest.split_first_chunk()?;
         let (uptime_ms, rest) = rest.split_first_chunk()?;
         let [has_cursor, is_requested, has_completed, has_gaps] = rest.first_chunk::<4>()?.map(|flag| flag != 0);

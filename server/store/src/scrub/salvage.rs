@@ -22,7 +22,7 @@ use crate::{
         carving::Candidate,
         dictionaries, packing,
         pages::Pages,
-        schema::{CHANGES, DATA_FILE, PARTITIONS, RECORDS, STAMP_IN_BLOCKS, STAMPS},
+        schema::{CHANGES, DATA_FILE, METADATA, METADATA_IN_BLOCKS, PARTITIONS, RECORDS},
         tables::Tables,
     },
     shard::state::Shard,
@@ -98,9 +98,9 @@ fn copy(shard: &Shard, folder: &Path, journal_end: Position) -> Result<(), Box<d
     records(shard, &pages, source, &mut |key, _, record| batches.put(RECORDS, &key.0, record))?;
     // The hash trees are left out, and rebuilt from the records. The new blocks have their own count.
     let others = shard.tables.pages()?;
-    for table in [PARTITIONS, CHANGES, STAMPS] {
+    for table in [PARTITIONS, CHANGES, METADATA] {
         others.walk(table, None, &mut |key, value| {
-            if table != STAMPS || key != STAMP_IN_BLOCKS.as_bytes() {
+            if table != METADATA || key != METADATA_IN_BLOCKS.as_bytes() {
                 batches.put(table, key, value);
             }
             ControlFlow::Continue(())

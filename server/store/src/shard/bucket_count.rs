@@ -12,7 +12,9 @@ use bytes::Bytes;
 use dynamo::ident::StoreKey;
 
 use super::{
-    bucket_sizes::{BucketSizes, CountProgress, LAST_KEY, StoredSize, Sums, bucket_stamp_name, entries_stamp_name},
+    bucket_sizes::{
+        BucketSizes, CountProgress, LAST_KEY, StoredSize, Sums, bucket_metadata_name, entries_metadata_name,
+    },
     rows::ShardRows,
     state::Shard,
     writer::{Writer, commit},
@@ -92,10 +94,10 @@ impl Writer {
             let mut rows = ShardRows::begin(&shard).map_err(AbortReason::by_engine)?;
             for (bucket, sums) in some {
                 for (name, bytes) in
-                    [(bucket_stamp_name(bucket), sums.bytes), (entries_stamp_name(bucket), sums.entry_bytes)]
+                    [(bucket_metadata_name(bucket), sums.bytes), (entries_metadata_name(bucket), sums.entry_bytes)]
                 {
                     let bytes = u64::try_from(bytes).unwrap_or(0);
-                    rows.put_stamp(&name, StoredSize { bytes, position }.encode(&name));
+                    rows.put_metadata(&name, StoredSize { bytes, position }.encode(&name));
                 }
             }
             commit(rows, &shard, &mut self.log, &self.space)?;

@@ -20,8 +20,8 @@ use super::state::Shard;
 use crate::{
     format::key::Key,
     lmdb::{
-        schema::STAMPS,
-        stamps::{encode_stamp, stamp_content},
+        metadata::{encode_metadata, metadata_content},
+        schema::METADATA,
     },
     wal::read_view::{ReadError, View},
 };
@@ -99,25 +99,25 @@ impl CountProgress {
 
 impl StoredSize {
     pub(super) fn encode(self, name: &str) -> Vec<u8> {
-        encode_stamp(name, &[self.bytes.to_le_bytes(), self.position.to_le_bytes()].concat())
+        encode_metadata(name, &[self.bytes.to_le_bytes(), self.position.to_le_bytes()].concat())
     }
 
-    fn known_bytes(name: &str, stamp: &[u8]) -> Option<u64> {
-        Self::decode(name, stamp).filter(|size| size.position != UNKNOWN).map(|size| size.bytes)
+    fn known_bytes(name: &str, metadata_entry: &[u8]) -> Option<u64> {
+        Self::decode(name, metadata_entry).filter(|size| size.position != UNKNOWN).map(|size| size.bytes)
     }
 
     /// `None` if it is damaged.
-    pub(super) fn decode(name: &str, stamp: &[u8]) -> Option<Self> {
-        let (bytes, position) = stamp_content(name, stamp)?.split_first_chunk()?;
+    pub(super) fn decode(name: &str, metadata_entry: &[u8]) -> Option<Self> {
+        let (bytes, position) = metadata_content(name, metadata_entry)?.split_first_chunk()?;
         Some(Self { bytes: u64::from_le_bytes(*bytes), position: u64::from_le_bytes(position.try_into().ok()?) })
     }
 }
 
-pub(crate) fn bucket_stamp_name(bucket: &[u8]) -> String {
+pub(crate) fn bucket_metadata_name(bucket: &[u8]) -> String {
     format!("{PREFIX}{}", String::from_utf8_lossy(bucket))
 }
 
-pub(super) fn entries_stamp_name(bucket: &[u8]) -> String {
+pub(super) fn entries_metadata_name(bucket: &[u8]) -> String {
     format!("{ENTRIES_PREFIX}{}", String::from_utf8_lossy(bucket))
 }
 
@@ -127,39 +127,41 @@ impl Shard {
     }
 
     pub(crate) fn entry_bytes(&self, bucket: &[u8]) -> Option<u64> {
-        self.has_entry_sizes.load(Ordering::Acquire).then(|| self.stored_sum(&entries_stamp_name(bucket))).flatten()
+        self.has_entry_sizes.load(Ordering::Acquire).then(|| self.stored_sum(&entries_metadata_name(bucket))).flatten()
     }
 
     fn stored_sum(&self, name: &str) -> Option<u64> {
         let view = self.tables.view().ok()?;
-        let Some(stamp) = view.get(STAMPS, name.as_bytes()).ok()? else { return Some(0) };
-        StoredSize::known_bytes(name, &stamp)
+        let Some(metadata_entry) = view.get(METADATA, name.as_bytes()).ok()? else { return Some(0) };
+        StoredSize::known_bytes(name, &metadata_entry)
     }
 
     pub(crate) fn bucket_bytes_from(&self, beginning: &str) -> Option<u64> {
         let mut sum = self.has_bucket_sizes.load(Ordering::Acquire).then_some(0);
-        let mut add = |name: &[u8], stamp: &[u8]| {
+        let mut add = |name: &[u8], metadata_entry: &[u8]| {
             if sum.is_none() || !name.starts_with(beginning.as_bytes()) {
                 return ControlFlow::Break(());
             }
-            let bytes = StoredSize::known_bytes(&String::from_utf8_lossy(name), stamp);
+            let bytes = StoredSize::known_bytes(&String::from_utf8_lossy(name), metadata_entry);
             sum = sum.zip(bytes).map(|(sum, bytes)| sum + bytes);
             ControlFlow::Continue(())
         };
-        self.tables.view().ok()?.walk(STAMPS, beginning.as_bytes(), &mut add).ok()?;
+        self.tables.view().ok()?.walk(METADATA, beginning.as_bytes(), &mut add).ok()?;
         sum
     }
 
     /// Whether the sizes of buckets prove that this one has never had a record here.
     pub(crate) fn never_had(&self, bucket: &[u8]) -> bool {
-        let (name, mut is_absent) = (bucket_stamp_name(bucket), true);
-        let is_stamp = |name: &[u8], stamp: &[u8]| stamp_content(&String::from_utf8_lossy(name), stamp).is_some();
+        let (name, mut is_absent) = (bucket_metadata_name(bucket), true);
+        let is_metadata = |name: &[u8], metadata_entry: &[u8]| {
+            metadata_content(&String::from_utf8_lossy(name), metadata_entry).is_some()
+        };
         let first = |key: &[u8], _: Option<&[u8]>| {
             is_absent = key != name.as_bytes();
             ControlFlow::Break(())
         };
         let is_known = self.has_bucket_sizes.load(Ordering::Acquire) && !self.health.is_damaged();
-        let walk = |view: View<'_, _>| view.walk_verified(STAMPS, name.as_bytes(), true, is_stamp, first);
+        let walk = |view: View<'_, _>| view.walk_verified(METADATA, name.as_bytes(), true, is_metadata, first);
         is_known && matches!(self.tables.view().map(walk), Ok(Ok(true))) && is_absent
     }
 
@@ -167,16 +169,16 @@ impl Shard {
     pub(super) fn has_current_entry_sums(&self, buckets: &[Key]) -> bool {
         let Ok(view) = self.tables.view() else { return false };
         let position =
-            |name: String| Some(StoredSize::decode(&name, &view.get(STAMPS, name.as_bytes()).ok()??)?.position);
-        buckets.iter().all(|bucket| position(entries_stamp_name(bucket)) == position(bucket_stamp_name(bucket)))
+            |name: String| Some(StoredSize::decode(&name, &view.get(METADATA, name.as_bytes()).ok()??)?.position);
+        buckets.iter().all(|bucket| position(entries_metadata_name(bucket)) == position(bucket_metadata_name(bucket)))
     }
 
     /// The buckets that have a stored sum, and the highest of their positions.
     pub(crate) fn counted_buckets(&self) -> Result<(Vec<Key>, u64), ReadError> {
         let (mut buckets, mut newest) = (Vec::new(), 0);
-        self.tables.view()?.walk(STAMPS, PREFIX.as_bytes(), &mut |name, stamp| {
+        self.tables.view()?.walk(METADATA, PREFIX.as_bytes(), &mut |name, metadata_entry| {
             let Some(bucket) = name.strip_prefix(PREFIX.as_bytes()) else { return ControlFlow::Break(()) };
-            let size = StoredSize::decode(&bucket_stamp_name(bucket), stamp);
+            let size = StoredSize::decode(&bucket_metadata_name(bucket), metadata_entry);
             newest = size.map_or(UNKNOWN, |size| size.position.max(newest));
             buckets.push(bucket.into());
             ControlFlow::Continue(())

@@ -9,7 +9,7 @@ use std::{
 
 use dynamo::{ident::StoreKey, record};
 
-use super::{bucket_sizes::bucket_stamp_name, state::Shard};
+use super::{bucket_sizes::bucket_metadata_name, state::Shard};
 use crate::{
     bug::{self, Bug},
     format::changeset::Changeset,
@@ -164,7 +164,7 @@ impl Step<'_> {
                 job.bytes = bytes;
                 // If the entries account for all of a bucket's bytes, the shard need not be searched for more.
                 if let (Scope::Bucket(name), Phase::AddMissing, true) = (&scope, &job.phase, marker.is_complete)
-                    && self.shard.bucket_bytes(&bucket_stamp_name(name)) == Some(bytes)
+                    && self.shard.bucket_bytes(&bucket_metadata_name(name)) == Some(bytes)
                 {
                     job.phase = Phase::Done;
                 }
@@ -223,12 +223,12 @@ impl Step<'_> {
                 Ok(lacking == 0 || exists && bug::is_on(Bug::KeepEmptyMarker))
             }
             Scope::Bucket(name) => {
-                let own = self.shard.bucket_bytes(&bucket_stamp_name(name));
-                let sizes = own.zip(self.shard.bucket_bytes_from(&bucket_stamp_name(b"")));
+                let own = self.shard.bucket_bytes(&bucket_metadata_name(name));
+                let sizes = own.zip(self.shard.bucket_bytes_from(&bucket_metadata_name(b"")));
                 Ok(sizes.map_or(exists, |(own, all)| own * (BUCKET_SHARE >> u8::from(exists)) < all))
             }
             Scope::Cache(name) => {
-                let sizes = self.shard.entry_bytes(name).zip(self.shard.bucket_bytes(&bucket_stamp_name(name)));
+                let sizes = self.shard.entry_bytes(name).zip(self.shard.bucket_bytes(&bucket_metadata_name(name)));
                 Ok(sizes.map_or(exists, |(entries, all)| {
                     all.saturating_sub(entries) << u8::from(exists) >= CACHE_TOMBSTONE_BYTES_MIN.max(entries / 2)
                 }))

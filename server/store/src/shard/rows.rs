@@ -11,7 +11,7 @@ use dynamo::{
 };
 
 use super::{
-    bucket_sizes::{BucketSizes, StoredSize, UNKNOWN, bucket_stamp_name, entries_stamp_name},
+    bucket_sizes::{BucketSizes, StoredSize, UNKNOWN, bucket_metadata_name, entries_metadata_name},
     index_updates,
     state::{CommitEffects, Shard},
 };
@@ -22,8 +22,8 @@ use crate::{
     format::changeset::Changeset,
     index::entries::RecordChange,
     lmdb::{
-        schema::{PARTITIONS, RECORDS, STAMP_CLOSED, STAMPS, TREES, node_key, partition_key},
-        stamps::encode_stamp,
+        metadata::encode_metadata,
+        schema::{METADATA, METADATA_CLOSED, PARTITIONS, RECORDS, TREES, node_key, partition_key},
         tables::Tables,
     },
     merkle::{
@@ -199,15 +199,15 @@ impl<'e> ShardRows<'e> {
 
     /// Records that the shard was closed at a position.
     pub(super) fn put_closed(&mut self, position: u64) {
-        self.put_stamp(STAMP_CLOSED, encode_stamp(STAMP_CLOSED, &position.to_le_bytes()));
+        self.put_metadata(METADATA_CLOSED, encode_metadata(METADATA_CLOSED, &position.to_le_bytes()));
     }
 
-    pub(super) fn stamp(&self, name: &str) -> Result<Option<Bytes>, ReadError> {
-        self.edit.get(STAMPS, name.as_bytes())
+    pub(super) fn metadata_entry(&self, name: &str) -> Result<Option<Bytes>, ReadError> {
+        self.edit.get(METADATA, name.as_bytes())
     }
 
-    pub(super) fn put_stamp(&mut self, name: &str, stamp: Vec<u8>) {
-        self.edit.put(STAMPS, name.as_bytes(), stamp);
+    pub(super) fn put_metadata(&mut self, name: &str, metadata_entry: Vec<u8>) {
+        self.edit.put(METADATA, name.as_bytes(), metadata_entry);
     }
 
     /// To be called after the last change of a record.
@@ -291,10 +291,10 @@ impl<'e> ShardRows<'e> {
     pub(super) fn put_bucket_sizes(&mut self, position: u64) -> Result<(), ReadError> {
         for (bucket, change) in std::mem::take(&mut self.sizes).0 {
             if self.shard.has_bucket_sizes.load(Ordering::Relaxed) {
-                self.add_to_sum(&bucket_stamp_name(&bucket), change.bytes, position)?;
+                self.add_to_sum(&bucket_metadata_name(&bucket), change.bytes, position)?;
             }
             if self.shard.has_entry_sizes.load(Ordering::Relaxed) {
-                self.add_to_sum(&entries_stamp_name(&bucket), change.entry_bytes, position)?;
+                self.add_to_sum(&entries_metadata_name(&bucket), change.entry_bytes, position)?;
             }
         }
         Ok(())
@@ -302,11 +302,13 @@ impl<'e> ShardRows<'e> {
 
     fn add_to_sum(&mut self, name: &str, change: i64, position: u64) -> Result<(), ReadError> {
         let unknown = StoredSize { bytes: 0, position: UNKNOWN };
-        let before = self.stamp(name)?.map(|stamp| StoredSize::decode(name, &stamp).unwrap_or(unknown));
+        let before = self
+            .metadata_entry(name)?
+            .map(|metadata_entry| StoredSize::decode(name, &metadata_entry).unwrap_or(unknown));
         let bytes = before.map_or(0, |before| before.bytes).saturating_add_signed(change);
         let is_unknown = before.is_some_and(|before| before.position == UNKNOWN);
         let position = if is_unknown { UNKNOWN } else { position };
-        self.put_stamp(name, StoredSize { bytes, position }.encode(name));
+        self.put_metadata(name, StoredSize { bytes, position }.encode(name));
         Ok(())
     }
 }

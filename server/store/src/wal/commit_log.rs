@@ -37,11 +37,11 @@ use crate::{
     lmdb::{
         compression::{self, StoredChange},
         guard,
+        metadata::encode_metadata,
         packing_writer::{RecordChanges, put},
         pages::Pages,
-        schema::{RECORDS, STAMP_IN_BLOCKS, STAMPS},
+        schema::{METADATA, METADATA_IN_BLOCKS, RECORDS},
         space::{GROUP_BYTES_MIN, NoSpace, Space, SpaceNeeded, SpaceUsage},
-        stamps::encode_stamp,
         traits::Journalled,
     },
 };
@@ -50,7 +50,7 @@ use crate::{
 pub(crate) const FOLDER: &str = "journal";
 
 /// The position up to which the tables contain the journal.
-pub(super) const STAMP_JOURNAL: &str = "journal";
+pub(super) const METADATA_JOURNAL: &str = "journal";
 
 /// Creating a segment delays one group by some milliseconds, and takes this space also in a small store.
 const SEGMENT_BYTES: u64 = 2 << 20;
@@ -245,8 +245,8 @@ pub(crate) fn store_part<'c, T: Journalled>(
         .collect();
     compression::compress(tables, &mut stored)?;
     let changes = stored.iter().map(|(name, key, changed)| (*name, &key[..], changed.as_deref().map(<[u8]>::len)));
-    let stamps = [STAMP_IN_BLOCKS, STAMP_JOURNAL].map(|name| (STAMPS, name.as_bytes(), None));
-    let checked = guard::check_before_write(tables, changes.chain(stamps))?;
+    let metadata = [METADATA_IN_BLOCKS, METADATA_JOURNAL].map(|name| (METADATA, name.as_bytes(), None));
+    let checked = guard::check_before_write(tables, changes.chain(metadata))?;
     let mut transaction = tables.env().write_txn()?;
     let mut records = RecordChanges::default();
     for (name, key, changed) in &stored {
@@ -258,11 +258,11 @@ pub(crate) fn store_part<'c, T: Journalled>(
     }
     records.finish(tables, &mut transaction)?;
     if let Some(end) = end.filter(|end| end.0 == 0 || !bug::is_on(Bug::ForgetPosition)) {
-        let position = encode_stamp(STAMP_JOURNAL, &end.0.to_le_bytes());
-        tables.table(STAMPS).put(&mut transaction, STAMP_JOURNAL.as_bytes(), &position)?;
+        let position = encode_metadata(METADATA_JOURNAL, &end.0.to_le_bytes());
+        tables.table(METADATA).put(&mut transaction, METADATA_JOURNAL.as_bytes(), &position)?;
     }
     transaction.commit()?;
-    let position = end.map(|_| (STAMPS, Key::from(STAMP_JOURNAL.as_bytes())));
+    let position = end.map(|_| (METADATA, Key::from(METADATA_JOURNAL.as_bytes())));
     let changed = entries.iter().map(|&(name, key, _)| (name, key.clone()));
     tables.mapping().state.note_changes(changed.chain(position));
     checked.committed(tables);

@@ -41,7 +41,7 @@ use crate::{
     lmdb::{
         compression, dictionaries, packing,
         pages::Pages,
-        schema::{BLOCKS, RECORDS, STAMP_IN_BLOCKS, STAMPS},
+        schema::{BLOCKS, METADATA, METADATA_IN_BLOCKS, RECORDS},
         traits::{Journalled, Reopen},
     },
 };
@@ -343,7 +343,7 @@ impl<'c, C: Compactable> Compaction<'c, C> {
             (self.count, self.sum) = (self.count + 1, self.sum.wrapping_add(digest));
         }
         // The new blocks have their own count.
-        if table != STAMPS || key != STAMP_IN_BLOCKS.as_bytes() {
+        if table != METADATA || key != METADATA_IN_BLOCKS.as_bytes() {
             self.batch.put(table, key.into(), value);
         }
         Ok(())
@@ -367,9 +367,9 @@ impl<'c, C: Compactable> Compaction<'c, C> {
         for table in Self::copied_tables() {
             is_complete &= match table {
                 RECORDS => packing::records(&new)? == count,
-                STAMPS => {
-                    new.table(table)?.entries + dictionaries::stamp_count(&old)?
-                        == old.table(table)?.entries + dictionaries::stamp_count(&new)?
+                METADATA => {
+                    new.table(table)?.entries + dictionaries::metadata_count(&old)?
+                        == old.table(table)?.entries + dictionaries::metadata_count(&new)?
                 }
                 _ => new.table(table)?.entries == old.table(table)?.entries,
             };

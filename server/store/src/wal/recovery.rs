@@ -8,7 +8,7 @@ use journal::{Disk, Folder, Journal, JournalError, Position};
 
 use super::{
     checkpoint_policy::ENTRY_BYTES,
-    commit_log::{FOLDER, STAMP_JOURNAL, part_entries, settings, store_part},
+    commit_log::{FOLDER, METADATA_JOURNAL, part_entries, settings, store_part},
     read_view::{Value, View},
     shared_tables::has_failed,
 };
@@ -17,7 +17,7 @@ use crate::{
     disk::health::DAMAGE_MARKER,
     error::{OpenError, StorageErrorKind},
     format::changeset::Changeset,
-    lmdb::{schema::STAMPS, space::Space, stamps::stamp, traits::Journalled},
+    lmdb::{metadata::metadata_entry, schema::METADATA, space::Space, traits::Journalled},
 };
 
 /// More than storing a full journal can take.
@@ -115,7 +115,7 @@ pub(super) fn open_with<T: Journalled, D: Disk>(
 
 fn checkpoint_position(tables: &impl Journalled, path: &Path) -> Result<Position, OpenError> {
     let transaction = tables.env().read_txn().map_err(OpenError::engine(path, "begin a transaction"))?;
-    let stored = <[u8; 8]>::try_from(stamp(path, &tables.table(STAMPS), &transaction, STAMP_JOURNAL)?);
+    let stored = <[u8; 8]>::try_from(metadata_entry(path, &tables.table(METADATA), &transaction, METADATA_JOURNAL)?);
     let stored = stored.map_err(|_| damaged(path, "the checkpoint position is malformed"))?;
     Ok(Position(u64::from_le_bytes(stored)))
 }

@@ -91,18 +91,18 @@ fn exchange_sums(directory: &Path, prefix: &str, others: &[(Vec<u8>, Vec<u8>)]) 
     #[allow(unsafe_code)]
     let env = unsafe { options.map_size(1 << 30).max_dbs(8).open(path) }.unwrap();
     let open = env.open_databases_and_commit(env.read_txn().unwrap(), |opener, transaction| -> heed::Result<_> {
-        let stamps = opener.open_database::<types::Bytes, types::Bytes>(transaction, Some("stamps"))?;
-        Ok(CommitOrAbort::<_, ()>::Commit(stamps))
+        let metadata = opener.open_database::<types::Bytes, types::Bytes>(transaction, Some("stamps"))?;
+        Ok(CommitOrAbort::<_, ()>::Commit(metadata))
     });
-    let stamps = open.unwrap().unwrap_commit().unwrap();
+    let metadata = open.unwrap().unwrap_commit().unwrap();
     let mut transaction = env.write_txn().unwrap();
-    let sums = stamps.prefix_iter(&transaction, prefix.as_bytes()).unwrap().map(|entry| {
+    let sums = metadata.prefix_iter(&transaction, prefix.as_bytes()).unwrap().map(|entry| {
         let (name, sum) = entry.unwrap();
         (name.to_vec(), sum.to_vec())
     });
     let sums: Vec<_> = sums.collect();
-    sums.iter().for_each(|(name, _)| assert!(stamps.delete(&mut transaction, name).unwrap()));
-    others.iter().for_each(|(name, sum)| stamps.put(&mut transaction, name, sum).unwrap());
+    sums.iter().for_each(|(name, _)| assert!(metadata.delete(&mut transaction, name).unwrap()));
+    others.iter().for_each(|(name, sum)| metadata.put(&mut transaction, name, sum).unwrap());
     transaction.commit().unwrap();
     env.prepare_for_closing().wait();
     sums

@@ -18,7 +18,7 @@ mod full;
 mod harness;
 mod header;
 mod hint_crash;
-mod hint_harm;
+mod hint_damage;
 mod hints;
 mod moves;
 mod opening;
@@ -26,6 +26,7 @@ mod page_kinds;
 #[path = "../../../../tests/support/src/pages.rs"]
 #[allow(dead_code, unreachable_pub, reason = "shared with the tests of other crates")]
 mod pages;
+mod parent_directories;
 mod process;
 mod round_trip;
 mod sizes;
@@ -33,4 +34,3 @@ mod support;
 mod sweep;
 mod trees;
 mod upgrading;
-mod way;

@@ -21,7 +21,7 @@ use crate::{changing::Changing, figures::Finding, load::unhurried};
 const THINK: Duration = Duration::from_millis(400);
 
 /// How often the nodes' counters are read.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The interval of the clients' own checks for a newer layout.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
@@ -91,7 +91,7 @@ async fn change(ring: &Changing, watcher: &Client, clients: &[Client], name: &st
     let epoch = ring.commit(1).epoch;
     let decided = Instant::now();
     let mut counts = vec![before];
-    let mut ticks = interval(LOOK_EVERY);
+    let mut ticks = interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while clients.iter().any(|client| client.ring().epoch < epoch) && decided.elapsed() < TEST_TIMEOUT {
         ticks.tick().await;
@@ -102,7 +102,7 @@ async fn change(ring: &Changing, watcher: &Client, clients: &[Client], name: &st
     let after = count(watcher).await;
     counts.push(after);
     let rate = |pair: &[Count]| {
-        let seconds = pair[1].at.duration_since(pair[0].at).as_secs_f64().max(LOOK_EVERY.as_secs_f64());
+        let seconds = pair[1].at.duration_since(pair[0].at).as_secs_f64().max(POLL_INTERVAL.as_secs_f64());
         (pair[1].asked - pair[0].asked) as f64 / seconds
     };
     let peak = counts.windows(2).map(rate).fold(0.0, f64::max);

@@ -96,8 +96,8 @@ fn survey_seconds(nodes: usize, call_ms: [u32; ZONES]) -> f64 {
 
 fn plan_seconds(layout: &Layout) -> f64 {
     let (newcomer, mut staged) = (member(layout.members.len()), StagedChanges::default());
-    let stamp = staged.next_stamp(1, newcomer.id);
-    staged.stage(Change::Join(newcomer), stamp).expect("the node is valid");
+    let timestamp = staged.next_timestamp(1, newcomer.id);
+    staged.stage(Change::Join(newcomer), timestamp).expect("the node is valid");
     let report = RebalanceReport { epoch: layout.epoch, below: layout.partitions(), ..RebalanceReport::default() };
     let (began, mut progress) = (Instant::now(), ReportedProgress::new(layout));
     (0..layout.members.len() as u16).for_each(|node| progress.add_report(layout, NodeIndex(node), &report));

@@ -30,7 +30,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
     let (mut plan, mut extended) = (staged(seed), ADDITIONS);
     let faults: &[(Fault, u32)] = match bug {
         Bug::UpdateWithoutId | Bug::RetryAsFirstAttempt | Bug::LaneContinuesAfterRetry => DOUBTS,
-        Bug::PendingTwinsDropEachOther => {
+        Bug::PendingDuplicatesDropEachOther => {
             (extended.typed_keys, plan.levels, plan.clients) = (1, Levels { one: 2, ..ONE }, 6);
             (plan.think_ms, plan.timeout_ms) = (100, 1_000);
             &[(Fault::Loss, 250), (Fault::Delay, 600)]

@@ -80,7 +80,7 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::HintedSiblingNotLogged, "a key's newest value must be only in a hint for a minute, beside its last write"),
     (Bug::SweepForgetsUnlisted, "the last audits must find more hidden records than one sweep lists"),
     (Bug::UnreadPinSpent, "two retries must overwrite each other, beside a third with a higher fence"),
-    (Bug::RaisedClockRemovesTwin, "two retries must overwrite each other after a fast clock, beside a sibling"),
+    (Bug::RaisedClockRemovesDuplicate, "two retries must overwrite each other after a fast clock, beside a sibling"),
     (Bug::RetryForgetsSpentPin, "the checker lets a write return after a concurrent one has replaced it"),
     (Bug::ReapWithoutVotes, "a key's last write must fail, lose its only log, and spread by repair"),
     (Bug::HintLeftToRemovedNode, "all owners must be force-removed while the only other copy is in flight"),

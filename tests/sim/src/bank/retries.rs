@@ -56,7 +56,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             plan.faults.set(Fault::Reweight, 3_000);
             plan.faults.set(Fault::ClockJump, 1_000);
         }
-        Bug::TwinsCancelEachOther => {
+        Bug::DuplicatesCancelEachOther => {
             (plan.limits.memory, plan.mix.delete, plan.mix.delete_over, plan.keys) = (Memory::DEFAULT, 0, 0, 3);
             plan.levels = Levels { available: 400, ..plan.levels };
             plan.faults.set(Fault::Loss, 150);

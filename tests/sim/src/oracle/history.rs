@@ -79,7 +79,7 @@ struct Write {
     /// record drops the new version as a duplicate.
     is_revived: bool,
     /// It has no limit, and a record has kept it, although overwritten, because no other version was left.
-    was_last_twin: bool,
+    was_last_duplicate: bool,
     acknowledged: Option<Call>,
     mints: u32,
     last_minted_us: u64,
@@ -158,7 +158,7 @@ impl History {
             is_rewritten: false,
             is_spent: false,
             is_revived: false,
-            was_last_twin: false,
+            was_last_duplicate: false,
             value,
             replaces,
             began_us,
@@ -207,7 +207,7 @@ impl History {
                 remembered.push((at, version.clone()));
             }
             let write = &mut self.writes[at];
-            write.was_last_twin |= write.is_released
+            write.was_last_duplicate |= write.is_released
                 && write.mints > 1
                 && object.versions.len() == 1
                 && version.fingerprint().is_some_and(|hash| object.is_spent(hash));
@@ -334,11 +334,11 @@ impl History {
         // Replacing one version of a write drops its twins, which may have replaced newer values than it has.
         let mut reach_us = survivors.iter().map(|write| self.reach_us(write)).max()?;
         let mut suspects = survivors.to_vec();
-        for twin in self.writes.iter().filter(|write| write.mints > 1 && !std::ptr::eq(*write, lost)) {
+        for duplicate in self.writes.iter().filter(|write| write.mints > 1 && !std::ptr::eq(*write, lost)) {
             // A write that it has replaced can drop it too.
-            if twin.began_us <= reach_us || twin.is_repeated || twin.is_revived {
-                reach_us = reach_us.max(self.reach_us(twin));
-                suspects.push(twin);
+            if duplicate.began_us <= reach_us || duplicate.is_repeated || duplicate.is_revived {
+                reach_us = reach_us.max(self.reach_us(duplicate));
+                suspects.push(duplicate);
             }
         }
         let lacks_fence = |by: &&Write| match by.lacks_fence() {
@@ -363,9 +363,9 @@ impl History {
 
     /// The last twin gives way to any sibling, and what it had replaced stays gone.
     fn excuse_cycle(&self, lost: &Write, survivors: &[&Write]) -> Option<Exemption> {
-        let is_replaced = self.writes.iter().any(|by| by.was_last_twin && self.may_replace(by, lost));
-        let has_sibling = survivors.iter().any(|it| !it.was_last_twin && it.last_minted_us >= lost.began_us);
-        ((lost.was_last_twin || is_replaced) && has_sibling).then_some(Exemption::ReleasedRetriesCancel)
+        let is_replaced = self.writes.iter().any(|by| by.was_last_duplicate && self.may_replace(by, lost));
+        let has_sibling = survivors.iter().any(|it| !it.was_last_duplicate && it.last_minted_us >= lost.began_us);
+        ((lost.was_last_duplicate || is_replaced) && has_sibling).then_some(Exemption::ReleasedRetriesCancel)
     }
 
     /// A value must not be shown after a write that had to replace it was acknowledged.

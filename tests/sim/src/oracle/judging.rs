@@ -67,7 +67,7 @@ impl Oracle {
     }
 
     /// Whether an overwritten put of the key may return as a sibling.
-    pub fn excuses_twin(&self, key: KeyNumber) -> bool {
+    pub fn excuses_duplicate(&self, key: KeyNumber) -> bool {
         Exemption::PinsOverflowed.excuses(self.keys[key].history.pins_overflowed)
     }
 
@@ -390,7 +390,7 @@ impl Oracle {
     pub fn must_be_listed(&self, key: KeyNumber, began_us: u64) -> bool {
         let (truth, quorum) = (&self.keys[key], self.demand(&Consistency::ATOMIC));
         let is_safe = |dots: &Dots| {
-            let heirs = self.with_replacing_twins(key, dots);
+            let heirs = self.with_replacing_duplicates(key, dots);
             let is_revised = |one: &Minting| truth.revisions.iter().any(|it| it.put == one.op);
             let mut ending = truth
                 .minted
@@ -411,14 +411,14 @@ impl Oracle {
     }
 
     /// Adds all versions of the retried writes that have replaced these dots: deleting one of them removes the others.
-    fn with_replacing_twins(&self, key: KeyNumber, dots: &Dots) -> Dots {
+    fn with_replacing_duplicates(&self, key: KeyNumber, dots: &Dots) -> Dots {
         let mut heirs = dots.clone();
         let mintings = self.keys[key].minted.iter().map(|it| (&it.removes, &self.ops[it.op].dots));
-        let retried: Vec<_> = mintings.filter(|(_, twins)| twins.iter().nth(1).is_some()).collect();
-        while let Some((_, twins)) =
-            retried.iter().find(|(removes, twins)| removes.meets(&heirs) && !heirs.includes(twins))
+        let retried: Vec<_> = mintings.filter(|(_, duplicates)| duplicates.iter().nth(1).is_some()).collect();
+        while let Some((_, duplicates)) =
+            retried.iter().find(|(removes, duplicates)| removes.meets(&heirs) && !heirs.includes(duplicates))
         {
-            heirs.unite(twins);
+            heirs.unite(duplicates);
         }
         heirs
     }

@@ -49,7 +49,7 @@ impl Oracle {
         replaced.subtract(&self.standing(key, &object));
         let truth = &mut self.keys[key];
         truth.history.reaped();
-        truth.reaped_fence = truth.reaped_fence.max(object.fence());
+        truth.reaped_fence = truth.reaped_fence.max(object.write_fence());
         truth.forgotten.unite(&known);
         // A record may cover what was reaped before, without having replaced it.
         replaced.subtract(&truth.dead);
@@ -113,7 +113,7 @@ impl Oracle {
             winner.content.bytes().into_iter().for_each(|_| self.check_expired(key, winner, "collapsed"));
             let (truth, from_ms) = (&mut self.keys[key], hlc::wall_ms_of(winner.clock) + grace_ms);
             truth.history.reaped();
-            truth.reaped_fence = truth.reaped_fence.max(full.fence());
+            truth.reaped_fence = truth.reaped_fence.max(full.write_fence());
             for number in changed.iter() {
                 self.ops[truth.minted[number].op].new_write_from_ms.get_or_insert(if grace_ms > 0 {
                     from_ms

@@ -156,7 +156,7 @@ impl Oracle {
             (value, expires, kept) = (version.content.bytes().cloned(), version.expires, left);
         } else if let Entitled::Revision(put) = self.ops[op].entitled {
             self.revised(key, put, write, &known);
-        } else if self.is_needless_twin(key, op, write, &known) {
+        } else if self.is_needless_duplicate(key, op, write, &known) {
             let text = self.text(op);
             self.broken(Invariant::I4, || format!("{text} was minted again, although it stands where its retry came"));
         }
@@ -173,7 +173,7 @@ impl Oracle {
         removes.unite(&self.pruned(key, write, &before, minted));
         removes.subtract(&kept);
         self.dots.insert(dot, (key, number));
-        self.seen.twins += u64::from(!self.ops[op].dots.is_empty());
+        self.seen.duplicates += u64::from(!self.ops[op].dots.is_empty());
         self.ops[op].dots.insert(number);
         let (clock, truth) = (minted.clock, &mut self.keys[key]);
         truth.expiries.observe(dot, clock, expires);
@@ -193,7 +193,7 @@ impl Oracle {
     }
 
     /// Whether a write already has a version among `known`. A put may replace that along with another write.
-    fn is_needless_twin(&self, key: KeyNumber, op: usize, write: &Write, known: &Dots) -> bool {
+    fn is_needless_duplicate(&self, key: KeyNumber, op: usize, write: &Write, known: &Dots) -> bool {
         let (expected, own) = (self.expected(key, known), &self.ops[op].dots);
         let actor = |number: usize| self.keys[key].minted[number].dot.actor;
         let is_missed = |it: usize| {

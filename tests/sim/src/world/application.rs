@@ -178,7 +178,7 @@ impl Application {
             let deletes = self.call(owner, move |world, node| world.select_deletes(node, deletion, bucket, &cursor));
             deletion.run(deletes.await.map_err(Error::from_failure)?, &execute).await.map(drop)
         };
-        if self.frontend.tour(visit).await.is_ok() {
+        if self.frontend.partition_scan(visit).await.is_ok() {
             let mut world = self.world();
             world.figures.sometimes.buckets_emptied += 1;
             if let Some(key) = world.live_since(bucket, began_us).pop() {

@@ -68,7 +68,7 @@ impl World {
                 });
             }
             for Effect { call, ask } in effects.drain(..) {
-                if let Some(answer) = self.carry_out_ask(node, call, ask) {
+                if let Some(answer) = self.execute_ask(node, call, ask) {
                     inputs.push_back(Input::Answer { call, answer });
                 }
             }
@@ -77,7 +77,7 @@ impl World {
     }
 
     /// Carries out a request of a node's maintenance; returns the answer if there is one at once.
-    fn carry_out_ask(&mut self, node: usize, call: CallId, ask: RoundRequest) -> Option<RoundAnswer> {
+    fn execute_ask(&mut self, node: usize, call: CallId, ask: RoundRequest) -> Option<RoundAnswer> {
         let caller = Caller::Maintenance(call);
         match ask {
             RoundRequest::LocalTree { question } => {

@@ -318,7 +318,7 @@ impl World {
         let now = self.now();
         let effects = self.clients[client].machine.advance(now);
         for effect in effects {
-            self.carry_out_for(client, effect);
+            self.execute_for(client, effect);
         }
         let Some(next) = self.clients[client].machine.next_event() else { return };
         let at_us = (next.as_micros() as u64 + 1).max(self.now_us + 1);
@@ -328,7 +328,7 @@ impl World {
         }
     }
 
-    fn carry_out_for(&mut self, client: usize, effect: MachineEffect) {
+    fn execute_for(&mut self, client: usize, effect: MachineEffect) {
         let party = self.plan.nodes + client;
         match effect {
             MachineEffect::Connect(node) => {

@@ -342,9 +342,9 @@ impl World {
     }
 
     /// Performs effects that do not answer an input.
-    pub(super) fn carry_out_all(&mut self, node: usize, effects: Vec<Effect>) {
+    pub(super) fn execute_all(&mut self, node: usize, effects: Vec<Effect>) {
         let mut inputs = VecDeque::new();
-        effects.into_iter().for_each(|effect| self.carry_out(node, effect, &mut inputs));
+        effects.into_iter().for_each(|effect| self.execute(node, effect, &mut inputs));
         inputs.into_iter().for_each(|input| self.drive(node, input));
         self.arm(node);
     }
@@ -358,7 +358,7 @@ impl World {
             let Some(process) = self.nodes[node].process.as_mut() else { return };
             process.coordinator.step(tick, input, &mut effects);
             for effect in effects.drain(..) {
-                self.carry_out(node, effect, &mut inputs);
+                self.execute(node, effect, &mut inputs);
             }
         }
         self.arm(node);
@@ -378,7 +378,7 @@ impl World {
         }
     }
 
-    fn carry_out(&mut self, node: usize, effect: Effect, inputs: &mut VecDeque<Input>) {
+    fn execute(&mut self, node: usize, effect: Effect, inputs: &mut VecDeque<Input>) {
         match effect {
             Effect::LocalRead { call, operation }
                 if is_read(&operation.action) && self.is_behind(node, &operation.view) =>

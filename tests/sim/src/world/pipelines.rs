@@ -44,8 +44,9 @@ impl World {
             let Ok(Reply { outcome: Outcome::Found { siblings, .. }, .. }) = result else { continue };
             for put in (0..calls.len()).filter(|at| siblings.iter().any(|it| it.value == calls[*at].action.payload())) {
                 let is_replaced = is_stored(put) && (put + 1..get).any(is_stored);
-                let is_excused =
-                    |oracle: &mut Oracle| oracle.excuses_loss(key) || siblings.len() > 1 && oracle.excuses_twin(key);
+                let is_excused = |oracle: &mut Oracle| {
+                    oracle.excuses_loss(key) || siblings.len() > 1 && oracle.excuses_duplicate(key)
+                };
                 if put > get || is_replaced && !is_excused(&mut self.oracle) {
                     self.oracle.broken(Invariant::I37, || format!("key {key}: call {get} has read call {put}"));
                 }

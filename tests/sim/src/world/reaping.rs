@@ -264,7 +264,7 @@ impl World {
     pub(super) fn approach_fences(&mut self) {
         let records = self.nodes.iter().flat_map(|node| &node.disk.records);
         let objects = records.filter_map(|(key, bytes)| Some(record::decode(key, bytes).ok()?.object));
-        let fence = objects.map(|object| object.fence()).max().unwrap_or(0);
+        let fence = objects.map(|object| object.write_fence()).max().unwrap_or(0);
         let due_ms = hlc::wall_ms_of(fence.saturating_sub(reap::FENCE_AHEAD_MAX)) + 1;
         for node in 0..self.plan.nodes {
             let behind_ms = due_ms.saturating_sub(self.nodes[node].system_ms(self.now_us));

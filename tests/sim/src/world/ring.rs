@@ -146,7 +146,7 @@ impl World {
         if let Some(process) = self.nodes[node].process.as_mut() {
             process.coordinator.set_ring(tick, me, Arc::clone(&ring), &mut effects);
         }
-        self.carry_out_all(node, effects);
+        self.execute_all(node, effects);
         for row in &rows {
             self.drive(node, Input::View { view: row.view });
         }

@@ -479,7 +479,9 @@ impl World {
                 .min()
                 .filter(|_| !self.watches.is_ending)
                 .unwrap_or(process.next_request),
-            is_fenced: self.position(node, node).is_some_and(|me| watch::is_fenced(state.ring.newest(), me, fence)),
+            has_view_fence: self
+                .position(node, node)
+                .is_some_and(|me| watch::has_view_fence(state.ring.newest(), me, fence)),
             departed: self.departed_at(node),
             has_primary_moved: watch::has_primary_moved(request.log, self.served_log(node)),
             replicated_since: watch::replicated_since(&state.ring),

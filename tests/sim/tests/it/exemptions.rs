@@ -8,7 +8,7 @@ use sim::{
 };
 
 #[test]
-fn a_twin_returns_as_a_sibling_only_after_pins_overflow() {
+fn a_duplicate_returns_as_a_sibling_only_after_pins_overflow() {
     // Overflows, and reads that show a twin. The oracle checks that it replaces nothing.
     let run = |seed, pins_max| {
         let plan = Plan { replicas: 3, expiring: 0, faults: Faults::NONE, reaping: Reaping::OFF, ..Plan::new(seed) };

@@ -644,7 +644,7 @@ fn an_operators_run_continues_for_hidden_records_past_the_limit_of_a_sweep() {
 }
 
 #[test]
-fn a_scan_omits_a_key_whose_retried_put_was_deleted_through_its_twin() {
+fn a_scan_omits_a_key_whose_retried_put_was_deleted_through_its_duplicate() {
     sound(Options { is_ring: true, is_extended: true, ..options() }.recorded_plan(70_011_189));
 }
 

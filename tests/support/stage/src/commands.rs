@@ -16,7 +16,7 @@ use serde_json::{Map, Value, json};
 use stage::{Act, Cluster, Node, notation};
 
 /// Runs one command. The error says what is invalid; then nothing was done.
-pub(crate) fn carry_out(cluster: &Cluster, command: &Value) -> Result<Value, String> {
+pub(crate) fn execute(cluster: &Cluster, command: &Value) -> Result<Value, String> {
     let fields = command.as_object().ok_or("a command is an object")?;
     let name = fields.get("do").and_then(Value::as_str).ok_or("a command has a do")?;
     match name {

@@ -24,7 +24,7 @@ fn main() {
     for line in std::io::stdin().lock().lines() {
         let Ok(line) = line else { return };
         let (id, answer) = match serde_json::from_str::<Value>(&line) {
-            Ok(command) => (command["id"].clone(), commands::carry_out(&cluster, &command)),
+            Ok(command) => (command["id"].clone(), commands::execute(&cluster, &command)),
             Err(error) => (Value::Null, Err(error.to_string())),
         };
         let mut answer = answer.unwrap_or_else(|slip| json!({ "error": slip }));

@@ -32,7 +32,7 @@ impl Map {
         self.0.lock().unwrap().writes
     }
 
-    pub fn carry_out(&self, operation: &Operation) -> Reply {
+    pub fn execute(&self, operation: &Operation) -> Reply {
         let mut state = self.0.lock().unwrap();
         let outcome = match &operation.action {
             Action::Get { without_values } => state.get(&operation.address, *without_values),

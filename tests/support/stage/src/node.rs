@@ -151,8 +151,8 @@ impl Service {
         ReplyHeader { epoch, coordinator: Some(self.index), server_micros: 1, region_term, ..ReplyHeader::default() }
     }
 
-    fn carry_out(&self, operations: &[Operation]) -> Vec<Reply> {
-        operations.iter().map(|operation| self.control.map.carry_out(operation)).collect()
+    fn execute_all(&self, operations: &[Operation]) -> Vec<Reply> {
+        operations.iter().map(|operation| self.control.map.execute(operation)).collect()
     }
 }
 
@@ -217,17 +217,17 @@ impl kv::Server for Service {
         let act = (self.control.script.lock().unwrap())(&operations);
         let fail = |failure: Failure| Reply { outcome: Outcome::Failed(failure), receipt: Default::default() };
         let replies = match act {
-            Act::Serve => self.carry_out(&operations),
+            Act::Serve => self.execute_all(&operations),
             Act::ServeAfter(pause) => {
                 tokio::time::sleep(pause).await;
-                self.carry_out(&operations)
+                self.execute_all(&operations)
             }
             Act::Fail(failure) => operations.iter().map(|_| fail(failure.clone())).collect(),
             Act::Refuse(failure) => vec![fail(failure)],
             Act::Answer(reply) => operations.iter().map(|_| (*reply).clone()).collect(),
             Act::Hang => std::future::pending().await,
             Act::ServeAndHangUp => {
-                self.carry_out(&operations);
+                self.execute_all(&operations);
                 self.hang_up.notify_one();
                 std::future::pending().await
             }
@@ -235,7 +235,7 @@ impl kv::Server for Service {
                 self.hang_up.notify_one();
                 std::future::pending().await
             }
-            Act::Damage => self.carry_out(&operations).into_iter().map(damaged).collect(),
+            Act::Damage => self.execute_all(&operations).into_iter().map(damaged).collect(),
         };
         let mut reply = results.get().init_reply();
         self.header().encode(reply.reborrow().init_header());

@@ -165,16 +165,16 @@ fn a_resumed_watch_reports_a_gap_if_the_only_node_that_logged_an_unverified_chan
 #[test]
 fn a_needed_log_that_was_read_to_its_fence_can_leave_while_another_is_awaited() {
     assert_noticed(Bug::WatchNeedsFinishedLog, || {
-        for is_fenced in [true, false] {
+        for has_view_fence in [true, false] {
             let mut world = World::new(4);
             let token = Token { needed: [1, 4].into(), ..world.merger.token() };
             world.merger = Merger::new(world.layout.clone(), Some(&token));
-            (world.nodes[0].is_cut, world.nodes[3].is_fenced) = (true, is_fenced);
+            (world.nodes[0].is_cut, world.nodes[3].has_view_fence) = (true, has_view_fence);
             world.poll();
             world.change_layout(1, |layout| layout.members[3].state = MemberState::Gone);
             world.poll();
             world.resume();
-            assert_eq!(world.merger.is_incomplete(), !is_fenced);
+            assert_eq!(world.merger.is_incomplete(), !has_view_fence);
         }
     });
 }

@@ -174,7 +174,7 @@ fn gossip(node: &NodeParts, known: &RingSnapshot) -> Vec<CodedWarning> {
             if silent.len() > LISTED_PEERS_MAX { list(&silent) } else { silent.join(", ") },
         )));
     }
-    if node.gossip.has_twin() {
+    if node.gossip.has_duplicate() {
         let text = "another process is running with this node's identity; stop one of the two";
         warnings.push(Code::DuplicateIdentity.warning(text));
     }

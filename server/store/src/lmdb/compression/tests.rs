@@ -280,7 +280,7 @@ fn a_dictionary_survives_the_loss_of_one_copy_and_the_next_write_or_scrub_replac
     let tables = store.shard(0).tables.current();
     for (name, is_scrub) in [(b"zstd/b/0", false), (b"zstd/b/1", true)] {
         let mut transaction = tables.env.write_txn().unwrap();
-        tables.stamps.put(&mut transaction, name, b"noise").unwrap();
+        tables.metadata.put(&mut transaction, name, b"noise").unwrap();
         transaction.commit().unwrap();
         assert_eq!(corrupt(&store, 0..KEYS), 0);
         if is_scrub {

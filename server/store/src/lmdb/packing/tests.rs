@@ -18,7 +18,7 @@ use crate::{
     limits::MAP_BYTES,
     lmdb::{
         packing_writer::RecordChanges,
-        schema::{DATA_FILE, RECORDS, STAMP_IN_BLOCKS},
+        schema::{DATA_FILE, METADATA_IN_BLOCKS, RECORDS},
         tables::Tables,
         traits::Journalled,
     },
@@ -200,14 +200,16 @@ fn a_block_whose_page_claims_its_neighbours_is_never_freed() {
 
 #[test]
 fn records_are_counted_where_their_count_is_damaged_or_lost() {
-    for stamp in [Some(&b"noise"[..]), None] {
+    for metadata_entry in [Some(&b"noise"[..]), None] {
         let directory = tempfile::tempdir().unwrap();
         let tables = created(directory.path());
         let raw = tables.current();
         damaged(&tables, |_| {});
-        let (mut transaction, name) = (raw.env.write_txn().unwrap(), STAMP_IN_BLOCKS.as_bytes());
-        raw.stamps.delete(&mut transaction, name).unwrap();
-        stamp.iter().for_each(|stamp| raw.stamps.put(&mut transaction, name, stamp).unwrap());
+        let (mut transaction, name) = (raw.env.write_txn().unwrap(), METADATA_IN_BLOCKS.as_bytes());
+        raw.metadata.delete(&mut transaction, name).unwrap();
+        metadata_entry
+            .iter()
+            .for_each(|metadata_entry| raw.metadata.put(&mut transaction, name, metadata_entry).unwrap());
         transaction.commit().unwrap();
         drop((raw, tables));
         let tables = SharedTables::new(Tables::open(directory.path(), MAP_BYTES).unwrap());

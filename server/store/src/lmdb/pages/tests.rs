@@ -24,7 +24,7 @@ fn filled(directory: &std::path::Path) -> (Environment, BTreeMap<Vec<u8>, Vec<u8
         for number in 0..900_u32 {
             let key = (number.wrapping_mul(2_654_435_761) ^ round).to_be_bytes().repeat(8);
             let value = vec![round as u8; if number % 50 == 0 { 9_000 } else { (number % 200) as usize }];
-            environment.stamps.put(&mut transaction, &key, &value).unwrap();
+            environment.metadata.put(&mut transaction, &key, &value).unwrap();
             model.insert(key, value);
         }
         transaction.commit().unwrap();
@@ -68,10 +68,10 @@ fn a_file_is_truncated_if_it_lacks_a_page_in_use_and_not_if_lmdb_left_free_ones_
     // From the 256th transaction on, the keys of the list of free pages do not ascend as bytes.
     for round in 0..260_u32 {
         let mut transaction = environment.env.write_txn().unwrap();
-        environment.stamps.put(&mut transaction, &round.to_be_bytes(), &[1; 3_000]).unwrap();
+        environment.metadata.put(&mut transaction, &round.to_be_bytes(), &[1; 3_000]).unwrap();
         let longer_than_all_before = 4_000 << round.saturating_sub(250);
-        environment.stamps.put(&mut transaction, b"passing", &vec![1; longer_than_all_before]).unwrap();
-        environment.stamps.delete(&mut transaction, b"passing").unwrap();
+        environment.metadata.put(&mut transaction, b"passing", &vec![1; longer_than_all_before]).unwrap();
+        environment.metadata.delete(&mut transaction, b"passing").unwrap();
         transaction.commit().unwrap();
         let (header, file) = (header::read(&path, &environment.file).unwrap(), &*environment.file);
         let length = file.metadata().unwrap().len();

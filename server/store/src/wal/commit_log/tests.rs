@@ -17,15 +17,15 @@ use journal::{Journal, Position};
 use proptest::prelude::{Just, ProptestConfig, Strategy, any, prop_oneof, proptest};
 
 use super::{
-    CommitLog, FOLDER, IDLE_JOURNAL_BYTES, JOURNAL_IDLE, SEGMENT_BYTES, STAMP_JOURNAL, create, settings, store,
+    CommitLog, FOLDER, IDLE_JOURNAL_BYTES, JOURNAL_IDLE, METADATA_JOURNAL, SEGMENT_BYTES, create, settings, store,
 };
 use crate::{
     error::OpenError,
     format::changeset::Changeset,
     lmdb::{
+        metadata::put_metadata,
         schema::RECORDS,
         space::{Space, SpaceNeeded},
-        stamps::put_stamp,
         tables::Tables,
     },
     wal::{
@@ -195,7 +195,7 @@ fn a_power_cut_at_any_byte_leaves_whole_groups_and_replaying_twice_changes_nothi
     let forget = || {
         let mut transaction = tables.env.write_txn().unwrap();
         tables.records.clear(&mut transaction).unwrap();
-        put_stamp(&tables.stamps, &mut transaction, STAMP_JOURNAL, &[0; 8]).unwrap();
+        put_metadata(&tables.metadata, &mut transaction, METADATA_JOURNAL, &[0; 8]).unwrap();
         transaction.commit().unwrap();
     };
     for cut in 0..=end {

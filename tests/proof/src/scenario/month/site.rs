@@ -31,7 +31,7 @@ const EXIT_REFUSED: i32 = 8;
 const REFUSALS_MAX: u32 = 10;
 
 /// The interval of repeated checks.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 pub(super) struct Site<'n> {
     network: &'n Network,
@@ -198,7 +198,7 @@ impl<'n> Site<'n> {
                 "it never was so that {what}; the last commands:\n{}",
                 self.last()
             );
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 

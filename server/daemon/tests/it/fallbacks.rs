@@ -16,7 +16,7 @@ fn puts(value: &str) -> Vec<Operation> {
 }
 
 #[test]
-fn stand_ins_keep_what_owners_that_are_down_miss_across_a_restart_and_hand_it_over() {
+fn fallbacks_keep_what_owners_that_are_down_miss_across_a_restart_and_hand_it_over() {
     let mut cluster = Cluster::start_with(Options { nodes: 5, replicas: 3, settings: Vec::new() });
     local(async {
         for node in 0..5 {

@@ -43,7 +43,7 @@ fn a_start_makes_durable_every_folder_on_the_way_to_the_store() {
     // The second start is that of a node that was killed as soon as its store had its name.
     for start in ["founding", "again"] {
         let log = base.join(start);
-        let name = "way::a_start_makes_durable_every_folder_on_the_way_to_the_store";
+        let name = "parent_directories::a_start_makes_durable_every_folder_on_the_way_to_the_store";
         let mut child = command(name, start, &store);
         let mut child = Guarded(child.env("LD_PRELOAD", &library).env("SYNCED", &log).spawn().unwrap());
         assert_eq!(said(&mut child.0).collect::<Vec<_>>(), ["opened"]);

@@ -35,14 +35,14 @@ pub(crate) struct Concurrency {
     pub(crate) owners: usize,
 }
 
-pub(crate) struct Tour<'c> {
+pub(crate) struct PartitionScan<'c> {
     pub(crate) client: &'c Client,
     required: Required,
     /// Nodes that have failed. They are asked only where the others are too few, so that not every partition waits for them.
     failed: RefCell<BTreeSet<NodeIndex>>,
 }
 
-impl<'c> Tour<'c> {
+impl<'c> PartitionScan<'c> {
     pub(crate) fn new(client: &'c Client, required: Required) -> Self {
         Self { client, required, failed: RefCell::default() }
     }

@@ -81,7 +81,7 @@ fn damaged_pages_never_give_a_wrong_hint_and_what_is_lost_is_found() {
 }
 
 fn judge(directory: &Path, harm: &str) -> &'static str {
-    let test = "hint_harm::damaged_pages_never_give_a_wrong_hint_and_what_is_lost_is_found";
+    let test = "hint_damage::damaged_pages_never_give_a_wrong_hint_and_what_is_lost_is_found";
     let mut child = Guarded(command(test, "read", directory).spawn().unwrap());
     let said: BTreeMap<String, u64> = said(&mut child.0)
         .map(|line| line.split_once(' ').map(|(what, count)| (what.to_owned(), count.parse().unwrap())).unwrap())
@@ -223,7 +223,7 @@ fn after_a_failed_commit_no_hint_is_acknowledged_and_all_are_read() {
         return keep_beyond_a_limit(&directory);
     }
     let directory = tempfile::tempdir().unwrap();
-    let test = "hint_harm::after_a_failed_commit_no_hint_is_acknowledged_and_all_are_read";
+    let test = "hint_damage::after_a_failed_commit_no_hint_is_acknowledged_and_all_are_read";
     let this = command(test, "", directory.path());
     // A write beyond the limit on file sizes is an error only for those who ignore the signal; `exec` keeps that.
     let mut shell = Command::new("sh");

@@ -20,13 +20,13 @@ use crate::{
 
 /// Submits operations, or answers reads that may be as old as this.
 #[derive(Clone)]
-pub(crate) struct Outlet {
+pub(crate) struct ReadCache {
     pub(crate) shared: Arc<Shared>,
     pub(crate) max_staleness: Option<Duration>,
 }
 
 /// Keeps the reply to a read, or notes a write, on its way to the application.
-struct Noting {
+struct CacheUpdate {
     shared: Arc<Shared>,
     key: StoreKey,
     /// When a read was begun.
@@ -35,7 +35,7 @@ struct Noting {
     completer: Arc<dyn Completer>,
 }
 
-impl Outlet {
+impl ReadCache {
     pub(crate) fn submit(
         &self,
         mut operation: Operation,
@@ -45,7 +45,7 @@ impl Outlet {
     ) -> Result<OpId, Error> {
         let (shared, key) = (&self.shared, operation.address.store_key);
         let read_at = match (&operation.action, self.max_staleness) {
-            (Action::Get { without_values: false }, Some(limit)) if may_be_old(&operation.consistency) => {
+            (Action::Get { without_values: false }, Some(limit)) if may_be_stale(&operation.consistency) => {
                 if let Some(reply) = shared.recent_reads().find(&key, limit) {
                     return answer(shared, key, reply, token, completer);
                 }
@@ -57,8 +57,8 @@ impl Outlet {
             _ => return shared.submit(operation, deadline, trace, token, completer),
         };
         let _write = read_at.is_none().then(|| PendingWrite::new(shared, key));
-        let noting = Noting { shared: Arc::clone(shared), key, read_at, _write, completer };
-        shared.submit(operation, deadline, trace, token, Arc::new(noting))
+        let cache_update = CacheUpdate { shared: Arc::clone(shared), key, read_at, _write, completer };
+        shared.submit(operation, deadline, trace, token, Arc::new(cache_update))
     }
 
     /// The consistency of a read that is current when it begins.
@@ -72,7 +72,7 @@ impl Outlet {
 }
 
 /// Whether a read asks for nothing better than what was read before.
-fn may_be_old(Consistency { level, r, n, .. }: &Consistency) -> bool {
+fn may_be_stale(Consistency { level, r, n, .. }: &Consistency) -> bool {
     *level != Some(Level::All) && (*r, *n) == (ReadQuorum::OfLevel, 0)
 }
 
@@ -96,7 +96,7 @@ fn answer(
     }
 }
 
-impl Completer for Noting {
+impl Completer for CacheUpdate {
     fn complete(&self, token: u64, result: Result<Reply, Error>) {
         let reads = self.shared.recent_reads();
         match (self.read_at, &result) {

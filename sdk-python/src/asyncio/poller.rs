@@ -15,7 +15,7 @@ use super::{Mailbox, running};
 use crate::{error, fork::ProcessBound, log, thread_exit::ExitGuard};
 
 /// How long a loop polls: a few times what a nearby node takes.
-const LOOK: Duration = Duration::from_micros(200);
+const POLL_DURATION: Duration = Duration::from_micros(200);
 
 /// With more calls than this, answers arrive in batches, and one wake serves many.
 const CALLS_MAX: usize = 4;
@@ -56,27 +56,27 @@ impl Habit {
     }
 
     pub(super) fn looking_pays(&self) -> bool {
-        *PAYS && !self.looking && self.usual < LOOK
+        *PAYS && !self.looking && self.usual < POLL_DURATION
     }
 }
 
 /// The callback of the loop in each iteration while it polls.
 #[pyclass(frozen, module = "quorate._native")]
-pub(super) struct Lookout {
+pub(super) struct Poller {
     mailbox: Arc<Mailbox>,
     began: Instant,
     lease: ProcessBound<Mutex<Option<Lease>>>,
 }
 
-impl Lookout {
+impl Poller {
     /// Starts polling with the loop's next iteration.
     pub(super) fn begin(event_loop: &Bound<'_, PyAny>, mailbox: Arc<Mailbox>, lease: Option<Lease>) -> PyResult<()> {
         let Some(outbox) = mailbox.outbox.get().cloned() else { return Ok(()) };
         mailbox.calls().habit.looking = true;
         outbox.attend();
         let lease = ProcessBound::new(Mutex::new(lease));
-        let lookout = Bound::new(event_loop.py(), Self { mailbox, began: Instant::now(), lease })?;
-        look_again(event_loop, &lookout)
+        let poller = Bound::new(event_loop.py(), Self { mailbox, began: Instant::now(), lease })?;
+        look_again(event_loop, &poller)
     }
 
     fn lease(&self) -> Option<MutexGuard<'_, Option<Lease>>> {
@@ -98,14 +98,14 @@ impl Lookout {
 }
 
 #[pymethods]
-impl Lookout {
+impl Poller {
     fn __call__(this: &Bound<'_, Self>) -> PyResult<()> {
         let _guard = ExitGuard::new();
-        let (py, lookout) = (this.py(), this.get());
-        let (has_lease, seen) = error::guarded(py, || Ok((lookout.poll(), lookout.mailbox.drain(py))))?;
-        let calls = lookout.mailbox.calls().count();
-        if seen || calls == 0 || calls > CALLS_MAX || lookout.began.elapsed() > LOOK {
-            lookout.rest();
+        let (py, poller) = (this.py(), this.get());
+        let (has_lease, seen) = error::guarded(py, || Ok((poller.poll(), poller.mailbox.drain(py))))?;
+        let calls = poller.mailbox.calls().count();
+        if seen || calls == 0 || calls > CALLS_MAX || poller.began.elapsed() > POLL_DURATION {
+            poller.rest();
             log::pass_on(py);
             return Ok(());
         }
@@ -117,11 +117,11 @@ impl Lookout {
     }
 }
 
-fn look_again(event_loop: &Bound<'_, PyAny>, lookout: &Bound<'_, Lookout>) -> PyResult<()> {
-    event_loop.call_method1(intern!(event_loop.py(), "call_soon"), (lookout,)).map(drop)
+fn look_again(event_loop: &Bound<'_, PyAny>, poller: &Bound<'_, Poller>) -> PyResult<()> {
+    event_loop.call_method1(intern!(event_loop.py(), "call_soon"), (poller,)).map(drop)
 }
 
-impl Drop for Lookout {
+impl Drop for Poller {
     fn drop(&mut self) {
         // The loop may be closed before it polls again.
         self.rest();
