@@ -370,6 +370,7 @@ fn stored_digest(result: &ReplicaReply) -> Result<Option<u128>, Unknown> {
         ReplicaReply::Record(_)
         | ReplicaReply::Stored
         | ReplicaReply::Minted(_)
+        | ReplicaReply::NeedsQuorumRead
         | ReplicaReply::Moved { .. }
         | ReplicaReply::Stale(_)
         | ReplicaReply::Failed(_) => Err(Unknown::Failed),

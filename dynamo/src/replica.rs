@@ -230,7 +230,7 @@ pub struct WriteFencing {
     pub pinning: Pinning,
     /// What the coordinator has read of the key, which the replica merges first.
     pub read: Option<Box<Object>>,
-    /// Whether a replica replies [`ReplicaReply::Absent`] and mints nothing if it lacks the guard of the write's context,
+    /// Whether a replica replies [`ReplicaReply::NeedsQuorumRead`] and mints nothing if it lacks the guard of the write's context,
     /// or must catch up before it prunes.
     pub may_catch_up: bool,
     /// Whether the put would be minted again if it had missed a write. A key with many pins replies `Absent` instead.
@@ -443,6 +443,8 @@ pub enum ReplicaReply {
     Stored,
     /// The version is durable. Only this node's own replica mints.
     Minted(Minted),
+    /// No version was created: the coordinator must read the key from a quorum, and try again with the result.
+    NeedsQuorumRead,
     /// The step of rebalancing is durable. Only this node's own replica takes one.
     Moved {
         status: PartitionStatus,

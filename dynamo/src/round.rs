@@ -135,6 +135,7 @@ pub(crate) fn merge_result(answer: &RoundAnswer) -> MergeResult {
             | ReplicaReply::Digest(_)
             | ReplicaReply::Absent
             | ReplicaReply::Minted(_)
+            | ReplicaReply::NeedsQuorumRead
             | ReplicaReply::Moved { .. }
             | ReplicaReply::Stale(_) => MergeResult::Failed,
         },

@@ -108,6 +108,7 @@ pub(super) fn reason(answer: &ReplicaReply) -> ErrorCode {
         | ReplicaReply::Absent
         | ReplicaReply::Stored
         | ReplicaReply::Minted(_)
+        | ReplicaReply::NeedsQuorumRead
         | ReplicaReply::Moved { .. } => ErrorCode::Internal,
     }
 }

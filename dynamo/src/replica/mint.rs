@@ -107,12 +107,12 @@ fn mint_plain(
         if write.fencing.may_catch_up
             && object.guard_summary().is_none_or(|own| (own.fence, own.digest) != (seen.fence, seen.digest))
         {
-            return Ok(MintOutcome::Ended(ReplicaReply::Absent));
+            return Ok(MintOutcome::Ended(ReplicaReply::NeedsQuorumRead));
         }
         object.raise_write_fence(seen.fence);
     }
     if write.fencing.may_catch_up_later && object.fenced_pins() >= CONTENDED_PINS {
-        return Ok(MintOutcome::Ended(ReplicaReply::Absent));
+        return Ok(MintOutcome::Ended(ReplicaReply::NeedsQuorumRead));
     }
     let (is_known, mut version) = match object.recognise(&write.op_id, &write.content) {
         DuplicateCheck::New => (write.fencing.minted.is_some_and(|dot| object.context.covers(dot)), None),
@@ -178,7 +178,7 @@ fn mint_plain(
         // Pruning has judged those versions by their expiries here, which may lack a touch.
         if write.rule == ConflictRule::Siblings && !write.fencing.is_caught_up && count_touchable(&object) < touchable {
             return if write.fencing.may_catch_up {
-                Ok(MintOutcome::Ended(ReplicaReply::Absent))
+                Ok(MintOutcome::Ended(ReplicaReply::NeedsQuorumRead))
             } else {
                 Err(cannot_prune())
             };

@@ -140,7 +140,9 @@ pub fn encode_peer_results<'a>(
             ReplicaReply::Stale(view) => encode_view(wire.init_stale(), view),
             ReplicaReply::Corrupt => wire.set_corrupt(()),
             ReplicaReply::Failed(failure) => encode_failure(wire.init_error(), failure),
-            ReplicaReply::Minted(_) | ReplicaReply::Moved { .. } => encode_failure(wire.init_error(), &misplaced()),
+            ReplicaReply::Minted(_) | ReplicaReply::NeedsQuorumRead | ReplicaReply::Moved { .. } => {
+                encode_failure(wire.init_error(), &misplaced())
+            }
         }
     }
 }

@@ -91,6 +91,7 @@ pub async fn adopt_view(node: &Arc<Membership>, view: View) -> Result<MoveAnswer
         ReplicaReply::Corrupt
         | ReplicaReply::Stored
         | ReplicaReply::Minted(_)
+        | ReplicaReply::NeedsQuorumRead
         | ReplicaReply::Record(_)
         | ReplicaReply::Digest(_)
         | ReplicaReply::Absent => Err(Failure::new(

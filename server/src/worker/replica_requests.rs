@@ -316,6 +316,7 @@ impl ReplicaRequests {
             | ReplicaReply::Absent
             | ReplicaReply::Stored
             | ReplicaReply::Minted(_)
+            | ReplicaReply::NeedsQuorumRead
             | ReplicaReply::Moved { .. }
             | ReplicaReply::Failed(_) => {}
         }

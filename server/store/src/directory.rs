@@ -357,7 +357,7 @@ impl Directory {
                 |entry: heed::Result<(&[u8], _)>| entry.map(|(name, _)| String::from_utf8_lossy(name).into_owned());
             found.map(name).collect::<heed::Result<Vec<String>>>()
         };
-        let names = names().map_err(OpenError::engine(self.data().join("node"), "list the stamps of the node"))?;
+        let names = names().map_err(OpenError::engine(self.data().join("node"), "list the metadata of the node"))?;
         let mut facts = Vec::new();
         for name in names {
             if let Some(content) = self.metadata_if_any(&name)? {
@@ -375,7 +375,7 @@ impl Directory {
         let forget = |metadata: &Table, transaction: &mut RwTxn<'_>| {
             names.iter().try_for_each(|name| metadata.delete(transaction, name.as_bytes()).map(drop))
         };
-        self.change("remove stamps of the node", 0, forget)
+        self.change("remove metadata of the node", 0, forget)
     }
 
     /// The error for damage in the node's environment.
@@ -386,7 +386,7 @@ impl Directory {
     /// Stores a stamp of the node durably.
     pub(crate) fn put_metadata(&self, name: &str, content: &[u8]) -> Result<(), OpenError> {
         let put = |metadata: &Table, transaction: &mut RwTxn<'_>| put_metadata(metadata, transaction, name, content);
-        self.change("store a stamp of the node", content.len() as u64, put)
+        self.change("store metadata of the node", content.len() as u64, put)
     }
 
     /// Changes the node's stamps in one durable transaction that writes about `bytes` bytes. On a full disk the ballast
@@ -411,7 +411,7 @@ impl Directory {
             written = write();
         }
         if written.is_err() {
-            self.node.reopen_if_failed("the node's stamps");
+            self.node.reopen_if_failed("the node's metadata");
         }
         written.map_err(OpenError::engine(self.data().join("node"), action))
     }
@@ -504,7 +504,7 @@ fn create_shard(founding: &Path, identity: &StoreIdentity, shard: u8, map_bytes:
         put_metadata(&tables.metadata, &mut transaction, METADATA_CLOSED, &0_u64.to_le_bytes())?;
         transaction.commit()
     };
-    write().map_err(OpenError::engine(&path, "stamp the shard"))?;
+    write().map_err(OpenError::engine(&path, "store metadata of the shard"))?;
     commit_log::create(&tables, journal_identity(identity, shard))?;
     drop(tables);
     filesystem::sync_directory(&path)

@@ -195,7 +195,7 @@ impl WriteStage {
                 self.has_siblings |= reply != ReplicaReply::Stored;
                 None
             }
-            ReplicaReply::Absent if self.record.is_none() && !state.lacks_guard => {
+            ReplicaReply::NeedsQuorumRead if self.record.is_none() && !state.lacks_guard => {
                 state.lacks_guard = true;
                 state.route.remove_fallbacks();
                 return Transition::Coordinate;
@@ -571,6 +571,7 @@ fn answer_of_refusal(refused: &ReplicaReply) -> WriteAnswer {
         | ReplicaReply::Absent
         | ReplicaReply::Stored
         | ReplicaReply::Minted(_)
+        | ReplicaReply::NeedsQuorumRead
         | ReplicaReply::Moved { .. } => WriteAnswer::Unknown,
     }
 }

@@ -302,6 +302,7 @@ impl Admin {
             ReplicaReply::Corrupt => Err(refused("the record on this node is damaged".to_owned())),
             ReplicaReply::Failed(failure) => Err(failure),
             ReplicaReply::Minted(_)
+            | ReplicaReply::NeedsQuorumRead
             | ReplicaReply::Moved { .. }
             | ReplicaReply::Record(_)
             | ReplicaReply::Digest(_)
@@ -670,11 +671,13 @@ fn held(result: ReplicaReply) -> Result<InspectedRecord, Failure> {
         ReplicaReply::Stale(_) => {
             Err(Failure::new(ErrorCode::StaleView, "the view of the partition has changed on this node; try again"))
         }
-        ReplicaReply::Digest(_) | ReplicaReply::Stored | ReplicaReply::Minted(_) | ReplicaReply::Moved { .. } => {
-            Err(Failure::new(
-                ErrorCode::Internal,
-                "the store returned the wrong kind of result for a read; please report this bug",
-            ))
-        }
+        ReplicaReply::Digest(_)
+        | ReplicaReply::Stored
+        | ReplicaReply::Minted(_)
+        | ReplicaReply::NeedsQuorumRead
+        | ReplicaReply::Moved { .. } => Err(Failure::new(
+            ErrorCode::Internal,
+            "the store returned the wrong kind of result for a read; please report this bug",
+        )),
     }
 }

@@ -195,7 +195,7 @@ impl Directory {
             let learned_ms = u64::from_le_bytes(*learned);
             StoredLayout { epoch, learned_ms, bytes: bytes.to_vec() }
         });
-        stored.ok_or_else(|| self.damaged(format!("the stamp {name:?} is malformed")))
+        stored.ok_or_else(|| self.damaged(format!("the metadata entry {name:?} is malformed")))
     }
 }
 

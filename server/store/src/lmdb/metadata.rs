@@ -37,7 +37,7 @@ pub(crate) fn metadata_entry<'t>(
     transaction: &'t RoTxn<'_>,
     name: &str,
 ) -> Result<&'t [u8], OpenError> {
-    let detail = format!("the stamp {name:?} is missing");
+    let detail = format!("the metadata entry {name:?} is missing");
     metadata_if_any(path, metadata, transaction, name)?
         .ok_or_else(|| OpenError::Damaged { path: path.to_owned(), detail })
 }
@@ -49,7 +49,7 @@ pub(crate) fn metadata_if_any<'t>(
     transaction: &'t RoTxn<'_>,
     name: &str,
 ) -> Result<Option<&'t [u8]>, OpenError> {
-    let (key, failed) = (name.as_bytes(), |error: heed::Error| OpenError::engine(path, "read a stamp")(error));
+    let (key, failed) = (name.as_bytes(), |error: heed::Error| OpenError::engine(path, "read a metadata entry")(error));
     if let Some(metadata_entry) = metadata.get(transaction, key).map_err(failed)? {
         return parse_metadata(path, name, metadata_entry).map(Some);
     }
@@ -57,7 +57,7 @@ pub(crate) fn metadata_if_any<'t>(
         let Some((other, metadata_entry)) = neighbour.map_err(failed)? else { continue };
         let differences = other.iter().zip(key).filter(|(left, right)| left != right).count();
         if other.len() == key.len() && differences == 1 && metadata_content(name, metadata_entry).is_some() {
-            let detail = format!("the name of the stamp {name:?} is damaged");
+            let detail = format!("the name of the metadata entry {name:?} is damaged");
             return Err(OpenError::Damaged { path: path.to_owned(), detail });
         }
     }
@@ -68,18 +68,18 @@ pub(crate) fn metadata_if_any<'t>(
 pub(crate) fn parse_metadata<'s>(path: &Path, name: &str, metadata_entry: &'s [u8]) -> Result<&'s [u8], OpenError> {
     let damaged = |detail: String| OpenError::Damaged { path: path.to_owned(), detail };
     if metadata_entry.len() < METADATA_HEAD_BYTES {
-        return Err(damaged(format!("the stamp {name:?} is truncated")));
+        return Err(damaged(format!("the metadata entry {name:?} is truncated")));
     }
     if metadata_entry[0] != METADATA_FORMAT {
-        let known = format!("stamp format {METADATA_FORMAT}");
+        let known = format!("metadata format {METADATA_FORMAT}");
         return Err(OpenError::OtherFormat {
             path: path.to_owned(),
-            found: format!("stamp format {}", metadata_entry[0]),
+            found: format!("metadata format {}", metadata_entry[0]),
             known,
         });
     }
     metadata_content(name, metadata_entry)
-        .ok_or_else(|| damaged(format!("the stamp {name:?} does not match its checksum")))
+        .ok_or_else(|| damaged(format!("the metadata entry {name:?} does not match its checksum")))
 }
 
 /// The content of a stamp; `None` if it is damaged.
