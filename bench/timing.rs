@@ -1,13 +1,13 @@
-//! Measures figures for the benches of all crates. Each includes this file by its path, so that none has to depend on
-//! another crate for it.
+//! Timing helpers for the microbenchmarks of all crates. Each benchmark includes this file by its path, so that it
+//! needs no dependency on another crate.
 //!
 //! ```text
 //! cargo bench -p PACKAGE                  every figure of a package
 //! cargo bench -p PACKAGE -- get seal      those whose names contain one of these words
 //! ```
 //!
-//! Started by anything but `cargo bench`, a bench does everything once: for `cargo test --all-targets`, and for tools
-//! that count instructions.
+//! Unless it is started by `cargo bench`, a benchmark runs everything only once. This suits `cargo test --all-targets`
+//! and tools that count instructions.
 
 use std::{
     env, fs,
@@ -15,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The best of so many rounds counts, because other load can only make a round slower.
+/// The best of this many rounds counts, because other load can only make a round slower.
 const ROUNDS: u32 = 5;
 
 /// Long enough that the clock's own cost vanishes.
@@ -28,13 +28,13 @@ pub fn is_measuring() -> bool {
     env::args().any(|argument| argument == "--bench")
 }
 
-/// Whether the command line asks for a figure.
+/// Whether the command line selects the measurement with this name.
 pub fn is_chosen(name: &str) -> bool {
     let mut words = env::args().skip(1).filter(|word| !word.starts_with("--")).peekable();
     words.peek().is_none() || words.any(|word| name.contains(&word))
 }
 
-/// Prints the nanoseconds of one of the `count` things that `work` does.
+/// Prints the time per item in nanoseconds, where one call of `work` processes `count` items.
 pub fn nanoseconds<T>(name: &str, count: usize, mut work: impl FnMut() -> T) {
     if !is_chosen(name) {
         return;
@@ -57,8 +57,8 @@ pub fn nanoseconds<T>(name: &str, count: usize, mut work: impl FnMut() -> T) {
 /// A way to do something: its name, and what does some of it and returns how much.
 pub type Way<'w> = (&'w str, &'w mut dyn FnMut() -> usize);
 
-/// Compares ways to do the same in turns, so that other load on the machine slows all of them alike. Prints how
-/// much each does in a second, also in proportion to the first, its processor time, and the bytes that it writes.
+/// Compares alternative implementations in turns, so that other load on the machine slows all of them alike. Prints
+/// each one's throughput (also relative to the first), its CPU time, and the bytes that it writes.
 pub fn compare(name: &str, ways: &mut [Way<'_>]) {
     if !is_chosen(name) {
         return;
@@ -91,7 +91,7 @@ pub fn compare(name: &str, ways: &mut [Way<'_>]) {
     }
 }
 
-/// The processor time of this process's threads in nanoseconds, and the bytes that it has had written to disk.
+/// The CPU time of this process's threads in nanoseconds, and the bytes that the process has written to disk.
 fn used() -> [f64; 2] {
     let tasks = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
     let schedules = tasks.filter_map(|task| fs::read_to_string(task.path().join("schedstat")).ok());

@@ -5,7 +5,7 @@ use dynamo::random::{Random, mix};
 
 use crate::workload::Distribution;
 
-/// Bytes of each key: as long as a typical short name, and the number fits in hexadecimal digits.
+/// The length of each key: that of a typical short name, and enough for the key's number in hexadecimal.
 pub const KEY_BYTES: usize = 16;
 
 /// Chooses numbers below a count.

@@ -1,8 +1,8 @@
-//! Measures Quorate: a load generator, and the limits of the same machine for comparison.
+//! Benchmarks Quorate: a load generator, and baselines of the same machine for comparison.
 //!
-//! A figure alone says nothing about a store: it may be limited by the network, the disk or the load generator. So a
-//! run can also measure, on the same machine and with the same batches, what the transport carries without a store
-//! ([`limits`], echo) and what LMDB stores without a node, and report the ratio.
+//! A result alone means little, because the bottleneck may be the network, the disk or the load generator. So a run can
+//! also measure, on the same machine and with the same batch sizes, the throughput of the transport without a store and
+//! of LMDB without a node ([`limits`]), and report the ratios.
 //!
 //! This crate measures and reports; the command `quorate bench` starts nodes and prints tables.
 //!

@@ -1,7 +1,8 @@
-//! The limits of this machine: what its network stack and its disk would allow if Quorate cost nothing.
+//! Measures this machine's limits: the throughput that its network stack and disk would allow if Quorate had no
+//! overhead.
 //!
-//! A limit is measured with the parameters of the load (batch sizes, value size, number of stores), after it and never
-//! during it: both need the same cores and the same disk.
+//! Each limit is measured with the parameters of the load (batch sizes, value size, number of stores). It is measured
+//! after the load and never during it, because both need the same cores and the same disk.
 
 pub mod echo;
 pub mod lmdb;

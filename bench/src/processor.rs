@@ -1,17 +1,18 @@
-//! Processor time as the kernel accounts for it: the cost of an operation, however busy the machine is otherwise.
+//! Reads a process's CPU time from the kernel. This gives the cost of an operation regardless of other load on the
+//! machine.
 
 use std::{fs, time::Duration};
 
-/// The kernel's unit for processor time in /proc; it has been a hundredth of a second for as long as there was such a file.
+/// The unit of CPU time in `/proc`, which has always been a hundredth of a second.
 const TICK: Duration = Duration::from_millis(10);
 
-/// The processor time that a process has taken, all threads together; `None` where there is no /proc or no such process.
+/// The CPU time used by all threads of a process; `None` if there is no `/proc` or no such process.
 pub fn time_of(process: u32) -> Option<Duration> {
     let status = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     ticks(&status).map(|ticks| TICK * ticks)
 }
 
-/// User and system time: the 14th and 15th field. The second one is a name in parentheses that may hold anything.
+/// User plus system time: fields 14 and 15. Field 2 is a name in parentheses that may contain any character.
 fn ticks(status: &str) -> Option<u32> {
     let after_name = &status[status.rfind(')')? + 1..];
     let mut fields = after_name.split_ascii_whitespace().skip(11);

@@ -1,4 +1,5 @@
-//! The report of a run: its parameters, the measurements, the batch sizes, and the ratio to the limits.
+//! The report of a benchmark run: its parameters, measurements and batch sizes, and how they compare with the machine's
+//! network and disk limits.
 
 use std::{io, path::Path, time::Duration};
 
@@ -26,7 +27,7 @@ pub struct Report {
     pub measured: Measured,
     /// The batch sizes.
     pub batches: Batches,
-    /// The processor time of an operation.
+    /// The CPU time per operation.
     pub cost: Cost,
     /// The limits of this machine, if they were measured.
     pub limits: Option<Limits>,
@@ -43,7 +44,7 @@ pub struct Batches {
     pub retries: u64,
 }
 
-/// Processor time of an operation, warm-up included, in microseconds; `None` where it could not be read.
+/// CPU time per operation, warm-up included, in microseconds; `None` where it could not be read.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Cost {
     /// Of this process: the load generator and the client.

@@ -1,4 +1,5 @@
-//! A thousand requests in flight on one thread: an executor for a fixed number of endless futures ("slots").
+//! A minimal async executor that keeps a thousand requests in flight on one thread. It runs a fixed number of
+//! long-lived futures, called *slots*.
 //!
 //! A general runtime pays per request for a task, its allocation and its scheduling; at half a million requests per second
 //! on two cores, shared with the node under test, the load generator would measure itself. Here each slot is one future
@@ -18,7 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Longest sleep: how late a missed stop signal could be noticed.
+/// The longest sleep, which bounds how late a missed stop signal is noticed.
 const SLEEP_MAX: Duration = Duration::from_millis(20);
 
 /// The number of a slot.

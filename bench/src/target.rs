@@ -1,4 +1,4 @@
-//! A cluster as the target of a load, through the same futures that applications use.
+//! Connects the load generator to a Quorate cluster, through the same async client API that applications use.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::{load::Target, measure::OperationResult, report::Stores, slots::Slot}
 /// The settings of the connection.
 #[derive(Clone, Debug)]
 pub struct Access {
-    /// A client that shows the nodes what they ask for.
+    /// A client builder with the credentials that the nodes require.
     pub builder: Builder,
     /// Addresses of nodes.
     pub endpoints: Vec<String>,

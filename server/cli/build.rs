@@ -1,5 +1,6 @@
-//! Passes the commit to the command, for `--version` and `status`: the variable `BUILD_COMMIT`, or else Git's `HEAD`. Debug builds don't
-//! ask Git, or every commit would rebuild the command and its tests. Also passes the optimization level.
+//! Build script that embeds the optimization level and the commit ID, which `--version` and `status` show. The commit
+//! comes from the variable `BUILD_COMMIT`, or else from Git's `HEAD`. Debug builds don't query Git, because every
+//! commit would then rebuild the command and its tests.
 
 use std::{env, path::Path, process::Command};
 

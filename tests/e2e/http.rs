@@ -1,5 +1,5 @@
-//! A node over HTTP, as programs without a client library use it: keys and siblings, lists and batches, errors, users and certificates, and a
-//! load balancer in front of nodes that fail.
+//! Tests for the HTTP API, as programs without a client library use it: keys and siblings (concurrent values), lists
+//! and batches, errors, users and certificates, and a load balancer in front of failing nodes.
 
 #[path = "http/data_types.rs"]
 mod data_types;
@@ -21,7 +21,7 @@ use quorate_tests::{
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// An answer, as `curl` prints it.
+/// A response, as `curl` prints it.
 #[derive(Debug)]
 struct Answer {
     status: u16,
@@ -61,7 +61,7 @@ fn curl(url: &str, arguments: &[&str]) -> Answer {
     assert!(output.status.success(), "{url} {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     let end = |text: &[u8]| text.windows(4).position(|four| four == b"\r\n\r\n").unwrap();
     let mut rest = &output.stdout[..];
-    // An interim answer stands before the final one.
+    // An interim response precedes the final one.
     while rest.starts_with(b"HTTP/1.1 100") {
         rest = &rest[end(rest) + 4..];
     }

@@ -1,4 +1,4 @@
-//! End-to-end tests on real processes: the command, consistency guarantees, faults, HTTP and changes of the ring.
+//! End-to-end tests on real processes, covering the CLI, consistency guarantees, faults, HTTP and ring changes.
 
 mod cli {
     mod arguments;
@@ -67,7 +67,7 @@ mod ring {
     mod replacing;
 }
 
-/// Nodes inside the test's process, with a client made of nothing but the schema.
+/// Nodes that run inside the test's process, with a raw RPC client.
 #[path = "../../server/daemon/tests/support/cluster.rs"]
 #[allow(dead_code, unreachable_pub, reason = "the tests of the node use the rest")]
 mod in_process;

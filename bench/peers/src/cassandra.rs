@@ -1,4 +1,5 @@
-//! Cassandra, through prepared statements at `QUORUM`. Every node has a replica, and a group is a partition.
+//! The benchmark's Cassandra client, which uses prepared statements at `QUORUM`. Every node has a replica, and a
+//! Quorate group (keys that are stored together in order) maps to a Cassandra partition.
 
 use std::time::{Duration, Instant};
 
@@ -21,10 +22,10 @@ const GET: &str = "SELECT value FROM bench.pairs WHERE key = ?";
 const INSERT: &str = "INSERT INTO bench.items (name, key, value) VALUES (?, ?, ?)";
 const SCAN: &str = "SELECT value FROM bench.items WHERE name = ? AND key >= ? LIMIT ?";
 
-/// How long the nodes may take to learn of each other and of the table.
+/// How long the nodes may take to discover each other and agree on the schema.
 const AGREEMENT: Duration = Duration::from_secs(45);
 
-/// How often they are asked.
+/// How often the nodes are polled for that agreement.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
 /// A connection to each node, with the slots spread over them.
@@ -39,7 +40,7 @@ struct Node {
 }
 
 impl Cassandra {
-    /// Creates the tables, and waits until the nodes, whose addresses have commas between them, all write to all.
+    /// Creates the tables, and waits until every node can write to all nodes. `endpoints` is comma-separated.
     pub(crate) async fn connect(endpoints: &str, in_flight: usize) -> Outcome<Self> {
         let began = Instant::now();
         loop {

@@ -1,5 +1,5 @@
-//! A connection that speaks version 4 of Cassandra's native protocol, as far as the load needs it. The driver `scylla`
-//! would bring dozens of crates, and a licence that `deny.toml` does not allow.
+//! A minimal client for version 4 of Cassandra's native protocol, with only what the benchmark needs. The `scylla`
+//! driver would add dozens of crates, and a licence that `deny.toml` does not allow.
 
 use std::{
     io,
@@ -26,9 +26,9 @@ const QUERY: u8 = 0x07;
 const PREPARE: u8 = 0x09;
 const EXECUTE: u8 = 0x0a;
 
-/// The flag of an answer that begins with warnings.
+/// The frame flag of a response that begins with warnings.
 const WARNINGS: u8 = 0x08;
-/// Flags of a statement: it has values, and its rows need no description.
+/// Query flags: values are bound, and the result omits its metadata.
 const VALUES_WITHOUT_METADATA: u8 = 0x03;
 
 /// How many replicas have to answer.
@@ -44,10 +44,10 @@ struct Frame {
     body: Bytes,
 }
 
-/// Who waits for the answer on each stream; no stream is left when the connection has ended.
+/// The caller that awaits a response on each stream ID. Empty once the connection has closed.
 type Waiting = Arc<Mutex<Vec<Option<oneshot::Sender<Frame>>>>>;
 
-/// Requests follow one another without waiting for answers, each on a stream that has no other under way.
+/// A pipelined connection. Each request in flight has its own stream ID.
 pub(crate) struct Connection {
     requests: mpsc::UnboundedSender<Vec<u8>>,
     waiting: Waiting,

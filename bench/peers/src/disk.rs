@@ -1,7 +1,7 @@
-//! What the disk alone allows: all operations in flight are one write at the end of a log, and one flush.
+//! The raw-disk baseline of the benchmark: all operations in flight become one append to a log and one flush.
 //!
-//! The log's blocks exist already, as in a log whose files are used again, so that a flush writes no metadata. Nothing
-//! that keeps its promise can be faster with the same number of operations in flight.
+//! The log is preallocated, like a recycled commit log segment, so that a flush writes no metadata. No store that makes
+//! its writes durable can be faster with the same number of operations in flight.
 
 use std::{
     fs::File,
@@ -21,7 +21,7 @@ use crate::{
     workload::Operation,
 };
 
-/// After so many bytes a log begins again: far more than one write has.
+/// The log wraps around at this size, which is far larger than one write.
 const LOG_BYTES: usize = 64 << 20;
 
 /// The size of the writes that create a log.
@@ -34,7 +34,7 @@ pub(crate) struct Logs {
 }
 
 impl Logs {
-    /// Creates so many logs in a folder.
+    /// Creates `count` logs in a folder.
     pub(crate) fn create(folder: &Path, count: usize, record_bytes: usize) -> io::Result<Self> {
         let logs = (0..count).map(|number| {
             let log = File::create_new(folder.join(format!("log-{number}")))?;
@@ -52,7 +52,7 @@ impl Subject for Logs {
         Ok(())
     }
 
-    /// Counts an operation when every log has it: the logs together have as many times more records.
+    /// Counts an operation once although every log stores it, so n logs write n records per operation.
     async fn run(&self, run: &Run) -> Outcome<Tally> {
         if run.operation != Operation::Put {
             return Err("the disk alone is measured with puts".into());
@@ -66,7 +66,7 @@ impl Subject for Logs {
         })?;
         let mut flushes = flushes.concat();
         flushes.sort_unstable();
-        // Every so many-th of all flushes has the same distribution as all of them, and the number of one log.
+        // With n logs, every n-th flush gives the latency distribution of all logs and the flush count of one.
         let of_one_log = flushes.iter().skip(self.logs.len() / 2).step_by(self.logs.len());
         let mut histogram = Histogram::default();
         of_one_log.for_each(|flush| histogram.add(*flush, run.in_flight as u64));
@@ -75,7 +75,7 @@ impl Subject for Logs {
     }
 }
 
-/// Writes the records again and again for so long, each time with a flush, and returns how long each time took.
+/// Appends and flushes the records repeatedly for the given time, and returns the latency of each flush.
 fn append(log: &File, records: &[u8], duration: Duration) -> io::Result<Vec<Duration>> {
     let (began, mut at, mut flushes) = (Instant::now(), 0, Vec::new());
     let mut last = began;

@@ -15,7 +15,8 @@ use tokio::{io::AsyncReadExt, net::unix::pipe, sync::Semaphore, task::JoinSet, t
 
 use crate::{Outcome, TIMEOUT, histogram::Histogram, store::Slot, workload::Operation};
 
-/// A schedule begins this much later per slot, so that spawning the slots does not delay the first operations.
+/// The schedule starts this much later for each slot (concurrent task), so that spawning the slots does not delay the
+/// first operations.
 const SPAWN_TIME: Duration = Duration::from_micros(20);
 
 #[derive(Clone, Debug, Deserialize)]
@@ -46,7 +47,7 @@ pub(crate) struct Tally {
     pub(crate) write_errors: u64,
 }
 
-/// Performs `step` as the run says. It is told whether to write, and returns whether its result was valid.
+/// Calls `step` as `run` specifies. Its argument is whether to write, and it returns whether its result was valid.
 pub(crate) async fn run(run: &Run, step: impl AsyncFn(Slot, bool) -> Outcome<bool> + 'static) -> Outcome<Tally> {
     let (random, write_percent) = (Rc::new(RefCell::new(Random::new(0))), run.operation.write_percent());
     let draw_write = move || random.borrow_mut().below(100) < write_percent;

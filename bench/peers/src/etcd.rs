@@ -1,5 +1,5 @@
-//! etcd, through the gRPC client `tonic`. The few messages that the load needs are declared here, because etcd's own Rust
-//! client can only be built where `protoc` is installed.
+//! The benchmark's etcd client, built on the gRPC library `tonic`. The few messages that it needs are declared here,
+//! because etcd's own Rust client can only be built where `protoc` is installed.
 
 use std::time::{Duration, Instant};
 
@@ -24,10 +24,10 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 
-/// How long the members may take to elect a leader: some election timeouts of a second each.
+/// How long the members may take to elect a leader: many election timeouts of one second each.
 const ELECTION: Duration = Duration::from_secs(30);
 
-/// How often they are asked for it.
+/// How often the members are polled for the leader.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(Clone, PartialEq, Message)]

@@ -1,5 +1,5 @@
-//! Garage, through its K2V API: HTTP/1.1 by `hyper`, each request signed as for S3. Garage's own client signs with the
-//! crates of AWS, which take longer to build than all the rest.
+//! The benchmark's client for the Garage store. It calls the K2V API over HTTP/1.1 with `hyper`, and signs each request
+//! as for S3. Garage's own client signs with the AWS crates, which take longer to build than everything else.
 
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header};
@@ -23,7 +23,7 @@ const NO_GROUPS: &str = "Garage is measured with gets and puts only";
 const REGION: &str = "garage";
 const SIGNED_HEADERS: &str = "host;x-amz-content-sha256;x-amz-date";
 
-/// Spares both sides a hash of each value.
+/// Saves the client and the server from hashing each value.
 const PAYLOAD: &str = "UNSIGNED-PAYLOAD";
 
 /// A connection for each slot, spread over the nodes: each of them has all keys.
@@ -38,7 +38,7 @@ struct Connection {
 }
 
 impl Garage {
-    /// Connects to `key:secret@addresses`, where the addresses have commas between them.
+    /// Connects to `key:secret@addresses`, where the addresses are comma-separated.
     pub(crate) async fn connect(endpoint: &str, in_flight: usize) -> Outcome<Self> {
         let (access, hosts) = endpoint.split_once('@').ok_or("Garage needs a key")?;
         let (key, secret) = access.split_once(':').ok_or("Garage needs the secret of its key")?;

@@ -1,4 +1,5 @@
-//! Latencies as the workers of all languages send them: `bench/sdk/comparison/histogram.py` adds them up.
+//! A latency histogram, in the format that the benchmark workers of all languages report.
+//! `bench/sdk/comparison/histogram.py` merges these histograms.
 
 use std::time::Duration;
 

@@ -54,11 +54,11 @@ const BUCKET: &str = "bench";
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// The first line: which client, and the properties of the load.
+/// The first input line, which selects the client and gives the parameters of the load.
 #[derive(Debug, Deserialize)]
 struct Opening {
     client: ClientKind,
-    /// Addresses with commas between them; for Garage, behind `key:secret@`; for the disk, a folder.
+    /// Comma-separated addresses, prefixed with `key:secret@` for Garage. For the disk baseline, a folder.
     endpoint: String,
     /// Most operations in flight that a run will ask for.
     most: usize,
@@ -103,7 +103,7 @@ enum Command {
     Tally(Run),
 }
 
-/// What commands are carried out on.
+/// The system under test, on which commands are executed.
 trait Subject {
     async fn load(&self, grouped: bool) -> Outcome<()>;
     async fn run(&self, run: &Run) -> Outcome<Tally>;

@@ -1,4 +1,5 @@
-//! Quorate, through the Rust client's ordinary API. Writes always use the default consistency level.
+//! The benchmark's Quorate client, which uses the Rust SDK's ordinary API. Writes always use the default consistency
+//! level.
 
 use bytes::Bytes;
 use quorate::{Client, Found, Level};

@@ -1,4 +1,5 @@
-//! Valkey, through the `redis` crate. A group is a sorted set whose members are a sort key followed by its value.
+//! The benchmark's Valkey client, built on the `redis` crate. A Quorate group (keys that are stored together in order)
+//! maps to a sorted set, in which each member is a sort key followed by its value.
 //!
 //! `WAITAOF` blocks its connection, so reads have their own, and all waiting writes share one `WAITAOF`.
 

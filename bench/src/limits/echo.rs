@@ -1,9 +1,9 @@
-//! The limit of the transport: the schema's own batched call over Quorate's RPC transport on loopback, with constant
-//! replies.
+//! Measures the transport's maximum throughput: it sends the client protocol's batched call over Quorate's RPC
+//! transport on loopback, to a server that returns constant replies.
 //!
-//! One connection, one thread at each end, like a client with one I/O thread and one node. Requests and replies have
-//! the size and shape of the load's; there is no hashing, coordination, storage or check. What is left is encoding, the
-//! transport and the kernel: an upper bound for a node and its client with such batches.
+//! It uses one connection and one thread at each end, like a client with one I/O thread and one node. Requests and
+//! replies have the same size and shape as in the load, but there is no hashing, coordination, storage or validation.
+//! Only encoding, the transport and the kernel remain, so the result is an upper bound for a node and its client.
 
 use std::{
     cell::Cell,
@@ -28,7 +28,7 @@ use wire::{Budget, Limits};
 
 use crate::keys;
 
-/// Bytes of messages that either end may hold: never the bottleneck.
+/// The message bytes that either end may buffer; large enough never to be the bottleneck.
 const BUDGET_BYTES: usize = 256 << 20;
 
 /// Bytes of a context token in a reply to a read: about what one actor takes.
@@ -39,7 +39,7 @@ const CONTEXT_BYTES: usize = 48;
 pub struct Shape {
     /// Operations in one call.
     pub operations_per_call: usize,
-    /// Operations under way; the number of calls follows from it.
+    /// Operations in flight; the number of calls follows from it.
     pub operations_in_flight: usize,
     /// Bytes of a key.
     pub key_bytes: usize,
@@ -54,7 +54,7 @@ pub struct Shape {
 pub struct EchoLimit {
     /// Operations in one call.
     pub operations_per_call: usize,
-    /// Calls under way.
+    /// Calls in flight.
     pub calls_in_flight: usize,
     /// Reads per second.
     pub gets_per_second: f64,
@@ -104,7 +104,7 @@ fn measure_kind(shape: Shape, calls: usize, kind: Kind) -> io::Result<f64> {
     rate
 }
 
-/// Keeps `calls` calls under way for the duration; returns operations per second.
+/// Keeps `calls` calls in flight for the duration; returns operations per second.
 async fn carry(client: &kv::Client, shape: Shape, calls: usize, kind: Kind) -> Result<f64, capnp::Error> {
     let key = vec![b'k'; shape.key_bytes];
     let value = keys::value(shape.value_bytes, 1);

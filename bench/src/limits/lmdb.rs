@@ -1,7 +1,8 @@
-//! The limit of the disk: LMDB alone, with one writer thread per store, every commit synced, values of the load's size
-//! under keys of a record's length, as many per commit as the nodes had; and reads from snapshots on every core.
+//! Measures the storage limit: the throughput of LMDB alone. Writes use one thread per store and sync every commit,
+//! with the same key and value sizes and the same number of records per commit as the nodes had under load. Reads use
+//! snapshots on every core.
 //!
-//! Without protocol, versions or checksums: an upper bound for a node.
+//! There is no protocol, versioning or checksum, so the result is an upper bound for a node.
 
 use std::{
     fs,
@@ -16,10 +17,10 @@ use serde::Serialize;
 
 use crate::keys;
 
-/// Most records in the store that is measured. More would measure how long it takes to fill it.
+/// The maximum number of records in the measured store. With more, filling it would dominate the measurement.
 const RECORDS_MAX: u64 = 1_000_000;
 
-/// Address space for a store: room for [`RECORDS_MAX`] of the largest values; it costs nothing until used.
+/// Address space for a store: enough for [`RECORDS_MAX`] of the largest values. It costs nothing until it is used.
 const MAP_BYTES: usize = 64 << 30;
 
 /// Bytes of a store key.

@@ -1,5 +1,5 @@
-//! The load with stores in memory: how many operations are in flight, when they start, and which count as success or as
-//! wrong.
+//! Tests for the load generator, against in-memory stores: how many operations are in flight, when they start, and
+//! which results count as successful or wrong.
 
 use std::{
     cell::{Cell, RefCell},

@@ -64,7 +64,8 @@ impl Cluster {
     }
 }
 
-/// A duration after which something is removed. A bare number would mean seconds, although hours or days are meant.
+/// Parses a retention period, which must have a unit. A bare number would mean seconds, where users intend hours or
+/// days.
 pub fn duration_with_unit(text: &str) -> Result<Duration, String> {
     if text.contains(char::is_alphabetic) { duration(text) } else { Err("add a unit, such as h or d".to_owned()) }
 }

@@ -1,4 +1,4 @@
-//! `quorate auth`: the users of a cluster, what they may do, and their tokens.
+//! `quorate auth`: manages a cluster's users, permissions and tokens.
 
 mod recover;
 

@@ -1,4 +1,5 @@
-//! `quorate autopilot`: turns the autopilot on, pauses it, and shows what it is waiting for.
+//! `quorate autopilot`: enables, pauses and inspects the autopilot, the service that commits routine ring changes
+//! without an operator.
 
 use admin::{
     autopilot::{self, AutopilotAction, AutopilotReport, State},
@@ -83,7 +84,7 @@ impl PolicyOptions {
     }
 }
 
-/// Carries out an action, and prints the report as JSON or with `print`.
+/// Executes an action, and prints the report as JSON or with `print`.
 pub(crate) fn request(
     cluster: &Cluster,
     action: &AutopilotAction,

@@ -1,4 +1,4 @@
-//! `quorate backup`: arguments, progress and output. The crate `backup` does the work.
+//! `quorate backup`: parses the arguments, and prints progress and results. The `backup` crate does the work.
 
 mod prune;
 mod restore;
@@ -41,7 +41,7 @@ const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
 /// This machine's clock may be this far behind the cluster's before a backup is listed as misdated.
 const SKEW_MS_MAX: u64 = 300_000;
 
-/// Ids have this resolution.
+/// Backup IDs are timestamps with this resolution.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// The resolution of the progress bar.
@@ -177,7 +177,7 @@ impl Create {
         loop {
             let began = Instant::now();
             let created = self.back_up(connection, to, &options, terminal).await;
-            // Backups age, so a later prune may make room.
+            // Backups age, so a later prune may free disk space.
             let may_gain_room = is_full(&created) && self.keep.retention().is_some_and(|it| it.within_ms.is_some());
             let may_recover = options.is_repeated || may_gain_room;
             match created {

@@ -1,5 +1,5 @@
-//! `quorate bench`: measures a cluster under load, one of its own if wanted, and the limits of the machine for
-//! comparison.
+//! `quorate bench`: benchmarks a cluster, optionally a local one that it starts itself, and measures the machine's
+//! network and disk limits for comparison.
 
 mod print;
 
@@ -292,7 +292,7 @@ async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static)
     spawn_blocking(work).await.map_err(|error| CommandError::failed(format!("the load failed: {error}")))
 }
 
-/// The processor time of all these processes together; `None` if there are none, or one can't be read.
+/// The total CPU time of these processes; `None` if there are none, or one can't be read.
 fn processor_time(processes: &[u32]) -> Option<Duration> {
     processes
         .iter()

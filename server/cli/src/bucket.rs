@@ -1,4 +1,4 @@
-//! `quorate bucket`: what is in the buckets, and how they work.
+//! `quorate bucket`: lists, describes, creates, configures, empties and drops buckets (namespaces for keys).
 
 mod create;
 mod empty;

@@ -1,4 +1,5 @@
-//! `quorate certs`: makes an authority and certificates for nodes and clients. Any other certificates do as well.
+//! `quorate certs`: creates a CA, and TLS certificates for nodes and clients. Certificates from any other tool work
+//! too.
 
 use std::{
     fs::{self, DirBuilder, OpenOptions},
@@ -20,7 +21,7 @@ use super::{
     output,
 };
 
-/// Clocks differ, and a certificate is used as soon as it is made.
+/// Certificates are backdated by this much, because clocks differ and a certificate is used as soon as it is issued.
 const BACKDATED: Duration = Duration::from_secs(3600);
 
 const YEAR_SECONDS: f64 = 365.0 * 86_400.0;
@@ -28,7 +29,7 @@ const YEAR_SECONDS: f64 = 365.0 * 86_400.0;
 /// Longer than any cluster lives, and far from the year 9999, where the dates of X.509 end.
 const VALID_YEARS_MAX: f64 = 100.0;
 
-/// The authority's certificate and key in the folder.
+/// The file names of the CA's certificate and key.
 const CA_CERTIFICATE: &str = "ca.crt";
 const CA_KEY: &str = "ca.key";
 
@@ -201,7 +202,7 @@ impl Place {
     }
 }
 
-/// Makes an authority in a folder, one certificate for nodes of this machine, and one for a client of this name.
+/// Creates a CA in a folder, one certificate for the nodes on this machine, and one for a client with this name.
 pub fn create_local(folder: &Path, client: &str) -> Result<(), CommandError> {
     const VALID: Duration = Duration::from_secs(365 * 86_400);
     let place = Place { dir: folder.to_owned(), renew: false };
@@ -236,7 +237,7 @@ fn new(name: &str, hosts: Vec<String>, valid: Duration) -> Result<(KeyPair, Cert
     Ok((KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?, parameters))
 }
 
-/// Writes a file so that whoever reads it meanwhile finds the old or the new one.
+/// Replaces a file atomically, so that a concurrent reader sees either the old or the new contents.
 fn write(path: &Path, content: &str, mode: u32) -> io::Result<()> {
     // Key and certificate must not share it: a file that an interrupted run has left keeps its permissions.
     let mut unfinished = path.as_os_str().to_owned();

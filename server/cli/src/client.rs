@@ -1,4 +1,5 @@
-//! How a command connects to a cluster: from its arguments and environment. The connection itself is [`admin::client`].
+//! Connects a command to a cluster, using its arguments and environment variables. The connection itself is implemented
+//! in [`admin::client`].
 
 use std::{
     fs,
@@ -53,7 +54,7 @@ fn piped_token(path: &Path) -> Option<String> {
     is_pipe.then(|| TOKEN.get_or_init(|| fs::read_to_string(path).ok()).clone())?
 }
 
-/// A variable, unless it is empty, which is the same as not set.
+/// Reads an environment variable, treating an empty one as unset.
 pub fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.trim().is_empty())
 }
@@ -76,7 +77,7 @@ pub async fn connect(cluster: &Cluster) -> Result<ClusterConnection, CommandErro
     let connected = match collector {
         Some(collector) => match plain.clone().traces_endpoint(collector).connect().await {
             Err(error) => match error.message().strip_prefix("traces_endpoint") {
-                // What it says must not keep a command from its work.
+                // An invalid tracing endpoint must not stop the command.
                 Some(why) => {
                     eprintln!("QUORATE_TRACES_ENDPOINT{why}; tracing is disabled for this command");
                     plain.connect().await

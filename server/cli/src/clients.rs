@@ -1,4 +1,4 @@
-//! `quorate clients`: who is connected to the nodes, and how much they do.
+//! `quorate clients`: lists the clients that are connected to the nodes, and their activity.
 
 use admin::clients::{self, NodeClients};
 use clap::Args;

@@ -13,7 +13,7 @@ use crate::{
     output,
 };
 
-/// The exit code of a wrong configuration or command line; nothing was attempted.
+/// The exit code for an invalid configuration or command line; nothing was attempted.
 pub(super) const EXIT_CONFIGURATION: u8 = 2;
 
 #[derive(Debug, Subcommand)]

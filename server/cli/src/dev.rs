@@ -1,5 +1,5 @@
-//! `quorate dev`: a cluster of real nodes on this machine, with a demonstration. It runs until Ctrl-C; from another
-//! terminal, nodes can be added, killed and started again.
+//! `quorate dev`: runs a cluster of real node processes on this machine, and a short demo. It runs until Ctrl-C. Nodes
+//! can be added, killed and restarted from another terminal.
 
 mod control;
 mod redis;
@@ -37,7 +37,7 @@ const BUCKET: &str = "quorate-dev";
 /// The timeout of the demonstration's operations: the first write to a new store on a slow disk takes long.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The fewest owners of a key that keep a majority when one is lost.
+/// The smallest replication factor that keeps a majority when one replica is lost.
 const OWNERS_TO_LOSE_ONE: usize = 3;
 
 /// How long the demonstration waits until a killed node has caught up, and how often it checks.
@@ -169,7 +169,7 @@ impl Dev {
     }
 }
 
-/// Checks the nodes and carries out the requests of other commands, until a signal comes.
+/// Monitors the nodes and executes the requests of other commands, until a signal arrives.
 async fn serve(
     cluster: &mut LocalCluster,
     control: &mut Control,

@@ -1,4 +1,4 @@
-//! `quorate disk`: what the disks hold, by node and by bucket.
+//! `quorate disk`: shows disk usage by node and by bucket.
 
 use admin::disk_use::{self, DiskReport};
 use clap::Args;

@@ -1,8 +1,8 @@
-//! Keys and values on the command line and in output: the cluster stores bytes, people type and read text.
+//! Converts keys and values between the bytes that the cluster stores and the text of command lines and output.
 //!
-//! A key or value on the command line is taken as its UTF-8 bytes, unless an option says that it is hexadecimal,
-//! base64, or in a file. Output never loses a byte: what is not printable text is escaped in tables, and base64 in
-//! JSON ([`admin::encoding`]).
+//! A key or value on the command line is taken as its UTF-8 bytes, unless an option selects hexadecimal, base64 or a
+//! file. Output is lossless: anything but printable text is escaped in tables, and base64-encoded in JSON
+//! ([`admin::encoding`]).
 
 use std::{
     fs,
@@ -15,11 +15,11 @@ use dynamo::ident::KeyName;
 
 use super::exit::{CommandError, Exit};
 
-/// Most bytes of a value from a file or standard input: far more than any node accepts, and a limit on memory if an
-/// endless device is named.
+/// The maximum size of a value read from a file or standard input. It is far more than any node accepts, and bounds
+/// memory if the file is an endless device.
 const VALUE_FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// Most characters of a key or value in a table cell; the rest is cut.
+/// The maximum number of characters of a key or value in a table cell; the rest is truncated.
 const CELL_CHARACTERS_MAX: usize = 60;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

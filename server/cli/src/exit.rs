@@ -1,7 +1,8 @@
-//! How a command ends: its exit code, and an error that says what happened and what to try next.
+//! The exit codes of all commands, and the error type that reports what happened and what to try next.
 //!
-//! Scripts rely on the codes, which never change their meaning; the texts are for people. There are few codes, because
-//! a script has few questions: was it done, does the key exist, does a retry help, may the write have been applied.
+//! Scripts rely on the codes, whose meanings never change; the messages are for people. There are few codes, because
+//! scripts need few answers: whether the command succeeded, the key exists, a retry can help, or the write may have
+//! been applied.
 
 use std::{fmt, io, process::ExitCode};
 
@@ -57,7 +58,7 @@ pub fn help() -> String {
 pub struct CommandError {
     pub exit: Exit,
     pub message: String,
-    /// The code that programs get instead of the exit code; empty if that says enough.
+    /// A machine-readable error code that is more specific than the exit code; empty if the exit code is enough.
     pub code: &'static str,
     /// The next command or step to try.
     pub next: Option<String>,

@@ -1,4 +1,5 @@
-//! `quorate init`: founds a cluster among nodes that wait for one. The protocol is in [`daemon::init`].
+//! `quorate init`: bootstraps a new cluster from running nodes that are waiting to join one. The protocol is in
+//! [`daemon::init`].
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! `quorate kv`: reads and writes single keys, and whole files of records; locks.
+//! `quorate kv`: the data commands, which read and write single keys, load and dump files of records, and take locks.
 
 mod bulk;
 mod changes;

@@ -1,5 +1,5 @@
-//! The `quorate` command: its subcommands. Each has a module of its own below this one, whose `run` returns an exit
-//! code; scripts rely on the meaning of the codes.
+//! Defines the subcommands of `quorate`. Each has its own module, whose `run` returns an exit code; scripts rely on the
+//! meaning of those codes.
 
 #![deny(clippy::print_stdout)]
 
@@ -190,7 +190,7 @@ impl Cli {
     }
 }
 
-/// What `dev`, `serve` and `bench` say in an unoptimized build, so that its speed is not taken for the product's.
+/// The warning that `dev`, `serve` and `bench` print in an unoptimized build, whose speed is not representative.
 fn unoptimized_warning() -> Option<&'static str> {
     matches!(env!("BUILD_OPT_LEVEL"), "0")
         .then_some("this build is unoptimized and several times slower; use cargo's --release for real workloads")

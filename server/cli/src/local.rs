@@ -1,8 +1,8 @@
-//! A local cluster: node processes of this very executable, on loopback ports, with generated configurations. For
-//! `quorate dev`, `quorate bench --start` and `quorate testkit`; not a way to run a service.
+//! Runs a local cluster: node processes of this same executable, on loopback ports, with generated configurations. It
+//! is used by `quorate dev`, `quorate bench --start` and `quorate testkit`, and is not meant for production.
 //!
-//! No node outlives the command. Each has the reading end of a pipe whose writing end only this process has; however
-//! this process ends, even by SIGKILL, the kernel closes it, and the node drains and exits
+//! No node outlives the command. Each node reads from a pipe whose write end only this process holds. However this
+//! process exits, even by SIGKILL, the kernel closes the pipe, and the node drains and exits
 //! (`serve --until-stdin-closes`).
 
 mod directory;
@@ -32,7 +32,7 @@ pub use regions::{LocalRegion, RegionNames};
 
 use super::{arguments::Identity, client::Url, exit::CommandError, url};
 
-/// Most nodes on one machine: each has its threads, store and ports.
+/// The maximum number of nodes on one machine; each has its own threads, store and ports.
 pub const NODES_MAX: u16 = 99;
 
 /// A running cluster; dropping it kills its nodes. Nodes are numbered from 0.
@@ -48,10 +48,10 @@ pub struct LocalCluster {
     directory: Directory,
 }
 
-/// How far the port for HTTP is from that of a node.
+/// The offset of a node's HTTP port from its main port.
 const HTTP_PORTS_ABOVE: u16 = 1_000;
 
-/// The setting of nodes whose data is removed with them: it may be on a container's own layers.
+/// The setting for nodes with temporary data, which may be stored on a container's own file system layers.
 pub const ANY_FILESYSTEM: &str = "any_filesystem=true";
 
 impl LocalCluster {

@@ -1,6 +1,6 @@
-//! `quorate node`, and its subcommand `drain`, which sends a node's clients to other nodes so that its process can be
-//! stopped without a failed request. It refuses if other nodes are missing and operations would fail without this one,
-//! too.
+//! `quorate node` and its subcommand `drain`, which redirects a node's clients to other nodes so that it can be stopped
+//! without failing a request. `drain` refuses if other nodes are already down and losing this one would make operations
+//! fail.
 
 mod compact;
 mod membership;

@@ -1,7 +1,7 @@
-//! The output of commands: tables for people, JSON for programs.
+//! Formats the output of commands: tables for people, JSON for programs.
 //!
-//! Standard output carries the answer and only the answer; progress, notes and errors go to standard error. A command
-//! describes its answer once as a value that can be serialised; how it looks as a table is its own business.
+//! Standard output carries only the result; progress, notes and errors go to standard error. A command produces its
+//! result once, as a serializable value, and defines its own table rendering.
 
 use std::{
     fmt::Display,
@@ -44,7 +44,7 @@ macro_rules! say {
 }
 pub(crate) use say;
 
-/// A number per second. A low one keeps a decimal, so that it does not look like none.
+/// Formats a rate per second. A low rate keeps one decimal, so that it is not shown as zero.
 pub fn rate(per_second: f64) -> String {
     if per_second > 0.0 && per_second < 10.0 { format!("{per_second:.1}") } else { grouped(per_second.round() as u64) }
 }

@@ -1,5 +1,5 @@
-//! The progress of a long command: a bar with rate and remaining time on a terminal, a plain line every few seconds
-//! elsewhere, always on standard error.
+//! Shows the progress of a long command on standard error: on a terminal as a bar with the rate and remaining time, and
+//! otherwise as a plain line every few seconds.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use super::output;
 
-/// How often the bar is drawn: smooth to the eye, nothing to the processor.
+/// How often the bar is redrawn: often enough to appear smooth, at negligible CPU cost.
 const DRAWS_PER_SECOND: u8 = 8;
 
 /// How often a plain line is written: a log of an hour's load stays readable.

@@ -1,4 +1,5 @@
-//! `quorate reap`: removes tombstones and expired values now, instead of after the grace period of automatic reaping.
+//! `quorate reap`: purges tombstones and expired values now, without waiting for the grace period of automatic purging
+//! ("reaping").
 
 use std::collections::BTreeMap;
 
@@ -30,10 +31,11 @@ use super::{
     progress::{Progress, Unit},
 };
 
-/// Keys that are checked together. Without audits, they share one wait of three seconds.
+/// The number of keys that are checked together. Without audits (the cluster-wide checks that no older copy of a
+/// deleted key is left), a batch shares one three-second wait.
 const KEYS_PER_BATCH: usize = 65_536;
 
-/// Most kept keys whose reasons the text output shows. The JSON output has all of them.
+/// The maximum number of unreaped keys whose reasons the text output shows. The JSON output has all of them.
 const KEPT_SHOWN_MAX: u64 = 20;
 
 /// Remove tombstones and expired values now, without waiting for automatic reaping.
@@ -146,7 +148,7 @@ impl Reap {
     ) -> Result<Exit, CommandError> {
         let (mut batches, mut counts) = (self.batches(connection, bucket), Counts::default());
         if let (Some((name, key)), true) = (self.stored_key(), self.yes) {
-            // The check gives better reasons than an audit, and tells an absent key from a removed one.
+            // The per-key check gives better reasons than an audit, and distinguishes an absent key from a removed one.
             let verdicts = keys::check(connection, &name, vec![key]).await;
             let has_custodians = reap::has_custodians(connection).await;
             if verdicts.iter().any(|it| it.reasons.len() > if has_custodians { it.unresponsive } else { 0 }) {

@@ -1,4 +1,5 @@
-//! `quorate redis`: arguments and signals. The crate `redis_proxy` does the work.
+//! `quorate redis`: runs the Redis protocol proxy. This module handles arguments and signals, and the `redis_proxy`
+//! crate does the work.
 
 use std::{collections::BTreeMap, io, net::SocketAddr, path::PathBuf};
 

@@ -1,4 +1,5 @@
-//! `quorate region`: adds, removes and promotes regions.
+//! `quorate region`: adds and removes regions (rings that replicate to each other, like Cassandra datacenters), and
+//! promotes one to primary.
 
 pub(crate) mod status;
 
@@ -152,7 +153,7 @@ impl Remove {
         let refusal = |problem: String| CommandError::new(Exit::Refused, format!("{problem}; nothing was changed"));
         let mut names = Vec::new();
         for name in self.names.iter().flat_map(|names| names.split(',')) {
-            // Success would tell a script with a misspelled name to shut down a region that is still in use.
+            // Reporting success could lead a script with a misspelled name to shut down a region that is still in use.
             let unknown = || refusal(format!("there is no region {name:?}, or it has been removed already"));
             let region = regions::find(report, name.trim()).ok_or_else(|| unknown().next("quorate region status"))?;
             if report.primary.as_ref() == Some(&region.name) && !self.allow_data_loss {

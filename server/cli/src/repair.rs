@@ -1,5 +1,5 @@
-//! `quorate repair`: shows the state of repairs (of each node, with the hints that it keeps for others, and its unreadable
-//! records), or starts them now and waits for their end if that is wanted.
+//! `quorate repair`: shows each node's repair status, including its undelivered hints and unreadable records, or starts
+//! repairs now and optionally waits for them to finish.
 
 use std::time::Duration;
 

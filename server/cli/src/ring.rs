@@ -1,4 +1,5 @@
-//! `quorate ring`: shows which nodes own which data, and changes it: stage, plan, commit, and follow the rebalance.
+//! `quorate ring`: shows which nodes own which data, and changes that. A change is staged, reviewed as a plan and
+//! committed, and then the data is rebalanced.
 
 mod commit;
 mod force_remove;
@@ -17,7 +18,7 @@ pub(super) use show::current_table;
 pub(super) use stage::PropertyArguments;
 pub(super) use staged_plan::print as print_proposal;
 
-/// The name of a cluster that is only planned.
+/// The name of a hypothetical cluster that exists only in a plan.
 const CLUSTER_IMAGINED: &str = "plan";
 
 #[derive(Debug, Subcommand)]

@@ -1,4 +1,4 @@
-//! `quorate slow`: the cluster's recent slow requests, and where their time went.
+//! `quorate slow`: lists the cluster's recent slow requests, with a breakdown of their latency.
 
 use std::collections::BTreeSet;
 

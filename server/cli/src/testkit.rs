@@ -1,9 +1,9 @@
-//! `quorate testkit`: a cluster for the tests of applications. Real nodes with a proxy before each, and commands on
-//! standard input that kill, pause and partition them. The test libraries of all client languages are thin layers over
-//! it (`quorate::testing` and its counterparts); to try a cluster by hand, use `quorate dev`.
+//! `quorate testkit`: runs a local cluster for application tests. It starts real nodes, each behind a fault-injection
+//! proxy, and reads commands from standard input that kill, pause and partition them. The test libraries of all client
+//! languages (`quorate::testing` and its counterparts) are thin wrappers around it. To try a cluster by hand, use
+//! `quorate dev`.
 //!
-//! Nothing is left behind: not when standard input closes, not when the parent process is killed, not when this process
-//! is killed.
+//! It cleans up everything when standard input closes, when its parent process is killed, and when it is killed itself.
 
 mod protocol;
 mod ring_changes;
@@ -35,11 +35,11 @@ use super::{
     local::{ANY_FILESYSTEM, LocalCluster, NODES_MAX, Node, ProcessState, RegionNames, Setup, links::LinkEnd},
 };
 
-/// The first settings of every node: one worker and one shard start quickly, are enough for a test's load, and leave
-/// the cores to the test. Settings of the command line come later, and so win.
+/// The default settings of every node: one worker and one shard start quickly, are enough for a test's load, and leave
+/// the cores to the test. Settings on the command line override them.
 const SETTINGS: [&str; 2] = ["workers=1", "shards=1"];
 
-/// Most bytes of a log in a reply, which has its end. The whole log is in a file whose path is in replies, too.
+/// The maximum size of the log tail in a reply. Replies also give the path of the whole log.
 const LOG_BYTES_MAX: u64 = 1 << 20;
 
 /// Run a cluster for application tests, with fault injection.
@@ -184,7 +184,7 @@ struct Session {
 }
 
 impl Session {
-    /// Carries out lines and replies, until standard output is closed.
+    /// Executes command lines and replies to them, until standard output is closed.
     async fn serve(&mut self, lines: &mut mpsc::Receiver<Vec<u8>>) -> Result<(), CommandError> {
         while let Some(line) = lines.recv().await {
             let names: Vec<String> = self.cluster.nodes().iter().map(|node| node.files.name.clone()).collect();
@@ -307,7 +307,7 @@ impl Session {
         Ok(())
     }
 
-    /// The first line, which says that the cluster is ready.
+    /// The first output line, which reports that the cluster is ready.
     fn ready(&mut self) -> Result<Value, CommandError> {
         let mut line = self.all_after(None)?;
         line["ready"] = true.into();

@@ -1,4 +1,4 @@
-//! `quorate top`: the keys, groups and buckets with most operations, or with the largest values.
+//! `quorate top`: lists the keys, groups and buckets with the most operations or the largest values.
 
 use std::time::Duration;
 

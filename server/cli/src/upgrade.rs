@@ -1,4 +1,4 @@
-//! `quorate upgrade`: the state of a rolling upgrade, and its last step.
+//! `quorate upgrade`: shows the state of a rolling upgrade, and finalizes it by raising the cluster version.
 
 use admin::upgrade;
 use clap::{Args, Subcommand};

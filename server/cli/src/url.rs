@@ -1,7 +1,9 @@
-//! URLs on the command line. A URL's settings rank below flags, and above environment variables and defaults.
+//! Handles connection URLs on the command line. Flags override a URL's settings, which in turn override environment
+//! variables and defaults.
 //!
-//! Its bucket replaces only the bucket `default`. A command that covers all buckets without `--bucket`, such as a dump,
-//! still does. Only `kv` commands fail over: the others must not act on another region by surprise.
+//! A URL's bucket only replaces the default value `default`, so a command that covers all buckets without `--bucket`,
+//! such as a dump, still does. Only `kv` commands use a URL's failover endpoints, because the others must not act on
+//! another region unexpectedly.
 
 use std::ffi::OsStr;
 
@@ -59,7 +61,7 @@ pub fn parse_arguments() -> Cli {
     Cli::from_arg_matches_mut(&mut matches).unwrap_or_else(|error| error.format(&mut Cli::command()).exit())
 }
 
-/// The endpoints of all, and for each setting the last value.
+/// Merges URLs: the result has all their endpoints, and the last value of each setting.
 pub fn joined<'u>(urls: impl IntoIterator<Item = &'u Url>) -> Url {
     urls.into_iter().fold(Url::default(), |earlier, url| {
         let endpoints = [&earlier.endpoints[..], &url.endpoints].concat();

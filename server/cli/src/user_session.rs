@@ -1,4 +1,5 @@
-//! `--session`: a file that has what a user has written and read, from one command to the next.
+//! The `--session` option, which keeps a session token in a file so that successive commands get read-your-writes and
+//! monotonic reads.
 
 use std::{
     fs::File,
@@ -34,7 +35,7 @@ impl SessionFile {
         let failed = |doing: &str, error: &io::Error| CommandError::file(doing, path, error);
         let opened = File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(path);
         let mut file = opened.map_err(|error| failed("open", &error))?;
-        // Commands of one session run one after the other: none loses what another has written.
+        // Commands of one session run one at a time, so that none overwrites another's update of the file.
         file.lock().map_err(|error| failed("lock", &error))?;
         let mut token = String::new();
         file.read_to_string(&mut token).map_err(|error| failed("read", &error))?;

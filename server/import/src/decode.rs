@@ -13,7 +13,7 @@ use crate::{Refusal, windows_1252};
 
 const READ_BYTES: usize = 256 << 10;
 
-/// The most bytes that are needed to recognise a kind of file: no signature here is longer.
+/// The number of bytes needed to recognise a file type: no signature here is longer.
 const SIGNATURE_BYTES: usize = 16;
 
 const RDB_ADVICE: &str = "serve it with `redis-server --bind 127.0.0.1 --port 6390 --save '' --dir DIRECTORY \
@@ -22,7 +22,7 @@ const RDB_ADVICE: &str = "serve it with `redis-server --bind 127.0.0.1 --port 63
 pub(crate) const REPLAY_ADVICE: &str =
     "replay it into an empty server with `redis-cli --pipe < FILE`, then run `quorate kv load redis://HOST:PORT`";
 
-/// The beginnings of files without text, what they are, and how to get their records.
+/// The magic bytes of binary file types, each with its name and advice on how to extract its records.
 const SIGNATURES: [(&[u8], &str, &str); 15] = [
     (b"REDIS", "a Redis snapshot (RDB)", RDB_ADVICE),
     (b"VALKEY0", "a Valkey snapshot (RDB)", RDB_ADVICE),
@@ -47,7 +47,7 @@ const SIGNATURES: [(&[u8], &str, &str); 15] = [
 
 pub(crate) struct Text {
     pub(crate) reader: Box<dyn Read + Send>,
-    /// What was undone, outermost first: "gzip", "UTF-16LE".
+    /// The encodings that were decoded, outermost first: "gzip", "UTF-16LE".
     pub(crate) undone: Vec<String>,
     /// A remark about how the input is read, for the user.
     pub(crate) remark: Option<String>,

@@ -1,5 +1,5 @@
-//! Reads records that are not separated by lines: elements of an array, objects written over several lines, and the
-//! fields of one object whose names are the keys.
+//! Reads JSON records that are not one per line: the elements of an array, objects that span several lines, and the
+//! fields of a single object whose field names are the keys.
 
 use std::io::{self, BufRead};
 
@@ -30,11 +30,12 @@ pub(crate) struct Elements<R> {
     /// Whether all records so far could be DynamoDB items, so that another page of a scan may follow.
     is_scan: bool,
     pub(crate) origin: Origin,
-    /// The field by which the current page says that another follows.
+    /// The field of the current page that indicates that another page follows.
     pub(crate) continuation: Option<&'static str>,
 }
 
-/// The field's name, if it says that a DynamoDB scan or an etcd range has more pages. `value` may have trailing text.
+/// The field's name, if it indicates that a DynamoDB scan or an etcd range has more pages. `value` may have trailing
+/// text.
 pub(crate) fn continuation(name: &str, value: &[u8]) -> Option<&'static str> {
     let is_empty = matches!(value, [b'n' | b'f', ..] | [b'"', b'"', ..])
         || value.strip_prefix(b"{").is_some_and(|rest| rest.trim_ascii_start().starts_with(b"}"));

@@ -1,6 +1,6 @@
-//! Records as other stores export them: Redis (redis-dump), DynamoDB (exports to S3, scans, batch writes), etcd
-//! (`etcdctl get -w json`) and Consul (`consul kv export`, its HTTP API). Each object is recognised by fields that
-//! Quorate's records do not have.
+//! Parses records in the export formats of other stores: Redis (redis-dump), DynamoDB (exports to S3, scans, batch
+//! writes), etcd (`etcdctl get -w json`) and Consul (`consul kv export`, its HTTP API). Each format is recognised by
+//! fields that Quorate's own records do not have.
 //!
 //! Base64 in an export is stored decoded, except inside JSON. Data that a record can't hold is refused, not dropped.
 
@@ -72,8 +72,8 @@ pub(crate) fn is_read(text: &[u8], options: &Options) -> bool {
     json::members(text).is_ok_and(|members| read(&members, options, &mut Origin::default()).is_some())
 }
 
-/// redis-dump writes `{"db":0,"key":"a","ttl":-1,"type":"string","value":"x","size":1}`, with the rest of its time in seconds. Other tools
-/// write the same fields with other units.
+/// redis-dump writes `{"db":0,"key":"a","ttl":-1,"type":"string","value":"x","size":1}`, with the remaining TTL in
+/// seconds. Other tools write the same fields with other units.
 fn redis<'a>(field: impl Fn(&str) -> Option<&'a RawValue>) -> Result<Record, String> {
     let raw = |name: &str| field(name).map_or("null", RawValue::get);
     if !matches!(raw("db"), "0" | "null") {

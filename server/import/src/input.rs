@@ -1,4 +1,4 @@
-//! An input from its first byte to its last record: its encoding and layout, and its records one by one.
+//! Opens an input stream, detects its encoding and format, and reads its records one by one.
 
 use std::{
     io::{BufRead, BufReader, Cursor, Read},
@@ -16,8 +16,7 @@ use crate::{
 
 const READ_BYTES: usize = 256 << 10;
 
-/// The most bytes that are examined to recognise an input's layout, much more than headers and first records usually
-/// have.
+/// The maximum number of bytes examined to detect an input's format; far more than a usual header and first record.
 const HEAD_BYTES_MAX: usize = 1 << 20;
 
 /// An input whose beginning has been examined.
@@ -31,7 +30,7 @@ pub struct Plan {
     layout: Layout,
     /// The position from which the first record may begin.
     start: Position,
-    /// A field before the first record which says that more pages follow.
+    /// A field before the first record that indicates that more pages follow.
     continuation: Option<&'static str>,
     undone: Vec<String>,
     remark: Option<String>,
@@ -122,7 +121,7 @@ impl Records {
         }
     }
 
-    /// After the last record: the field by which the input says that it is not the last page of its export.
+    /// After the last record: the field that indicates that the input is not the last page of its export.
     pub fn continuation(&self) -> Option<&'static str> {
         if let Kind::Elements(elements) = &self.0 { elements.continuation } else { None }
     }

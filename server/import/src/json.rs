@@ -1,5 +1,5 @@
-//! Parts of JSON that parsing into values would lose: the order of fields, numbers as they were written, and the end of
-//! an object that has not been read completely.
+//! JSON helpers that preserve what parsing into generic values would lose: the order of fields, and numbers exactly as
+//! they were written. They also find the end of an object in partially read input.
 
 use std::{borrow::Cow, fmt};
 
@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 /// The fields of an object, in their order.
 pub(crate) type Members<'a> = Vec<(Cow<'a, str>, &'a RawValue)>;
 
-/// DynamoDB's 32 levels take 66 in its JSON. Conversions recurse, and parse each level again.
+/// The maximum nesting depth. DynamoDB's 32 levels take 66 in its JSON. Conversions recurse, and reparse each level.
 pub(crate) const DEPTH_MAX: usize = 256;
 
 /// Refuses nesting that is far too deep, in one pass.

@@ -1,6 +1,6 @@
-//! Recognises from the beginning of a file how it contains records: one object per line, objects in an array or over
-//! several lines, one object whose names are the keys, or a table. If it is none of these, reading ends with one error,
-//! however many lines follow.
+//! Detects a file's record format (its "layout") from its first bytes: one JSON object per line, objects in an array or
+//! across several lines, one object whose field names are the keys, or a table such as CSV. Any other file gets a
+//! single error, however many lines it has.
 
 use crate::{
     GROUP_ADVICE, Options, Position, Refusal, decode,
@@ -11,11 +11,11 @@ use crate::{
     table::{self, Columns},
 };
 
-/// An object whose end is not in sight is taken for a map of keys to values if it has so many fields: no record has,
-/// from whichever store.
+/// An object that does not end within the examined bytes is treated as a map of keys to values if it has this many
+/// fields. No store's records have that many.
 const FIELDS_OF_A_MAP: usize = 64;
 
-/// How many lines are searched for a record if the first line is none.
+/// How many lines are searched for a record if the first line is not one.
 const LINES_TRIED: usize = 100;
 
 /// Commands with which text for redis-cli begins.

@@ -1,15 +1,15 @@
-//! Reads and writes records in files: lines of JSON, as `quorate kv dump` writes them, and the many forms that
-//! spreadsheets, Windows and other stores give to the same data.
+//! Reads and writes files of records for bulk import and export: JSON lines, as `quorate kv dump` writes them, and the
+//! many formats in which spreadsheets, Windows tools and other stores export the same data.
 //!
-//! Reading has layers, each in a module of its own. [`decode`] decompresses the bytes and converts them to UTF-8.
-//! [`layout`] recognises from the beginning how the file contains records. One of three readers then extracts them one
+//! Reading is layered, with a module for each layer. [`decode`] decompresses the bytes and converts them to UTF-8.
+//! [`layout`] detects the record format from the start of the file. One of three readers then extracts the records one
 //! by one: [`lines`], [`elements`] or [`table`]. [`record`] and [`exports`] interpret a JSON object as a record,
-//! whichever store exported it. Everything streams: memory holds only one record and the beginning of the file.
-//! [`live`] gets the same records from a running Redis.
+//! whichever store exported it. Everything streams: memory holds only one record and the start of the file. [`live`]
+//! reads the same records from a running Redis.
 //!
-//! Nothing is guessed except windows-1252, where the letters leave no doubt ([`windows_1252`]). If a file can be read in two
-//! ways, reading ends with a [`Refusal`] that names the option or the change that decides it. A file without records
-//! gets one error, not one for each line.
+//! Nothing is guessed except the windows-1252 encoding, and only when the text is unambiguous ([`windows_1252`]). If a
+//! file can be read in two ways, reading ends with a [`Refusal`] that names the option or change that resolves the
+//! ambiguity. A file without records gets one error, not one for each line.
 
 mod decode;
 mod elements;
@@ -39,7 +39,7 @@ pub const RECORD_BYTES_MAX: usize = 100 << 20;
 /// The highest `value_bytes_max` that a cluster can have.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
 
-/// What only the user can know about a file.
+/// Options for the properties of a file that can't be detected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
     /// The name of the text's encoding. By default UTF-8, or what the file's beginning shows.
@@ -101,7 +101,7 @@ pub struct Position {
 #[derive(Debug)]
 pub enum Refusal {
     Io(io::Error),
-    /// It holds no records, or the user must say how to read them.
+    /// It holds no records, or the user must specify how to read them.
     NotRecords {
         message: String,
         /// What makes it readable.

@@ -1,4 +1,4 @@
-//! One object per line, as `kv dump` and most tools write them. An invalid line does not affect the others.
+//! Reads one JSON object per line, as `kv dump` and most tools write them. An invalid line does not affect the others.
 
 use std::io::{self, BufRead, Read};
 

@@ -32,7 +32,7 @@ pub struct Database {
     pub primaries: Vec<Primary>,
     /// The reasons to doubt that it was complete when it was opened.
     pub warnings: Vec<String>,
-    /// What is left out because the URL says so.
+    /// A note about what the URL excludes from the import.
     pub note: Option<String>,
     /// Whether it is a replica that may lack recent keys.
     pub is_stale: bool,
@@ -96,7 +96,7 @@ impl Database {
         self.primaries.iter().map(|primary| primary.keys).sum()
     }
 
-    /// A text that stays the same for as long as cursors are valid, if that can be told.
+    /// A string that stays the same for as long as scan cursors are valid; `None` if that can't be determined.
     pub fn fingerprint(&self) -> Option<String> {
         let run_ids: Option<Vec<_>> = self.primaries.iter().map(|primary| primary.run_id.as_ref()).collect();
         Some(format!("{} {:?} {:?}", self.name, run_ids?, self.slots))

@@ -1,7 +1,9 @@
-//! How `quorate redis` stores values. A string is stored as it is, so that native clients share it.
+//! The format in which the Redis proxy (`quorate redis`) stores values. A string is stored unchanged, so that native
+//! Quorate clients can share it.
 //!
-//! A hash is `ff "QRESP" 00 "h"`, and then each field and its value in the order of the fields, each after its length in four
-//! bytes, big-endian. The rare string that begins with `ff 51` is stored after `ff "QRESP" 00 "s"`.
+//! A hash is the header `ff "QRESP" 00 "h"`, followed by its fields and their values in field order, each prefixed with
+//! a four-byte big-endian length. The rare string that begins with `ff 51` is escaped with the header
+//! `ff "QRESP" 00 "s"`.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,7 @@
-//! Counters, sets and maps as JSON: a number, an array of strings, or an object. Numbers in a map keep their exact digits.
+//! Converts CRDT counters, sets and maps to and from readable JSON: a number, an array of strings, or an object.
+//! Numbers in a map keep their exact digits.
 //!
-//! This form has only the content. The history by which states merge is in their bytes.
+//! This form has only the content. The causal metadata with which CRDT states merge exists only in the binary form.
 
 use std::borrow::Cow;
 

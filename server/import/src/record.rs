@@ -1,4 +1,4 @@
-//! A record, and the object of JSON that stands for it in a file:
+//! Converts a record to and from the JSON object that represents it in a file:
 //! ```text
 //! {"key":"ann","value":"text"}
 //! {"bucket":"carts","key_base64":"AP8=","value_base64":"AAEC"}

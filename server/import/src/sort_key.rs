@@ -1,5 +1,5 @@
-//! Decimal numbers as sort keys, whose byte order is their numeric order. An unsigned 64-bit integer is just padded with
-//! zeros, so that applications can easily write the same keys.
+//! Encodes decimal numbers as sort keys, whose byte order matches their numeric order. An unsigned 64-bit integer is
+//! just padded with zeros, so that applications can easily write the same keys.
 
 /// The digits of the largest 64-bit integer.
 pub(crate) const DIGITS: usize = 20;

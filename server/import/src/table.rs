@@ -1,8 +1,8 @@
-//! Tables: CSV and its variants, with commas, semicolons, tabs or bars between the columns, and a header with their
-//! names.
+//! Reads records from CSV and its variants: columns separated by commas, semicolons, tabs or pipes, under a header row
+//! that names them.
 //!
-//! This module parses rows itself. The libraries for it do not report a quote that is never closed, which swallows the
-//! rest of a file, nor where a row ends, which is needed to resume a load.
+//! This module parses rows itself. CSV libraries report neither an unclosed quote, which swallows the rest of a file,
+//! nor the offset at which a row ends, which is needed to resume a load.
 
 use std::io::{self, BufRead};
 
@@ -51,7 +51,7 @@ enum Role {
     RowNumber,
 }
 
-/// Looks for a header in the first lines of a text.
+/// Searches the first lines of a text for a header.
 pub(crate) fn header(seen: &TextHead<'_>, options: &Options) -> Result<Option<(Layout, Position)>, Refusal> {
     let (mut offset, mut separators, mut line) = (0, SEPARATORS.to_vec(), 0);
     let Some(end) = row_end(seen) else { return Ok(None) };

@@ -1,6 +1,6 @@
-//! Recognises text in windows-1252, which spreadsheets in Western Europe and America write without naming the encoding.
-//! It is recognised by letters in positions that they have in words. Text in other code pages and binary data look
-//! different; for them the user must name the encoding.
+//! Detects text in windows-1252, which spreadsheets in Western Europe and America write without declaring the encoding.
+//! The heuristic checks that non-ASCII bytes decode to letters at plausible positions in words. Text in other code
+//! pages and binary data fail this check, and the user must then name the encoding.
 
 /// The most consecutive letters beyond ASCII: "Größe", "créée".
 const LETTERS_MAX: usize = 2;

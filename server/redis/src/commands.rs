@@ -1,4 +1,4 @@
-//! The commands on one key's [`State`], and how those on several keys are split into them.
+//! Defines the Redis commands that operate on one key's [`State`], and how multi-key commands are split into them.
 
 mod expiry;
 mod hashes;
@@ -12,7 +12,7 @@ use crate::{
 };
 use expiry::Unit::{Milliseconds, Seconds, UnixMilliseconds, UnixSeconds};
 
-/// Gets the arguments after the key. An error leaves the state as it was.
+/// Executes a command, given the arguments after the key. An error leaves the state unchanged.
 pub(crate) type Handler = fn(&mut State, &[Bytes]) -> Result<Reply, Reply>;
 
 pub(crate) struct Command {

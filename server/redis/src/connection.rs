@@ -25,11 +25,11 @@ use crate::{
 /// Commands in flight. Their replies are held in memory until their turn.
 const PIPELINE_MAX: usize = 64;
 
-/// An idle connection keeps a buffer of the first size, and none larger than the second.
+/// An idle connection keeps a buffer of `READ_BYTES`, and none larger than `KEPT_BYTES_MAX`.
 const READ_BYTES: usize = 4 << 10;
 const KEPT_BYTES_MAX: usize = 8 << 10;
 
-/// While all connections together hold this much, those that hold more than the second size are closed.
+/// While all connections together buffer more than this, any that grows beyond `SMALL_BUFFERS_BYTES_MAX` is closed.
 const ALL_BUFFERS_BYTES_MAX: i64 = 512 << 20;
 const SMALL_BUFFERS_BYTES_MAX: i64 = 64 << 10;
 

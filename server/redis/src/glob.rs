@@ -1,6 +1,6 @@
-//! Redis's patterns: `*`, `?`, `[a-z]`, `[^a]`, and `\` before a literal character.
+//! Matches Redis glob patterns: `*`, `?`, `[a-z]`, `[^a]`, and `\` before a literal character.
 
-/// Takes time in proportion to the product of the lengths at most.
+/// Whether the text matches the pattern. The worst-case time is proportional to the product of their lengths.
 pub(crate) fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let (mut rest, mut at, mut last_star) = (pattern, 0, None);
     while at < text.len() {
@@ -17,7 +17,7 @@ pub(crate) fn matches(pattern: &[u8], text: &[u8]) -> bool {
     rest.iter().all(|byte| *byte == b'*')
 }
 
-/// What every match begins with.
+/// The literal prefix that every match begins with.
 pub(crate) fn prefix(pattern: &[u8]) -> &[u8] {
     pattern.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default()
 }

@@ -1,12 +1,13 @@
-//! `quorate redis`: a stateless proxy that serves strong buckets over the Redis protocol, so that session, cache, lock and
-//! rate-limit libraries work unchanged (`docs/guides/redis-protocol.md`). It is an ordinary client of the cluster, and not a
-//! general replacement for Redis.
+//! `quorate redis`: a stateless proxy that serves strong (linearizable) buckets over the Redis protocol, so that
+//! session, cache, lock and rate-limit libraries work unchanged (`docs/guides/redis-protocol.md`). It is an ordinary
+//! client of the cluster, and not a general replacement for Redis.
 //!
-//! A command, transaction or script is a function from one key's state to its next state and a reply (`state`, `commands`,
-//! `script`). A `queue` per key applies the waiting ones between one read and one conditional write. `transaction` spreads
-//! commands over the queues of their keys, and `keyspace` has those that scan. A `session` is the state of a `connection`.
+//! A command, transaction or script is a function from one key's state to its next state and a reply (`state`,
+//! `commands`, `script`). A `queue` per key applies all waiting commands between one read and one conditional write.
+//! `transaction` distributes commands to the queues of their keys, and `keyspace` implements the commands that scan. A
+//! `session` is the state of a `connection`.
 //!
-//! Everything runs on one thread, besides the I/O thread of each user's client.
+//! Everything runs on one thread, except for the I/O thread of each user's client.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
@@ -29,7 +30,7 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 pub use server::Proxy;
 
-/// The most bytes of one request, of one transaction, of one reply, and of a connection's unread replies.
+/// The maximum size of one request, one transaction, one reply, and a connection's unread replies.
 const BUFFER_BYTES_MAX: usize = 32 << 20;
 
 pub struct Config {

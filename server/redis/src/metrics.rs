@@ -1,4 +1,5 @@
-//! The proxy's metrics, the log of its refusals, and the HTTP routes for both Prometheus and health checks.
+//! The Redis proxy's metrics, its log of unsupported commands and other refusals, and its HTTP routes for Prometheus
+//! and health checks.
 
 use std::{
     collections::HashMap,

@@ -1,8 +1,9 @@
-//! One queue for each user and key. A *round* takes the waiting jobs, reads the key, applies them in order, and writes once,
-//! on the condition that the key has not changed. So the jobs of a round take effect at one instant, and callers of one
-//! proxy do not conflict with each other.
+//! Batches the Redis commands on a key, with one queue for each user and key. A *round* takes the waiting jobs, reads
+//! the key, applies the jobs in order, and writes the result with one compare-and-set. So the jobs of a round take
+//! effect atomically, and callers of the same proxy do not conflict with each other.
 //!
-//! Jobs join a round only before its read. A later one could otherwise miss a write that had completed before it began.
+//! Jobs join a round only before its read. A job that joined later could miss a write that completed before the job
+//! began.
 
 use std::{
     cell::{Cell, RefCell},

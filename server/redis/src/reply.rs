@@ -1,4 +1,4 @@
-//! Replies, their encoding in RESP2 and RESP3, and the errors that stand for the client's.
+//! Redis replies, their encoding in RESP2 and RESP3, and the mapping from Quorate client errors to Redis errors.
 
 use std::borrow::Cow;
 
@@ -19,7 +19,8 @@ pub(crate) enum Reply {
     Map(Vec<(Self, Self)>),
     /// Begins with its code. Redis would reply with an error too, or the cluster has failed.
     Error(Cow<'static, str>),
-    /// Says why the proxy does not do what Redis would. Libraries hide these, so they are counted and logged.
+    /// An error that explains why the proxy does not do what Redis would. Libraries hide these, so they are counted and
+    /// logged.
     Refusal(Cow<'static, str>),
 }
 

@@ -1,5 +1,5 @@
-//! Parses requests: arrays of strings, or inline commands. Lengths are checked before anything is allocated, which the
-//! general RESP parsers do not offer.
+//! Parses Redis requests: arrays of strings, or inline commands. Unlike general RESP parsers, it checks lengths before
+//! it allocates anything.
 
 use std::mem;
 
@@ -20,7 +20,7 @@ pub(crate) struct Parser {
     bytes: usize,
 }
 
-/// After this, the start of the next request is unknown, and the connection must end.
+/// A protocol error. The start of the next request is then unknown, so the connection must be closed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Malformed(pub(crate) &'static str);
 

@@ -1,7 +1,8 @@
-//! Lua scripts on one key. They run in one interpreter, which gives them no files, loaders or bytecode, nothing that they
-//! could change for another script, and limited memory and time.
+//! Runs Redis Lua scripts on one key. All scripts share one sandboxed interpreter, with limited memory and time, no
+//! access to files, loaders or bytecode, and no mutable state that another script could see.
 //!
-//! `sandbox.lua` builds their environment and imitates Lua 5.1, with the help of [`source`]. [`values`] converts replies.
+//! `sandbox.lua` builds their environment and emulates Lua 5.1, with the help of [`source`]. [`values`] converts
+//! replies.
 
 mod source;
 mod values;
@@ -29,7 +30,7 @@ use crate::{
 pub(crate) const TIME_MAX: Duration = Duration::from_millis(500);
 const INSTRUCTIONS_PER_CHECK: u32 = 16;
 
-/// Room for a few copies of the largest value.
+/// Enough memory for a few copies of the largest value.
 const MEMORY_BYTES_MAX: usize = 96 << 20;
 
 /// The cache drops its oldest scripts beyond these limits, and clients then load them again.

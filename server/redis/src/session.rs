@@ -1,4 +1,4 @@
-//! What a connection has chosen and begun: its user, database and protocol, and its transaction.
+//! The state of one Redis connection: its user, selected database, protocol version and open transaction.
 
 mod introspection;
 
@@ -19,7 +19,7 @@ use crate::{
     users::User,
 };
 
-/// Until the cluster has accepted a caller, its requests need only hold a token.
+/// The request size limit before authentication, when a request needs to hold only a token.
 const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
 
 /// The commands that are not [plans](Plan), with their arities.

@@ -1,4 +1,5 @@
-//! A key as commands see it: its value and expiry, and the time. Commands change nothing else, so they can be repeated.
+//! The state of a key as Redis commands see it: its value, its expiry and the current time. Commands have no other side
+//! effects, so they can safely be re-executed.
 
 use std::rc::Rc;
 

@@ -22,7 +22,7 @@ use crate::{
 /// How many keys of one command are in flight. It bounds the memory of a reply that turns out to be too large.
 pub(crate) const KEYS_IN_FLIGHT: usize = 64;
 
-/// A command as a step for each key, and how their replies make its own.
+/// A command split into one step per key, with the rule that combines the steps' replies.
 pub(crate) struct Plan {
     steps: Vec<(Option<Bytes>, Step)>,
     keys: Keys,
@@ -169,7 +169,7 @@ impl Outcome {
         result.map_err(|failure| self.failure.get_or_insert(failure.reply)).ok()
     }
 
-    /// A part's own error would say that nothing has changed.
+    /// The error of a single part would wrongly imply that nothing has changed.
     pub(crate) fn check(self) -> Result<(), Reply> {
         match self.failure {
             None => Ok(()),

@@ -1,4 +1,5 @@
-//! One client for each token. The nodes enforce its rights and quotas, and the proxy adds none of its own.
+//! Keeps one Quorate client for each token with which Redis callers authenticate. The nodes enforce that user's
+//! permissions and quotas, and the proxy adds none of its own.
 
 use std::{
     cell::RefCell,
@@ -16,10 +17,10 @@ use crate::{
     reply::{Reply, error, try_again},
 };
 
-/// Each has an I/O thread, and a connection to every node.
+/// The maximum number of clients. Each has an I/O thread, and a connection to every node.
 const USERS_MAX: usize = 64;
 
-/// For how long callers without a token get the same error, without the cluster being asked.
+/// How long the error for callers without a token is cached before the cluster is asked again.
 const FAILURE_KEPT: Duration = Duration::from_secs(1);
 
 pub(crate) const CLIENT_NAME: &str = concat!("quorate-redis/", env!("CARGO_PKG_VERSION"));

@@ -1,4 +1,5 @@
-//! What needs no cluster: usage errors, help, completions, plans, and how it ends when nobody can be reached.
+//! Tests for CLI behavior that needs no cluster: usage errors, help, completions, offline ring plans, and the exit code
+//! when no node is reachable.
 
 use quorate_tests::command::{quorate, run};
 
@@ -70,7 +71,7 @@ fn help_names_every_command_and_every_exit_code() {
     }
 }
 
-/// Scripts that use them go on working; the help shows the present names alone.
+/// Scripts that use the old names keep working, and the help shows only the current names.
 #[test]
 fn older_names_of_commands_and_options_work_and_are_not_shown() {
     for (command, older) in [

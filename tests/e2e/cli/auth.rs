@@ -1,4 +1,4 @@
-//! How users authenticate, and what the audit log says of them.
+//! Tests for user authentication, and for how the audit log records users.
 
 use quorate_tests::{
     command::{quorate_at, run, run_with},

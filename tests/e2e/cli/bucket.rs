@@ -1,4 +1,4 @@
-//! `quorate bucket` as a person uses it.
+//! Tests for the `quorate bucket` commands: creating buckets, changing their properties, and confirming deletions.
 
 use std::{process::Command, thread};
 

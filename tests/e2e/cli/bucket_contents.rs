@@ -1,4 +1,4 @@
-//! Counting and deleting the keys of buckets on the nodes: `quorate bucket list`, `empty` and `drop`.
+//! Tests for `quorate bucket list`, `empty` and `drop`, which count and delete a bucket's keys on the nodes.
 
 use std::{ops::Range, process::Stdio, thread};
 

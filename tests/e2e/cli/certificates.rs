@@ -1,4 +1,4 @@
-//! Certificates as `openssl` makes them, and a node whose certificate expires.
+//! Tests for TLS certificates created with `openssl`, and for a node whose certificate expires.
 
 use std::{fs, path::Path, process::Command};
 
@@ -20,7 +20,7 @@ openssl ecparam -name prime256v1 -genkey -out n1.key
 issue -extfile host
 "#;
 
-/// Runs `config check` for one of two nodes, after a script has changed files that are sound.
+/// Runs `config check` for one of two nodes, after a script has modified initially valid files.
 fn check_after(script: &str) -> Ran {
     let folder = tempfile::tempdir().unwrap();
     let made = Command::new("sh").arg("-ec").arg(format!("{OPENSSL}{script}")).current_dir(folder.path()).output();

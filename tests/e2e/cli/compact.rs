@@ -1,4 +1,4 @@
-//! `quorate node compact` on real nodes, while a client writes and reads.
+//! Tests `quorate node compact` on real nodes, while a client writes and reads.
 
 use std::{fs, thread};
 

@@ -1,5 +1,5 @@
-//! A compressed bucket on real nodes: it takes less space, clients and offline dumps see plain values, and a lost
-//! dictionary is repaired.
+//! Tests for a compressed bucket on real nodes: it takes less space, clients and offline dumps see uncompressed values,
+//! and a lost compression dictionary is repaired.
 
 use std::{fs, path::PathBuf};
 

@@ -1,4 +1,5 @@
-//! Counters, sets, maps and expiry from the command, in files, and in a bucket at its limit.
+//! Tests for counters, sets, maps and expiry through the CLI, in dumps and loads, and in a bucket that has reached its
+//! quota.
 
 use std::{collections::BTreeSet, thread};
 

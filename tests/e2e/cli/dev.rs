@@ -1,4 +1,5 @@
-//! `quorate dev`: shows a cluster working, keeps what it shall keep, and leaves no process and no folder behind.
+//! Tests for `quorate dev`: its demo runs, a data directory persists when requested, and no process or temporary folder
+//! is left behind.
 
 use std::{
     fs,
@@ -170,7 +171,7 @@ fn a_copy_of_a_cluster_is_one_of_its_own() {
     assert_eq!(Dev::start_in(&copy, 1).run(&["kv", "get", "key"]).expect(0).out, b"copy again");
 }
 
-/// The first of so many free ports.
+/// The first port of a range of free ports of the given length.
 fn free_ports_in_a_row(count: u16) -> u16 {
     loop {
         let first = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -1,4 +1,4 @@
-//! `quorate kv dump` while nodes are down: it has every acknowledged write, or it fails.
+//! Tests that `quorate kv dump`, while nodes are down, either includes every acknowledged write or fails.
 
 use quorate_tests::{
     cluster::Cluster,

@@ -1,4 +1,5 @@
-//! Files as people have them, loaded into a cluster of one real node: where records go, how long they live, what is refused.
+//! Tests for loading real-world files into a one-node cluster: which bucket records go to, when they expire, and which
+//! inputs are rejected.
 
 use std::{
     fs,
@@ -51,7 +52,7 @@ fn records_go_to_the_bucket_that_the_command_names() {
     cluster.run_on(&["kv", "verify", "-b", "copy"], &[&backup]).expect(0);
     cluster.run_on(&["kv", "verify"], &[backup]).expect(5);
 
-    // Two keys of the file that would become one are no silent loss.
+    // Two keys from different buckets that would collide are reported, not silently lost.
     let ran = cluster.run_on(&["kv", "load", "-b", "copy"], &[&both]).expect(5);
     assert!(ran.err.contains("line 2") && ran.err.contains("--from-bucket"), "{ran:?}");
     assert_eq!(cluster.run(&["kv", "get", "--bucket", "copy", "x"]).expect(0).out, b"1");
@@ -79,7 +80,7 @@ fn what_expires_still_does_after_a_dump_and_a_load() {
     let ran = cluster.run_on(&["kv", "verify", "--bucket", "copy"], &[dump]).expect(5);
     assert!(ran.err.contains("never expires"), "{ran:?}");
 
-    // What was over before it was loaded stays away, and a file that says nothing of time loads as before.
+    // Records that expired before the load are skipped, and records without an expiry are loaded as usual.
     let [old] = files(
         &folder,
         [(
@@ -111,7 +112,7 @@ fn several_files_and_pipes_are_loaded_whatever_they_are() {
         assert_eq!(cluster.run(&["kv", "get", key]).expect(0).text(), value);
     }
     cluster.run_on(&["kv", "verify"], &paths).expect(0);
-    // As a shell hands over what a command writes: a pipe with a name in a folder where no file can be made.
+    // Shell process substitution gives a named pipe in a folder where no file can be created.
     let mut shell = Command::new("bash");
     let load = "\"$0\" kv load --endpoints \"$1\" <(cat \"$2\") <(gzip -c \"$3\")";
     shell.arg("-c").arg(load).arg(quorate(&[]).get_program()).arg(cluster.endpoints()).args(&paths[..2]);
@@ -130,7 +131,7 @@ fn a_named_pipe_is_opened_once_and_a_silent_one_may_be_interrupted() {
     assert_eq!(run(&["kv", "load", "--dry-run", pipe.to_str().unwrap()]).expect(0).text(), line);
     writer.join().unwrap().unwrap();
 
-    // Nobody writes to it now.
+    // The pipe now has no writer.
     let mut load = cluster.command(&["kv", "load"]);
     let load = load.args([&first, &pipe]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     wait_until("the first file is loaded", || cluster.run(&["kv", "get", "a"]).code == 0);
@@ -144,7 +145,7 @@ fn a_wrong_file_has_one_message_and_stops_the_others() {
     let folder = tempfile::tempdir().unwrap();
     let lines = "Dear Sir, here is our offer\n".repeat(10_000);
     let [good, wrong] = files(&folder, [("good.jsonl", "{\"key\":\"a\",\"value\":\"1\"}\n"), ("wrong.txt", &lines)]);
-    // Nobody listens there: nothing may be sent before every file has been looked at.
+    // No node listens at this address: every file must be checked before anything is sent.
     let mut command = quorate(&["kv", "load", "--endpoints", "127.0.0.1:1"]);
     command.args([&good, &wrong]);
     let ran = run_with(command, b"").expect(5);

@@ -1,4 +1,5 @@
-//! Ordered groups and resumed scans from the command, and what a bucket's commands, rights and limits do to its items.
+//! Tests for groups (keys stored together in order, like Cassandra partitions) and resumed scans through the CLI, and
+//! for how a bucket's commands, permissions and limits apply to group items.
 
 use std::collections::BTreeSet;
 

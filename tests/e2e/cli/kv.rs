@@ -1,4 +1,5 @@
-//! Single keys and whole files of them, against a cluster of real nodes: what is printed, how it ends, what is resumed.
+//! Tests for `quorate kv` on single keys and whole files, against real nodes: output, exit codes, and resuming after an
+//! interruption.
 
 use std::{
     fs::{self, File},
@@ -52,7 +53,7 @@ fn siblings_are_shown_with_the_context_that_replaces_them() {
     for value in ["one", "two"] {
         cluster.run(&["kv", "put", "cart", value, "--as-sibling"]).expect(0);
     }
-    // Whatever reads the output would take a table for the value.
+    // A script that reads the output would mistake a table for the value.
     let table = cluster.run(&["kv", "get", "cart"]).expect(4);
     assert!(
         table.out.is_empty() && ["one", "two", "context "].iter().all(|part| table.err.contains(part)),
@@ -67,7 +68,7 @@ fn siblings_are_shown_with_the_context_that_replaces_them() {
     let stored = cluster.run(&["kv", "put", "cart", "both", "--context", context, "--output", "json"]).expect(0).json();
     assert_eq!((&stored["stored"], &stored["siblings"]), (&json!(true), &json!(1)));
     assert_eq!(cluster.run(&["kv", "get", "cart"]).expect(0).out, b"both");
-    // Concurrent writes of the same bytes are one value, for a script and for whoever compares a dump.
+    // Concurrent writes of the same bytes count as one value, for scripts and for comparisons with a dump.
     for _ in 0..2 {
         cluster.run(&["kv", "put", "session", "renewed", "--as-sibling"]).expect(0);
     }

@@ -1,4 +1,5 @@
-//! For tests of `quorate dev` and `quorate testkit` themselves: the clusters and processes that these commands start.
+//! Helpers for the tests of `quorate dev` and `quorate testkit`, to control the clusters and processes that these
+//! commands start.
 
 use std::{
     fs,
@@ -17,7 +18,7 @@ use quorate_tests::{
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-/// A cluster that `quorate dev` runs; it ends with this value.
+/// A cluster run by `quorate dev`, which is stopped when this value is dropped.
 pub(crate) struct Dev {
     pub(crate) process: Child,
     pub(crate) directory: PathBuf,
@@ -79,7 +80,7 @@ impl Dev {
         run_with(self.command(arguments), b"")
     }
 
-    /// The processes of its nodes, whoever their parent is now.
+    /// The processes of its nodes, even if they have been reparented.
     pub(crate) fn nodes(&self) -> Vec<u32> {
         nodes_in(&self.directory)
     }

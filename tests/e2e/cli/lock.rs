@@ -1,4 +1,4 @@
-//! `quorate kv lock`: nothing that the command has started runs on without the lock.
+//! Tests for `quorate kv lock`: no process that the command has started keeps running without the lock.
 
 use std::{
     fs,

@@ -32,7 +32,7 @@ fn commands(text: &str) -> Vec<Vec<String>> {
     commands
 }
 
-/// The words with the plan's hash in place of HASH. Its epoch must be the one that the page has.
+/// Substitutes the plan's hash for HASH. The plan's epoch must match the one in the guide.
 fn with_hash(words: &[String], plan: impl FnOnce() -> Value) -> Vec<String> {
     if !words.iter().any(|word| word == "HASH") {
         return words.to_vec();
@@ -57,7 +57,7 @@ impl Machines {
         self.folder.get_or_insert_with(|| tempfile::tempdir().unwrap()).path().to_owned()
     }
 
-    /// The address of this machine that stands for one of the page.
+    /// The local address that stands for an address in the guide.
     fn address(&mut self, shown: &str) -> String {
         let free = || quorate_tests::ports::free_addresses(1)[0].to_string();
         self.addresses.entry(shown.to_owned()).or_insert_with(free).clone()

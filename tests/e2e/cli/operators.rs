@@ -1,4 +1,5 @@
-//! What operators see and do with single keys on a cluster of real nodes: inspecting, expiry, and reaping with its guards.
+//! Tests for operator commands on single keys, against real nodes: inspection, expiry, and reaping (purging tombstones)
+//! with its safety checks.
 
 use std::{
     process::Stdio,
@@ -10,12 +11,12 @@ use quorate::{Level, NodeIndex};
 use quorate_tests::{cluster::Cluster, run, wait_until};
 use serde_json::{Value, json};
 
-/// What `kv inspect` says about a key.
+/// The output of `kv inspect` for a key.
 fn inspect(cluster: &Cluster, key: &str) -> Value {
     cluster.run(&["kv", "inspect", key, "--output", "json"]).json()
 }
 
-/// Waits until the owners hold the same under a key.
+/// Waits until all owners store the same state for a key.
 fn settle(cluster: &Cluster, key: &str) {
     wait_until("the owners agree", || inspect(cluster, key)["agree"] == true);
 }
@@ -149,7 +150,8 @@ fn what_deletes_leave_fills_a_store_and_reaping_makes_room() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let client = nodes.client_without_retries().await;
-        // Short values: what a delete leaves is as long as what it deletes. Together they find less room than one after the other.
+        // The values are short, so a tombstone is as large as the value it replaces. Batched puts hit the limit earlier
+        // than single ones.
         let mut together = 256;
         for round in 0..10_000 {
             let keys: Vec<String> = (0..together).map(|number| format!("key {round} {number}")).collect();

@@ -1,4 +1,5 @@
-//! Automatic reaping on real processes, and what operators see of it: `settings`, `reap`, `status` and metrics.
+//! Tests for automatic reaping (purging tombstones and expired values) on real processes, and for how it appears in
+//! `settings`, `reap`, `status` and metrics.
 
 use std::{
     io::{Read, Write},

@@ -1,5 +1,5 @@
-//! Changing the ring by its commands, on real processes: a ring of one becomes two, whoever commits second is told so, a change is taken
-//! back, a node comes back at another address, and one that is drained sends its clients elsewhere.
+//! Tests for the `quorate ring` commands on real processes: growing from one node to two, concurrent commits, reverting
+//! a change, a node that restarts at another address, and a drained node that redirects its clients.
 
 use std::{fs, thread, time::Duration};
 
@@ -28,24 +28,24 @@ impl Ring {
         self.0.node(at).address.clone()
     }
 
-    /// Ends a node as a power failure does.
+    /// Kills a node, as a power failure would.
     fn end(&mut self, at: usize) {
         self.0.remove(at);
     }
 
-    /// Has what is staged decided, and waits until all data is where it belongs.
+    /// Commits the staged changes, and waits for the rebalance to finish.
     fn change(&self) -> Ran {
         self.commit(&self.plan(), &["--wait", "--wait-timeout", "10m"]).expect(0)
     }
 
-    /// Ends the second node, and starts it again on its data at another address.
+    /// Stops the second node, and restarts it with its data at another address.
     fn move_elsewhere(&mut self) {
         let (name, through) = (self.0.node(1).name.clone(), self.address(0));
         self.end(1);
         self.0.serve(&name, &["--join", &through]);
     }
 
-    /// Puts so many records of 1,000 bytes and a little.
+    /// Loads this many records of slightly over 1,000 bytes each.
     fn load(&self, records: u64) {
         let (file, value) = (self.0.folder().join("records.jsonl"), "v".repeat(1_000));
         let line = |number| format!("{{\"key\":\"key {number}\",\"value\":\"{value}\"}}\n");
@@ -104,13 +104,13 @@ fn of_two_administrators_who_commit_at_once_one_is_told_what_to_do() {
             [one.join().unwrap(), other.join().unwrap()]
         })
     };
-    // Of one plan, whoever is second is told that it is decided.
+    // If both commit the same plan, the second learns that it is already committed.
     nodes.run(&["ring", "stage", "bucket", "of-both", "--level", "one"]).expect(0);
     let plan = nodes.plan();
     for ran in at_once([&plan, &plan]) {
         ran.expect(0);
     }
-    // Of two plans one is decided, or neither of them; and who did not get his is told.
+    // Of two different plans, at most one is committed, and a command whose plan lost reports that.
     nodes.run(&["ring", "stage", "bucket", "of-one", "--level", "one"]).expect(0);
     let first = nodes.plan();
     nodes.run(&["ring", "stage", "bucket", "of-the-other", "--level", "one"]).expect(0);
@@ -221,7 +221,7 @@ fn the_newest_change_is_taken_back_and_the_taking_back_too() {
     };
     assert_eq!(partitions(&nodes)[1], 0);
     all_are_there(&nodes);
-    // Whoever has handed over everything says so, wherever it is looked for.
+    // A node that has transferred all its data is reported in its log, in `ring transfers` and in `status`.
     wait_until("n2 says that it may be stopped", || nodes.log("n2").contains("may be stopped"));
     assert!(nodes.run(&["ring", "transfers"]).expect(0).text().contains("n2 has left the ring, and may be stopped"));
     assert!(nodes.run(&["status"]).expect(0).text().contains("n2: this node has left the ring"));
@@ -250,7 +250,7 @@ fn a_node_that_comes_back_at_another_address_is_found_there_and_stages_it() {
     let shown = nodes.run(&["ring", "show", "--output", "json"]).expect(0).json();
     assert!(shown["nodes"][1].to_string().contains(&moved), "{shown}");
     nodes.run(&["kv", "get", "greeting", "--level", "all", "--endpoints", &moved]).expect(0);
-    // Said once, and not again when the ring has it.
+    // The change is staged once, and not again after it is committed.
     assert_eq!(nodes.plan()["staged"], serde_json::json!([]));
 }
 
@@ -282,7 +282,7 @@ fn a_drained_node_refuses_clients_until_it_is_told_otherwise() {
     nodes.run(&["kv", "get", "greeting"]).expect(0);
 }
 
-/// Everything that operators look at says nothing of a node that is gone.
+/// Asserts that no output for operators mentions a node that is gone.
 fn assert_nobody_misses(nodes: &Ring, name: &str) {
     let status = nodes.run(&["status"]).expect(0);
     // Only reaping waits for a replaced node, until that is locked out.
@@ -316,7 +316,7 @@ fn a_node_that_has_left_is_missed_by_nobody_and_brings_nothing_back() {
     nodes.run(&["kv", "inspect", "old"]).expect(3);
     nodes.end(2);
     assert_nobody_misses(&nodes, "n2");
-    // The next change of the ring takes it off the list, although nobody can ask it any more.
+    // The next ring change removes it from the list, although it is no longer reachable.
     nodes.run(&["ring", "stage", "reweight", "n1", "150"]).expect(0);
     nodes.change();
     let shown = nodes.run(&["ring", "show", "--output", "json"]).expect(0).json();

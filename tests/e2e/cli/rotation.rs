@@ -1,4 +1,4 @@
-//! Certificates, the authority, tokens and the cluster's secret are replaced while a client works, and no operation fails.
+//! Tests that certificates, the CA, tokens and the cluster secret can be rotated under load without a failed operation.
 
 use std::{
     collections::BTreeSet,
@@ -168,7 +168,7 @@ impl Load {
     }
 }
 
-/// Workers look for their node's new secrets once a second, and nothing shows when they have them.
+/// Workers poll for their node's new secrets once a second, and there is no way to observe when they have them.
 const WORKERS_FOLLOW: Duration = Duration::from_millis(2_500);
 
 /// Certificates are cached for a second, so a handshake after this uses the new files.
@@ -196,7 +196,7 @@ fn everything_that_proves_anything_is_replaced_under_load_and_nothing_fails() {
     cluster.as_root(&["auth", "remove-token", "app", old.as_str().unwrap()]);
     load.goes_on();
 
-    // The authority: both are trusted while the nodes get certificates of the new one.
+    // Rotate the CA: both are trusted while the nodes get certificates from the new one.
     let old_ca = fs::read_to_string(&trusted).unwrap();
     run(&["certs", "create-ca", "--renew", "--dir", &folder]).expect(0);
     let new_ca = fs::read_to_string(cluster.path("certs/ca.crt")).unwrap();

@@ -1,4 +1,5 @@
-//! The page on security, carried out as it stands there: three machines, each a network namespace with the address that the page gives it.
+//! Runs the commands of the security guide verbatim on three simulated machines. Each is a network namespace with the
+//! address that the guide gives it.
 
 use std::{
     fs,
@@ -8,7 +9,8 @@ use std::{
 
 use quorate_tests::skip;
 
-/// Makes the machines, with folders of their own in place of /etc and /var/lib, and a way to run a command on the first one.
+/// A script that creates the machines, with private folders in place of `/etc` and `/var/lib`, and a way to run a
+/// command on the first one.
 const STAGE: &str = r#"
 set -eu
 mount -t tmpfs tmpfs /run; mkdir -p /run/netns "$folder/etc" "$folder/lib"
@@ -31,7 +33,7 @@ fails() { if "$@" 2>refused; then echo "not refused: $*"; exit 1; fi; }
 until_so() { for _ in $(seq 600); do if eval "$1"; then return; fi; sleep 0.1; done; echo "never so: $1"; exit 1; }
 "#;
 
-/// What the page promises, tried afterwards.
+/// A script that then checks the guarantees that the guide states.
 const PROMISES: &str = r#"
 test "$(quorate kv get ann --bucket carts --level quorum --endpoints 10.0.0.3:7601)" = bread
 fails quorate kv get ann --bucket carts --token-file /dev/null; grep -q "requires authentication" refused

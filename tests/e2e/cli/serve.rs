@@ -1,4 +1,5 @@
-//! `quorate serve` as people and supervisors start and end it: from any folder, with any signal, and whether anybody reads its log or not.
+//! Tests for starting and stopping `quorate serve` as users and supervisors do: from any working directory, with any
+//! termination signal, and whether or not its log is being read.
 
 use std::{
     fs,
@@ -17,7 +18,7 @@ use rustix::process::Signal;
 
 use crate::cli::local::endings;
 
-/// A node with its log in a file; it is killed with this value.
+/// A node that logs to a file. It is killed when this value is dropped.
 struct Node {
     process: Child,
     log: PathBuf,
@@ -33,7 +34,7 @@ impl Node {
         fs::read_to_string(&self.log).unwrap()
     }
 
-    /// Waits until the log has a text, and returns the rest of the line behind it.
+    /// Waits until the log contains `text`, and returns the rest of that line.
     #[track_caller]
     fn says(&mut self, text: &str) -> String {
         wait_until(text, || self.log().contains(text) || self.process.try_wait().unwrap().is_some());
@@ -67,7 +68,7 @@ fn serve(folder: &Path) -> Command {
     command
 }
 
-/// The address in what stands behind `serving`.
+/// Extracts the address from the rest of the `serving` log line.
 fn address(line: &str) -> String {
     let plain: String = line.split('\u{1b}').map(|part| part.split_once('m').map_or(part, |(_, rest)| rest)).collect();
     plain
@@ -110,7 +111,7 @@ fn every_signal_that_means_the_end_ends_a_node_in_order() {
         node.signal(signal);
         assert_eq!(node.end().code(), Some(0));
         node.says("stopped");
-        // It waits for a ring that nobody has.
+        // This node waits to join a ring that does not exist.
         let mut command = serve(&folder.path().join("new"));
         command.args(["--join", "127.0.0.1:1"]);
         let mut node = Node::start(command, &folder.path().join("joining"));
@@ -181,7 +182,7 @@ fn a_node_without_file_descriptors_says_so_once_in_a_while() {
     let again = node.says("repeated within ");
     assert!(again.contains("could not be accepted"), "{again}");
     let lines = node.log().lines().filter(|line| line.contains("could not be accepted")).count();
-    // One that says it and one that counts the others, every ten seconds.
+    // Every ten seconds, one line reports the error and one counts its repetitions.
     assert!(lines as u64 <= 2 + began.elapsed().as_secs() / 5, "{lines} lines");
     drop(held);
 }

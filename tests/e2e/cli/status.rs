@@ -1,5 +1,5 @@
-//! What the first line of `quorate status` and its exit code tell while nodes of a real cluster die, and that a node is not drained which is
-//! needed then.
+//! Tests for the summary line and exit code of `quorate status` while nodes die, and that `node drain` refuses to drain
+//! a node that the cluster then needs.
 
 use crate::cli::local::Dev;
 
@@ -30,7 +30,7 @@ fn an_outage_is_told_from_a_harmless_loss_and_nobody_is_drained_meanwhile() {
     let line = first_line(&dev, 12);
     assert!(line.starts_with("OUTAGE: ") && line.contains("of 256 partitions have no majority"), "{line}");
     assert!(line.contains("n2 and n3"), "{line}");
-    // Whoever reads the list of nodes sees what it always said.
+    // Without `--summary`, the JSON list of nodes keeps its own exit code.
     dev.run(&["status", "--output", "json"]).expect(6);
     let summary = dev.run(&["status", "--summary", "--output", "json"]).expect(12).json();
     assert_eq!(
@@ -41,7 +41,7 @@ fn an_outage_is_told_from_a_harmless_loss_and_nobody_is_drained_meanwhile() {
     assert!(summary["partitions_without_majority"].as_u64().unwrap() > 0, "{summary}");
     dev.run(&["status", "--node", "n1"]).expect(0);
 
-    // Where nobody answers, a monitor is told the same.
+    // If no node responds, the summary also reports an outage.
     let summary = ["status", "--summary", "--output", "json", "--endpoints", "127.0.0.1:1"];
     let silence = dev.run(&summary).expect(12).json();
     assert_eq!(silence["state"], "outage", "{silence}");
@@ -53,7 +53,7 @@ fn not_all_nodes_are_drained_at_once() {
     dev.run(&["node", "drain", "n1", "--wait"]).expect(0);
     let refused = dev.run(&["node", "drain", "n2"]).expect(8);
     assert!(refused.err.contains("n1 is already down"), "{refused:?}");
-    // By two administrators at the same time neither.
+    // Concurrent drain commands can't drain too many nodes either.
     dev.run(&["node", "drain", "n1", "--undo"]).expect(0);
     let codes = std::thread::scope(|scope| {
         let drains =

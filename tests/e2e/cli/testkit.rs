@@ -1,5 +1,5 @@
-//! `quorate testkit`: does to a cluster what a line says, answers every line, and leaves no process and no folder behind,
-//! however it or whoever started it ends.
+//! Tests for `quorate testkit`: it executes and answers every command line, and leaves no process or folder behind,
+//! however it or its parent exits.
 
 use std::{
     fs,
@@ -19,7 +19,7 @@ use tempfile::TempDir;
 
 use crate::cli::local::nodes_in;
 
-/// A running one, whose temporary data stands in a folder of the test's own.
+/// A running testkit, whose temporary data is in a folder that belongs to the test.
 struct Testkit {
     process: Child,
     input: Option<ChildStdin>,

@@ -1,4 +1,4 @@
-//! URLs in `--endpoints` and `QUORATE_URL`.
+//! Tests for connection URLs in `--endpoints` and `QUORATE_URL`.
 
 use quorate_tests::{
     cluster::Cluster,

@@ -1,5 +1,5 @@
-//! Counters, sets and maps on real nodes: their errors, their life with sessions, watches and reaping, and exact counts through
-//! faults.
+//! Tests for CRDT counters, sets and maps on real nodes: their errors, their interaction with sessions, watches and
+//! tombstone purging, and exact counts despite faults.
 
 use std::{
     sync::{

@@ -1,4 +1,5 @@
-//! Ordered groups through the Rust client and its bridge: pages, owners that lack items or are down, and rings that change.
+//! Tests for groups (keys stored together in order, like Cassandra partitions) through the Rust client and its
+//! interface for language bindings: pagination, replicas that lack items or are down, and ring changes.
 
 use std::{
     ops::Range,
@@ -255,7 +256,7 @@ async fn a_quorum_makes_up_for_an_owner_that_is_behind(cluster: &mut Cluster, db
 #[test]
 #[ignore = "long"]
 fn a_large_group_is_counted_dumped_and_listed() {
-    // Release 0.2.0 refused to list so many.
+    // Release 0.2.0 refused to list this many.
     const ITEMS: usize = 100_001;
     let cluster = Cluster::start(1);
     run(async {

@@ -1,4 +1,5 @@
-//! Indexed groups and rankings on real nodes, compared with a model.
+//! Tests for indexed groups and rankings (collections read in order of score, like Redis sorted sets) on real nodes.
+//! Results are compared with an in-memory model.
 
 use std::{cmp::Reverse, collections::BTreeMap, ops::Range, time::Duration};
 
@@ -131,7 +132,7 @@ impl Model {
             if gets == 0 {
                 break;
             }
-            // A node may not have heard yet that a move has ended.
+            // A node may not have learned yet that a move has ended.
             assert!(attempt < 50, "the pages of owners that agree took {gets} gets");
             tokio::time::sleep(Duration::from_millis(200)).await;
         }

@@ -1,4 +1,5 @@
-//! Reaping has no side effects on real nodes: sessions that knew a key keep working, and other keys' contexts do not grow.
+//! Tests that reaping (purging tombstones) has no side effects on real nodes: read-your-writes sessions that saw a
+//! reaped key keep working, and the causal contexts of other keys do not grow.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! A write in a strong bucket takes effect once, however late its retry comes and whatever has happened to the key since. A client
-//! made of nothing but the schema plays the requests that a network has held up.
+//! Tests that a write to a strong (linearizable) bucket takes effect only once, however late its retry arrives and
+//! whatever has happened to the key since. A raw RPC client replays the requests, as if the network had delayed them.
 
 use std::time::{Duration, UNIX_EPOCH};
 

@@ -1,5 +1,5 @@
-//! Scans through the client when owners are gone or hold records that they can't verify: every key is listed, or an error says
-//! why not.
+//! Tests for client scans while replicas are down or hold corrupt records: either every key is listed, or an error
+//! explains why not.
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,5 @@
-//! Sessions on real nodes: an owner that was away answers with what is old, and a session does not show it.
+//! Tests for read-your-writes sessions on real nodes: a replica that was down returns stale values, but a session never
+//! exposes them.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,7 @@ async fn client(cluster: &Cluster) -> Client {
     builder.connect().await.expect("the client connects")
 }
 
-/// Keys that this node owns first: reads with `n = 1` ask nobody else.
+/// Keys whose first owner is this node, so that reads with `n = 1` query only it.
 async fn keys_of(bucket: &Bucket, node: &str) -> Vec<String> {
     let mut keys = Vec::new();
     for number in 0.. {
@@ -52,7 +53,7 @@ fn an_owner_that_was_away_does_not_take_anything_back() {
         let plain = reader.bucket("b");
         let keys = keys_of(&plain, "n1").await;
         let (began, mut round, mut old) = (Instant::now(), 0, 0);
-        // How soon the hints arrive is not in the hands of the test.
+        // The test can't control how soon the hints are delivered.
         while old == 0 {
             assert!(began.elapsed() < TEST_TIMEOUT, "the owner is never behind");
             round += 1;

@@ -1,5 +1,5 @@
-//! Strong buckets on real nodes that are killed, frozen, cut off and replaced, while others join and leave: all operations
-//! have one order, of many writers of a new key exactly one wins, and no increment is lost or made twice.
+//! Tests for strong buckets while real nodes are killed, paused, partitioned, replaced, added and removed: operations
+//! are linearizable, exactly one of many writers of a new key wins, and no increment is lost or applied twice.
 
 use std::{
     collections::VecDeque,
@@ -29,10 +29,10 @@ use serde_json::{Value, json};
 const NODES: usize = 5;
 const CLIENTS: usize = 8;
 
-/// A test cluster takes six more nodes, and each round of changes two.
+/// A test cluster can add six nodes, and each round of changes adds two.
 const CHANGES_MAX: usize = 3;
 
-/// Longer than any outage in these tests, so that hardly an operation ends without a clear result.
+/// Longer than any outage in these tests, so that few operations end with an unknown outcome.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn cluster() -> Cluster {
@@ -190,7 +190,7 @@ fn outcome<T>(written: &Result<T, Error>) -> Option<&'static str> {
 /// One client: reads, conditional and unconditional writes and deletes of a few keys.
 async fn work(strong: &Bucket, recorder: &Recorder, is_over: impl Fn() -> bool) {
     let mut draws = Draws(recorder.client as u64 + 77);
-    // A light load needs fewer keys to meet conflicts.
+    // A light load needs fewer keys to produce conflicts.
     let keys = scaled(30).clamp(5, 30);
     for number in 0_u64.. {
         if is_over() {
@@ -336,7 +336,7 @@ fn of_many_writers_of_a_new_key_exactly_one_wins_while_nodes_die() {
     let unclear = winners.iter().filter(|(won, ..)| won.is_empty()).count();
     println!("{} names, {} faults, {unclear} winners who were not told", winners.len(), storm.struck());
     for (name, (won, unclear, holder)) in winners.iter().enumerate() {
-        // Who was told nothing for certain may have won; who was told that it has lost has lost.
+        // A writer with an unknown outcome may have won; one that was rejected has certainly lost.
         let may_have_won = if won.is_empty() { unclear } else { won };
         assert!(won.len() <= 1, "name {name}: {won:?} won");
         assert!(

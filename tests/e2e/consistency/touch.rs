@@ -1,4 +1,5 @@
-//! `touch` and sliding expiry on real nodes: they only ever extend, change nothing else, and need a majority.
+//! Tests for `touch` (extending a TTL without rewriting the value) and sliding expiry on real nodes: they never shorten
+//! a TTL, change nothing else, and need a majority.
 
 use std::time::{Duration, SystemTime};
 

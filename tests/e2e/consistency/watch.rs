@@ -1,5 +1,5 @@
-//! Watches on real nodes, through kills and changes of the ring: every watcher sees every change of every key, in the order
-//! of the key.
+//! Tests for watches (streams of writes) on real nodes, during kills and ring changes: every watcher sees every change,
+//! in order for each key.
 
 use std::{
     collections::BTreeMap,
@@ -24,8 +24,8 @@ const WRITERS: usize = 8;
 /// The nodes that are killed; the one that joins and leaves is not.
 const OWNERS: usize = 3;
 
-/// The pause between two writes of a writer, for each watcher: all of them run on a few processors, and one that is
-/// seconds behind when the second of two nodes is killed rightly says that changes may be missing.
+/// The pause between two writes of a writer, per watcher. All watchers share a few CPUs, and one that lags by seconds
+/// when the second of two nodes is killed correctly reports that changes may be missing.
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// Writers wait at this backlog. All watchers share one thread, which can't keep up with them on a busy machine.
@@ -104,7 +104,7 @@ async fn read((mut watch, count): (Watch, &AtomicU64), progress: &Progress) -> B
 /// On a slow machine, writers go on until they have made this many changes.
 const CHANGES_MIN: usize = 100;
 
-/// Writes the keys of one writer, one value after the other, until told to end. Returns what was written to each.
+/// Writes one writer's keys, one value after another, until it is stopped. Returns what was written to each key.
 async fn write(
     client: &Client,
     (bucket, pause): (&str, Duration),

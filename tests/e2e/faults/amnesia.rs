@@ -1,7 +1,9 @@
-//! Nodes that have lost acknowledged writes, as real processes: an old copy of a data directory that was put back, and
-//! a copy that runs next to the original. Nodes with a better memory reject them, they stop with an exit code and a
-//! message of their own, and the others go on. A normal restart, even after kill -9, is never mistaken for that.
-//! Emptied directories are tested in `failures.rs`; the effect of lost writes on versions in `dynamo/tests/it/answers.rs`.
+//! Tests for real nodes that have lost acknowledged writes: a data directory restored from an old copy, and a copy that
+//! runs next to the original. Peers that remember a later state reject such a node, which stops with a dedicated exit
+//! code and message, while the others keep running. A normal restart, even after `kill -9`, is never rejected.
+//!
+//! Wiped directories are tested in `failures.rs`, and the effect of lost writes on versions in
+//! `dynamo/tests/it/answers.rs`.
 
 use std::{
     fs,
@@ -54,7 +56,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// A cluster that has written so many keys, and a copy of the last node's directory from then.
+/// A cluster that has written `keys` keys, and a copy of the last node's directory taken at that point.
 async fn copied(keys: usize) -> (Cluster, Client, PathBuf) {
     let mut cluster = Cluster::start(3);
     let db = cluster.client().await;

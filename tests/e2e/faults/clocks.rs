@@ -1,5 +1,5 @@
-//! `quorate status` names a node whose clock is an hour off, whichever node is asked. A preloaded library changes the
-//! clock of one process.
+//! Tests that `quorate status` reports a node whose clock is an hour off, whichever node is queried. A preloaded
+//! library shifts the clock of one process.
 
 use quorate_tests::{cluster::Cluster, command::ask, preload, skip};
 

@@ -1,5 +1,5 @@
-//! Data that is not in memory: other threads than the workers wait for the disk. The kernel counts each thread's major
-//! faults and the bytes that it reads.
+//! Tests that worker threads do not block on the disk when they read data that is not in memory; other threads must do
+//! the waiting. The tests use the kernel's per-thread counts of major page faults and bytes read.
 
 use std::{
     fs::{self, File},
@@ -27,7 +27,7 @@ const STEP_KEYS: usize = 300;
 /// Nodes with their data on the build's disk, because the temporary folder may be in memory.
 fn start(nodes: usize, folder: &Path) -> Cluster {
     let options = Options { nodes, directory: Some(folder.to_owned()), ..Options::default() };
-    // Scrubs and audits would warm the store.
+    // Scrubs and the background scans for tombstone purging would warm the store.
     let cluster = Cluster::start_with(&options.set(&["shards=1", "background.scrub_every_hours=0"]));
     cluster.run(&["settings", "set", "reap.after", "off"]).expect(0);
     cluster

@@ -1,6 +1,6 @@
-//! Real nodes notice that another one hangs, and that it is back; the time is reported (paper, section 4.8.3: "a purely
-//! local notion of failure"). A paused process is the hard case: its host still accepts connections and acknowledges
-//! packets.
+//! Tests for failure detection: real nodes notice that a peer hangs and that it has recovered, and the tests report how
+//! long that took (Dynamo paper, section 4.8.3: "a purely local notion of failure"). A paused process is the hard case,
+//! because its host still accepts connections and acknowledges packets.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! Real nodes that are killed, paused, emptied and filled up, with a real client: acknowledged writes can be read,
-//! impossible operations fail with the right error, and a node that comes back catches up (paper, sections 4.5 to 4.8).
+//! Tests with real nodes that are killed, paused, wiped or full: acknowledged writes stay readable, impossible
+//! operations fail with the right error, and a node that returns catches up (Dynamo paper, sections 4.5 to 4.8).
 
 use std::{
     collections::BTreeMap,

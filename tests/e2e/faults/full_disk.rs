@@ -1,4 +1,5 @@
-//! What `status`, metrics and health checks report while a node runs out of space, and after it recovers.
+//! Tests for what `status`, metrics and health checks report while a node runs out of disk space, and after it
+//! recovers.
 
 use std::{
     fs::{self, File},
@@ -64,7 +65,7 @@ fn a_node_on_a_full_disk_restarts_serves_reads_and_logs_the_outage_once_it_can()
     cluster.kill(0);
     fs::remove_file(cluster.data(0).join("ballast")).unwrap();
     let hog = Hog::fill(&disk);
-    // The last block of the log has room for some lines.
+    // The last block of the log still has space for some lines.
     let mut log = File::options().append(true).open(disk.path().join("log")).unwrap();
     while log.write_all(b"\n").is_ok() {}
 

@@ -1,4 +1,5 @@
-//! Stalls, slow handshakes, large batches and bulk loads. These tests count; `bench/` measures.
+//! Tests for stalled nodes, slow handshakes, large batches and bulk loads. They assert on counts of events; timing is
+//! measured in `bench/`.
 
 use std::{
     io,
@@ -61,7 +62,7 @@ fn writes_that_avoid_a_short_stall_leave_no_siblings_for_other_clients() {
     });
 }
 
-/// Relays connections to `address`, each after longer than a first handshake may take.
+/// Relays connections to `address`, delaying each for longer than the timeout of a first handshake.
 fn slow_relay(address: String) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let own = listener.local_addr().unwrap().to_string();

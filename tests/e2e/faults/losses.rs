@@ -1,5 +1,5 @@
-//! More nodes are lost than a quorum can spare: two of three owners are destroyed, with their disks. No data is given
-//! up without consent (`--allow-data-loss`), and then the ring continues with the data of the third one.
+//! Tests recovery from losing a quorum: two of three replicas are destroyed with their disks. No data is abandoned
+//! without `--allow-data-loss`; with it, the ring continues with the third replica's data.
 
 use std::{
     fs,
@@ -65,7 +65,7 @@ async fn destroy_two() {
         wait_for(&cluster, &["plan"], &format!("{new} joins"));
         newcomers.push((old, new));
     }
-    // Together with the dead nodes, new ones would not help operations at `quorum`, and the plan says so.
+    // While the dead nodes remain members, new ones would not help operations at `quorum`, and the plan reports that.
     let joining = planned(&cluster);
     let missing = |plan: &Value, when: &str| plan[format!("partitions_unavailable_{when}")].as_u64().expect("a number");
     assert!(missing(&joining, "on_the_way") >= missing(&joining, "now") && missing(&joining, "now") > 0, "{joining}");

@@ -1,4 +1,4 @@
-//! A node in a container with little memory.
+//! Tests for a node in a container with a low memory limit.
 //!
 //! If `TEST_CGROUP` names a cgroup in which this user may create groups with a memory limit, the kernel enforces the limit.
 //! Otherwise the node sees the limit in a private mount, and only its anonymous memory is compared with it.

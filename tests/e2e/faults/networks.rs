@@ -1,6 +1,6 @@
-//! Nodes in networks that are less simple than loopback: addresses of which only some lead to a node, a link that is
-//! cut, a firewall that only allows TCP. Each test runs a script in a network namespace of its own, which does not
-//! affect the machine's network.
+//! Tests for nodes on networks that are harder than loopback: several addresses of which only some are reachable, a cut
+//! link, and a firewall that allows only TCP. Each test runs a script in its own network namespace, so the machine's
+//! network is not affected.
 
 use std::process::{Command, Stdio};
 

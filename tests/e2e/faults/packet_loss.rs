@@ -1,4 +1,4 @@
-//! A network that loses packets, as the kernel of this machine makes one: no operation fails, and an idle connection
+//! Tests under packet loss, injected with the kernel's packet filter: no operation fails, and an idle connection
 //! survives.
 
 use std::{
@@ -19,8 +19,8 @@ const DROP_SOME: &str = "4,32 0 0 4294963256,53 0 1 214748365,6 0 0 4294967295,6
 /// The same for every packet.
 const DROP_ALL: &str = "1,6 0 0 2";
 
-/// How long a connection has no traffic before it is probed, and how long until the next probe: less and more than what
-/// `wire` sets.
+/// A lower bound on the idle time before a keepalive probe, and an upper bound on the interval between probes, as
+/// `wire` configures them.
 const IDLE_MIN: Duration = Duration::from_secs(20);
 const INTERVAL_MAX: Duration = Duration::from_secs(7);
 
@@ -36,7 +36,7 @@ fn sockets() -> String {
     String::from_utf8(ran.stdout).expect("ss prints text")
 }
 
-/// How many segments TCP has sent again in this network.
+/// How many segments TCP has retransmitted in this network.
 fn sent_again() -> u64 {
     let all = fs::read_to_string("/proc/thread-self/net/snmp").expect("the kernel counts");
     let lines: Vec<Vec<&str>> =

@@ -1,5 +1,5 @@
-//! Damaged pages on real nodes, in a strong bucket. The damaged node and one that missed the writes are a majority, so a key
-//! that was taken for absent would be given to a second writer.
+//! Tests for corrupt data file pages on real nodes, in a strong (linearizable) bucket. The corrupt node and one that
+//! missed the writes form a majority, so if a lost key were treated as absent, a second writer could create it again.
 
 use futures_util::future::join_all;
 use quorate::Client;
@@ -14,7 +14,7 @@ const BUCKET: &str = "names";
 /// Requests in flight.
 const AT_ONCE: usize = 100;
 
-/// So many that the blocks need a branch.
+/// Enough keys that the B-tree of blocks needs a branch page.
 const KEYS_WITH_BRANCH: usize = 2_000;
 
 fn key(number: usize) -> String {

@@ -1,5 +1,5 @@
-//! A slow disk: writes avoid it, `status` names it, and gets do not wait for it. A preloaded library delays every flush
-//! of one node.
+//! Tests for a node with a slow disk: writes avoid it, `status` reports it, and gets do not wait for it. A preloaded
+//! library delays every flush of one node.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! Counters, sets, maps, expiry and the management of buckets over HTTP.
+//! Tests for counters, sets, maps, expiry and bucket management over HTTP.
 
 use std::thread;
 

@@ -1,4 +1,5 @@
-//! The autopilot on real processes: a cluster's life without an operator, and the guards that wait for one.
+//! Tests for the autopilot, which commits routine ring changes, on real processes: a cluster's life cycle without an
+//! operator, and the safety checks that make it wait for one.
 
 use std::{
     sync::mpsc::{self, TryRecvError},
@@ -198,7 +199,7 @@ fn a_dead_leader_is_removed_unless_maintenance_or_min_nodes_forbids_it() {
         assert_eq!(fleet.json("ring show")["epoch"], 1);
         fleet.run("autopilot set --min-nodes 3").expect(0);
         wait_until("it is gone", || fleet.json("ring show")["nodes"][leader]["state"] == "gone");
-        // If it returns, it hands over what it has before it starts anew.
+        // If it returns, it hands off its data before it rejoins as a new node.
         fleet.run(&format!("node join {name}")).expect(0);
         fleet.start([leader]);
         wait_until("it is back", || fleet.active("name").len() == 6);

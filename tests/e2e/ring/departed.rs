@@ -1,4 +1,4 @@
-//! Nodes that were replaced or have left, in a ring without the autopilot.
+//! Tests for nodes that were replaced or have left, in a ring that is changed manually and not by the autopilot.
 
 use std::fs;
 
@@ -20,7 +20,7 @@ fn a_replaced_node_disappears_from_reports() {
     {
         wait_until(&format!("`{line}` succeeds without n3"), || {
             let ran = fleet.run(line);
-            // Reaping waits for a replaced node until it is locked out, and says so.
+            // Reaping waits for a replaced node until it is locked out, and reports that.
             let mut lines = ran.text().lines().chain(ran.err.lines());
             ran.code == 0 && lines.all(|line| !line.contains("n3") || line.contains("reaping"))
         });

@@ -1,4 +1,5 @@
-//! Nodes that share one command line, as under a supervisor: all have the first three in `--join`.
+//! A test fixture of nodes that all have the same command line, as under a supervisor: each lists the first three nodes
+//! in `--join`.
 
 use std::{fs, process::Command};
 

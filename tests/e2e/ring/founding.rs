@@ -1,6 +1,7 @@
-//! Which ring a node is in: the first start, new disks, forgotten options, two clusters in one list, and nodes that have moved. A node founds
-//! a ring only when it is told to or has nobody to ask; and what a ring of one has acknowledged is not lost when it meets the ring that the
-//! node belongs to.
+//! Tests for which ring a node joins or founds (bootstraps): at its first start, with a new disk, with forgotten
+//! options, with two clusters in one seed list, and after an address change. A node founds a ring only when asked to,
+//! or when it has no seeds. Writes that an accidental one-node ring acknowledged survive when the node rejoins its real
+//! ring.
 
 use std::{fs, thread, time::Duration};
 
@@ -10,7 +11,8 @@ use quorate_tests::{
 };
 use tempfile::TempDir;
 
-/// Three nodes that were started by one and the same line, but for `--found` at the very first start, with a key that all of them have.
+/// Three nodes that all store one key. They were started with the same command line, except for `--found` at the very
+/// first start.
 fn ring_of_three() -> (TempDir, Vec<Node>) {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = ["n1", "n2", "n3"].iter().map(|name| Node::new(folder.path(), name)).collect();
@@ -44,14 +46,14 @@ fn the_usual_line_waits_for_the_ring_when_the_disk_is_new_and_takes_its_old_plac
     nodes[2].start(&["--join", &all]);
     nodes.iter_mut().for_each(Node::wait_until_listening);
     commit(&all, &["n1.2 "]);
-    // By the same line as ever, now that it has data again.
+    // Restart it with the usual command line, now that it has data again.
     nodes[0].kill();
     nodes[0].start(&["--join", &all]);
     nodes[0].wait_until_listening();
     assert_eq!(ask(&nodes[0].address, &["kv", "get", "old", "--level", "all"]).expect(0).out, b"value");
-    // A health check goes by the name in that line, too.
+    // A health check can still use the name from that command line.
     ask(&nodes[0].address, &["status", "--node", "n1"]).expect(0);
-    // Its next disk fails too, and the one after that while it still waits to be let in.
+    // Its next disk fails too, and so does the one after that, while the node is still waiting to join.
     for _ in 0..2 {
         nodes[0].replace_disk();
         nodes[0].start(&["--join", &all]);
@@ -62,13 +64,13 @@ fn the_usual_line_waits_for_the_ring_when_the_disk_is_new_and_takes_its_old_plac
     assert!(staged.matches(" joins").count() == 1 && staged.contains("n1.3 replaces n1.2"), "{staged}");
     commit(&all, &["n1.3 "]);
     assert_eq!(ask(&nodes[0].address, &["kv", "get", "old", "--level", "all"]).expect(0).out, b"value");
-    // The others try now and then whether the nodes that it was are back, and leave no connection behind.
+    // The peers periodically probe the node's former identities, and must not leak connections.
     thread::sleep(Duration::from_secs(5));
     let status = ask(&all, &["status", "--output", "json"]).expect(0).json();
     let connections = status.as_array().unwrap().iter().map(|node| node["connections"].as_u64().unwrap()).max();
     assert!(connections < Some(25), "{connections:?}");
     let status = ask(&all, &["status"]).expect(0);
-    // Nobody is taken for a second process of the node, nor does it call the one that it was.
+    // No process is mistaken for a second instance of the node, and the node does not connect to its former identity.
     assert!(
         !status.text().contains("another process") && !nodes[0].said().contains("has the identity of this node"),
         "{status:?}"
@@ -81,7 +83,7 @@ fn what_a_ring_took_that_was_founded_by_accident_comes_into_the_ring_of_the_node
     let all = addresses(&nodes);
     nodes.iter_mut().for_each(Node::kill);
     nodes[0].replace_disk();
-    // Nobody says which ring it belongs to.
+    // Start it without `--join`.
     nodes[0].start(&[]);
     nodes[0].wait_until_listening();
     nodes[0].wait_for_log("FOUNDED A NEW RING");
@@ -161,7 +163,7 @@ fn a_ring_all_of_whose_nodes_have_moved_comes_together_at_the_new_addresses() {
     let (_folder, mut nodes) = ring_of_three();
     nodes.iter_mut().for_each(Node::move_away);
     let all = addresses(&nodes);
-    // Nobody says where the others are: each of them answers, and none finds a majority.
+    // Without the new addresses of their peers, all nodes respond, but none finds a majority.
     nodes.iter_mut().for_each(|node| node.start(&[]));
     nodes.iter_mut().for_each(Node::wait_until_listening);
     quorate_tests::wait_until("the outage is seen", || ask(&all, &["status"]).code == 12);

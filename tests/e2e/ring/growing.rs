@@ -1,6 +1,6 @@
-//! A ring that grows from one node, as its users do it: `quorate serve`, `quorate serve --join`, `quorate ring commit`. Clients write
-//! all the time; processes are killed in the middle of every step. What was acknowledged is there in the end, and no operation
-//! failed that was tried again.
+//! Tests for growing a ring from one node as users do, with `quorate serve`, `quorate serve --join` and
+//! `quorate ring commit`. Clients write throughout, and processes are killed in the middle of every step. No
+//! acknowledged write may be lost, and no operation may fail after retries.
 
 use std::{
     collections::BTreeSet,
@@ -33,13 +33,13 @@ impl Ring {
         self.0.run(arguments)
     }
 
-    /// Starts a node that asks the first one to let it in.
+    /// Starts a node that joins through the first one.
     fn join(&mut self, name: &str) {
         let first = self.0.node(0).address.clone();
         self.0.serve(name, &[&TWO[..], &["--join", &first]].concat());
     }
 
-    /// The plan for what is staged, once it has so many nodes.
+    /// The plan for the staged changes, once it has this many nodes.
     fn plan_of(&self, nodes: usize) -> Value {
         let mut plan = Value::Null;
         wait_until("what the newcomer staged can be planned", || {
@@ -63,7 +63,7 @@ impl Ring {
     }
 }
 
-/// A client on a thread of its own, which goes on until it is told that it is over.
+/// A client on its own thread, which runs until it is stopped.
 struct Busy {
     is_over: Arc<AtomicBool>,
     thread: thread::JoinHandle<u64>,
@@ -123,7 +123,7 @@ fn check(endpoints: &str, written: u64) {
         for number in 0..written {
             let found = client.get(&*key(number)).level(Level::Quorum).await.unwrap();
             let found = found.unwrap_or_else(|| panic!("{} of {written} is missing", key(number)));
-            // A write that was tried again because nobody knew whether it had happened may stand there twice, side by side.
+            // A write that was retried after an unknown outcome may appear twice, as siblings.
             assert!(found.siblings().iter().all(|sibling| sibling.value == value(number).as_bytes()), "{found:?}");
         }
         client.close().await;
@@ -131,7 +131,7 @@ fn check(endpoints: &str, written: u64) {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(body);
 }
 
-/// Keys of the bucket that [`survey`] looks at.
+/// The number of keys in the bucket that [`survey`] checks.
 const SURVEYED: usize = 300;
 
 /// Lists, reads and writes a bucket of its own in whole, over and over, and never tries anything again itself; counts the
@@ -149,7 +149,8 @@ fn survey(endpoints: String) -> Busy {
             }
             for found in bucket.get_many(&keys).await {
                 let found = found.unwrap_or_else(|error| panic!("get_many: {error}")).expect("a key is missing");
-                // A put without a context replaces what its coordinator has; what that has not yet heard of stands beside it.
+                // A put without a context replaces what its coordinator has; versions that it has not received become
+                // siblings.
                 let is_there = found.siblings().iter().any(|sibling| *sibling.value == *rounds.to_string().as_bytes());
                 assert!(is_there, "a write of round {rounds} is not read");
             }

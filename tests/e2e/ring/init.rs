@@ -1,4 +1,4 @@
-//! `quorate init` founds one ring, and never a second.
+//! Tests that `quorate init` bootstraps exactly one ring, and never a second.
 
 use std::{fs, thread};
 

@@ -1,4 +1,4 @@
-//! A node that dies while it joins: `status` names one command, and that command leaves a healthy ring.
+//! Tests for a node that dies while it is joining: `status` suggests one command, and running it leaves a healthy ring.
 
 use std::collections::BTreeSet;
 

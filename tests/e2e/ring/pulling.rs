@@ -1,14 +1,14 @@
-//! How nodes get the layouts that were agreed upon without them: as what has changed, from those who know the layout before, and as a
-//! whole from those who have forgotten it.
+//! Tests for how a node fetches the layouts (versions of the ring's metadata) that were committed without it: as a
+//! delta from peers that still have the previous layout, and in full from peers that have discarded it.
 
 use quorate_tests::command::{Ran, ask};
 
 use crate::in_process::{Cluster, local, until};
 
-/// Layouts that a node keeps for those who were away (`server/src/membership/apply_layouts.rs`).
+/// The number of layouts that a node keeps for peers that were down (`server/src/membership/apply_layouts.rs`).
 const LAYOUTS_KEPT: u64 = 32;
 
-/// Slots of the 2^8 partitions that three nodes have at N = 3, in bytes: every layout has more.
+/// The size of the owner table for 2^8 partitions at N = 3. Every full layout is larger.
 const SLOTS_BYTES: u64 = (2 * 3) << 8;
 
 /// What a node has fetched.
@@ -36,7 +36,7 @@ async fn knows(cluster: &Cluster, node: usize, epoch: u64) {
     until(async || client.status().await.epoch == epoch).await;
 }
 
-/// Has a bucket become known through the first node.
+/// Adds a bucket through the first node.
 fn add_bucket(cluster: &Cluster, epoch: u64) {
     let ring = |arguments: &[&str]| -> Ran {
         ask(&cluster.addresses[0].to_string(), &[&["ring"], arguments].concat()).expect(0)

@@ -1,5 +1,6 @@
-//! The versions that a put without a context replaces at `quorum`: all that a majority had before it began, whichever
-//! owner coordinates it. That owner may have been away a moment ago, or may have just become an owner.
+//! Tests that a put without a causal context at `quorum` overwrites every version that a majority had before it began,
+//! whichever replica coordinates it. That includes a replica that was just down, or has just become an owner of the
+//! key.
 
 use std::{
     sync::{

@@ -1,5 +1,5 @@
-//! `quorate auth recover`: the way back into a cluster without a usable operator. Access to a data directory is the
-//! authorization.
+//! `quorate auth recover`: restores admin access when no operator (administrator) can log in, by adding one to a
+//! stopped node's data directory. Access to that directory is the only authorization needed.
 
 use std::path::PathBuf;
 
@@ -61,7 +61,7 @@ impl Recover {
         let (token, stored) = new_token(&name, None)?;
         let grant = vec![Right { role: Role::Operator, buckets: "*".to_owned() }];
         let change = UserChange { name, grant, add_token: Some(stored), ..UserChange::default() };
-        // As the node stamps its own changes.
+        // The same ID that the node uses in the timestamps of its own changes.
         let me = NodeId(identity.node.0 ^ identity.cluster);
         table.apply(change, version, hlc::wall_ms_of(client::clock_now()), me).map_err(failed)?;
         save_table(&store, &table).map_err(failed)?;

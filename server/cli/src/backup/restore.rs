@@ -1,4 +1,5 @@
-//! `quorate backup restore`: arguments and output.
+//! `quorate backup restore`: restores a whole backup, or selected buckets or keys. This module handles the arguments
+//! and the output.
 
 use std::cell::RefCell;
 

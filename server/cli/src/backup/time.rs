@@ -1,4 +1,5 @@
-//! The time of `backup restore --at`. Dates and ages are relative to the cluster's time, so it is resolved after connecting.
+//! Parses the point in time given to `backup restore --at`. Partial dates and ages such as "10m ago" are relative to
+//! the cluster's clock, so they are resolved after connecting.
 
 use std::time::UNIX_EPOCH;
 
@@ -7,13 +8,13 @@ use dynamo::hlc;
 
 use crate::arguments;
 
-/// Checks only the form.
+/// Validates only the syntax.
 pub(super) fn argument(text: &str) -> Result<String, String> {
     parse(text, wall_ms()).map(|_| text.to_owned())
 }
 
-/// Returns milliseconds since 1970. A time in the future is probably local time, and selects a backup that already has the
-/// mistake. It is refused, unless it has a form in which 0.3.0 accepted it.
+/// Returns milliseconds since 1970. A future time is probably local time without an offset, and would select a backup
+/// taken after the mistake that the user wants to undo. It is refused, unless 0.3.0 accepted its format.
 pub(super) fn resolve(text: &str, now_ms: u64) -> Result<u64, String> {
     let (at_ms, now) = (parse(text, now_ms)?, clock(now_ms));
     if at_ms <= now_ms {
@@ -40,7 +41,8 @@ fn exact(text: &str) -> Option<u64> {
     Some(format::parse_time(text).ok()?.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64)
 }
 
-/// `20300131140230`, or the id `20300131T140230Z`, in RFC 3339. As milliseconds, the digits would be centuries from now.
+/// Converts `20300131140230`, or the backup ID `20300131T140230Z`, to RFC 3339. Read as milliseconds, the digits would
+/// be centuries from now.
 fn expanded(text: &str) -> Option<String> {
     let digits = text.trim().to_uppercase().trim_end_matches('Z').replacen('T', "", 1);
     if digits.len() != "20300131140230".len() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {

@@ -1,4 +1,4 @@
-//! The report of a benchmark as text.
+//! Prints a benchmark report as text.
 
 use std::io;
 

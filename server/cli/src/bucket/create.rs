@@ -1,4 +1,5 @@
-//! `quorate bucket create` and `set`: give a bucket its properties. They are a change of the ring, which is decided by itself.
+//! `quorate bucket create`, `ensure` and `set`: set a bucket's properties. The properties are cluster metadata, so
+//! setting them is a ring change, which these commands commit on its own.
 
 use admin::{
     AdminError,

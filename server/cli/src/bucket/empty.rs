@@ -59,7 +59,7 @@ pub(super) struct Deletion {
 }
 
 impl Deletion {
-    /// Deletes the keys, or says how many there are.
+    /// Deletes the keys, or reports how many there are.
     pub(super) fn delete(&self, is_drop: bool) -> Result<Exit, CommandError> {
         let (name, verb) = (&self.name, if is_drop { "drop" } else { "empty" });
         let (keys, is_deleted) = client::with_connection(&self.cluster, async |connection| {

@@ -1,5 +1,6 @@
-//! The warning that a cluster's first strong bucket locks out clients of the first release, which refuse a ring with a conflict rule that they
-//! don't know. A node can't serve them another ring: their requests are the same, byte for byte, as those of c68df649, which need the rule.
+//! Warns that creating a cluster's first strong (linearizable) bucket breaks clients of the first release, which reject
+//! ring metadata that has an unknown conflict rule. Nodes can't send those clients different metadata, because their
+//! requests are byte-identical to those of the next release (commit c68df649), whose clients need the rule.
 
 use admin::bucket::old_clients::connected;
 use dynamo::layout::{BucketProperties, ConflictRule};
@@ -7,10 +8,10 @@ use reports::upgrade::STRONG_BUCKET_WARNING;
 
 use crate::client::ClusterConnection;
 
-/// Most clients that are named.
+/// The maximum number of clients that the warning lists.
 const NAMED_MAX: usize = 20;
 
-/// Warns if a bucket with these properties would be the first strong one while clients that may be of that release are connected.
+/// Warns if this would be the first strong bucket and any connected client may be of the first release.
 pub(super) async fn warn(connection: &ClusterConnection, properties: &BucketProperties) {
     if properties.conflict_rule != ConflictRule::Strong || connection.layout().has_strong_bucket() {
         return;

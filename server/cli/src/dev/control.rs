@@ -1,7 +1,9 @@
-//! The control socket of `quorate dev`: another `quorate dev` asks the one that runs the nodes to start or kill some.
-//! One line of JSON each way, over a Unix socket that is named after a node's address: any address of the cluster finds
-//! it, and only processes of the same user are served. It touches only processes that it started itself, and a node
-//! that was killed on request does not end the others.
+//! The control socket of `quorate dev`, through which a second invocation asks the one that runs the cluster to start
+//! or kill nodes.
+//!
+//! A request and its reply are one line of JSON each, over a Unix socket. The socket is named after a node's address,
+//! so any address of the cluster finds it, and it serves only processes of the same user. The server acts only on
+//! processes that it started itself. Killing a node on request does not shut down the others.
 
 use std::{fs, io, net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -19,7 +21,7 @@ use crate::{
     local::{LocalCluster, Node, NodeFiles, system},
 };
 
-/// Most bytes of a line: a request is a command and a name, a reply the addresses of at most a hundred nodes.
+/// The maximum line length: a request is a command and a name, and a reply lists at most a hundred node addresses.
 const LINE_BYTES_MAX: u64 = 16 << 10;
 
 /// How long the other process may take to write its request, which it does at once.
@@ -28,13 +30,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a reply may take: a node has a minute to start, and the demonstration may have to finish first.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Requests that wait; further ones wait in the socket's own queue.
+/// The maximum number of queued requests; further ones wait in the socket's backlog.
 const WAITING_MAX: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "do", deny_unknown_fields)]
 pub(super) enum Request {
-    /// Start another node, which asks to join the ring, in the place of another if one is named.
+    /// Start another node, which asks to join the ring, replacing an existing node if one is named.
     Add {
         replaces: Option<String>,
         #[serde(skip_serializing_if = "Option::is_none")]

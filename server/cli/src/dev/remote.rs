@@ -1,5 +1,5 @@
-//! `quorate dev --add`, `--kill` and the like: changes to a cluster that another `quorate dev` runs. The ring is
-//! changed and shown with the same commands as by an administrator.
+//! `quorate dev --add`, `--kill` and similar options, which change a cluster that another `quorate dev` process runs.
+//! They change and display the ring with the same commands that an administrator would use.
 
 use std::{
     path::Path,

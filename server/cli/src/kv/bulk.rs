@@ -1,5 +1,5 @@
-//! What commands on files of records share: their arguments, the remaining time to live of a value, retries, and the
-//! command line that resumes an interrupted run.
+//! Helpers shared by the bulk commands, which process whole files of records: their arguments, a value's remaining TTL,
+//! retries, and the command line that resumes an interrupted run.
 
 use std::{
     env, io,

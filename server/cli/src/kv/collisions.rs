@@ -1,4 +1,4 @@
-//! Finds the records of a load that have the key of an earlier one.
+//! Detects records in the input of `kv load` that have the same key as an earlier record.
 //!
 //! The first keys are kept in memory, where a repeat is found at once. The hashes of further keys go to temporary files,
 //! which are checked one by one at the end.
@@ -24,7 +24,7 @@ const KEYS_IN_MEMORY: usize = 200_000;
 /// A billion records make files of 375 MB, each of which must fit in memory.
 const FILES: usize = 64;
 
-/// The hash of a key, then the digest of its record or 0.
+/// A temporary file's entry is the hash of a key, followed by the digest of its record or 0.
 const KEY_BYTES: usize = 16;
 const ENTRY_BYTES: usize = KEY_BYTES + 8;
 
@@ -42,7 +42,8 @@ pub(super) struct Collisions {
 }
 
 impl Collisions {
-    /// Refuses an exported record, which has a `digest`, if a different one had its key. Otherwise the last one wins.
+    /// Refuses a record from another store's export, which has a `digest`, if a different one had the same key.
+    /// Otherwise the last record wins.
     pub(super) fn check(&mut self, record: Record, digest: Option<u64>) -> Line {
         let address = record.address();
         let hash = value_hash(&[&address.bucket[..], b"\0", &address.key[..]].concat());

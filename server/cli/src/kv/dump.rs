@@ -1,6 +1,9 @@
-//! `quorate kv dump`: writes every key and value as JSON lines that `kv load` reads; an interrupted dump can be
-//! resumed. With --data it reads the data directory of a stopped node, without starting it: a node that ran apart from its
-//! ring, or that the others refuse, must not be started again, and what it acknowledged meanwhile may exist nowhere else.
+//! `quorate kv dump`: writes every key and value as JSON lines that `kv load` reads. An interrupted dump can be
+//! resumed.
+//!
+//! With `--data`, it reads a stopped node's data directory without starting the node. A node that ran separately from
+//! its ring, or that its peers reject, must not be restarted, but may hold the only copy of writes that it
+//! acknowledged.
 
 use std::{
     fs::{File, OpenOptions},

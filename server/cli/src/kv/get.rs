@@ -1,4 +1,5 @@
-//! `quorate kv get`: prints the value of a key as it is, or its siblings as a table. `quorate kv scan`: lists keys.
+//! `quorate kv get` prints a key's raw value, or a table of its siblings (concurrent values). `quorate kv scan` lists
+//! keys.
 
 use std::{
     io::{self, BufWriter, Write},

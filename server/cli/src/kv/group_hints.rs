@@ -1,5 +1,6 @@
-//! Tells users of `kv scan` and `kv delete` that their data is in groups, which those commands do not cover. A hint is
-//! optional, so a lookup that fails or takes long only leaves it out.
+//! Prints a tip when `kv scan` or `kv delete` misses data because it is stored in groups (ordered collections of keys,
+//! like Cassandra partitions), which those commands do not cover. The tip is optional, so it is omitted if the lookup
+//! fails or is slow.
 
 use std::time::Duration;
 

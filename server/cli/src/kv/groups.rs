@@ -1,4 +1,5 @@
-//! `quorate kv group` and `kv ranking`: calls on a whole group, and on its members in the order of their scores.
+//! `quorate kv group` and `kv ranking`: commands on a whole group (keys stored together in order, like a Cassandra
+//! partition), and on a ranking (a group read in order of score, like a Redis sorted set).
 
 use std::time::{Duration, SystemTime};
 

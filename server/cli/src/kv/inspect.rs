@@ -1,4 +1,4 @@
-//! `quorate kv inspect`: everything that the nodes hold under one key, and whether the owners agree.
+//! `quorate kv inspect`: shows everything that each node stores for one key, and whether its replicas agree.
 
 use admin::key_inspection::{
     self, Agreement, KeyInspection, NodeInspection,

@@ -1,4 +1,4 @@
-//! `quorate kv list`: the items of an ordered group.
+//! `quorate kv list`: lists the items of a group (keys stored together in order, like a Cassandra partition).
 
 use admin::kv::item_as_json;
 use clap::Args;

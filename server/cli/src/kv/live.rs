@@ -1,6 +1,7 @@
-//! A running Redis or Valkey as the input of `kv load` and `kv verify`.
+//! Uses a running Redis or Valkey server as the input of `kv load` and `kv verify`.
 //!
-//! After a [sweep](super::sweep), the records of each primary pass through the pipeline, like those of a file.
+//! First, a [sweep](super::sweep) finds the keys in the bucket that the source lacks. Then the records of each Redis
+//! primary go through the same pipeline as those of a file.
 
 use std::{
     collections::BTreeMap,

@@ -1,8 +1,8 @@
-//! Many records in flight at once: what `kv load` and `kv verify` share.
+//! The pipeline with which `kv load` and `kv verify` process many records concurrently.
 //!
-//! A fixed number of slots take lines in order and handle one each. Records of one key are handled one after the other
-//! in the order of their lines, so that the last line of a key wins as it would in a loop. Progress is a contiguous
-//! prefix of the input; a refused record is done, too, once it has been reported.
+//! A fixed number of workers ("slots") take input lines in order, one at a time. Records with the same key are
+//! processed sequentially in input order, so that a key's last line wins, as it would in a simple loop. Progress is the
+//! contiguous prefix of the input that is done; a rejected record counts as done once it has been reported.
 
 use std::{
     cell::RefCell,
@@ -38,7 +38,7 @@ const TICK: Duration = Duration::from_millis(125);
 /// How often the state for resumption is saved: after a kill, this much is repeated.
 const SAVE_EVERY: Duration = Duration::from_secs(1);
 
-/// Refused records that are shown one by one on standard error; a file may have as many as lines.
+/// The maximum number of rejected records that are printed on standard error; every line of a file may be rejected.
 const SHOWN_MAX: u64 = 20;
 
 /// How long operations in flight may take to end after an interrupt.
@@ -55,7 +55,7 @@ pub(super) enum NotDone {
 }
 
 pub(super) trait RecordHandler {
-    /// Handles one record; returns early when `stop` says that the command ends.
+    /// Handles one record; returns early when `stop` signals that the command is ending.
     async fn handle(&self, record: Record, stop: &StopSignal) -> Result<(), NotDone>;
 }
 
@@ -95,7 +95,7 @@ pub(super) struct Saver<'a> {
 impl Saver<'_> {
     /// Everything up to `done` is done; called periodically, and at the end.
     fn save(&mut self, done: Position, counts: &Counts) -> Result<(), CommandError> {
-        // The reports first: the state says that they are complete.
+        // Save the reports first, because the saved state implies that they are complete.
         self.rejects.flush()?;
         (self.state)(done, counts.refused)
     }

@@ -1,13 +1,13 @@
-//! The contiguous prefix of finished work, while many pieces are in flight and end in any order.
+//! Tracks the contiguous prefix of finished work, while many pieces of work are in flight and complete in any order.
 //!
-//! A load may only resume at a point before which *everything* is done. Work is numbered as it starts; the prefix
-//! advances when the oldest piece ends. The caller limits the window between the oldest unfinished piece and the
-//! newest: it checks [`Prefix::is_full`] before it starts more.
+//! A load may only resume at a point before which *everything* is done. Pieces are numbered as they start, and the
+//! prefix advances when the oldest one completes. The caller limits the window between the oldest unfinished piece and
+//! the newest, by checking [`Prefix::is_full`] before it starts more.
 
 use std::collections::BTreeMap;
 
-/// Most pieces of work between the oldest unfinished one and the newest: one slow record must not stop the others, and
-/// a kill must not cause much work to be repeated.
+/// The maximum number of pieces between the oldest unfinished one and the newest. One slow record must not stall the
+/// others, and a kill must not cause much work to be repeated.
 const WINDOW_MAX: u64 = 65_536;
 
 #[derive(Debug)]

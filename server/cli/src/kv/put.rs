@@ -1,5 +1,6 @@
-//! `quorate kv put` and `quorate kv delete`: a value or a tombstone replaces what the cluster holds, what was read, or,
-//! for a value, nothing.
+//! `quorate kv put` and `kv delete`: write a value or a tombstone. The write replaces either the key's current values
+//! or exactly those that an earlier read returned. A put can also add a sibling (a concurrent value) and replace
+//! nothing. `kv increment` is here too.
 
 use std::{
     path::{Path, PathBuf},

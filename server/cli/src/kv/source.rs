@@ -1,7 +1,7 @@
-//! The input of bulk commands: files, pipes, standard input or Redis, read on a thread of its own.
+//! Reads the input of bulk commands (files, pipes, standard input or Redis) on a dedicated thread.
 //!
-//! A thread, because standard input may block for hours while writes in flight must still be acknowledged, and because
-//! parsing then uses another core. What was read and is not done yet is limited by bytes, not by a number of records.
+//! The thread is needed because standard input may block for hours while writes in flight must still be acknowledged.
+//! It also lets parsing use another core. Read-ahead is limited in bytes, not in records.
 
 use std::{
     collections::HashSet,
@@ -33,16 +33,16 @@ use crate::{
     exit::{CommandError, Exit},
 };
 
-/// Bytes of records that are read and not done: far more than are ever in flight, little beside a desktop's memory.
+/// The maximum bytes of records that are read but not done: far more than is ever in flight, but small for a desktop.
 const BYTES_AHEAD_MAX: u32 = 64 << 20;
 
-/// What a record takes besides its bytes.
+/// The memory that a record uses in addition to its bytes.
 const RECORD_OVERHEAD_BYTES: usize = 256;
 
-/// The capacity of the queue of lines; what limits them is the budget of bytes.
+/// The capacity of the queue of lines; the byte budget is the effective limit.
 const LINES_AHEAD_MAX: usize = 4_096;
 
-/// Different notes about conversions that are printed. An input has a few at most, unless its field names are data.
+/// The maximum number of distinct conversion notes printed. An input has only a few, unless its field names are data.
 const NOTES_MAX: usize = 10;
 
 /// The files that a bulk command reads, and how.
@@ -98,7 +98,7 @@ struct CheckState {
     notes: HashSet<String>,
     /// The name from `--expires-field`, until a record expires.
     unused_field: Option<String>,
-    /// For each file that was read to its end, the field by which it says that another page follows.
+    /// For each file that was read to its end, the field that indicates that another page follows.
     continuations: Vec<Option<&'static str>>,
 }
 
@@ -241,7 +241,8 @@ impl Checks {
         })
     }
 
-    /// Prints and returns a warning if the last file says that more pages follow. Earlier ones may be continued by the next.
+    /// Prints and returns a warning if the last file indicates more pages. An earlier file may be continued by the
+    /// next.
     pub(super) fn warn_of_missing_pages(&self) -> Vec<String> {
         let state = self.state();
         let Some(field) = state.continuations.iter().flatten().next_back() else { return Vec::new() };

@@ -21,7 +21,7 @@ pub(super) struct StateFile {
 }
 
 impl StateFile {
-    /// The file with this ending behind the name of another: `index.jsonl` has `index.jsonl.load-state`.
+    /// The state file for `data`, named by appending `suffix`: `index.jsonl` has `index.jsonl.load-state`.
     pub(super) fn next_to(data: &Path, suffix: &str) -> Self {
         let mut name = data.as_os_str().to_owned();
         name.push(suffix);
@@ -46,7 +46,7 @@ impl StateFile {
         })
     }
 
-    /// The state from which a command goes on, if there is one.
+    /// The saved state from which a command resumes, if there is one.
     pub(super) fn resume<S: DeserializeOwned>(&self, doing: &str) -> Result<Option<S>, CommandError> {
         let state = self.read()?;
         if state.is_none() {

@@ -1,4 +1,5 @@
-//! Finds the keys and items of a bucket that its Redis source lacks, by looking each up there. It remembers no keys.
+//! The sweep: finds the keys and group items in a bucket that do not exist in the Redis server it is loaded from, so
+//! that they can be counted, reported or deleted. It looks each one up in Redis, and keeps no set of keys in memory.
 
 use std::sync::Arc;
 

@@ -1,9 +1,9 @@
-//! The bucket into which each record is loaded: the one that the record names, or that of the command line.
+//! Chooses the bucket into which each record is loaded: the one named in the record, or the one given by `--bucket`.
 //!
-//! `--bucket` applies to every record, whatever bucket the file names: a copy must not overwrite the original. But two
-//! buckets of a file may have the same key, and in one bucket the second would silently replace the first. So the
-//! bucket of each key is remembered up to a limit, and a larger file with several buckets must be loaded bucket by
-//! bucket. The same applies to the keys of several files, and to those that an earlier run loaded.
+//! `--bucket` overrides the bucket of every record, so that a copy does not overwrite the original. But two buckets in
+//! a file may contain the same key, and once they are merged the second would silently replace the first. To detect
+//! that, each key's original bucket is remembered, up to a limit; a larger file with several buckets must be loaded
+//! bucket by bucket. The same check covers keys from several files, and keys that an earlier run loaded.
 
 use std::{
     collections::HashMap,
@@ -16,7 +16,7 @@ use import::{Line, Record};
 
 use crate::{arguments, encoding::cell, exit::CommandError};
 
-/// Keys whose bucket is remembered: some 30 MB. Files with more of them from several buckets are rare.
+/// The maximum number of keys whose bucket is remembered (about 30 MB). Larger files with several buckets are rare.
 const KEYS_REMEMBERED_MAX: usize = 1 << 20;
 
 /// Which records are loaded, and into which bucket.

@@ -1,4 +1,5 @@
-//! `quorate kv counter`, `kv set` and `kv map`: values that merge by themselves.
+//! `quorate kv counter`, `kv set` and `kv map`: commands for the CRDT types, which merge concurrent updates
+//! automatically.
 
 use std::{collections::BTreeMap, fmt::Display, str::FromStr, time::Duration};
 

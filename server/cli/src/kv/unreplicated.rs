@@ -32,7 +32,8 @@ async fn retain_versions(connection: &ClusterConnection, record: &mut Record) ->
     };
     let versions = &mut record.object.versions;
     if connection.layout().bucket(bucket).conflict_rule == ConflictRule::LastWriterWins {
-        // A load would give these losers a new clock, and they would replace the later write.
+        // These versions lost under last-writer-wins. Loading them would give them a new clock, and replace the later
+        // write.
         versions.retain(|version| current.siblings().iter().all(|winner| winner.clock <= version.clock));
     }
     // The states of a counter, set or map only have a meaning together.

@@ -30,8 +30,8 @@ const SECRET_BYTES: usize = 32;
 /// The default N: that of a real cluster.
 const REPLICAS_DEFAULT: u8 = 3;
 
-/// How many nodes can be added to a cluster with proxies: their ports and proxies are created at its start, and more of
-/// them would slow down every test.
+/// How many nodes can be added to a cluster with fault-injection proxies. Their ports and proxies are created at
+/// startup, and more would slow down every test.
 const SPARE_NODES: usize = 6;
 
 #[derive(Clone, Debug, Default)]
@@ -300,7 +300,7 @@ fn found(path: &Path, setup: &Setup) -> Result<(Vec<NodeFiles>, Vec<Reserved>), 
     let reserved: Result<Vec<_>, _> = addresses.map(|(node, address)| reserve(path, node, address)).collect();
     match reserved {
         Ok(ports) if !new_ports::are_unfinished(path) => Ok((found, ports)),
-        // Proxies and a chosen port are where the user looks for them.
+        // With proxies or an explicit port, the user expects these ports, so they are not changed.
         Err(taken) if is_proxied || setup.port.is_some() => Err(taken),
         others => {
             drop(others);

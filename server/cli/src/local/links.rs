@@ -1,9 +1,9 @@
-//! The network links of a local cluster, with fault injection: every node has a proxy for its TCP connections and one
-//! for its datagrams, at the address that nodes and clients use. A proxy finds out which process connected, so each
-//! direction between two nodes, and between a node and the clients, can have faults of its own.
+//! Injects network faults into a local cluster. Every node has a TCP proxy and a UDP proxy at the address that other
+//! nodes and clients use. A proxy determines which process connected, so each direction between two nodes, or between a
+//! node and the clients, can have its own faults.
 //!
-//! A cut link behaves like a network that carries nothing: connections stay open, bytes wait, and when the link is
-//! healed they arrive late, as after a retransmission by TCP. Datagrams are lost.
+//! A cut link behaves like a black hole: connections stay open and their bytes are held back. When the link is healed,
+//! the bytes arrive late, as after a TCP retransmission. Datagrams are lost.
 
 mod lsof;
 mod origin;
@@ -38,8 +38,8 @@ pub enum LinkEnd {
 pub struct LinkFaults {
     pub is_cut: bool,
     pub delay: Duration,
-    /// One in so many chunks of a stream resets its connection instead of arriving, and one in as many datagrams is
-    /// lost; 0: none.
+    /// One in this many chunks of a stream resets its connection instead of arriving, and one in this many datagrams is
+    /// lost. 0 disables both.
     pub breaks_one_in: u32,
     /// When this number changes, open connections are reset.
     resets: u64,

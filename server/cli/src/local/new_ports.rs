@@ -1,10 +1,10 @@
-//! Gives the cluster of a directory other ports when something listens on its own: as a rule the directory is a copy, and
-//! its original runs.
+//! Moves a local cluster to new ports when its own are in use, usually because its directory is a copy of a cluster
+//! that is still running.
 //!
-//! Nodes and clients find each other by the addresses in the layout. So the layout with the new addresses is put into the
-//! store of every node before any of them starts, as if it had been decided. That is safe because all nodes are here, and
-//! this process holds the locks of all their stores meanwhile. The cluster also gets a secret of its own: whatever
-//! addresses they remember, no node of the original talks to one of the copy.
+//! Nodes and clients find each other by the addresses in the layout (the ring's agreed metadata). So a layout with the
+//! new addresses is written into every node's store before any node starts, as if consensus had chosen it. That is safe
+//! because all nodes are local, and this process holds the locks of all their stores meanwhile. The cluster also gets a
+//! new secret, so that the original's nodes can't talk to the copy's, whatever addresses they remember.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{client::wall_ms, exit::CommandError};
 
-/// In the directory while its ports are being changed: if that is interrupted, the next start does it again.
+/// A marker file that exists while the ports are being changed. If that is interrupted, the next start repeats it.
 const UNFINISHED: &str = "new-ports";
 
 /// Whether an earlier change of the ports was interrupted.

@@ -1,8 +1,8 @@
-//! Free loopback ports for nodes that are about to start.
+//! Reserves free loopback ports for nodes that are about to start.
 //!
-//! After a port is chosen and before a node listens on it, another cluster could choose the same one; and because nodes
-//! listen with SO_REUSEPORT, both would then listen, and clients would reach either. So a port is reserved for as long
-//! as the cluster lives, by a claim on its address.
+//! Between choosing a port and a node listening on it, another local cluster could choose the same one. Because nodes
+//! use `SO_REUSEPORT`, both would then listen, and clients would reach either. So each port is reserved for the
+//! cluster's lifetime, with a machine-wide lock named after its address.
 
 use std::{
     io,
@@ -15,8 +15,8 @@ use super::system::{Claim, claim_name};
 /// The first port that is tried: the default one of all commands.
 const PORT_FIRST: u16 = 7601;
 
-/// The distance between the first ports of two clusters, more than a cluster has nodes, and how many clusters have such
-/// ports.
+/// The distance between the first ports of two clusters, which exceeds a cluster's node count, and the number of
+/// clusters that get such a port range.
 const NEXT_CLUSTER: u16 = 100;
 const CLUSTERS: u16 = 20;
 

@@ -1,5 +1,5 @@
-//! The process of one node of a local cluster: started, checked, signalled, and the end of its log. Its configuration
-//! is written in `directory`.
+//! Manages the process of one node of a local cluster: starts, monitors and signals it, and reads the tail of its log.
+//! The `directory` module writes its configuration.
 
 use std::{
     env,
@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use super::directory::NodeFiles;
 use crate::exit::{CommandError, Exit};
 
-/// How long a node may take until it serves: it may open a large store on a busy disk; errors show at once.
+/// How long a node may take to start serving. It may open a large store on a busy disk; errors are detected at once.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a node may drain before it is killed: a little longer than its own limit.
@@ -230,7 +230,7 @@ pub(super) fn spawn(files: &NodeFiles, arguments: &[String]) -> Result<Child, Co
     command.spawn().map_err(|error| CommandError::file("start", &executable, &error))
 }
 
-/// The end of a log, at most so many bytes of it.
+/// The tail of a log, limited to the given number of bytes.
 pub(super) fn log_end(path: &Path, bytes: u64) -> io::Result<String> {
     let mut file = File::open(path)?;
     let length = fs::metadata(path)?.len();

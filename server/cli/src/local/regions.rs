@@ -1,5 +1,5 @@
-//! The regions of a local cluster. They share one directory and one set of proxies, and their nodes are numbered
-//! consecutively.
+//! Sets up the regions of a local cluster: separate rings that replicate to each other, like Cassandra datacenters.
+//! They share one directory and one set of fault-injection proxies, and their nodes are numbered consecutively.
 
 use std::{
     fs,

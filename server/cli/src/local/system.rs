@@ -1,8 +1,8 @@
-//! What local clusters need from the operating system: exclusive claims on names, named sockets and a list of processes.
+//! Operating system support for local clusters: exclusive locks on names ("claims"), named sockets and process listing.
 //!
-//! Linux has abstract sockets, which leave no file behind and belong to a network namespace as ports do, and `/proc`.
-//! Other systems use files in a private directory, and `ps`. The tests' launcher includes this file by its path, so it
-//! depends only on `std` and `rustix`.
+//! On Linux, it uses `/proc` and abstract sockets, which leave no file behind and belong to a network namespace as
+//! ports do. On other systems, it uses `ps` and files in a private directory. The tests' launcher includes this file by
+//! its path, so it depends only on `std` and `rustix`.
 
 use std::{
     env,

@@ -1,4 +1,5 @@
-//! `quorate node leave`, `join` and `maintenance`: requests about single nodes, which the autopilot acts on.
+//! `quorate node leave`, `join` and `maintenance`: record requests about single nodes for the autopilot, the service
+//! that commits routine ring changes.
 
 use std::time::Duration;
 

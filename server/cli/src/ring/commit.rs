@@ -1,6 +1,6 @@
-//! Changes of the ring that are decided: `quorate ring commit` has a plan decided, and waits for the rebalance if that is
-//! wanted; `quorate ring abort` reverts the newest change, by a change like every other; `quorate ring clear` removes all
-//! staged changes; `quorate ring history` shows what was decided.
+//! The commands that commit and manage ring changes. `quorate ring commit` commits a plan, and optionally waits for the
+//! rebalance. `ring abort` reverts the latest change by committing another one. `ring clear` discards all staged
+//! changes, and `ring history` lists the committed ones.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! `quorate ring plan`: what the staged changes would do; or the layout that the planner would make of a list of nodes,
-//! or of changes to one, with a cluster or without. Nothing is changed.
+//! `quorate ring plan`: previews the effect of the staged ring changes. It can also compute the partition assignment
+//! for a hypothetical list of nodes or changes, with or without a running cluster. It changes nothing.
 
 use std::{
     collections::BTreeSet,
@@ -37,7 +37,7 @@ use crate::{
 
 const REPLICAS_DEFAULT: u8 = 3;
 
-/// Most nodes that a table lists; if there are more, only the summary is printed.
+/// The maximum number of nodes that a table lists; with more, only the summary is printed.
 const ROWS_MAX: usize = 100;
 
 /// Preview the staged changes and print the command that commits them.

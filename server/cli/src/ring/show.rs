@@ -1,5 +1,5 @@
-//! `quorate ring show`: the nodes of the layout, and the share of the ring that each of them has. `quorate ring owners`:
-//! the nodes that own a key.
+//! `quorate ring show` lists the nodes and the share of the ring that each owns. `quorate ring owners` lists the nodes
+//! that store a key.
 
 use admin::ring::{
     percent,
@@ -67,10 +67,10 @@ impl Show {
     }
 }
 
-/// What people read of a leaving node whose place another node takes. The layout and JSON call it `leaving`.
+/// The displayed state of a leaving node that another node replaces. The layout and JSON call it `leaving`.
 pub(super) const BEING_REPLACED: &str = "being replaced";
 
-/// A node's name, with its state unless that is active. `replaced` are the nodes whose places others take.
+/// A node's name, with its state unless that is active. `replaced` lists the nodes that are being replaced.
 pub(super) fn name(member: &Member, replaced: &[NodeId]) -> String {
     match member.state {
         MemberState::Active => member.name.clone(),

@@ -1,5 +1,5 @@
-//! The staged changes and their plan as text, to be read before a commit: the table of nodes, the moves, the balance,
-//! the risks, and the command to type.
+//! Prints the staged ring changes and their plan, for review before a commit: the table of nodes, the partition moves,
+//! the balance, the risks, and the command that commits it.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use crate::{
     output::{self, Output, Rows},
 };
 
-/// Most nodes that a table lists; if there are more, only those that change.
+/// The maximum number of nodes that a table lists; with more, it lists only those that change.
 const ROWS_MAX: usize = 100;
 
 pub(crate) fn print(output: Output, staging: &StagedPlan, names: &Names) -> Result<Exit, CommandError> {

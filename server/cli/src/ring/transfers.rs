@@ -1,5 +1,5 @@
-//! `quorate ring transfers`: the progress of a rebalance, node by node; and what waits until one has finished, with a line
-//! that shows its progress.
+//! `quorate ring transfers`: shows the progress of a rebalance, node by node. This module also has the function that
+//! waits for a rebalance to finish while displaying a progress line.
 
 use std::{
     io::{IsTerminal, Write, stderr},

@@ -1,4 +1,4 @@
-//! The status of each node, as tables.
+//! Formats the status of each node as tables, for `quorate status`.
 
 use admin::status;
 use dynamo::layout::Layout;

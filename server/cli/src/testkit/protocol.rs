@@ -1,5 +1,5 @@
-//! The protocol of `quorate testkit`: a JSON object a line, in both directions. `docs/guides/command-line.md` documents it for
-//! authors of clients; here, lines are only parsed and written.
+//! Parses and writes the protocol of `quorate testkit`: one JSON object per line, in both directions.
+//! `docs/guides/command-line.md` documents it for authors of clients.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -95,7 +95,7 @@ impl Request {
         Self { id, command: fields.and_then(|fields| command(fields, names)) }
     }
 
-    /// The reply to a command that was carried out: `answer` is an object, or null.
+    /// The reply to a command that was executed: `answer` is an object, or null.
     pub(super) fn done(self, mut answer: Value) -> Value {
         answer["id"] = self.id;
         answer["ok"] = true.into();

@@ -1,4 +1,4 @@
-//! Changes of the ring for tests: a node joins, leaves, or replaces another one, by the commands that an administrator
+//! Ring changes for `quorate testkit`: adds, removes or replaces a node with the same commands that an administrator
 //! uses.
 
 use std::{
@@ -29,7 +29,7 @@ pub(super) async fn add(cluster: &mut LocalCluster) -> Result<usize, CommandErro
     Ok(added)
 }
 
-/// Has a node hand over its data and leave, then stops it.
+/// Makes a node transfer its data and leave the ring, then stops it.
 pub(super) async fn remove(cluster: &mut LocalCluster, node: usize) -> Result<(), CommandError> {
     let (through, _) = cluster.census(node)?;
     let name = &cluster.nodes()[node].files.name;

@@ -1,8 +1,8 @@
-//! When a test cluster ends: standard input has closed, the parent process has died, or a signal has come. Also the
-//! lines that standard input brings until then.
+//! Detects when a test cluster must shut down: standard input closes, the parent process dies, or a signal arrives.
+//! Until then, it reads the command lines from standard input.
 //!
-//! The parent is watched besides standard input because another process may have inherited the writing end of that
-//! pipe, as children of a test that forks do, and would keep it open.
+//! The parent is watched as well as standard input because another process, such as a child of a test that forks, may
+//! have inherited the pipe's write end and would keep it open.
 
 use std::{
     io::{self, BufRead, BufReader, Read},
@@ -17,7 +17,7 @@ use tokio::{select, sync::mpsc, time::sleep};
 /// Longest line that is read: far more than a command for 99 nodes takes.
 pub(super) const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// How many lines may wait while a command is carried out; then the sender waits.
+/// How many lines may be queued while a command executes; beyond that, the sender blocks.
 const LINES_MAX: usize = 256;
 
 /// How often the parent is checked: a system call of less than a microsecond.

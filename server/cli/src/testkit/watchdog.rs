@@ -1,6 +1,6 @@
-//! What ends a test cluster when `quorate testkit` itself is killed: a second process of this executable. It waits for
-//! the end of a pipe that only the first process holds, then kills the nodes that are left, paused ones too, and
-//! removes the cluster's folder. If the first process ends in order, nothing is left for it to do.
+//! A watchdog process that cleans up a test cluster if `quorate testkit` itself is killed. It runs this same executable
+//! and waits for EOF on a pipe that only the testkit holds open. Then it kills the remaining nodes, including paused
+//! ones, and removes the cluster's folder. After a graceful shutdown, it has nothing to do.
 
 use std::{
     fs,
@@ -22,11 +22,12 @@ use crate::{
 /// The prefix of the folders that may be removed.
 pub(super) const FOLDER_PREFIX: &str = "quorate-testkit-";
 
-/// How often it tries to remove a folder in which ending processes may still create files, and the pause between.
+/// The number of attempts to remove a folder in which exiting processes may still create files, and the pause between
+/// them.
 const REMOVALS: usize = 100;
 const REMOVAL_PAUSE: Duration = Duration::from_millis(20);
 
-/// The running second process. Dropping it closes the pipe and waits for its end.
+/// The running watchdog process. Dropping it closes the pipe and waits for the process to exit.
 #[derive(Debug)]
 pub(super) struct Watchdog(Child);
 

@@ -1,4 +1,4 @@
-//! Exports of other stores, each as the tool that is named writes it.
+//! Tests for parsing the exports of other stores. Each input has the form that the named tool writes.
 
 use super::now_unix_ms;
 use crate::{Options, Record};

@@ -1,4 +1,5 @@
-//! The same few records as people have them.
+//! Tests for reading the same few records from the many encodings and formats that real files have, and for the errors
+//! on files that can't be read.
 
 use std::io::{BufReader, Cursor, Read, Write};
 

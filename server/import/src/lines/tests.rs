@@ -1,4 +1,4 @@
-//! Lines that are records, lines that are not, and that what is written reads back.
+//! Tests for the JSON lines format: valid records, invalid lines, and round trips through writing and reading.
 
 use base64::{
     Engine,

@@ -1,4 +1,4 @@
-//! Asks the servers whether a scan of the primaries finds all keys.
+//! Checks whether scanning the Redis primaries will find all keys, by querying the servers' state.
 
 use std::{collections::BTreeMap, io};
 

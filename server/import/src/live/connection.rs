@@ -45,7 +45,7 @@ pub(super) struct Connection {
     server: Server,
     stream: Option<BufReader<Box<dyn Stream>>>,
     has_responded: bool,
-    /// That of the process at the other end; `None` if the user may not run `INFO`.
+    /// The run ID of the server process; `None` if the user may not run `INFO`.
     pub(super) run_id: Option<String>,
     /// Whether another process may have taken its place. That has other cursors, and perhaps fewer keys.
     pub(super) has_restarted: bool,

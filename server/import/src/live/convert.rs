@@ -1,4 +1,4 @@
-//! Converts Redis values to records, and counts them. What has no exact equivalent is refused.
+//! Converts Redis values to Quorate records, and counts them by type. Values without an exact equivalent are rejected.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ pub(super) const STATE_BYTES_MAX: usize = dynamo::replica::STATE_BYTES_MAX as us
 /// JavaScript would round larger integers in a map, so they stay strings.
 const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
 
-/// How the keys of sessions begin in the Redis stores of web frameworks. Django puts its prefix and a version first.
+/// The prefixes of session keys in the Redis stores of web frameworks. Django puts its own prefix and a version first.
 const SESSION_PREFIXES: [&str; 8] = [
     "sess:",
     "session:",

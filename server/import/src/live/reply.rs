@@ -1,4 +1,5 @@
-//! Reads replies in RESP2. The library's parser would hold a string of any size, and Redis allows 512 MB.
+//! Parses Redis replies in RESP2, with a size limit. The `redis` crate's parser would buffer a string of any size, and
+//! Redis allows 512 MB.
 
 use std::io::{self, BufRead, ErrorKind, Read};
 

@@ -1,4 +1,4 @@
-//! A Redis URL, with the parameters that common clients add to it.
+//! Parses a Redis URL, including the parameters that common clients add to it.
 
 use std::{io, path::PathBuf};
 

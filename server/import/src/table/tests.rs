@@ -1,4 +1,4 @@
-//! Rows of tables, against what RFC 4180 says of them.
+//! Tests that CSV rows are parsed as RFC 4180 specifies.
 
 use proptest::{collection::vec, prelude::any, prop_assert_eq, proptest};
 

@@ -1,4 +1,4 @@
-//! The `EXPIRE` and `TTL` families, and the expiry options of other commands.
+//! Implements the Redis `EXPIRE` and `TTL` command families, and the expiry options of other commands.
 
 use bytes::Bytes;
 use quorate::hlc;

@@ -1,4 +1,4 @@
-//! The commands on hashes. A hash is one value, so each change rewrites all of it.
+//! Implements the Redis hash commands. A hash is stored as one value, so each change rewrites all of it.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! The commands on strings.
+//! Implements the Redis string commands.
 
 use bytes::Bytes;
 use import::VALUE_BYTES_MAX;
@@ -13,7 +13,7 @@ use crate::{
     state::{Expiry, State, Value},
 };
 
-/// The options of `SET` and `GETEX`. Each may be repeated, but not combined with a rival.
+/// The options of `SET` and `GETEX`. Each may be repeated, but not combined with a conflicting one.
 #[derive(Default)]
 struct Options<'a> {
     must_exist: Option<bool>,

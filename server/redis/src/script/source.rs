@@ -3,11 +3,11 @@
 //! No metamethod is consulted for two strings or numbers, so `a .. b` becomes `a .. JOIN .. b`. `JOIN` is a table, whose
 //! metamethod formats its neighbors.
 
-/// On the first line, so that errors name the right ones.
+/// Inserted on the script's first line, so that line numbers in errors stay correct.
 const PROLOGUE: &[u8] = b"local KEYS, ARGV, __join = ...; ";
 const JOINED: &[u8] = b" .. __join .. ";
 
-/// `None` if it names a variable through which it could keep state for later runs.
+/// Returns the adapted script, or `None` if it names a variable through which it could keep state for later runs.
 pub(super) fn adapt(mut text: &[u8]) -> Option<Vec<u8>> {
     let mut adapted = PROLOGUE.to_vec();
     while !text.is_empty() {
@@ -21,7 +21,7 @@ pub(super) fn adapt(mut text: &[u8]) -> Option<Vec<u8>> {
     Some(adapted)
 }
 
-/// Tells apart only names, and what can contain two dots.
+/// The length of the next token. It distinguishes only names, and tokens that can contain two dots.
 fn token_length(text: &[u8]) -> usize {
     match text {
         [b'-', b'-', rest @ ..] => {

@@ -1,4 +1,4 @@
-//! What scripts can and can't do. The end-to-end tests compare their results with those of a real server.
+//! Tests for what the sandbox lets Lua scripts do. The end-to-end tests compare script results with a real server's.
 
 use std::rc::Rc;
 

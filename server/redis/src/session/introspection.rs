@@ -1,4 +1,4 @@
-//! The commands with which clients introduce themselves and ask about the server.
+//! Implements the Redis commands with which clients identify themselves and query the server's properties.
 
 use bytes::Bytes;
 

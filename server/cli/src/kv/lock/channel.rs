@@ -1,5 +1,5 @@
-//! The socket between `kv lock` and its guard. It is the guard's standard input, so the real one is passed through it
-//! first. Lines of JSON follow.
+//! The socket between `kv lock` and its guard, the child process that supervises the user's command. The socket is the
+//! guard's standard input, so the real standard input's descriptor is passed through it first. Lines of JSON follow.
 
 use std::{
     fs,
@@ -22,10 +22,10 @@ use tokio::{
     net::UnixStream,
 };
 
-/// The most time between SIGTERM and SIGKILL.
+/// The maximum time between SIGTERM and SIGKILL.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The most time between SIGKILL and the expiry of the lock, for the signal to take effect and for clock skew.
+/// The maximum margin between SIGKILL and the lock's expiry, which allows for signal delivery and clock skew.
 const MARGIN_MAX: Duration = Duration::from_secs(1);
 
 /// A message to the guard.

@@ -1,4 +1,4 @@
-//! Lists the TCP connections of nodes with `lsof`, on systems without `/proc`. It is part of macOS.
+//! Lists the TCP connections of nodes with `lsof`, on systems without `/proc`. macOS ships with `lsof`.
 
 use std::{collections::HashMap, io, net::SocketAddr, process::Command};
 

@@ -1,8 +1,9 @@
-//! Finds the process behind a connection, in the tables of Linux or with `lsof`. The address that was called does not
-//! tell it: all nodes use the same address for a node, because they must agree on the layout.
+//! Finds the process that opened a connection to a fault-injection proxy, using Linux's socket tables or `lsof`. The
+//! destination address does not identify the caller: all nodes use the same address for a given node, because it is
+//! part of the shared ring metadata.
 //!
-//! A lookup can take milliseconds, so a thread of its own does it, once for all connections that wait: nodes that connect
-//! again after a timeout must not delay the others.
+//! A lookup can take milliseconds, so a dedicated thread does one for all waiting connections at once. Nodes that
+//! reconnect after a timeout must not delay the others.
 
 use std::{
     cell::LazyCell,
@@ -22,7 +23,7 @@ use crate::local::system::is_portable;
 /// More than the kernel returns of its table at a time.
 const READ_BYTES: usize = 64 << 10;
 
-/// A question: which end connected from the first address to the second. There is no reply if it has closed already.
+/// A lookup request: who connected from the first address to the second. It gets no reply if the connection has closed.
 pub(super) type Question = (SocketAddr, SocketAddr, oneshot::Sender<LinkEnd>);
 
 /// Answers questions until all senders are dropped.

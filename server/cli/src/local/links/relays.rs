@@ -1,6 +1,6 @@
-//! The proxies. Those for TCP connections have the faults of their link in each direction; those for datagrams forward,
-//! delay or drop them. A node sends datagrams from the port it listens on, which identifies it. They are forwarded from its
-//! own proxy, so that the receiver sees the address it knows, and a reply finds its way back.
+//! The fault-injection proxies of a local cluster. TCP proxies apply their link's faults in each direction, and UDP
+//! proxies forward, delay or drop datagrams. A node sends datagrams from the port it listens on, which identifies it.
+//! They are forwarded from the sender's own proxy, so that the receiver sees the address it knows and can reply to it.
 
 use std::{
     io,
@@ -26,10 +26,10 @@ use super::{LinkEnd, LinkFaults, Shared, origin};
 /// Bytes of a chunk: small enough that a delay applies evenly.
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// Chunks on their way: with [`CHUNK_BYTES`] 1.5 MiB, as much as sockets buffer themselves.
+/// The maximum number of chunks in flight: 1.5 MiB at [`CHUNK_BYTES`] each, as much as sockets buffer themselves.
 const CHUNKS_MAX: usize = 48;
 
-/// The pause after a failed accept: file descriptors are short for a moment.
+/// The pause after a failed accept, which means a temporary shortage of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 
 pub(super) async fn accept(
