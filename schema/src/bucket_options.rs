@@ -1,4 +1,5 @@
-//! The requests and replies of `Admin.bucketOptions`, and the names that users know the options by.
+//! The JSON requests and replies of the `Admin.bucketOptions` RPC, which reads and sets a bucket's storage options
+//! (quota, eviction, compression, change feed and deletion protection), and the user-facing names of those options.
 
 use std::{collections::BTreeMap, str::FromStr};
 

@@ -1,10 +1,11 @@
-//! The requests and replies of `Admin.bucketUsage` and `Admin.dropBucket`. Each call covers one page of a few partitions
-//! on a node that owns them all, and the node keeps no state between calls.
+//! The requests and replies of the `Admin.bucketUsage` and `Admin.dropBucket` RPCs, which count and delete a bucket's
+//! keys. Both are paginated: each call reads one page from a few partitions that the node owns, and the node keeps no
+//! state between calls.
 
 use serde::{Deserialize, Serialize};
 
-/// Most partitions in a request: enough that an idle cluster of 256 is covered in a few calls, and few enough to show
-/// progress.
+/// The most partitions in one request: enough to cover an idle cluster of 256 partitions in a few calls, and few enough
+/// to show progress.
 pub const PARTITIONS_MAX: usize = 32;
 
 /// Where a page begins.

@@ -1,8 +1,8 @@
-//! Converts between the schema's types and those of `dynamo`, in both directions.
+//! Converts between the generated Cap'n Proto types and the types of the `dynamo` crate, in both directions.
 //!
-//! Decoding trusts nothing: limits named here bound the work and memory for any input, and an invalid message becomes a
-//! [`Failure`] that names the field, the limit and the value received. No input makes this code panic. It does not
-//! decide what an operation means; that is the coordinator's work.
+//! All input is untrusted: the limits defined here bound the CPU time and memory of decoding, and an invalid message
+//! yields a [`Failure`] that names the field, the limit and the value received. No input causes a panic. Interpreting
+//! an operation is left to the coordinator.
 //!
 //! A batch is copied once: all keys, values and contexts go into one buffer, and every decoded operation holds slices
 //! of it. So a batch of 1,024 gets needs only a few allocations, and its memory is freed with the last slice.
@@ -88,8 +88,8 @@ pub use tree::{
 };
 pub use upgrade::{SETTINGS_BYTES_MAX, SettingsReply, SettingsRequest, decode_finalized, encode_finalized};
 
-/// Most operations of one batch: with more than a thousand, a call does not get cheaper per operation, but it takes
-/// longer.
+/// The most operations in one batch. Beyond a thousand, a larger batch adds latency without lowering the cost per
+/// operation.
 pub const BATCH_OPERATIONS_MAX: usize = 1024;
 
 /// Most bytes of keys, values, contexts and bucket names in one batch of several operations: it keeps frames small, so
@@ -132,7 +132,7 @@ fn decode_fixed<const LENGTH: usize>(field: &'static str, data: capnp::Result<&[
     data.try_into().map_err(|_| invalid(field, format_args!("{} bytes instead of {LENGTH}", data.len())))
 }
 
-/// Text for people: invalid UTF-8 is replaced, and text that is too long is truncated.
+/// Decodes human-readable text: replaces invalid UTF-8, and truncates text that is too long.
 fn lenient_text(text: capnp::Result<capnp::text::Reader<'_>>) -> String {
     match text {
         Ok(text) => String::from_utf8_lossy(&text.as_bytes()[..text.len().min(TEXT_BYTES_MAX)]).into_owned(),

@@ -1,5 +1,5 @@
-//! The wire protocol of Quorate: the generated code of `schema/*.capnp`, and the conversion between its types and those
-//! of the protocol's logic (`dynamo`). No other code uses both.
+//! Quorate's wire protocol: the code generated from the Cap'n Proto schemas in `schema/*.capnp`, and the conversions
+//! between the generated types and those of `dynamo`, the crate with the replication logic.
 
 macro_rules! generated {
     ($name:ident, $path:literal) => {

@@ -1,4 +1,4 @@
-//! Amounts with a unit, such as "20GB", which settings, commands and clients all write in the same way.
+//! Parses quantities with a unit, such as "20GB", so that settings, commands and clients all accept the same syntax.
 
 /// A unit, and its factor.
 pub type Unit = (&'static str, f64);
@@ -26,7 +26,7 @@ const BYTES: [Unit; 19] = [
     ("tb", 1e12),
 ];
 
-/// A smaller size is not rounded: a fraction of a byte there is a mistake in the unit.
+/// Smaller sizes are not rounded, because a fraction of a byte then suggests a wrong unit.
 const ROUNDED_BYTES_MIN: f64 = 1e3;
 
 /// Parses a size. One such as `2.3 GiB`, as commands print it, is rounded to whole bytes.

@@ -1,6 +1,7 @@
-//! Parts of traces for OpenTelemetry, and their way to a collector: OTLP over HTTP, with TLS if the address says so.
+//! Exports OpenTelemetry spans to a collector, using OTLP over HTTP, or over HTTPS if the collector's URL asks for it.
 //!
-//! Nodes and clients use the same. Which requests are traced they decide themselves; everything that is begun here is sent.
+//! Both nodes and clients use this crate. The caller decides which requests to trace; every span started here is
+//! exported.
 
 use std::{
     borrow::Cow,
@@ -25,50 +26,50 @@ use rustls_platform_verifier::BuilderVerifierExt;
 use schema::convert::TraceContext;
 use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, crypto::ring};
 
-/// Where collectors take traces, unless the address has a path.
+/// The collector's URL path for traces, used if the endpoint has no path.
 const PATH: &str = "/v1/traces";
 
-/// How long the collector may take to accept what it is sent.
+/// The timeout of one export request to the collector.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// For what has not been sent when the sender ends. A collector that does not answer must not hold it up for longer.
+/// The timeout of the final flush at shutdown, so that an unresponsive collector can't delay the exit.
 const LAST: Duration = Duration::from_secs(1);
 
-/// Sends parts of traces to a collector. When it is dropped, it sends what is left, and waits up to a second for that.
+/// Sends spans to a collector. When dropped, it flushes the remaining spans, waiting up to a second.
 #[derive(Debug)]
 pub struct Exporter {
     provider: SdkTracerProvider,
     tracer: SdkTracer,
 }
 
-/// A part of a trace. It ends when it is dropped.
+/// A span of a trace. It ends when it is dropped.
 #[derive(Debug)]
 pub struct TraceSpan(Span);
 
-/// What a part of a trace is for those beside it.
+/// The OpenTelemetry span kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Work for somebody who waits for the answer.
+    /// Handles a request whose caller waits for the response.
     Server,
-    /// Waiting for the answer of somebody else.
+    /// Waits for the response to an outgoing request.
     Client,
-    /// Work of its own.
+    /// Internal work.
     Internal,
 }
 
-/// Why nothing can be sent to a collector.
+/// Why an exporter could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum ExporterError {
-    /// The address is none.
+    /// The endpoint is not a valid URL.
     #[error("expected http://HOST:PORT or https://HOST:PORT")]
     Address,
-    /// No client for HTTP could be made.
+    /// The HTTP client could not be created.
     #[error("{0}")]
     Client(String),
 }
 
 impl Exporter {
-    /// Begins to send to the collector at `endpoint`. The attributes say who sends, `service.name` among them.
+    /// Starts exporting to the collector at `endpoint`. The attributes, including `service.name`, identify the sender.
     pub fn open(
         endpoint: &str,
         attributes: impl IntoIterator<Item = (&'static str, String)>,
@@ -90,7 +91,7 @@ impl Exporter {
         Ok(Self { tracer: provider.tracer("quorate"), provider })
     }
 
-    /// Begins a part of the trace that `parent` belongs to, or a trace of its own. `None` if the parent's is not recorded.
+    /// Starts a span in the trace of `parent`, or in a new trace. Returns `None` if the parent's trace is not sampled.
     pub fn begin(
         &self,
         name: impl Into<Cow<'static, str>>,
@@ -100,7 +101,7 @@ impl Exporter {
         self.begin_at(SystemTime::now(), name, kind, parent)
     }
 
-    /// The same for a part that began earlier.
+    /// The same for a span that started earlier.
     pub fn begin_at(
         &self,
         began: SystemTime,
@@ -136,7 +137,7 @@ impl Drop for Exporter {
 }
 
 impl TraceSpan {
-    /// The parent of what this part causes.
+    /// The trace context to pass to this span's children.
     pub fn context(&self) -> TraceContext {
         let context = self.0.span_context();
         TraceContext {
@@ -146,28 +147,28 @@ impl TraceSpan {
         }
     }
 
-    /// Adds a number to what is known of this part.
+    /// Adds an integer attribute to this span.
     pub fn note(&mut self, name: &'static str, value: i64) {
         self.0.set_attribute(KeyValue::new(name, value));
     }
 
-    /// Adds a text to what is known of this part.
+    /// Adds a string attribute to this span.
     pub fn describe(&mut self, name: &'static str, value: String) {
         self.0.set_attribute(KeyValue::new(name, value));
     }
 
-    /// Something happened at this moment.
+    /// Adds an event to this span, at the current time.
     pub fn event(&mut self, what: &'static str, name: &'static str, value: String) {
         self.0.add_event(what, vec![KeyValue::new(name, value)]);
     }
 
-    /// This part has failed.
+    /// Marks this span as failed.
     pub fn fail(&mut self, why: &str) {
         self.0.set_status(Status::error(why.to_owned()));
     }
 }
 
-/// The address of a collector with its path; `None` if it is none.
+/// The collector's full URL, including the path; `None` if the endpoint is invalid.
 pub fn address(endpoint: &str) -> Option<String> {
     let (scheme, rest) = endpoint.trim().split_once("://")?;
     let scheme = ["http", "https"].into_iter().find(|known| scheme.eq_ignore_ascii_case(known))?;
@@ -178,10 +179,10 @@ pub fn address(endpoint: &str) -> Option<String> {
     Some(if host.contains('/') { format!("{scheme}://{rest}") } else { format!("{scheme}://{host}{PATH}") })
 }
 
-/// A client for HTTP, made by a thread of its own: it blocks, which threads that carry out futures must not.
+/// Builds the HTTP client on a separate thread, because doing so blocks, which an async runtime's threads must not.
 fn client(is_encrypted: bool) -> Result<blocking::Client, ExporterError> {
     let build = move || {
-        // A collector is where it is said to be.
+        // Use only the configured URL.
         let builder = blocking::Client::builder().redirect(redirect::Policy::none());
         let tls = tls(is_encrypted).map_err(|error| error.to_string())?;
         builder.tls_backend_preconfigured(tls).build().map_err(|error| error.to_string())
@@ -190,8 +191,8 @@ fn client(is_encrypted: bool) -> Result<blocking::Client, ExporterError> {
     built.map_err(ExporterError::Client)
 }
 
-/// Trusts the authorities that the system trusts, or those in the file that `SSL_CERT_FILE` names. Without TLS there may be none, but the
-/// client wants to be told.
+/// Trusts the system's CAs, or those in the file that `SSL_CERT_FILE` names. Without TLS there may be none, but the
+/// HTTP client still needs a TLS configuration.
 fn tls(is_used: bool) -> Result<ClientConfig, rustls::Error> {
     #[expect(
         deprecated,

@@ -1,4 +1,5 @@
-//! The JSON of `Admin.autopilot`. The decisions are in [`dynamo::autopilot`].
+//! The JSON requests and reports of the `Admin.autopilot` RPC. The autopilot is an optional service in the nodes that
+//! commits routine ring changes; its decision logic is in [`dynamo::autopilot`].
 
 use dynamo::{
     autopilot::Wait,
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::units::DURATION_MS_MAX;
 
-/// Each is answered by an [`AutopilotReport`]. Nodes are given by name or by address.
+/// A request to the autopilot. The reply is always an [`AutopilotReport`]. Nodes are given by name or by address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "snake_case")]
 pub enum AutopilotAction {
@@ -82,9 +83,9 @@ pub enum State {
     Off,
     Paused,
     Idle,
-    /// For a transient condition.
+    /// Waiting for a transient condition to end.
     Waiting,
-    /// By a guard; this may need an operator.
+    /// Blocked by a safety check; this may need an operator.
     Blocked,
 }
 

@@ -1,5 +1,5 @@
-//! What a cluster remembers of backups and restores, and the JSON of `Admin.backups`. Nodes never touch the backups
-//! themselves: the command reads and writes them.
+//! The backup and restore metadata that a cluster keeps in its settings, and the JSON requests and reports of the
+//! `Admin.backups` RPC. Nodes never access the backup files: the `quorate` command reads and writes them.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +15,11 @@ pub const SETTING_RESTORING: &str = "backup.restoring";
 /// The cluster setting with the id of the backup whose import has begun. From then on, no other can be restored.
 pub const SETTING_IMPORTING: &str = "backup.importing";
 
-/// The cluster setting with a random id that a cluster shares with those restored from it. The ring's id won't do: a new
-/// cluster with the same configuration has the same one.
+/// The cluster setting with its *lineage*: a random id that a cluster shares with those restored from it. The ring's id
+/// is not enough, because a new cluster with the same configuration has the same one.
 pub const SETTING_LINEAGE: &str = "backup.lineage";
 
-/// The cluster setting with the time in milliseconds at which the cluster was restored, which tells it from its original.
+/// The cluster setting with the time of the restore in milliseconds, which distinguishes a cluster from its original.
 pub const SETTING_RESTORED: &str = "backup.restored";
 
 /// The prefix of the settings that regions exchange: one for each lineage, with its [`SETTING_RESTORED`].
@@ -29,7 +29,7 @@ const SHARED_LINEAGE: &str = "backup.lineages.";
 /// do not overwrite each other.
 const DROPS: &str = "backup.drops.";
 
-/// The length of such a list. Every node stores all of them, at 2 KiB each.
+/// The most entries in one list of drops. Every node stores all lists, at 2 KiB each.
 const DROPS_MAX: usize = 128;
 
 /// Further nodes share the existing lists, because settings are never removed and their total size is limited.
@@ -161,7 +161,7 @@ pub struct BackupSummary {
     pub encrypted: bool,
     /// Whether it read only the keys in the change log.
     pub from_log: bool,
-    /// When it, or a backup that it builds on, last found damaged files; 0 if none has.
+    /// When it, or a backup that it builds on, last found corrupt files; 0 if none has.
     pub damage_found_ms: u64,
 }
 
@@ -217,7 +217,8 @@ pub fn drops(settings: &Settings) -> Option<BTreeMap<u64, u64>> {
     (settings.version() >= Feature::StorageOptions.since()).then_some(latest)
 }
 
-/// Records a drop after all known ones, so that a backup needs only the latest time to tell which drops followed it.
+/// Records a drop as later than all known ones, so that a backup needs only the latest time to determine which drops
+/// followed it.
 pub fn record_drop(settings: &mut Settings, bucket: &str, wall_ms: u64, node: NodeId) {
     let Some(drops) = drops(settings) else { return };
     let time = drops.values().map(|time| time.saturating_add(1)).fold(wall_ms, u64::max);

@@ -1,4 +1,4 @@
-//! How full a node is. It travels in the counters of the node's status.
+//! A node's disk usage and capacity, encoded as counters in its status reply.
 
 use schema::convert::Counter;
 use serde::Serialize;

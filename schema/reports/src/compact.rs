@@ -1,4 +1,5 @@
-//! The JSON of `Admin.compact`: an operator's request to shrink a node's data files, and its progress.
+//! The JSON requests and reports of the `Admin.compact` RPC, with which an operator shrinks a node's data files and
+//! polls the progress.
 
 use serde::{Deserialize, Serialize};
 

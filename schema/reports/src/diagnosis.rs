@@ -1,4 +1,5 @@
-//! The requests and replies of `Admin.diagnose`. Each reply covers one node; `server/admin` combines them.
+//! The JSON requests and replies of the `Admin.diagnose` RPC: hot groups, slow requests, client rates and disk usage.
+//! Each reply covers one node; `server/admin` combines them.
 
 use serde::{Deserialize, Serialize};
 

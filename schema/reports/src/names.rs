@@ -1,4 +1,5 @@
-//! Node names: lists for messages, and the names of successors.
+//! Helpers for node names: formats lists of them for messages, and recognizes the suffixed name (such as `n1.2`) that a
+//! node takes when it rejoins without its data.
 
 /// Longer lists are truncated.
 const NAMED_MAX: usize = 5;
@@ -18,7 +19,7 @@ pub fn subject(names: &[String], singular: &str, plural: &str) -> String {
     format!("{} {}", list(names), if names.len() > 1 { plural } else { singular })
 }
 
-/// Whether a name is one that a node named `first` takes when it returns without its data.
+/// Whether `name` is `first` with a numeric suffix, which a node takes when it rejoins without its data.
 pub fn is_later_name(name: &str, first: &str) -> bool {
     let number = name.strip_prefix(first).and_then(|rest| rest.strip_prefix('.'));
     number.is_some_and(|number| !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit()))

@@ -1,4 +1,4 @@
-//! The progress of a node's sync, hinted handoff and moves. It travels in the counters of the node's status.
+//! The progress of a node's anti-entropy, hinted handoff and rebalancing, encoded as counters in its status reply.
 
 use dynamo::maintenance::{RepairProgress, Throughput};
 use schema::convert::Counter;

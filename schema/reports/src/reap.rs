@@ -1,4 +1,5 @@
-//! The JSON requests and reports of `Admin.reaping`.
+//! The JSON requests and reports of the `Admin.reaping` RPC. *Reaping* purges dead records (tombstones and expired
+//! values) after an *audit*, a cluster-wide check that no older copy of them is left.
 
 use dynamo::reap::Tally;
 use serde::{Deserialize, Serialize};
@@ -30,7 +31,8 @@ pub struct ReapStatus {
     pub interval_ms: Option<u64>,
     /// The time since this node last completed an audit, or since it started.
     pub since_audit_ms: u64,
-    /// Several audits in a row have not completed, so this node strips expired values.
+    /// Several audits in a row have not completed, so this node *strips* expired values: it frees their bytes, and
+    /// keeps a tombstone.
     pub is_stalled: bool,
     /// The names of the nodes that audits are waiting for.
     pub waiting_for: Vec<String>,
@@ -60,7 +62,7 @@ pub struct ReapTotals {
     pub audits: u64,
     /// The size of the leaders' requests to this node, and of its replies.
     pub audit_bytes: u64,
-    /// Keys that it had all owners remove. Each key counts on one node, its first owner.
+    /// Keys that all owners removed at this node's request. Each key counts on one node, its first owner.
     pub removed: u64,
     /// The size of one copy of each.
     pub removed_bytes: u64,

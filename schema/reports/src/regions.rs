@@ -1,8 +1,9 @@
-//! The JSON of `Admin.regions`.
+//! The JSON requests and reports of the `Admin.regions` RPC, which adds, removes and promotes regions and reports the
+//! replication between them. A region is like a Cassandra datacenter.
 
 use serde::{Deserialize, Serialize};
 
-/// Each request is answered by a [`RegionsReport`]. A change has only begun by then, and may be requested again.
+/// The reply is always a [`RegionsReport`]. It is sent once a change has started, and a request may safely be repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "snake_case")]
 pub enum RegionAction {

@@ -1,4 +1,5 @@
-//! Warnings for a plan that reduces fault tolerance: it lowers the replication factor, or leaves no fallback nodes.
+//! Warnings for a planned ring change that reduces fault tolerance, because it lowers the replication factor or leaves
+//! no fallback nodes to store hints.
 
 use dynamo::{
     layout::{Layout, MemberState},

@@ -40,7 +40,7 @@ pub enum Stage {
 }
 
 impl Program {
-    /// The display name. Two releases have the number 0.1.0, and are told apart by their commits.
+    /// The display name. Two releases have the number 0.1.0, and are distinguished by their commits.
     pub fn name(&self) -> String {
         let commit = commit_of(self.versions.supported);
         commit.map_or_else(|| self.release.clone(), |commit| format!("{} ({commit})", self.release))
@@ -86,7 +86,7 @@ impl UpgradeState {
         } else if self.known().any(|versions| versions.prepared > version) {
             Stage::Finalizing
         } else if self.target() > version && self.version() < version {
-            // Only a member that was never heard from holds the version this low, and it may run the first release.
+            // Only a member that has never been reached keeps the version this low, and it may run the first release.
             Stage::Mixed
         } else if self.target() > version {
             Stage::Pending
@@ -130,7 +130,7 @@ impl UpgradeState {
                 );
                 (state, Some("quorate upgrade finalize"))
             }
-            // Also a new ring before its founders have met.
+            // This includes a new ring whose founders have not all connected yet.
             Stage::Finalizing
                 if version < ClusterVersion::SETTINGS && self.known().all(|it| it.prepared == prepared) =>
             {

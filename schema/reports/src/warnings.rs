@@ -1,7 +1,8 @@
-//! Status warnings. Tools decide by code, so nodes may reword the text.
+//! The warnings in a node's status. Each has a stable code for tools to match on, so its text may change between
+//! releases.
 //!
-//! A warning is made from a [`Code`], which has no catch-all. [`WarningCode::Other`] only stands for the warnings of
-//! other releases.
+//! Every warning that this release creates has a specific [`Code`]. The catch-all [`WarningCode::Other`] is only for
+//! warnings received from other releases.
 
 pub use schema::{convert::Warning, kv_capnp::WarningCode};
 

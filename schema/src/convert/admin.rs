@@ -1,8 +1,7 @@
-//! The administration of one node: the state of its repairs, what it stores for a key, and reaping a tombstone. The
-//! modules below have what operators do with the ring.
+//! Encodes and decodes the `Admin` messages about a single node: its repair status, what it stores for a key, and
+//! purging (*reaping*) a tombstone. The submodules cover the other `Admin` messages, such as ring changes and users.
 //!
-//! Names and states of tasks are texts for people. No code depends on them, so an unknown one is displayed and not
-//! refused.
+//! The names and states of repair tasks are only for display, so an unknown one is shown rather than rejected.
 
 mod access;
 mod change;
@@ -41,17 +40,16 @@ pub use plan::{LoadRange, PlanNode, PlanReport, StagedPlan};
 pub use reaping::{REAP_KEYS_MAX, ReapCheck, ReapManyRequest, decode_reapable, encode_reapable};
 pub use transfers::{TRANSFERS_MAX, Transfer, Transfers, decode_drained, encode_drained};
 
-/// Most tasks that are accepted: a node has four kinds of repair.
+/// The most repair tasks accepted in a reply. A node has four kinds of repair.
 const TASKS_MAX: usize = 64;
 
-/// Most entries that are accepted: one for each other node.
+/// The most hint backlogs accepted in a reply: one for each other node.
 const BACKLOGS_MAX: usize = 65_536;
 
-/// Most hints of one key that are accepted: one for each owner, of the current layout and of earlier ones.
+/// The most hints accepted for one key: one for each owner, in the current layout and in earlier ones.
 const HINTS_MAX: u32 = 64;
 
-/// Most bytes of records in one reply to `inspect`: they fit into a frame for clients, which is twice the largest
-/// batch.
+/// The most record bytes in one reply to `inspect`. This fits into a client frame, which is twice the largest batch.
 pub const INSPECT_BYTES_MAX: usize = 2 * super::BATCH_BYTES_MAX;
 
 /// The state of a node's repairs.
@@ -101,7 +99,7 @@ pub struct HintBacklog {
 pub struct RepairRun {
     /// Compare every partition with its other owners.
     pub exchange: bool,
-    /// Hand over all hints whose owners can be reached.
+    /// Deliver all hints whose owners are reachable.
     pub hints: bool,
     /// Verify every record.
     pub scrub: bool,
@@ -207,7 +205,7 @@ impl RepairRun {
         wire.set_scrub(self.scrub);
     }
 
-    /// Also requests that records which no owner can read are given up.
+    /// Also asks the node to discard records that no owner can read.
     pub fn encode_accepting_loss(&self, mut wire: wire::repair_run_request::Builder<'_>) {
         wire.set_accept_loss(true);
         self.encode(wire);
@@ -362,8 +360,8 @@ fn address(
     Ok(Address::new(Bytes::from(bucket), key))
 }
 
-/// Sentences for people. A list that is too long is refused and not truncated, so that no warning is lost without
-/// notice.
+/// Decodes human-readable messages. A list that is too long is rejected rather than truncated, so that no warning is
+/// silently lost.
 fn lenient_texts(
     field: &'static str,
     list: capnp::Result<capnp::text_list::Reader<'_>>,

@@ -1,4 +1,5 @@
-//! Deciding the next layout with Paxos: the requests of proposers and the replies of acceptors.
+//! Encodes and decodes the Paxos messages by which nodes agree on the next ring layout: proposers' requests and
+//! acceptors' replies.
 
 use bytes::Bytes;
 use dynamo::{
@@ -12,8 +13,8 @@ use super::{
 };
 use crate::peer_capnp as wire;
 
-/// Longest layout that can be proposed: it fits into a frame between nodes. The layout of a ring with ten thousand
-/// nodes and a quarter of a million partitions is a tenth of this.
+/// The largest layout that can be proposed, so that it fits into one frame between nodes. The layout of a ring with ten
+/// thousand nodes and a quarter of a million partitions is a tenth of this.
 pub const BALLOT_LAYOUT_BYTES_MAX: usize = dynamo::planner::limits::LAYOUT_BYTES_MAX;
 
 /// A proposer's request to an acceptor.

@@ -1,4 +1,5 @@
-//! The latest changes of a node, from which clients make a watch.
+//! Encodes and decodes the long-poll messages that read a node's recent writes. Clients build a *watch* (a stream of
+//! writes) from them.
 
 use bytes::Bytes;
 use dynamo::{
@@ -28,17 +29,17 @@ pub const CHANGES_BYTES_MAX: usize = 1 << 20;
 /// Most changes that are read from one reply.
 const CHANGES_MAX: usize = 65_536;
 
-/// Asks a node for what it has stored lately.
+/// A request for the writes that a node has stored recently.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangesRequest {
     /// A stored name, or `None` for all buckets.
     pub bucket: Option<String>,
     /// Only keys that begin with it.
     pub prefix: Bytes,
-    /// The log that `after` belongs to; 0 at first.
+    /// The id of the log that `after` belongs to; 0 in the first request.
     pub log: u64,
     pub after: u64,
-    /// At first: begin with what was stored from this time on; 0 to begin now.
+    /// In the first request, the time to start from; 0 for now.
     pub since_ms: u64,
     pub wait_ms: u32,
     /// Whether a watch of all buckets understands the items of groups.

@@ -1,4 +1,5 @@
-//! Errors, consistency levels and receipts, which nearly every message contains.
+//! Encodes and decodes the types that nearly every message contains: errors, consistency levels and receipts (the lists
+//! of nodes that responded to an operation).
 
 use dynamo::{
     layout::{Level, NodeIndex},
@@ -8,7 +9,7 @@ use dynamo::{
 use super::{lenient_text, list_length, malformed};
 use crate::common_capnp as wire;
 
-/// Most nodes that are kept of a list of owners or replies: two configurations of seven owners, and their fallbacks.
+/// The most nodes kept from a list of owners or responders: seven old and seven new owners, and their fallbacks.
 const NODES_LISTED_MAX: usize = 32;
 
 pub fn encode_failure(mut error: wire::error::Builder<'_>, failure: &Failure) {

@@ -1,4 +1,5 @@
-//! The messages of `Kv.feed`. Their headers are written separately.
+//! Encodes and decodes the messages of `Kv.feed`, which reads a node's change feed. Their headers are written
+//! separately.
 
 use capnp::struct_list;
 use dynamo::{

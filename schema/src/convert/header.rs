@@ -1,12 +1,13 @@
-//! The headers of requests and replies.
+//! Encodes and decodes the headers of requests and replies, which carry the layout epoch, the timeout, the trace
+//! context and load information.
 
 use dynamo::{layout::NodeIndex, operation::Failure};
 
 use super::malformed;
 use crate::common_capnp as wire;
 
-/// Longest trace context that is passed on: W3C's has 55 bytes. A longer one is dropped; the request is served all the
-/// same.
+/// The longest trace context that is propagated; a W3C one has 55 bytes. A longer one is dropped, but the request is
+/// still served.
 const TRACEPARENT_BYTES_MAX: usize = 256;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,7 +18,7 @@ pub struct RequestHeader {
     pub budget_ms: u32,
     /// W3C trace context, passed on untouched.
     pub traceparent: Option<String>,
-    /// How often the request was forwarded by nodes.
+    /// How many times nodes have forwarded the request.
     pub hops: u8,
 }
 

@@ -1,4 +1,5 @@
-//! The `hello` call at the beginning of a connection: what both sides say about themselves.
+//! Encodes and decodes `hello`, the handshake that opens every connection. It carries the caller's role and
+//! credentials, both sides' identities and versions, and the node's limits.
 
 use bytes::Bytes;
 use dynamo::{ident::NodeId, operation::Failure, upgrade::NodeVersions};
@@ -10,10 +11,10 @@ use super::{
 };
 use crate::node_capnp as wire;
 
-/// Longest credentials: a proof or a token, not a document.
+/// The maximum size of credentials, which are only a token or a proof of the cluster secret.
 const CREDENTIALS_BYTES_MAX: usize = 4096;
 
-/// Most positions of one node: one for each shard, of which there are at most 16.
+/// The most store positions that a node reports: one for each of its at most 16 shards.
 const POSITIONS_MAX: u32 = 16;
 
 /// What kind of client the caller is.
@@ -30,7 +31,7 @@ pub enum Role {
     Region,
 }
 
-/// What the caller says about itself.
+/// The caller's half of the handshake.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HelloRequest {
     /// The lowest protocol version it speaks.
@@ -82,7 +83,7 @@ pub struct NodeLimits {
     pub calls_in_flight_max: u32,
 }
 
-/// What a node says about itself. The caller of `encode` adds the capabilities.
+/// The node's half of the handshake. The caller of `encode` adds the capabilities.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HelloReply {
     pub header: ReplyHeader,

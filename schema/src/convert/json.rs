@@ -1,5 +1,6 @@
-//! Administrative calls whose requests and replies are JSON. Their types are in the node's crate, except those that
-//! the client uses too ([`crate::bucket_report`]).
+//! Encodes and decodes the `Admin` calls whose payloads are JSON. This module handles only the bytes. The payload types
+//! are in the crate at `schema/reports`, except those that the client library also uses, such as
+//! [`crate::bucket_report`].
 
 use dynamo::operation::Failure;
 

@@ -1,5 +1,6 @@
-//! Decided layouts, which nodes fetch from each other in pieces: as canonical bytes, or as a delta for a node that has
-//! the previous layout. Also the staged changes, which every node merges with its own.
+//! Encodes and decodes the messages by which nodes fetch committed ring layouts from each other. A layout is sent in
+//! chunks, either in its canonical encoding or as a delta from the previous layout. This module also covers the
+//! exchange of staged (uncommitted) ring changes, which each node merges with its own.
 
 use bytes::Bytes;
 use dynamo::{
@@ -17,7 +18,7 @@ use crate::peer_capnp as wire;
 /// Most bytes of a layout in one reply: it keeps frames small, so that they do not delay the frames behind them.
 pub const LAYOUT_PIECE_BYTES: usize = 1 << 20;
 
-/// Longest set of staged changes: some thousands of changes.
+/// The maximum size of a set of staged changes: enough for several thousand.
 pub const STAGED_BYTES_MAX: usize = BATCH_BYTES_MAX;
 
 /// A request for a layout.

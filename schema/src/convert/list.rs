@@ -1,4 +1,5 @@
-//! The list of a group's items on one owner.
+//! Encodes and decodes the messages that list a group's items on one replica. A *group* is a set of keys that are
+//! stored together in sorted order, like a Cassandra partition.
 
 use dynamo::{
     group::{

@@ -1,6 +1,7 @@
-//! Requests about partitions that move, and their replies, in batches between nodes.
+//! Encodes and decodes the batched requests and replies that nodes exchange while partitions move to new owners
+//! (rebalancing).
 //!
-//! The size of a reply is limited by the bytes of records that the caller accepts, and by the size of a frame.
+//! The size of a reply is limited by the record bytes that the caller asks for, and by the frame size.
 
 use bytes::Bytes;
 use dynamo::{
@@ -18,8 +19,8 @@ use crate::peer_capnp as wire;
 /// Most requests in one call.
 pub const MOVE_QUESTIONS_MAX: usize = 1024;
 
-/// Most bytes of records that all requests of one call may ask for together, unless a single record is longer: as much
-/// as any batch.
+/// The most record bytes that all requests of one call may ask for together, unless a single record is larger. It
+/// equals the limit of a batch.
 pub const MOVE_BYTES_MAX: u32 = super::BATCH_BYTES_MAX as u32;
 
 /// Reads the requests of a call. An invalid one gets an error of its own; if there are too many, the whole call is

@@ -1,4 +1,4 @@
-//! Client operations: get, put, delete, increment, update and touch, single and in batches.
+//! Encodes and decodes client operations (get, put, delete, increment, update and touch), singly and in batches.
 
 use bytes::Bytes;
 use dynamo::{
@@ -21,7 +21,7 @@ use crate::kv_capnp as wire;
 /// The expected size of an operation, so that a batch of gets needs one allocation.
 const OPERATION_BYTES_EXPECTED: usize = 48;
 
-/// The most that an operation has in addition to its value.
+/// The maximum size of an operation, excluding its value.
 const OPERATION_BYTES_BESIDE_VALUE: usize = 16 * 1024;
 
 /// Reads a batch. An invalid operation gets an error of its own. A batch that is too large is refused as a whole, and

@@ -1,4 +1,4 @@
-//! Requests to replicas and their replies, in batches between nodes.
+//! Encodes and decodes the batched requests that a coordinator sends to replicas on other nodes, and their replies.
 
 use dynamo::{
     ident::{NodeId, OpTag, StoreKey},
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::peer_capnp as wire;
 
-/// What an operation has in addition to its record: the view and the store key.
+/// The size of an operation excluding its record: the store key and the view (the layout epochs that it assumes).
 const OPERATION_BYTES: usize = 64;
 
 /// Reads a batch. As with clients' batches, an invalid operation gets an error of its own, and a batch that is too
@@ -274,7 +274,7 @@ pub(super) fn encode_view(mut wire: wire::view::Builder<'_>, view: &View) {
     wire.set_hi(view.hi);
 }
 
-/// Refuses a view whose prefix has more bits than it says, or whose first configuration is newer than its last.
+/// Rejects a view whose prefix has more bits than declared, or whose first configuration is newer than its last.
 pub(super) fn decode_view(view: capnp::Result<wire::view::Reader<'_>>) -> Result<View, Failure> {
     let view = view.map_err(|error| malformed("view", error))?;
     let view = View { prefix: view.get_prefix(), bits: view.get_bits(), lo: view.get_lo(), hi: view.get_hi() };

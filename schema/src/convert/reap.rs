@@ -1,4 +1,5 @@
-//! Reaping requests between nodes, which travel in the encoding of [`dynamo::reap`].
+//! Encodes and decodes the messages of an *audit*, the cluster-wide check that precedes the purging of tombstones.
+//! Their payloads use the encoding of [`dynamo::reap`].
 
 use dynamo::{
     operation::Failure,

@@ -1,4 +1,5 @@
-//! Whole records, as backups read them from one replica and restores write them to one.
+//! Encodes and decodes the messages that transfer raw stored records: a backup exports them from a replica, and a
+//! restore imports them into one.
 
 use bytes::Bytes;
 use dynamo::{ident::StoreKey, operation::Failure};
@@ -8,17 +9,17 @@ use super::{
 };
 use crate::admin_capnp::{export_reply, export_request, import_reply, import_request};
 
-/// Most records in an import or a page of an export, and most known records in a request: a few pages of a scan.
+/// The most records in an import, in an export page, or in a request's `known` list: a few pages of a scan.
 pub const RECORDS_MAX: usize = 4096;
 
 /// Identifies one state of one key: the first 64 bits of the store key, then the low 64 bits of the record's digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RecordId(pub u128);
 
-/// Asks for the records in `(after, last]`, as far as one page of one partition reaches.
+/// A request for the records in `(after, last]`, limited to one page of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExportRequest {
-    /// The epoch of the layout by which the caller counts its majority.
+    /// The epoch of the layout that the caller uses to count a majority of owners.
     pub epoch: u64,
     pub after: StoreKey,
     pub last: StoreKey,
@@ -26,7 +27,7 @@ pub struct ExportRequest {
     pub known: Vec<RecordId>,
     /// Ascending. Unless it is empty, only these keys are read, from the partition of the first.
     pub keys: Vec<StoreKey>,
-    /// Whether the caller can decode fences and pins.
+    /// Whether the caller can decode a record's *guard*: the metadata that detects retried writes.
     pub with_guards: bool,
 }
 
@@ -200,7 +201,7 @@ mod tests {
 
     use super::{Bytes, ExportRequest};
 
-    /// A replica that has minted these operations in order, each over the one before.
+    /// A replica that has created versions for these operations in order, each overwriting the one before.
     fn replica(actor: u64, operations: [u64; 2]) -> Object {
         let mut object = Object::new();
         for (seq, sequence) in (1..).zip(operations) {

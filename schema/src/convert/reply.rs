@@ -1,4 +1,5 @@
-//! Replies to clients: results with their receipts, single and in batches.
+//! Encodes and decodes the results of client operations, singly and in batches. Each result has a *receipt*, which
+//! lists the nodes that responded.
 
 use std::ops::Range;
 
@@ -17,8 +18,8 @@ use super::{
 };
 use crate::kv_capnp as wire;
 
-/// Most siblings that are accepted in one result. A merge can unite those of every owner and fallback in all regions,
-/// so this is far above the limit of a write.
+/// The most siblings accepted in one result. A merge can combine those of every owner and fallback in all regions, so
+/// this is far above the limit of a write.
 const SIBLINGS_MAX: usize = u16::MAX as usize;
 
 /// Most bytes of the values, keys and contexts of a reply: no frame is larger.

@@ -1,5 +1,6 @@
-//! Layouts on the wire. All but the slots is sent at once, and the slots in pages of 4,096 partitions, so that a layout
-//! of any size fits into frames of limited size. [`delta`] has the difference between two layouts.
+//! Encodes and decodes a ring layout, the assignment of partitions to nodes. Its table of *slots* (the owners of each
+//! partition) is sent in pages of 4,096 partitions, so that a layout of any size fits into bounded frames; everything
+//! else is sent at once. [`delta`] encodes the difference between two layouts.
 
 mod delta;
 
@@ -27,8 +28,8 @@ use super::{
 };
 use crate::kv_capnp as wire;
 
-/// Most bytes of slots in one reply: small enough for any frame limit, and large enough for all but rings of thousands
-/// of nodes.
+/// The most bytes of slots in one reply: small enough for any frame limit, and large enough that only rings of
+/// thousands of nodes need a second reply.
 const PAGES_BYTES_MAX: usize = 1024 * 1024;
 
 /// A layout of which some pages may be missing.

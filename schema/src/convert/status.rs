@@ -1,4 +1,4 @@
-//! Scans of one partition, and the status of a node.
+//! Encodes and decodes the messages that scan the keys of one partition, and those that report a node's status.
 
 use bytes::Bytes;
 use dynamo::{
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::kv_capnp as wire;
 
-/// The counter in a status that has the node's cluster version. Nodes of release 0.1.0 lack it.
+/// The name of the status counter that holds the node's cluster version. Nodes of release 0.1.0 lack it.
 pub const COUNTER_CLUSTER: &str = "cluster_version";
 
 /// Most keys of one page: with the longest keys they take 1 MiB.
@@ -112,7 +112,7 @@ pub struct PeerStatus {
     pub state: String,
     /// A recent round trip, in microseconds.
     pub round_trip_micros: u32,
-    /// "alive", "suspect" or "down", according to gossip; empty if gossip has no news of it.
+    /// "alive", "suspect" or "down", according to gossip; empty if gossip has no information about it.
     pub gossip: String,
     /// The number of hints for it.
     pub hints: u64,

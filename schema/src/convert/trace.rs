@@ -1,19 +1,19 @@
-//! A trace that a request belongs to: the header `traceparent` of the W3C, as applications and nodes pass it on.
+//! Parses and formats the W3C `traceparent` header, by which applications and nodes propagate a distributed trace.
 
 use std::fmt;
 
-/// Which trace, and which part of it has caused the request.
+/// The trace that a request belongs to, and its parent span.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceContext {
     pub trace: u128,
-    /// The part of the trace that caused the request.
+    /// The id of the span that caused the request.
     pub span: u64,
-    /// Whether the trace is recorded at all.
+    /// Whether the trace is sampled.
     pub is_sampled: bool,
 }
 
 impl TraceContext {
-    /// Reads `00-TRACE-SPAN-FLAGS`; `None` for everything else, which the standard wants to be ignored.
+    /// Parses `00-TRACE-SPAN-FLAGS`. Returns `None` for an invalid header, which the standard says to ignore.
     pub fn parse(text: &str) -> Option<Self> {
         let mut parts = text.trim().split('-');
         let mut part = |digits: usize| {

@@ -1,7 +1,7 @@
-//! Requests to hash trees and their replies, in batches between nodes.
+//! Encodes and decodes the batched Merkle tree queries and replies that nodes exchange for anti-entropy.
 //!
-//! A reply takes more memory than its message, and a message may refer to the same list many times. So the limit is the
-//! number of sums and keys in all replies together.
+//! A decoded reply takes more memory than its message, and a message may point to the same list many times. The limit
+//! therefore applies to the total number of hash sums and keys in all replies to a call.
 
 use dynamo::{
     ident::StoreKey,
@@ -19,10 +19,10 @@ use crate::peer_capnp as wire;
 /// Most requests in one call.
 pub const TREE_QUESTIONS_MAX: usize = 1024;
 
-/// Most keys in all replies to one call together: 4 MiB of a message, as much as any batch.
+/// The most keys in all replies to one call together: 4 MiB when encoded, the limit of a batch.
 pub const TREE_KEYS_MAX: usize = 65_536;
 
-/// How many children a range has.
+/// The fan-out of the tree.
 const CHILDREN: usize = 256;
 
 /// The most bits of a path.

@@ -1,4 +1,5 @@
-//! Rolling upgrades: the versions that a node reports, the exchange of cluster settings, and finalization.
+//! Encodes and decodes the messages of rolling upgrades: the versions that a node reports, the exchange of cluster
+//! settings, and finalization, which raises the cluster version.
 
 use dynamo::{
     operation::Failure,

@@ -1,4 +1,4 @@
-//! What operators ask and are told crosses the wire unchanged, and whatever arrives instead is bounded.
+//! Tests for the encoding of `Admin` messages: they survive a round trip, and malformed ones are decoded within limits.
 
 use bytes::Bytes;
 use capnp::{
@@ -29,7 +29,7 @@ use schema::{
     peer_capnp::{staged_changes_reply, staged_changes_request},
 };
 
-/// What is read from a message of a type after something was written into it.
+/// Writes into a new message of the given type, and reads it back.
 macro_rules! crossed {
     ($message:ident, |$wire:ident| $write:expr, $read:expr) => {{
         let mut message = Builder::new_default();
@@ -373,9 +373,9 @@ proptest! {
     }
 }
 
-/// Reads a message with some of its bytes changed as everything that operators send or are sent.
+/// Corrupts some bytes of a message, and decodes it as every type of `Admin` request and reply.
 fn damaged(damage: &[(prop::sample::Index, u8)], write: impl FnOnce(&mut Builder<HeapAllocator>)) {
-    // Of its own: what an earlier message has left in a builder would take most of the damage.
+    // Use a new builder: data left over from an earlier message would absorb most of the corruption.
     let mut message = Builder::new_default();
     write(&mut message);
     let mut words = serialize::write_message_to_words(&message);

@@ -1,4 +1,5 @@
-//! Differences of layouts over the wire: what was sent arrives, whatever was changed; and hostile bytes lead to nothing but an error.
+//! Tests for the encoding of deltas between ring layouts: any change survives a round trip, and malicious bytes cause
+//! at most an error.
 
 use capnp::{
     message::{Builder, HeapAllocator, ReaderOptions},
@@ -114,7 +115,7 @@ proptest! {
         let mut words = serialize::write_message_to_words(&message(&delta));
         damage.iter().for_each(|(at, byte)| { let at = at.index(words.len()); words[at] = *byte; });
         if let Some(arrived) = arrived(&words) && arrived != delta {
-            // What is right in the end was right before; padding and unused bytes say nothing.
+            // A corrupted delta must not yield a different valid layout. Padding and unused bytes have no effect.
             prop_assert!(arrived.apply(&old).is_err());
         }
     }
@@ -170,11 +171,11 @@ fn a_delta_with_too_many_kinds_of_spans_is_not_sent() {
 
 #[test]
 fn a_delta_that_would_become_large_by_being_read_is_refused() {
-    /// Which of the pointers of `RingDelta` leads to its kinds of spans.
+    /// The index of the pointer in `RingDelta` that leads to its table of spans.
     const SPANS: usize = 10;
     let (old, new) = pair();
     let mut bytes = write_delta(&Delta::between(&old, &new).unwrap()).unwrap().to_vec();
-    // Behind the table of segments the first word says how many words of data stand between it and the pointers.
+    // The first word after the segment table has the number of data words that precede the pointers.
     let data = usize::from(u16::from_le_bytes([bytes[12], bytes[13]]));
     let at = 8 + 8 * (1 + data + SPANS);
     // A list of 60,000 elements of no size.

@@ -1,4 +1,5 @@
-//! Whatever arrives, decoding ends soon, with a failure that names the field, the limit and what came.
+//! Tests for decoding malformed and malicious messages: decoding must end quickly, with an error that names the field,
+//! the limit and the value received.
 
 use bytes::Bytes;
 use capnp::{
@@ -18,7 +19,7 @@ fn message() -> Builder<HeapAllocator> {
     Builder::new_default()
 }
 
-/// The failure of a single operation that `write` makes.
+/// The error from decoding the single operation that `write` builds.
 fn refused(write: impl FnOnce(kv_capnp::operation::Builder<'_>)) -> Failure {
     let mut message = message();
     let mut list = message.init_root::<kv_capnp::execute_request::Builder<'_>>().init_operations(1);
@@ -135,8 +136,8 @@ fn with_patch<T>(
     read(&message)
 }
 
-/// Every 16-bit field of a small message, set to a number no enumerant and no union has, gives a failure or a reply, and
-/// never a panic; at least one of them is the one that is looked for.
+/// Sets each 16-bit field of a small message to an invalid enum or union value. Decoding must never panic, and at least
+/// one field must produce the expected result.
 fn patch_everywhere(
     message: &Builder<HeapAllocator>,
     read: impl Fn(&capnp::message::Reader<serialize::OwnedSegments>) -> bool,
@@ -268,8 +269,8 @@ fn values_beyond_a_frame_stay_behind_and_can_be_asked_for_alone() {
 
 #[test]
 fn a_list_of_empty_elements_costs_nothing() {
-    // Elements of no size fit into two words, however many; a decoder that allocates for them runs out of memory. So many pass the limit
-    // that Cap'n Proto itself has for them.
+    // Any number of zero-sized elements fits into two words, so a decoder that allocates for each runs out of memory.
+    // This many stay within Cap'n Proto's own limit.
     const CLAIMED: u64 = 1 << 22;
     let mut message = message();
     message.init_root::<kv_capnp::execute_reply::Builder<'_>>().init_results(1);

@@ -1,4 +1,4 @@
-//! Conversions between Cap'n Proto messages and the protocol's types.
+//! Tests for the conversions between Cap'n Proto messages and the `dynamo` crate's types.
 
 mod admin;
 mod delta;

@@ -1,4 +1,4 @@
-//! What is written into a message and read back is what it was, for every type that crosses the wire.
+//! Round-trip property tests: every type that is sent over the wire decodes to the value that was encoded.
 
 use bytes::Bytes;
 use capnp::message::{Builder, HeapAllocator};
@@ -358,7 +358,7 @@ proptest! {
     }
 }
 
-/// Four nodes that have 2^`partition_bits` partitions in turn, and one that leaves.
+/// A layout in which four nodes own 2^`partition_bits` partitions round-robin, and another node is leaving.
 fn layout(partition_bits: u8, replicas: u8) -> Layout {
     let properties = BucketProperties { level: Level::All, r: 1, w: 1, conflict_rule: ConflictRule::LastWriterWins };
     let mut layout = Layout {
@@ -464,7 +464,7 @@ proptest! {
     #[test]
     fn pages_of_changes_survive(changes in vec(stored_change(), 0..5), numbers in any::<[u64; 9]>(), has_view_fence in any::<bool>()) {
         let [log, from, next, last, since_ms, now_ms, writes_begun, writes_ended, rebalanced_epoch] = numbers;
-        // The header is written separately; an absent one says this.
+        // The header is written separately; a missing one decodes to this.
         let header = ReplyHeader { coordinator: Some(NodeIndex(0)), ..ReplyHeader::default() };
         let notices = vec![dynamo::watch::Notice { store_key: StoreKey::of(b"b", b"k"), operation: log, logged_clock: from, position: last }];
         let page = convert::ChangesPage { header, log, from, next, last, since_ms, now_ms, writes_begun, writes_ended, has_view_fence, rebalanced_epoch, departed: vec![NodeIndex(7); usize::from(has_view_fence)], has_primary_moved: !has_view_fence, replicated_since: !log, announcement: dynamo::watch::Announcement { position: !last, at_ms: !now_ms }, changes, notices, highest_clock: !next };

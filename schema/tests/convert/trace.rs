@@ -1,4 +1,4 @@
-//! The `traceparent` header of the W3C.
+//! Tests for parsing the W3C `traceparent` header.
 
 use schema::convert::TraceContext;
 

@@ -1,4 +1,5 @@
-//! What hash trees are asked and answer crosses the wire unchanged, and whatever arrives instead is bounded.
+//! Tests for the encoding of Merkle tree queries and replies: they survive a round trip, and malformed ones are decoded
+//! within limits.
 
 use capnp::{
     message::{Builder, HeapAllocator, ReaderOptions},

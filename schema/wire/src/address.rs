@@ -1,13 +1,14 @@
-//! Addresses in the forms that people and platforms write. Resolving names is left to the operating system.
+//! Parses node addresses in the forms that users and platforms write, such as `host:port` and `tcp://host:port`. Name
+//! resolution is left to the operating system.
 
 use std::net::{Ipv6Addr, SocketAddrV6};
 
-/// The port of a node whose configuration names no other.
+/// A node's default port.
 const PORT_DEFAULT: u16 = 7601;
 
 const FORM: &str = "a Quorate address has the form host:port, such as 127.0.0.1:7601";
 
-/// Schemes of our own. Whether `quorates` is met, which means TLS, the caller sees to.
+/// The accepted URL schemes. `quorates` requires TLS, which the caller must enforce.
 const OURS: [&str; 3] = ["tcp", "quorate", "quorates"];
 
 /// The `host:port` of an address. Platforms often pass addresses to programs as URLs, such as `tcp://10.0.0.1:7601`. A

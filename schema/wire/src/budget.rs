@@ -1,22 +1,20 @@
-//! A limit on the bytes that the received messages of many connections may occupy together.
+//! A memory budget: a limit on the total size of the received messages that many connections hold at once.
 //!
-//! It is not a rate limit. A message occupies its bytes until it is dropped, so a budget limits memory and nothing
-//! else.
+//! It is not a rate limit. A message counts against the budget until it is dropped.
 
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Messages up to this size are not charged: a connection holds at most its calls in flight of them, and counting them
-/// would cost more than they occupy.
+/// Messages up to this size are not charged: a connection holds at most one per call in flight, and the accounting
+/// would cost more than it saves.
 const FREE_BYTES: usize = 1024;
 
-/// A number of bytes that received messages share. Clones refer to the same budget, and may be used from several
-/// threads.
+/// A memory limit that received messages share. Clones refer to the same budget, and may be used from several threads.
 ///
-/// When it is empty, connections wait in order of arrival and do not read, so that TCP makes their peers wait. Give
-/// separate budgets to unknown peers, to clients, to requests of other nodes and to the replies to own calls:
-/// with a common one, clients could starve the replies that their own calls are waiting for.
+/// When it is exhausted, connections stop reading and wait in FIFO order, so TCP applies backpressure to their peers.
+/// Use separate budgets for unauthenticated peers, clients, requests from other nodes, and replies to outgoing calls:
+/// with a shared one, clients could starve the replies that their own calls are waiting for.
 #[derive(Clone, Debug)]
 pub struct Budget {
     bytes: Arc<Semaphore>,
@@ -56,7 +54,7 @@ impl Budget {
     /// Waits in the budget's queue for a claim.
     pub(crate) async fn claim(self, bytes: usize) -> Option<Permit> {
         let claim = self.clamp(bytes);
-        // The semaphore is never closed; if it were, it would do no harm not to charge the message.
+        // The semaphore is never closed; if it were, not charging the message would be safe.
         self.bytes.acquire_many_owned(claim).await.ok()
     }
 

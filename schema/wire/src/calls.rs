@@ -1,10 +1,11 @@
-//! Tracks which calls of the peer are unfinished, and how many of this side's own, for the limit of calls in flight.
+//! Tracks a connection's unfinished incoming calls and counts its outgoing ones, to enforce the limit on calls in
+//! flight.
 //!
-//! It follows a call through the states that `rpc.capnp` describes, by the kind of each message that passes. It does
-//! not check the protocol; the RPC layer does that and ends the connection where needed.
+//! It follows each call through the states that Cap'n Proto's `rpc.capnp` defines, by the type of each message. It does
+//! not validate the protocol: the RPC layer (`capnp-rpc`) does, and closes the connection on a violation.
 //!
-//! A caller may cancel a call before it is answered. The protocol requires an answer all the same, or the caller can
-//! never use the question's number again; `cancel` describes how it is made.
+//! A caller may cancel a call before it is answered. The protocol still requires an answer, or the caller can never
+//! reuse the question id; the `cancel` module explains how it is produced.
 
 use std::collections::{HashMap, VecDeque};
 use std::task::{Poll, Waker};
@@ -89,7 +90,7 @@ struct Running {
     is_cancelled: bool,
     /// Another call uses its results, and would fail without them.
     is_built_upon: bool,
-    /// The task that carries it out.
+    /// The task that executes it.
     handler: Option<Waker>,
 }
 

@@ -1,9 +1,9 @@
-//! Cancelled calls, for which the caller sends `Finish` before the answer.
+//! Handles call cancellation, in which the caller sends Cap'n Proto's `Finish` message before the call is answered.
 //!
-//! The protocol requires an answer all the same. But when `capnp-rpc` 0.27 receives such a `Finish`, it drops the call
-//! without an answer, and the call's number stays in use until the connection ends. So it receives the `Finish` later:
-//! [`crate::reader`] keeps it back until the answer is on its way. Meanwhile the objects that are created here end the
-//! call. Any other object finishes the call, and the peer is answered then.
+//! The protocol still requires an answer. But when `capnp-rpc` 0.27 receives such a `Finish`, it drops the call without
+//! one, and the question id leaks until the connection closes. As a workaround, [`crate::reader`] withholds the
+//! `Finish` from `capnp-rpc` until the answer has been queued. Server objects created by this module abort the call
+//! meanwhile; any other object runs it to completion, and the peer gets its answer then.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -37,7 +37,7 @@ where
     client
 }
 
-/// A call of the peer that is being carried out.
+/// An incoming call that is being executed.
 #[derive(Clone)]
 pub(crate) struct Call {
     link: Rc<ConnectionState>,
@@ -47,7 +47,7 @@ pub(crate) struct Call {
 }
 
 thread_local! {
-    /// Set while [`Call::of`] looks for the call that a dispatcher is about to carry out.
+    /// Set while [`Call::of`] looks up the call that a dispatcher is about to execute.
     static IS_CALL_WANTED: Cell<bool> = const { Cell::new(false) };
     static FOUND: RefCell<Option<Call>> = const { RefCell::new(None) };
 }
@@ -64,8 +64,8 @@ impl Call {
         }
     }
 
-    /// The call that these parameters belong to; `None` for a call from this process. The RPC layer does not tell, but
-    /// it reads the parameters from the message, which knows its call.
+    /// The call that these parameters belong to; `None` for a call from this process. The RPC layer does not expose it,
+    /// but it reads the parameters from the message, which knows its call.
     fn of(params: &Params<any_pointer::Owned>) -> Option<Self> {
         IS_CALL_WANTED.set(true);
         // A method that reads its parameters gets the same error, and reports it.
@@ -74,7 +74,7 @@ impl Call {
         FOUND.take()
     }
 
-    /// Carries out the call until the peer cancels it.
+    /// Executes the call until the peer cancels it.
     pub(crate) fn poll_unless_cancelled(
         &self,
         handler: &mut Promise<(), capnp::Error>,

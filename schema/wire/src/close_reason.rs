@@ -1,20 +1,20 @@
-//! Why a connection ended, as a value that the connection's owner can count, log and act on. The RPC layer above only
-//! sees that the peer is gone.
+//! The reasons why a connection can close, as an enum that the connection's owner can count, log and act on. The RPC
+//! layer (`capnp-rpc`) sees only a disconnect.
 
 use std::io;
 use std::time::Duration;
 
-/// The first thing that made a connection unusable. Later causes are consequences and are not kept.
+/// The first cause that made a connection unusable. Later ones are consequences, and are not kept.
 ///
-/// For calls that were on their way when the connection ended, it is unknown whether they were carried out, except that
-/// the peer has not seen the bytes of a call that were never written.
+/// Calls that were in flight when the connection closed may or may not have been executed, unless their bytes were
+/// never written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CloseReason {
     /// This side closed it, see [`crate::ConnectionHandle::close`].
     #[error("closed locally")]
     Closed,
-    /// The peer ended the stream between two frames, or sent an orderly end.
+    /// The peer closed the stream between two frames, or disconnected gracefully.
     #[error("closed by the peer")]
     PeerClosed,
     /// The peer ended the stream in the middle of a frame.
@@ -47,7 +47,7 @@ pub enum CloseReason {
     /// The bytes of a frame are not a Cap'n Proto RPC message.
     #[error("not an RPC message: {detail}")]
     Malformed {
-        /// What the decoder said.
+        /// The decoder's error message.
         detail: String,
     },
     /// A frame was not complete in time.
@@ -70,7 +70,7 @@ pub enum CloseReason {
         /// The limit.
         limit_bytes: usize,
     },
-    /// The peer holds more answers than allowed without saying that it is finished with them.
+    /// The peer holds more answers than allowed without sending `Finish` for them.
     #[error("{answers} calls are unfinished, the limit is {limit}")]
     TooManyAnswers {
         /// Unfinished calls.
@@ -107,7 +107,7 @@ pub enum CloseReason {
 }
 
 impl CloseReason {
-    /// Whether queued bytes are still worth sending: after an orderly end, or after an error that the peer should
+    /// Whether queued bytes are still worth sending: after a graceful close, or after an error that the peer should
     /// receive. In all other cases the peer does not read, or is gone.
     pub(crate) fn lets_queue_drain(&self) -> bool {
         match self {

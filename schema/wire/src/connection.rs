@@ -1,5 +1,5 @@
-//! Runs one connection, from a connected socket to the [`Reason`] of its end. Its owner observes and controls it
-//! through a handle.
+//! Runs one RPC connection on a connected socket until it closes with a [`CloseReason`]. The connection's owner
+//! monitors and controls it through a [`ConnectionHandle`].
 
 use std::any::Any;
 use std::fmt;
@@ -142,7 +142,7 @@ impl fmt::Debug for ConnectionHandle {
 /// Until [`ConnectionHandle::admit`], frames are small ([`Limits::frame_bytes_before_hello`]), charged to `budget`, and
 /// the time until then is limited ([`Limits::hello_timeout`]).
 ///
-/// A panic in a handler ends this connection with [`Reason::Panicked`] and nothing else.
+/// A panic in a handler ends this connection with [`CloseReason::Panicked`] and nothing else.
 pub fn serve(stream: impl Into<Socket>, limits: Limits, budget: Budget, bootstrap: Client) -> ConnectionHandle {
     match stream.into() {
         Socket::Plain(stream) => {

@@ -1,7 +1,8 @@
-//! The state that all parts of one connection share: reader, writer, the RPC layer's messages and the owner's handle.
+//! The state shared by all parts of one connection: the reader, the writer, the RPC layer (`capnp-rpc`) and the owner's
+//! handle.
 //!
-//! Everything here runs on one thread and is short: no borrow lasts across a call into another part, and no method
-//! waits except [`Link::closed`] and [`Link::writer_stopped`].
+//! It is used on one thread, and no `RefCell` borrow is held across a call into another part. Only the `async` methods,
+//! such as [`ConnectionState::closed`] and [`ConnectionState::writer_stopped`], wait.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
@@ -22,7 +23,7 @@ use crate::limits::Limits;
 use crate::outgoing::Outgoing;
 use crate::reader::Incoming;
 
-/// Enough for an answer without results.
+/// The size of the answer to a cancelled call, which has no results.
 const CANCELED_WORDS: u32 = 8;
 
 /// The state of one connection.
@@ -155,8 +156,8 @@ impl ConnectionState {
         Ok(())
     }
 
-    /// Follows a `Finish` from the peer. Returns true if it must be kept from the RPC layer until
-    /// [`Link::next_closing`] returns its call.
+    /// Tracks a `Finish` from the peer. Returns true if it must be withheld from the RPC layer until
+    /// [`ConnectionState::next_closing`] returns its call.
     pub(crate) fn cancel(&self, question: u32) -> bool {
         self.calls.borrow_mut().cancel(question)
     }

@@ -1,8 +1,9 @@
-//! Direct calls: calls that any thread can make on a client's connection, without the RPC layer.
+//! *Direct calls*: a fast path that lets any thread make calls on a client's connection, bypassing the RPC layer
+//! (`capnp-rpc`).
 //!
 //! `capnp-rpc` ties a connection to one thread. But a call without capabilities is only a `Call` message and its
-//! `Return`. Direct calls take their question ids from a range of their own, so that their answers can be kept from the
-//! RPC layer. The peer sees ordinary Cap'n Proto RPC. They can't be cancelled or pipelined.
+//! `Return`. Direct calls use a reserved range of question ids, so that their answers can be intercepted before they
+//! reach the RPC layer. The peer sees ordinary Cap'n Proto RPC. Direct calls can't be cancelled or pipelined.
 
 use capnp::{
     Error, ErrorKind, any_pointer,

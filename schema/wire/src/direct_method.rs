@@ -1,5 +1,6 @@
-//! Direct calls ([`crate::direct`]) from the connection's own thread. Unlike those from other threads, they are futures,
-//! share the connection's writes with other messages, and are cancelled when dropped.
+//! Makes calls that bypass `capnp-rpc` (see [`crate::direct`]) from the connection's own thread. Unlike such calls from
+//! other threads, these are futures, are batched into the same socket writes as other messages, and are cancelled when
+//! dropped.
 
 use std::cell::RefCell;
 use std::mem;

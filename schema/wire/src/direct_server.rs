@@ -1,7 +1,9 @@
-//! Serves frequent calls without the RPC layer, whose tasks, channels and pipelines cost more than a small request.
+//! A server-side fast path that dispatches frequent calls without the RPC layer (`capnp-rpc`), whose tasks, channels
+//! and pipelines cost more than a small request.
 //!
-//! The RPC layer still decides which object a call reaches: it dispatches the first call of each export, and that object
-//! then gets the following ones, through the same gate. The caller sees no difference.
+//! The RPC layer still decides which object a call reaches: it dispatches the first call to each exported capability.
+//! This module caches that object and passes it later calls, through the same access check (see the `gate` module). The
+//! caller sees no difference.
 
 use std::cell::{Cell, RefCell};
 use std::pin::Pin;

@@ -1,7 +1,7 @@
-//! The stream framing of Cap'n Proto: a table with the length of each segment, then the segments.
+//! Cap'n Proto's stream framing: a table with the length of each segment, followed by the segments.
 //!
-//! This is only the encoding, on bytes in memory; `reader` reads from the socket. No memory is reserved for bytes that
-//! a table only announces.
+//! This module only encodes and decodes bytes in memory; `reader` reads them from the socket. It allocates no memory
+//! for bytes that a table announces but that have not arrived.
 
 use capnp::Word;
 use capnp::message::ReaderSegments;
@@ -9,7 +9,7 @@ use capnp::message::ReaderSegments;
 use crate::close_reason::CloseReason;
 use crate::limits::Limits;
 
-/// The unit of the encoding.
+/// The size of a Cap'n Proto word, the unit of the encoding.
 pub(crate) const WORD_BYTES: usize = 8;
 
 /// Where the segments of a frame lie in its body.

@@ -1,4 +1,5 @@
-//! Capabilities whose methods are guarded by one rule in front of all of them, so that none can be forgotten.
+//! Wraps a Cap'n Proto capability in a *gate*: one check, such as authorization, that runs before every method, so that
+//! no method can omit it.
 
 use std::ops::Deref;
 use std::rc::Rc;
@@ -9,8 +10,8 @@ use capnp::private::capability::ClientHook;
 
 use crate::cancel::new_client;
 
-/// Called with the ids of the interface and the method before each call. If it returns true, it has written the answer, and
-/// the call is not carried out.
+/// A check that is called with the interface and method ids before each call. If it returns true, it has written the
+/// answer, and the call is not executed.
 pub type Gate = Rc<dyn Fn(u64, u16, &mut Results<any_pointer::Owned>) -> capnp::Result<bool>>;
 
 /// A capability like that of [`crate::new_client`], behind a gate.

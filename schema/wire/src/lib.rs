@@ -1,26 +1,25 @@
-//! Cap'n Proto RPC over one connected byte stream, with the limits that an open port needs: the two-party transport of
-//! every incoming and outgoing connection of a node, and of every connection of a client.
+//! The network transport of all node and client connections: two-party Cap'n Proto RPC over a byte stream, hardened
+//! against untrusted peers.
 //!
-//! It implements the public traits of `capnp-rpc` ([`capnp_rpc::VatNetwork`] and friends), because the network that
-//! comes with that crate trusts its peer: there, eight bytes make it reserve 64 MiB, replies to a peer that does not
-//! read pile up without bound, and calls run without limit. Here every byte and every call is counted
-//! (see [`Limits`] and [`Budget`]), the reason why a connection ended is a value ([`Reason`]), and messages that are
-//! sent close together leave in one system call.
+//! It implements the public traits of `capnp-rpc` ([`capnp_rpc::VatNetwork`] and related ones), which this crate's
+//! comments call the *RPC layer*. That crate's own transport trusts its peer: eight bytes can make it allocate 64 MiB,
+//! replies to a peer that does not read accumulate without bound, and concurrent calls are unlimited. This transport
+//! accounts for every byte and every call (see [`Limits`] and [`Budget`]), reports why a connection closed
+//! ([`CloseReason`]), and batches messages into one system call.
 //!
-//! It is not a pool, does not reconnect, does not retry and knows nothing about Quorate's own schema: it carries any
-//! Cap'n Proto interface. With [`Tls`] it encrypts. Who a caller is, and what it may do, the bootstrap object decides
-//! ([`ConnectionHandle::admit`]); the connection is strict until then.
+//! It does not pool connections, reconnect or retry, and it is independent of Quorate's schema: it carries any Cap'n
+//! Proto interface. [`Tls`] adds encryption. The bootstrap object authenticates and authorizes the caller, and then
+//! calls [`ConnectionHandle::admit`]; until then, stricter limits apply.
 //!
-//! # Calls go one way
+//! # Use each connection in one direction
 //!
-//! At the limit of calls in flight a connection stops reading until a call has been answered. Whatever the peer sent
-//! behind the call that has to wait is not seen meanwhile. That is free of deadlock as long as no answer needs
-//! something from that very connection, so use each connection for calls in one direction: clients call and never
-//! serve, and two nodes that call each other do so over two connections. To be safe with other uses, a connection that
-//! has own calls outstanding does not stop at the limit, since their answers could stand behind the waiting call; only
-//! [`Limits::answers_unfinished`] bounds it then.
+//! At its limit of calls in flight, a connection stops reading until a call has been answered, so it does not see any
+//! later messages from the peer. This can't deadlock as long as no answer depends on a message from the same
+//! connection. So clients only call and never serve, and two nodes that call each other use two connections. As a
+//! safeguard for other uses, a connection with outgoing calls in flight keeps reading at the limit, because their
+//! answers could be queued behind the waiting call; only [`Limits::answers_unfinished`] bounds it then.
 //!
-//! # Where it runs
+//! # Threading
 //!
 //! `capnp-rpc` is single-threaded: call [`serve`] and [`connect`] inside a [`tokio::task::LocalSet`] or a
 //! [`tokio::runtime::LocalRuntime`]. A connection never changes its thread. A [`Budget`] may be shared between threads,

@@ -1,21 +1,22 @@
-//! How much memory, time and work one connection may cost this process. Every number has its reason beside it, and only
-//! the presets choose numbers.
+//! Per-connection limits on memory, time and calls in flight. Each constant documents the reason for its value, and the
+//! presets [`Limits::server`] and [`Limits::client`] combine them.
 
 use std::time::Duration;
 
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 
-/// The limit of a batch of operations. A single operation with a large value may be larger.
+/// The size limit of a batch of operations. A single operation with a large value may be larger.
 const LARGEST_BATCH_BYTES: usize = 4 * MIB;
 
-/// Twice the size of a valid message: some messages need that much for pointers and padding in addition to their data.
+/// A frame may be this many times the size of its data, because some messages need as much again for pointers and
+/// padding.
 const FRAME_PER_MESSAGE: usize = 2;
 
-/// Everything in a frame but the operations.
+/// The allowance for everything in a frame except the operations.
 const ENVELOPE_BYTES: usize = 64 * KIB;
 
-/// A `hello` has a few hundred bytes; this also fits a long token.
+/// The frame size limit before authentication. A `hello` has a few hundred bytes; this also fits a long token.
 const FRAME_BEFORE_HELLO_BYTES: usize = 16 * KIB;
 
 /// The most segments that a Cap'n Proto stream may announce; a builder that doubles its segments needs fewer than 32
@@ -35,20 +36,19 @@ const CAPABILITIES: usize = 64;
 /// The RPC envelope has 4 levels (message, return, payload, content); the deepest structs of the schema have 6.
 const NESTING: i32 = 16;
 
-/// Replies that wait for a slow peer, in addition to one largest frame. A peer that needs more costs more than it is
-/// worth.
+/// The most reply bytes queued for a slow peer, in addition to one frame of the maximum size.
 const OUTGOING_BYTES: usize = 4 * MIB;
 
-/// While a quarter of that limit is waiting, no more calls are taken: their replies would only wait as well.
+/// While this many bytes are queued, no more calls are accepted, because their replies would only be queued too.
 const OUTGOING_PAUSE_BYTES: usize = OUTGOING_BYTES / 4;
 
 /// A client's own requests that wait to be written: a busy node may rightly stop reading for a while.
 const CLIENT_OUTGOING_BYTES: usize = 64 * MIB;
 
-/// Longer than any pause that a loaded network or a garbage collector makes.
+/// The timeout of a stalled connection: longer than any pause that a loaded network or a garbage collector causes.
 const STALL: Duration = Duration::from_secs(10);
 
-/// Enough for a handshake over a slow line, and short enough not to hold sockets for nothing.
+/// The handshake timeout: long enough for a slow link, and short enough not to tie up idle sockets.
 const HELLO: Duration = Duration::from_secs(5);
 
 /// The limits of one connection. Start from [`Limits::server`] or [`Limits::client`] and change fields as needed.
@@ -72,7 +72,7 @@ pub struct Limits {
     pub capabilities: usize,
     /// Bytes that may wait to be written. Beyond them the connection ends. Must be at least the largest frame.
     pub outgoing_bytes: usize,
-    /// While so many bytes wait to be written, no further call is taken.
+    /// While at least this many bytes wait to be written, no further call is accepted.
     pub outgoing_pause_bytes: usize,
     /// While bytes wait to be written, the peer must take a fair amount of them (64 KiB, or all) in this time.
     pub outgoing_stall: Duration,

@@ -1,7 +1,8 @@
-//! Implements the traits of `capnp-rpc` over a [`Link`]: this is all that the RPC layer sees of a connection.
+//! Implements the network traits of `capnp-rpc` on top of a [`ConnectionState`]. This is all that the RPC layer sees of
+//! a connection.
 //!
-//! The RPC layer would print errors, so it gets none: the link keeps the reason, and the RPC layer only sees that the
-//! peer is gone.
+//! The RPC layer would print any error that it received, so it receives none: the connection's state keeps the reason
+//! for closing, and the RPC layer sees only a disconnect.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -26,7 +27,7 @@ const FIRST_SEGMENT_MOST_WORDS: u32 = 1024;
 /// What `capnp-rpc` asks for when it begins a call, whatever its size; for answers it always asks for 100.
 const CALL_HINT_WORDS: u32 = 1024;
 
-/// A connection as `capnp-rpc` wants it: a network with a single peer.
+/// A connection in the form that `capnp-rpc` requires: a network with a single peer.
 pub(crate) struct Network<R> {
     side: Side,
     link: Rc<ConnectionState>,

@@ -1,6 +1,7 @@
-//! The queue of messages to be written: small ones are copied one behind the other, large ones stay as they were built.
+//! A connection's queue of outgoing messages. Small messages are copied into contiguous buffers; large ones are queued
+//! without copying.
 //!
-//! The queue has no limits and no socket: it gathers slices for a vectored write, and drops what was written.
+//! The queue enforces no limits and does no I/O: it gathers slices for a vectored write, and drops what was written.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -16,7 +17,7 @@ use crate::pool::{BUFFER_BYTES, Pool, WRITING};
 /// frees the message's memory at once.
 const SHARED_BYTES: usize = 32 * 1024;
 
-/// A buffer starts with room for one small answer, and doubles up to the size that the pool keeps.
+/// A buffer starts at the size of one small answer, and doubles up to the size that the pool keeps.
 const FIRST_BUFFER_BYTES: usize = 1024;
 
 /// How many slices one system call takes. Linux allows 1024; each is 16 bytes of stack.

@@ -1,4 +1,4 @@
-//! Buffers that the connections of one thread share, so that an idle connection holds none.
+//! Thread-local pools of I/O buffers, which connections share so that an idle connection holds none.
 //!
 //! A connection takes a buffer when it is about to read or write, and returns it when it is empty. A buffer that is not
 //! returned is simply freed.
@@ -12,7 +12,7 @@ pub(crate) const BUFFER_BYTES: usize = 64 * 1024;
 const KEPT_BUFFERS: usize = 8;
 
 thread_local! {
-    /// For reading. Every connection needs one for a moment, in its turn.
+    /// The read buffers. Each connection needs one only briefly.
     pub(crate) static READING: Pool = const { Pool(RefCell::new(Vec::new())) };
     /// For collecting what will be written. This pool is separate because many connections may have a few bytes to
     /// write at the same time: if each took a full buffer from the readers' pool, there would soon be one buffer for
@@ -20,7 +20,7 @@ thread_local! {
     pub(crate) static WRITING: Pool = const { Pool(RefCell::new(Vec::new())) };
 }
 
-/// Empty buffers with room for [`BUFFER_BYTES`].
+/// Empty buffers with a capacity of [`BUFFER_BYTES`].
 pub(crate) struct Pool(RefCell<Vec<Vec<u8>>>);
 
 impl Pool {

@@ -1,9 +1,9 @@
-//! Reads frames from a byte stream: many small ones per system call, large ones directly into their own memory, which
-//! grows only as their bytes arrive.
+//! Reads frames from a byte stream. Small frames are read many per system call; a large one is read directly into its
+//! own allocation, which grows only as its bytes arrive.
 //!
-//! At any moment a connection holds at most one incomplete frame and one message that waits for the budget. While it
-//! waits for the budget or for the limit of calls in flight, it leaves further bytes in the kernel, so that TCP slows
-//! the peer down.
+//! A connection holds at most one incomplete frame, and one message that waits for the shared memory budget. While it
+//! waits for that budget or for the limit on calls in flight, it stops reading, so that TCP applies backpressure to the
+//! peer.
 
 use std::collections::HashMap;
 use std::pin::{Pin, pin};
@@ -27,8 +27,8 @@ use crate::frame::{Segments, Table, WORD_BYTES, parse_table};
 use crate::limits::Limits;
 use crate::pool::{BUFFER_BYTES, Pool, READING};
 
-/// So much of a large frame must have arrived before its length is claimed from the budget: announcing a length costs
-/// the sender nothing, and must not take memory from others.
+/// This many bytes of a large frame must arrive before its full length is claimed from the budget. Announcing a length
+/// costs the sender nothing, so it must not take memory from other connections.
 const EVIDENCE_BYTES: usize = 32 * 1024;
 
 /// A frame's timeout restarts each time this much more of it has arrived, so that large frames pass slow links. It does
@@ -44,7 +44,7 @@ const PARKED_BYTES: usize = 4 * 1024;
 /// How often a decoder may visit the words of a message, on average; more means pointers that share their target.
 const TRAVERSALS: usize = 4;
 
-/// A short message may be visited this much in any case: looking at its envelope several times is normal.
+/// The minimum traversal limit, for short messages, whose envelope is normally read several times.
 const TRAVERSAL_FLOOR_WORDS: usize = 8 * 1024;
 
 /// After this many messages that bypass the RPC layer, the thread's other tasks have their turn.

@@ -1,7 +1,9 @@
-//! A client's socket, which the RPC layer shares with [direct calls](crate::direct) from any thread.
+//! A client's socket, shared between the RPC layer (`capnp-rpc`) and the [direct calls](crate::direct) that bypass it
+//! from any thread.
 //!
-//! Both write whole frames to one queue. Normally the connection's own task reads. While it expects nothing, another
-//! thread may borrow the socket and poll it. The socket then leaves the runtime, so that replies do not wake that.
+//! Both write whole frames to one queue. Normally the connection's own task reads. While that task expects no answer,
+//! another thread may borrow the socket and poll it. The socket is then deregistered from the Tokio runtime, so that
+//! replies do not wake the runtime.
 
 use std::{
     collections::VecDeque,

@@ -1,5 +1,5 @@
-//! Socket options: they detect dead peers, send small messages at once, and let several workers share one port. Only
-//! this file uses `socket2`.
+//! Opens TCP sockets and sets their options: keepalive to detect dead peers, `TCP_NODELAY`, and `SO_REUSEPORT` so that
+//! several workers can share one port. Only this file uses `socket2`.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,11 +12,11 @@ use tokio::{
     time::timeout,
 };
 
-/// The kernel repeats the first packet of a connection only after a second, which is as long as some callers wait. So a
-/// second attempt is made beside the first after this time, longer than a round trip around the earth.
+/// The delay before a second, parallel connection attempt; longer than a round trip around the earth. The kernel
+/// retransmits a lost SYN only after a second, which is some callers' whole timeout.
 const CONNECT_AGAIN_AFTER: Duration = Duration::from_millis(300);
 
-/// Attempts to connect at the same time, until the kernel repeats them.
+/// The most parallel connection attempts. After these, the kernel's retransmissions take over.
 const CONNECTS_MAX: usize = 3;
 
 /// A connection without traffic is probed after this time, so that a machine that vanished is noticed.
@@ -33,8 +33,8 @@ const USER_TIMEOUT: Duration = KEEPALIVE_IDLE.saturating_add(KEEPALIVE_INTERVAL.
 /// Connections that wait to be accepted: a burst of reconnecting clients after a restart.
 const BACKLOG: i32 = 1024;
 
-/// Connects to `host:port`, and sets the options of [`tune`]. Neither a lost packet nor a silent address of a host that
-/// has several costs a second.
+/// Connects to `host:port`, and sets the options of [`tune`]. Parallel attempts avoid a one-second delay if a packet is
+/// lost, or if one of a host's several addresses is unresponsive.
 ///
 /// # Errors
 /// Those of the operating system.

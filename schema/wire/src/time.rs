@@ -1,6 +1,6 @@
-//! Durations as people write them, in settings, on the command line and in URLs.
+//! Parses human-readable durations, such as `500ms` and `1h30m`, for settings, the command line and URLs.
 
-/// The units of times, in milliseconds.
+/// The time units, each with its length in milliseconds.
 pub const TIMES: [(&str, f64); 19] = [
     ("ms", 1.0),
     ("milliseconds", 1.0),

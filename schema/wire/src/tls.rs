@@ -1,6 +1,6 @@
-//! TLS 1.3 for connections, with certificates from PEM files. The files are read again when they change, so a running
-//! program takes new certificates; connections that are open keep theirs. Sessions are never resumed, so
-//! every connection verifies the certificates again.
+//! TLS 1.3 for connections, with certificates from PEM files. The files are reloaded when they change, so certificates
+//! can be rotated without a restart; open connections keep their old ones. Session resumption is disabled, so every
+//! connection verifies the certificates again.
 
 mod certificate;
 mod defects;
@@ -34,14 +34,14 @@ pub use defects::{Defect, DefectKind};
 use files::{FileVersions, Loaded};
 pub use files::{TlsError, TlsFiles};
 
-/// How often the files are checked for changes, at most: a connection that is made must not wait for the disk each time.
+/// The minimum interval between checks for changed files, so that not every new connection waits for the disk.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// The first byte of every TLS connection. A message of Cap'n Proto that begins with it would have 23 segments, and the
 /// first message of a connection has one.
 const HANDSHAKE: u8 = 0x16;
 
-/// What a program needs to make and take encrypted connections.
+/// The TLS state with which a process opens and accepts encrypted connections.
 pub struct Tls {
     files: TlsFiles,
     /// A node verifies its own certificate. A client can't: `ca` need not contain the issuer of its certificate.
@@ -55,7 +55,7 @@ struct State {
     peer_address: Option<String>,
     file_versions: FileVersions,
     checked: Instant,
-    /// Why the files as they are now can't be used. The certificates before them still are.
+    /// Why the current files can't be used. The previously loaded certificates stay in use.
     problem: Option<TlsError>,
 }
 
@@ -66,7 +66,7 @@ pub enum Socket {
 }
 
 impl Tls {
-    /// Reads the files of a client. They must be there and fit together.
+    /// Loads the files of a client. They must exist and match each other.
     pub fn load(files: TlsFiles) -> Result<Arc<Self>, TlsError> {
         Self::new(files, false, None)
     }
@@ -120,7 +120,7 @@ impl Tls {
         Ok(stream.peek(&mut first).await? == 1 && first[0] == HANDSHAKE)
     }
 
-    /// Takes an encrypted connection, and returns the caller's certificate if it has shown one.
+    /// Accepts an encrypted connection, and returns the caller's certificate if it presented one.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<(Socket, Option<Certificate>)> {
         let config: Arc<ServerConfig> = self.current().loaded.server.clone().ok_or_else(|| {
             io::Error::new(io::ErrorKind::InvalidInput, "accepting TLS connections requires a certificate")
@@ -149,7 +149,8 @@ impl Tls {
         if state.checked.elapsed() >= CHECK_EVERY {
             state.checked = Instant::now();
             let file_versions = self.files.file_versions();
-            // A problem can end without a change of the stamps: permissions are fixed, or a certificate becomes valid.
+            // A problem can end without a change of the file versions: permissions are fixed, or a certificate becomes
+            // valid.
             if file_versions != state.file_versions || state.problem.is_some() {
                 self.reload(&mut state, file_versions);
             }

@@ -1,8 +1,7 @@
-//! The task that writes what a connection has queued, as much as possible in one system call.
+//! A connection's writer task, which sends as many queued messages as possible in each system call.
 //!
-//! After the first message it waits one turn of the event loop, until no other task is ready: messages that they queue
-//! meanwhile are sent with it. With many calls in flight this halves the work for each of them, and a single message is
-//! not delayed.
+//! After the first message is queued, it yields for one turn of the event loop, so that messages from other ready tasks
+//! join the same write. With many calls in flight, this halves the cost per call, and it does not delay a lone message.
 
 use std::future::poll_fn;
 use std::io::{ErrorKind, IoSlice};
@@ -19,11 +18,11 @@ use crate::close_reason::CloseReason;
 use crate::connection_state::ConnectionState;
 use crate::outgoing::SLICES;
 
-/// What a peer must take of its waiting bytes in each stall period to count as reading. One byte now and then would
-/// otherwise hold megabytes for ever.
+/// The bytes that a peer must read in each stall period to count as reading. Otherwise it could tie up megabytes
+/// indefinitely by reading an occasional byte.
 const FAIR_PROGRESS_BYTES: u64 = 64 * 1024;
 
-/// What was queued when the connection ended is still offered to the peer for this long.
+/// How long the writer keeps trying to send queued bytes after the connection has closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 thread_local! {
@@ -45,8 +44,8 @@ pub(crate) async fn run<W: AsyncWrite + Unpin>(mut stream: W, link: Rc<Connectio
     if let Err(reason) = write_until_closed(&mut stream, &link).await {
         link.end(reason);
     }
-    // Dropped before [`Link::set_writer_stopped`]: a task that waits for that may rely on the socket being closed for
-    // writing.
+    // Dropped before [`ConnectionState::set_writer_stopped`]: a task that waits for that may rely on the socket being
+    // closed for writing.
     drop(stream);
     link.set_writer_stopped();
 }
@@ -128,7 +127,7 @@ fn poll_write_once<W: AsyncWrite + Unpin>(
     }
 }
 
-/// Whether the peer takes its share while the socket is full.
+/// Checks that the peer keeps reading while the socket is full.
 #[derive(Default)]
 struct Progress {
     timer: Option<Pin<Box<Sleep>>>,

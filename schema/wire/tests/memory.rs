@@ -1,4 +1,5 @@
-//! What connections cost in memory. A program of its own with one test, since it measures the whole process.
+//! Tests the memory cost of connections. This is a separate binary with one test, because it measures the whole
+//! process.
 
 #[allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all)]
 #[allow(clippy::wildcard_imports, clippy::use_self, clippy::unimplemented, clippy::todo)]
@@ -24,7 +25,7 @@ fn resident_bytes() -> usize {
     pages * 4096
 }
 
-/// What the server's side of many connections costs that each send these bytes and then nothing.
+/// The server's memory cost for many connections that each send these bytes and then go idle.
 async fn cost_of(server: &EchoServer, bytes: &[u8]) -> usize {
     // The first connections pay for what all of them share.
     let (client, _handle) = server.client().await;

@@ -1,4 +1,4 @@
-//! The transport against real sockets: what honest peers get, and what hostile ones cannot do.
+//! Integration tests for the RPC transport over real sockets, with both well-behaved and malicious peers.
 
 #[allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all)]
 #[allow(clippy::wildcard_imports, clippy::use_self, clippy::unimplemented, clippy::todo)]

@@ -1,4 +1,5 @@
-//! Configures the autopilot, makes requests to it, and waits for nodes to leave.
+//! Configures the autopilot (the optional service that commits routine ring changes), sends it requests, and waits for
+//! nodes to leave.
 
 use std::time::{Duration, Instant};
 
@@ -10,13 +11,14 @@ use crate::{
     client::{ClusterConnection, Departure, JsonMethod, NodeOverview, sleep},
 };
 
-/// Each poll makes a node call all others.
+/// The interval between status polls. Each poll makes a node call all others.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Well below the default join delay. Each request is written to the settings and the audit log.
+/// How often a leave request is repeated: well below the default join delay, but each request is written to the
+/// settings and the audit log.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Carries out an action through any node, and returns the state after it.
+/// Executes an action on any node, and returns the resulting state.
 pub async fn apply(connection: &ClusterConnection, action: &AutopilotAction) -> Result<AutopilotReport, AdminError> {
     let report =
         connection.ask_for_feature(async |node| node.call_serialized(JsonMethod::Autopilot, action).await).await;
@@ -34,7 +36,7 @@ pub async fn status_if_on(connection: &ClusterConnection) -> Option<AutopilotRep
     report.await.filter(|report: &AutopilotReport| report.activity.state != State::Off)
 }
 
-/// Requests a leave, and waits until its nodes may be stopped. `waiting` is told each new reason to wait.
+/// Requests a leave, and waits until its nodes may be stopped. `waiting` is called with each new reason to wait.
 ///
 /// The request is repeated meanwhile and at the end, because a node that it applies to may start late or lose its disk.
 pub async fn leave_and_wait(

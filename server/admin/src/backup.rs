@@ -1,4 +1,5 @@
-//! What a cluster remembers of its backups. The crate `backup` creates and restores them.
+//! Client calls to the `Admin.backups` RPC, such as reading a cluster's backup history. The `backup` crate creates and
+//! restores the backups.
 
 pub use reports::backup::{
     BackupAction, BackupHistory, BackupReport, BackupSummary, FORGOTTEN_DROPS, LogPage, RestoreProgress, drop_hash,
@@ -13,7 +14,7 @@ pub async fn history(connection: &ClusterConnection) -> Result<BackupHistory, Ad
     Ok(apply(connection, &BackupAction::Status).await?.history)
 }
 
-/// Carries out an action through any node.
+/// Executes an action on any node.
 pub async fn apply(connection: &ClusterConnection, action: &BackupAction) -> Result<BackupReport, AdminError> {
     Ok(connection.ask_for_feature(async |node| node.call_serialized(JsonMethod::Backups, action).await).await?)
 }

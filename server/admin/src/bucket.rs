@@ -1,4 +1,5 @@
-//! What buckets contain, their properties and limits, and creating, changing and emptying them.
+//! Bucket administration. This module lists buckets with their sizes, properties and limits; its submodules create,
+//! change and empty them.
 
 pub mod create;
 pub mod empty;

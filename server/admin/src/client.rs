@@ -1,4 +1,5 @@
-//! A connection to a cluster: the client library, with requests to nodes and errors that name the next step.
+//! The admin tools' connection to a cluster. It wraps the client library, and adds requests to individual nodes and
+//! errors that suggest a next step.
 
 mod clock;
 mod nodes;
@@ -39,14 +40,14 @@ pub use quorate::{
 };
 pub use tokio::time::sleep;
 
-/// How often a connection looks for a newer layout by itself: a command that waits for a change of the ring sends only
-/// requests whose replies do not show one.
+/// How often a connection polls for a newer layout. A command that waits for a ring change needs this, because the
+/// replies to its requests do not reveal one.
 pub const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often [`ClusterConnection::layout_since`] checks whether the layout has arrived.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The timeout of requests over HTTP that name none.
+/// The default timeout of HTTP requests.
 pub const HTTP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Most operations in flight in one connection; each command has a lower limit of its own.
@@ -73,7 +74,8 @@ impl TlsOptions {
     }
 }
 
-/// A connection for requests that a node takes over HTTP. The token is that of the caller, or empty; nothing else identifies the client.
+/// Connects on behalf of an HTTP request that a node received. `token` is the caller's, or empty; nothing else
+/// identifies the client.
 pub async fn connect_for_http(
     endpoints: &[String],
     tls: &TlsOptions,
@@ -124,11 +126,11 @@ pub struct ClusterConnection {
     /// The endpoints that the operator named.
     endpoints: Vec<String>,
     last_overview: Mutex<Option<ClusterOverview>>,
-    /// The trace that the command belongs to, as OpenTelemetry passes it on to programs.
+    /// The W3C trace context of the trace that the command belongs to.
     traceparent: Option<String>,
     /// Whether it exports spans of that trace, at the latest when it is closed.
     is_traced: bool,
-    /// What the user has written and read, for commands that go on with it.
+    /// The read-your-writes session, for commands that continue one.
     user: Option<UserSession>,
 }
 
@@ -262,7 +264,8 @@ impl ClusterConnection {
         context.into_iter().fold(delete, Delete::context).await
     }
 
-    /// The bucket of a key, with all of a consistency but the number of owners, which only a request has.
+    /// The handle of a key's bucket, with the consistency options except the number of owners, which is set per
+    /// request.
     pub fn bucket(&self, key: Key<'_>, consistency: Consistency) -> Bucket {
         let bucket = self.client.bucket(key.bucket);
         let bucket = self.traceparent.iter().fold(bucket, |bucket, trace| bucket.traceparent(trace));

@@ -1,4 +1,4 @@
-//! The clients that are connected to each node, and their recent rates.
+//! Lists the clients that are connected to each node, with their recent request rates.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 

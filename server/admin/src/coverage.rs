@@ -1,5 +1,5 @@
-//! Whether a scan finds every acknowledged write, or absent owners or pending hints defeat that. Left to itself, a scan at
-//! `available` settles for the owners that it can reach.
+//! Checks whether a scan will find every acknowledged write, or whether unreachable owners or undelivered hints could
+//! hide some. Without this check, a scan at consistency level `available` reads only the owners that it can reach.
 
 use dynamo::{layout::Level, operation::Consistency};
 use quorate::buckets::Survey;

@@ -1,4 +1,4 @@
-//! What the disks of the nodes hold, by node and by bucket.
+//! Reports the cluster's disk usage, by node and by bucket.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -15,7 +15,7 @@ use crate::{
 #[derive(Debug)]
 pub struct DiskReport {
     pub nodes: Answers<NodeDisk>,
-    /// The sums over those nodes, and so with all replicas. Largest first.
+    /// The totals over those nodes, which count every replica. Largest first.
     pub buckets: Vec<BucketDisk>,
 }
 

@@ -1,5 +1,5 @@
-//! Draining: sends a node's clients to other nodes, so that it can be stopped without a failed request. It is refused if
-//! other nodes are missing and operations would fail without this one, too.
+//! Drains a node: directs its clients to other nodes, so that it can be stopped without failing a request. The drain is
+//! refused if other nodes are already unavailable, and stopping this one too would make operations fail.
 
 use std::time::{Duration, Instant};
 
@@ -14,8 +14,8 @@ use crate::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// By then, the operations that a node had accepted from clients have ended: the default of `deadlines.maximum_ms`, and a
-/// second for their replies.
+/// The longest that an accepted client operation can take: the default of `deadlines.maximum_ms`, plus a second for the
+/// reply.
 const OPERATION_TIME_MAX: Duration = Duration::from_secs(31);
 
 /// A request to drain a node, or to undo that.
@@ -57,8 +57,8 @@ impl DrainRequest<'_> {
             let is_over = drained_at.elapsed() >= OPERATION_TIME_MAX && counts_replica_requests(connection, node).await;
             in_flight = if is_over { 0 } else { connection.drain(node, false).await? };
         }
-        // Other nodes may have gone meanwhile, or have been drained by another operator at the same moment. Of several
-        // that are drained at once it may be that none stays drained, but never too many.
+        // Other nodes may have failed meanwhile, or been drained concurrently by another operator. Concurrent drains
+        // may all be undone, but never leave too many nodes drained.
         let guard = DrainCheck::query(connection, node).await;
         if let (false, Err(refused)) = (self.force, guard.check(self.name)) {
             connection.drain(node, true).await?;
@@ -102,7 +102,7 @@ impl DrainCheck {
         let others: Vec<NodeId> = missing.iter().filter_map(|other| id(other.index)).collect();
         let me: Vec<NodeId> = id(node).into_iter().collect();
         let sets = [others.clone(), me.clone(), [others, me].concat()];
-        // If no node answers that supports the request, nothing is known that speaks against the stop.
+        // If no node that supports the request answers, there is no known reason to refuse.
         let coverage = connection.overview(&sets).await.map(|overview| overview.coverage).unwrap_or_default();
         let [now, alone, then] = coverage[..] else { return Self::default() };
         let is_active = |other: &&&NodeStatus| layout.is_active(other.index);

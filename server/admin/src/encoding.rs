@@ -1,4 +1,4 @@
-//! Bytes, names and clocks in JSON, without loss.
+//! Encodes byte strings, key names and hybrid logical clocks as JSON without losing information.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Numbers, durations and clocks as text, as reports and messages show them.
+//! Formats numbers, durations and timestamps for reports and messages, and parses durations and times.
 
 use std::{
     ops::Range,

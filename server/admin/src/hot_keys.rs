@@ -1,4 +1,4 @@
-//! The keys, groups and buckets with most operations, or with the largest values.
+//! Finds the busiest keys, groups and buckets from the nodes' operation counts, and the largest ones with a scan.
 
 use std::{
     cmp::Reverse,
@@ -49,7 +49,7 @@ pub struct LargestReport {
     pub buckets: Vec<Size>,
 }
 
-/// How much there is in a group or ranking. Ordered by size.
+/// The size of a group or ranking. Ordered by size.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GroupSize {
     /// Of its sort keys and values. The members of a ranking are mostly keys.
@@ -70,7 +70,7 @@ struct LargestGroups {
     open: BTreeMap<(String, Vec<u8>), GroupSize>,
 }
 
-/// How much there is in a bucket or under a key. Ordered by size.
+/// The size of a bucket or a key. Ordered by size.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Size {
     pub value_bytes: u64,
@@ -81,7 +81,7 @@ pub struct Size {
     pub keys: u64,
 }
 
-/// Has all nodes count operations for `time`, and returns the `count` busiest keys, groups and buckets.
+/// Makes all nodes count operations for `time`, and returns the `count` busiest keys, groups and buckets.
 pub async fn busiest(
     connection: &ClusterConnection,
     time: Duration,

@@ -1,5 +1,5 @@
-//! What all nodes hold under one key: whether the owners agree, and every reason not to remove its record for good.
-//! `kv inspect` shows the result, and `reap` acts on it.
+//! Inspects one key on every node: reports whether its replicas agree, and every reason why its record can't be purged
+//! (*reaped*). `kv inspect` shows the result, and `reap` acts on it.
 
 pub mod report;
 
@@ -9,7 +9,7 @@ use dynamo::layout::Layout;
 
 use crate::client::{ClusterConnection, Content, Held, Inspection, Key, NodeReply, Object, Version};
 
-/// What every node of the ring holds under one key.
+/// Every node's stored data for one key.
 #[derive(Debug)]
 pub struct KeyInspection {
     /// Every node of the ring, owner or not, with its reply.

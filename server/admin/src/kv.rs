@@ -1,4 +1,5 @@
-//! The results of reads, writes, scans and watches as JSON, the same from the command and over HTTP.
+//! Formats the results of reads, writes, scans and watches as JSON. The command line and the HTTP API share this
+//! format.
 
 use dynamo::{ident::KeyName, operation::Sibling};
 pub use quorate::FeedEvent;
@@ -10,7 +11,7 @@ use crate::{
     format,
 };
 
-/// What a read has found, as JSON.
+/// The result of a read, as JSON.
 pub fn as_json(name: KeyName<'_>, got: &Lookup, receipt: &ReceiptText) -> Value {
     let siblings = got.siblings();
     let mut answer = json!({
@@ -24,7 +25,7 @@ pub fn as_json(name: KeyName<'_>, got: &Lookup, receipt: &ReceiptText) -> Value 
     answer
 }
 
-/// What the read of a counter, set or map has found, without the value itself.
+/// The result of reading a counter, set or map, without the value itself.
 pub fn typed_as_json(name: KeyName<'_>, got: &Lookup, receipt: &ReceiptText) -> Value {
     let expires = got.siblings().first().filter(|state| state.expires != 0).map(|state| format::clock(state.expires));
     let mut answer = json!({"found": !got.siblings().is_empty(), "expires": expires, "receipt": receipt.json()});
@@ -68,7 +69,7 @@ pub fn top_as_json(page: &RankingPage) -> Value {
     json!({"top": page.entries, "next": page.next})
 }
 
-/// What a write has done, as JSON.
+/// The result of a write, as JSON.
 pub fn stored_as_json(did: &str, written: &Stored, receipt: &ReceiptText) -> Value {
     let mut answer = json!({
         did: true,

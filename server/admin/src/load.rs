@@ -1,4 +1,4 @@
-//! The recent load of the whole cluster, added up on request from the history that each node keeps of itself.
+//! Reports the cluster's recent request rates and latencies, by summing the load history that each node keeps.
 
 use std::time::Duration;
 

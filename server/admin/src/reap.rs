@@ -1,4 +1,6 @@
-//! Reaping on an operator's request: an audit without a grace period, run by the node that leads audits.
+//! Purges (*reaps*) tombstones and expired values on an operator's request. It asks the node that leads audits to run
+//! one at once, without the usual grace period. An *audit* is the cluster-wide check that no older copy of a deleted
+//! record is left.
 
 pub mod keys;
 
@@ -20,10 +22,10 @@ use crate::{
     settings::{self, SettingsAction},
 };
 
-/// How often the leader is asked whether the audit has ended.
+/// How often the leader is polled for the end of the audit.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Members that are asked to lead if the first does not respond. Each may cost a timeout.
+/// The most other members that are asked to lead if the first does not respond. Each may cost a timeout.
 const DEPUTIES_MAX: usize = 8;
 
 /// Whether the cluster version has audits, as far as the nodes that respond know.
@@ -115,7 +117,8 @@ pub fn obstacles(run: &ReapRun) -> Vec<String> {
 }
 
 /// Whether an audit should run without first locking out the replaced nodes, which is permanent and needs every other
-/// node. Only a ring with custodians can reap anything then. Fails if the regions rule out an audit here.
+/// node. Only a ring with custodians (a bounded set of nodes that may hold each partition) can reap anything then.
+/// Fails if the regions rule out an audit here.
 pub async fn defers_lock_outs(connection: &ClusterConnection) -> Result<bool, AdminError> {
     let has_custodians = has_custodians(connection).await;
     match check_regions(connection).await {

@@ -1,5 +1,5 @@
-//! Adds, removes and promotes regions, and reports replication between them. The nodes carry a change out by
-//! themselves, so waiting for it only polls.
+//! Adds, removes and promotes regions (like Cassandra datacenters), and reports the replication between them. The nodes
+//! execute a change by themselves, so waiting for it only polls.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use crate::{
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
-/// A request may wait 5 s for a silent region at each of several steps.
+/// The request timeout. A request may wait 5 s for an unresponsive region at each of several steps.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A queue this old is not just a burst: several attempts to send it have timed out or failed.
@@ -69,7 +69,7 @@ pub async fn wait(
         }
         sleep((started.elapsed() / 10).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
         match status(connection).await {
-            // This node has not heard of the change yet.
+            // This node has not received the change yet.
             Ok(stale) if stale.term < report.term => {}
             Ok(current) => report = current,
             Err(error) if error.kind == ErrorKind::Unavailable => {

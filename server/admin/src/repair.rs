@@ -1,4 +1,5 @@
-//! The state of repairs on each node (sync, hinted handoff, scrub, rebuild), and starting them on demand.
+//! Reports the status of each node's repairs (anti-entropy, hinted handoff, scrub and rebuild), and starts them on
+//! demand.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,7 +13,7 @@ use crate::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// In how many consecutive polls no repair may run, for all of them to have ended.
+/// Repairs count as finished after this many consecutive polls that find none running.
 const QUIET_POLLS: u32 = 3;
 
 /// Progress is reported after this many polls.
@@ -31,7 +32,7 @@ pub struct RepairRequest {
     pub exchange: bool,
     pub hints: bool,
     pub scrub: bool,
-    /// Give up what only unreadable records have.
+    /// Accept the loss of data that exists only in unreadable records.
     pub accept_loss: bool,
 }
 

@@ -1,4 +1,4 @@
-//! The ring: its layout, staged changes and their plan, commits, and the rebalance that follows.
+//! Ring administration: shows the layout, stages, plans and commits changes, and tracks the rebalancing that follows.
 
 pub mod commit;
 pub mod force_remove;

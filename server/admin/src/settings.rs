@@ -9,7 +9,7 @@ use crate::{
     client::{ClusterConnection, JsonMethod},
 };
 
-/// Carries out an action through any node, and returns the settings after it.
+/// Executes an action on any node, and returns the resulting settings.
 pub async fn apply(connection: &ClusterConnection, action: &SettingsAction) -> Result<SettingsReport, AdminError> {
     let ask = async |node: quorate::Node| node.call_serialized(JsonMethod::Settings, action).await;
     let is_max_rate = match action {
@@ -22,7 +22,7 @@ pub async fn apply(connection: &ClusterConnection, action: &SettingsAction) -> R
     } else {
         connection.ask_for_feature(ask).await
     };
-    // Releases up to 0.3.0 leave out the ceiling, although newer nodes may be applying one.
+    // Releases up to 0.3.0 omit `repair.max_rate`, although newer nodes may be applying it.
     if *action == SettingsAction::List && report.as_ref().is_ok_and(|report| report.max_rate.is_none()) {
         report = connection.ask_supporting(COUNTER_THROTTLED, ask).await.or(report);
     }

@@ -1,4 +1,4 @@
-//! Whether data or operations are at risk, and the state of every node.
+//! Builds the report of `quorate status`: the cluster's overall health, and the state of every node.
 
 mod clocks;
 mod health;
@@ -56,7 +56,7 @@ pub struct ClusterReport {
     pub change_log_ms: Option<u64>,
 }
 
-/// Asks all nodes, and then what fails without those that are missing.
+/// Queries all nodes, and then determines which operations fail without the unavailable ones.
 pub async fn query(connection: &ClusterConnection) -> ClusterReport {
     let overview = async { Some((connection.overview(&[]).await?, wall_ms())) };
     let (overview, staging, autopilot) =
@@ -99,7 +99,7 @@ pub async fn query(connection: &ClusterConnection) -> ClusterReport {
     }
 }
 
-/// Asks only one node, which has just responded, so that a silent one does not delay the report.
+/// Asks only one node, which has just responded, so that an unresponsive one does not delay the report.
 async fn change_log_ms(connection: &ClusterConnection, nodes: &[NodeStatus]) -> Option<u64> {
     let node = nodes.iter().find(|node| is_serving(node))?;
     let replies = connection.ask(&[node.index], async |node| options_at(&node).await).await;
@@ -111,7 +111,7 @@ async fn change_log_ms(connection: &ClusterConnection, nodes: &[NodeStatus]) -> 
 fn omit_departed(layout: &Layout, nodes: &mut Vec<NodeStatus>) {
     let answers =
         || nodes.iter().filter_map(|node| node.answer.as_ref().ok()).filter(|answer| answer.epoch == layout.epoch);
-    // A full list may have had no room for the peer.
+    // A list at its length limit may have omitted the peer.
     let complete =
         || answers().filter(|answer| answer.omitted_peers().next().is_none() || answer.peers.len() < LISTED_PEERS_MAX);
     let is_unlisted = |index| complete().any(|answer| answer.peers.iter().all(|peer| peer.node != index));

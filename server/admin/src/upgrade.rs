@@ -1,4 +1,4 @@
-//! The state of a rolling upgrade, and its last step.
+//! Reports the progress of a rolling upgrade, and finalizes it, which raises the cluster version.
 
 use dynamo::upgrade::{ClusterVersion, NodeVersions};
 use reports::{

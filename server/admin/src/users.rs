@@ -1,4 +1,4 @@
-//! The users of a cluster, their rights, tokens and limits.
+//! Manages a cluster's users, with their permissions, tokens and limits.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-/// As many random bytes as the hash of a token has.
+/// The number of random bytes in a token: as many as its hash has.
 const TOKEN_BYTES: usize = 32;
 
 /// Changes or lists users at any node.
@@ -21,7 +21,7 @@ pub async fn ask(connection: &ClusterConnection, request: UsersRequest) -> Resul
     Ok(connection.ask_for_feature(async |node| node.users(request.clone()).await).await?)
 }
 
-/// Whether a user must show a token, after setting that if `wanted` says how. For operators.
+/// Returns whether a user must present a token, after setting that to `wanted` if given. For operators.
 pub async fn token_only(connection: &ClusterConnection, user: &str, wanted: Option<bool>) -> Result<bool, AdminError> {
     check_name(connection, &UserChange { name: user.to_owned(), ..UserChange::default() }, false).await?;
     let names = match wanted {
@@ -31,7 +31,7 @@ pub async fn token_only(connection: &ClusterConnection, user: &str, wanted: Opti
     Ok(names.iter().any(|name| name == user))
 }
 
-/// A name that was mistyped must neither make a user nor seem to remove a token.
+/// Checks a change for mistyped names, which must neither create a user nor appear to remove a token.
 pub async fn check_name(connection: &ClusterConnection, change: &UserChange, is_new: bool) -> Result<(), AdminError> {
     let (name, users) = (&change.name, ask(connection, UsersRequest::List).await?.users);
     let known = users.iter().find(|user| user.name == *name);
@@ -45,7 +45,8 @@ pub async fn check_name(connection: &ClusterConnection, change: &UserChange, is_
     Err(AdminError::new(ErrorKind::Refused, format!("{problem}; nothing was changed")).next("quorate auth list"))
 }
 
-/// A token, and what the cluster keeps of it. For one that expires, connect first, so that the cluster dates it.
+/// Generates a token, and the entry that the cluster stores for it. If it expires, connect first, so that the expiry is
+/// based on the cluster's time.
 pub fn new_token(user: &str, expires: Option<Duration>) -> Result<(String, Token), AdminError> {
     let mut secret = [0; TOKEN_BYTES];
     getrandom::fill(&mut secret)

@@ -1,4 +1,5 @@
-//! The bodies of the maintenance and reaper threads. Both end when the node drains.
+//! The main functions of two background threads: the maintenance thread, which runs repair and membership tasks, and
+//! the reaper thread, which purges tombstones. Both end when the node drains.
 
 pub(crate) mod discovery;
 mod layouts;

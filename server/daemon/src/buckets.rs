@@ -1,5 +1,5 @@
-//! Counts and deletes the keys of buckets, including the items of their groups, in this node's own replicas, one page at
-//! a time. The caller asks enough owners of each partition to cover every acknowledged write, so nodes need not exchange
+//! Counts and deletes a bucket's keys, including the items of its groups, in this node's own replicas, one page at a
+//! time. The caller asks enough owners of each partition to cover every acknowledged write, so nodes need not exchange
 //! lists of keys.
 
 mod prune;
@@ -33,7 +33,7 @@ use server::{
 use store::Store;
 use tokio::sync::Mutex;
 
-/// A page ends once it has read for this long, so that calls which wait behind it do not time out.
+/// The time limit for reading one page, so that the calls queued behind it do not time out.
 const PAGE_TIME: Duration = Duration::from_millis(50);
 
 /// Most buckets in a page: about 200 KB of JSON.

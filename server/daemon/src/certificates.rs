@@ -8,13 +8,13 @@ use wire::{Certificate, DefectKind, Tls};
 
 const DAY_SECONDS: u64 = 86_400;
 
-/// Enough time to renew a certificate.
+/// Warn this long before a certificate expires: enough time to renew it.
 const CERTIFICATE_LEFT_MIN: Duration = Duration::from_secs(30 * DAY_SECONDS);
 
-/// Enough time to distribute a new CA to every client before the nodes use it.
+/// Warn this long before a CA expires: enough time to distribute a new one to every client before the nodes use it.
 const CA_LEFT_MIN: Duration = Duration::from_secs(60 * DAY_SECONDS);
 
-/// As often as `wire` looks for changed files.
+/// The interval between checks: the same as that at which `wire` checks for changed files.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The result of checking the TLS files of a configuration.

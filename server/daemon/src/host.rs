@@ -1,4 +1,5 @@
-//! The node as the control plane's [`Host`].
+//! Implements [`Host`] for a running node. Through this trait, the control plane (ring changes, upgrades and tombstone
+//! purging) accesses the node's clock, store and network.
 
 mod peers;
 
@@ -26,11 +27,11 @@ use server::{
 use store::{CompletionQueue, HintSubmission, SCAN_BYTES_MAX, SCAN_RECORDS_MAX, SpaceLevel, SweepPage};
 use tokio::sync::oneshot;
 
-/// Caches keep this share of a nearly full store. Emptying them would gain little.
+/// Cache buckets keep this percentage of a nearly full store, because emptying them would gain little.
 const CACHES_KEPT_PERCENT: u64 = 2;
 
-/// The tombstones of all caches may take the first share of a store, until it is as full as the second. Beyond that, change
-/// logs give up their space, and then space pressure begins.
+/// The tombstones of all cache buckets may take up to the first percentage of a store, as long as its usage is below
+/// the second. Beyond that, change logs give up their space, and then the store is low on space.
 const TOMBSTONES_PERCENT_MAX: u64 = 25;
 const TOMBSTONES_USED_PERCENT_MAX: u64 = 70;
 
@@ -146,7 +147,7 @@ impl Replica for NodeHost {
         after: Option<StoreKey>,
         mut visit: impl FnMut(&StoreKey, &Bytes),
     ) -> Option<StoreKey> {
-        // The store reports a damaged page itself.
+        // The store reports a corrupt page itself.
         let chunk = self.node.store.snapshot().scan_entries(bucket, (view.prefix, view.bits), after).ok()?;
         chunk.records.iter().for_each(|(store_key, record)| visit(store_key, record));
         chunk.next
@@ -243,7 +244,7 @@ impl Replica for NodeHost {
         };
         let workers = async {
             drain_workers().await?;
-            // A worker may have relayed a write to one that had finished draining. It must leave under the old mark too.
+            // A worker may have relayed a write to one that had finished draining. That write must be drained too.
             if node.membership.ring_snapshot().shares_links { drain_workers().await } else { Ok(()) }
         };
         tokio::try_join!(maintenance, workers)?;
@@ -252,7 +253,7 @@ impl Replica for NodeHost {
 
     async fn flush(&self) -> Result<Notes, Failure> {
         let node = &self.node;
-        // A worker checks the fence and submits the write in one turn, so after its next turn both are done.
+        // A worker checks the audit fence and submits the write in one turn, so after its next turn both are done.
         on_workers(node, |_, done| {
             let _ = done.send(());
         })

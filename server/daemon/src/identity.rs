@@ -1,4 +1,4 @@
-//! The name and the address under which this node appears in the ring.
+//! Determines the name and the address under which this node appears in the ring.
 
 pub(crate) mod address;
 pub(crate) mod naming;

@@ -1,5 +1,5 @@
-//! The caller's side of `quorate init`, which founds a ring exactly once (`docs/design/membership.md`). The nodes' side
-//! is in `node/waiting.rs`.
+//! The client side of `quorate init`, which creates (*founds*) a new ring exactly once (`docs/design/membership.md`).
+//! The nodes' side is in `node/waiting.rs`.
 //!
 //! 1. Probe the endpoints, and every address in their `--join` lists. All must answer, and none may have a ring.
 //! 2. Have each node reserve its random id.
@@ -66,7 +66,7 @@ enum Interruption {
 }
 
 impl Init {
-    /// Founds the ring unless it exists. `waiting` is told each new reason to wait. Needs a local runtime.
+    /// Founds the ring unless it exists. `waiting` is called with each new reason to wait. Needs a local runtime.
     pub async fn run(&self, mut waiting: impl FnMut(&str)) -> Result<Outcome, Failure> {
         let (started, mut reason, mut maybe_applied) = (Instant::now(), String::new(), false);
         let candidates = loop {

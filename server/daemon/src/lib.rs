@@ -1,5 +1,5 @@
-//! The cold code of a node: configuration, startup and shutdown, the handshake, the `Admin` RPC, metrics and logging,
-//! and the hosts that run [`control`].
+//! The parts of a node that are off the request hot path: configuration, startup and shutdown, the handshake, the
+//! `Admin` RPC, metrics, logging, and the adapters that run the control plane ([`control`]) on a real node.
 //!
 //! It is separate from [`server`] so that it can be compiled with less optimization. Generic code is compiled in the
 //! crate that instantiates it, so call the request path only through non-generic functions.

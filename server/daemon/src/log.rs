@@ -24,7 +24,7 @@ use tracing_subscriber::{
 
 use self::{escaping::EscapingWriter, lines::Lines, repeats::Repeats};
 
-/// The first release's log targets, and the additional targets that each maps to.
+/// The log targets of the first release, each with the current targets that a filter on it must also match.
 const RELEASED_MODULES: [(&str, &[&str]); 7] = [
     ("store", &["store"]),
     ("cli", &["cli"]),

@@ -1,5 +1,5 @@
-//! The regions thread of a node: it runs the [`Replicator`], and passes it the messages of the other threads. Without
-//! regions it sleeps.
+//! The thread for cross-region replication. It runs the [`Replicator`], and passes it messages from the node's other
+//! threads. It sleeps if the cluster has no regions.
 
 pub(crate) mod client;
 mod host;

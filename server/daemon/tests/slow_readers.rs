@@ -1,5 +1,5 @@
-//! Callers who ask for a lot and read nothing: what they cost is bounded for all of them together, not only for each. Alone in
-//! its process, because it looks at the memory of all of it.
+//! Tests that clients which request large replies and never read them use a bounded amount of memory in total, not just
+//! per connection. This is a separate test binary, because it measures the memory of the whole process.
 
 #[path = "support/cluster.rs"]
 #[allow(dead_code, unreachable_pub)]
@@ -15,18 +15,19 @@ use cluster::{Client, Cluster, Options, get, is_stored, local, put, values};
 use dynamo::operation::{Basis, Operation};
 use schema::convert::{RequestHeader, encode_operations};
 
-/// Callers that do not read.
+/// The number of clients that do not read.
 const CALLERS: usize = 60;
 
-/// Calls each of them makes, with replies of four mebibytes.
+/// The number of calls per client. Each reply has 4 MiB.
 const CALLS: usize = 8;
 
-/// How much memory all that may take: the bound on large replies with what surrounds them, and the sockets' last pieces.
+/// The allowed memory growth: the node's limit on large replies, plus overhead and the bytes still queued for each
+/// socket.
 const GROWTH_BYTES_MAX: u64 = 160 << 20;
 
 #[test]
 fn callers_that_do_not_read_take_bounded_memory_and_others_are_served() {
-    // The honest client is served within the deadline of production, not only after the others have left.
+    // The well-behaved client must be served within the production timeout, not only after the others have left.
     let settings = vec![("deadlines.default_ms", "2000".to_owned())];
     let cluster = Cluster::start_with(Options { nodes: 1, replicas: 3, settings });
     let address = cluster.addresses[0];

@@ -1,4 +1,4 @@
-//! Users with their rights, limits of buckets, and connected clients.
+//! Encodes and decodes the `Admin` messages about users and their permissions, bucket limits, and connected clients.
 
 use dynamo::{
     access::{ENTRIES_MAX, Limits, PER_USER_MAX, Right, Role, Token, UserChange},
@@ -14,10 +14,10 @@ use super::{
 };
 use crate::admin_capnp as wire;
 
-/// Most connections in one reply: what `admission.connections_max` allows by default, several times.
+/// The most connections in one reply: several times the default of `admission.connections_max`.
 const CLIENTS_MAX: usize = 65_536;
 
-/// What to do with the table of users before it is returned.
+/// The change to apply to the user table before it is returned.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum UsersRequest {
     #[default]
@@ -37,7 +37,7 @@ pub struct Users {
     pub buckets: Vec<(String, Limits)>,
 }
 
-/// A user as others may see it.
+/// The public information about a user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserEntry {
     pub name: String,
@@ -46,23 +46,24 @@ pub struct UserEntry {
     pub limits: Limits,
 }
 
-/// A token as others may see it.
+/// The public information about a token.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TokenEntry {
-    /// By which it can be removed.
+    /// The name by which it can be removed.
     pub name: String,
-    /// Until when it is accepted, in milliseconds since 1970; 0 for ever.
+    /// When it expires, in milliseconds since 1970; 0 for never.
     pub expires_ms: u64,
 }
 
-/// Whether a user must show a token. It travels in the messages of [`UsersRequest`] and [`Users`], whose types are frozen.
+/// Whether a user must present a token. It is sent in the messages of [`UsersRequest`] and [`Users`], whose types are
+/// frozen.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenOnly {
     pub user: String,
     pub is_token_only: bool,
 }
 
-/// Which connections of clients to end, if any.
+/// Which client connections to close, if any.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientsRequest {
     /// Those of this user; empty for none.
@@ -74,19 +75,19 @@ pub struct ClientsRequest {
 /// A client that is connected to a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConnectedClient {
-    /// Empty for one that showed neither a token nor a certificate.
+    /// Empty if it presented neither a token nor a certificate.
     pub user: String,
     pub address: String,
-    /// What it calls itself.
+    /// The client name that it reported.
     pub client: String,
-    /// How long it is connected.
+    /// How long it has been connected.
     pub seconds: u64,
     /// The number of its operations since then.
     pub operations: u64,
     /// Their bytes.
     pub bytes: u64,
     pub is_encrypted: bool,
-    /// The request has ended the connection.
+    /// Whether this request has closed the connection.
     pub is_ended: bool,
 }
 

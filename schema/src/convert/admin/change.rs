@@ -1,4 +1,5 @@
-//! Staged changes of the ring.
+//! Encodes and decodes ring changes, such as joins, leaves and new bucket properties, which an operator stages before
+//! committing them.
 
 use capnp::struct_list;
 use dynamo::{
@@ -22,7 +23,7 @@ pub fn encode_changes(mut list: struct_list::Builder<'_, wire::ring_change::Owne
     }
 }
 
-/// Reads changes. If one is unknown, all are refused: applying only a part could do harm.
+/// Reads a list of changes. If one is unknown, all are rejected, because applying only some could be unsafe.
 pub fn decode_changes(list: struct_list::Reader<'_, wire::ring_change::Owned>) -> Result<Vec<Change>, Failure> {
     check_limit("changes", STAGED_CHANGES_MAX, list.len() as usize, "changes")?;
     list.iter().map(decode_change).collect()
@@ -33,7 +34,7 @@ pub fn decode_changes(list: struct_list::Reader<'_, wire::ring_change::Owned>) -
 pub struct SetBucket {
     pub bucket: String,
     pub properties: BucketProperties,
-    /// Those that they replace. If the bucket has others by now, the change is refused as a conflict.
+    /// The properties to replace. If the bucket's have changed meanwhile, the request is rejected as a conflict.
     pub before: BucketProperties,
 }
 

@@ -1,4 +1,4 @@
-//! Committing a plan, and the history of committed changes.
+//! Encodes and decodes the `Admin` messages that commit a planned ring change and list the committed ones.
 
 use dynamo::operation::Failure;
 
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::admin_capnp as wire;
 
-/// Most entries of a history that are accepted: a ring that changes every day for eleven years.
+/// The most history entries accepted in a reply: enough for one ring change a day for eleven years.
 const HISTORY_MAX: u32 = 4096;
 
 /// A plan to commit.

@@ -1,4 +1,5 @@
-//! The keys and buckets with most operations through a node.
+//! Encodes and decodes the reply of `Admin.hotKeys`: the keys and buckets that received the most operations on one
+//! node.
 
 use bytes::Bytes;
 use dynamo::{ident::KEY_BYTES_MAX, operation::Failure};
@@ -20,10 +21,10 @@ pub struct HotKey {
     pub writes: u64,
 }
 
-/// What a node has counted.
+/// One node's operation counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HotKeys {
-    /// For how long.
+    /// The length of the sampling period.
     pub milliseconds: u64,
     /// The keys with most operations come first. Their numbers are lower bounds, and exact while few keys are in use.
     pub keys: Vec<HotKey>,

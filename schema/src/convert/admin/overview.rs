@@ -1,4 +1,5 @@
-//! An overview of the cluster, collected by one of its nodes, and refusing a replaced node for good.
+//! Encodes and decodes two kinds of `Admin` messages: the cluster overview, which one node collects from all others,
+//! and the *lock-out*, which permanently rejects the data of a replaced node.
 
 use bytes::Bytes;
 use dynamo::{departures::Departure, ident::NodeId, operation::Failure, planner::QuorumCoverage};
@@ -9,10 +10,10 @@ use super::super::{
 };
 use crate::admin_capnp as wire;
 
-/// Most sets of absent nodes in one request: a command of an operator needs only a few.
+/// The most sets of hypothetically down nodes that one request can ask about. A command needs only a few.
 pub const ABSENT_SETS_MAX: usize = 16;
 
-/// The longest set: all nodes of the largest ring.
+/// The largest size of one such set: all nodes of the largest ring.
 const ABSENT_BYTES_MAX: usize = 16 * dynamo::layout::NODES_MAX;
 
 /// The state of the cluster.
@@ -131,7 +132,7 @@ pub fn decode_absent(wire: wire::overview_request::Reader<'_>) -> Result<Vec<Vec
     sets.iter().map(|set| Ok(nodes(bounded_data("absent", set, ABSENT_BYTES_MAX)?))).collect()
 }
 
-/// Writes whether a node is refused from now on, with the header.
+/// Writes the result of a lock-out, with the header.
 pub fn encode_forgotten(result: &Result<(), Failure>, header: &ReplyHeader, mut wire: wire::forget_reply::Builder<'_>) {
     header.encode(wire.reborrow().init_header());
     if let Err(failure) = result {
@@ -139,12 +140,12 @@ pub fn encode_forgotten(result: &Result<(), Failure>, header: &ReplyHeader, mut 
     }
 }
 
-/// Reads which node to refuse from now on.
+/// Reads which node to lock out.
 pub fn decode_forget(wire: wire::forget_request::Reader<'_>) -> Result<NodeId, Failure> {
     decode_u128("node", wire.get_node()).map(NodeId)
 }
 
-/// Reads whether the node is refused from now on.
+/// Reads the result of a lock-out.
 pub fn decode_forgotten(wire: wire::forget_reply::Reader<'_>) -> Result<(), Failure> {
     decode_optional_failure(wire.has_error(), wire.get_error())
 }
@@ -157,7 +158,7 @@ fn word(departure: Departure) -> &'static str {
     }
 }
 
-/// A newer node may send a word that is unknown here. Such a node counts as not departed, and is asked like all others.
+/// A newer node may send an unknown value. The member then counts as not departed, and is queried like all others.
 fn departure(word: &str) -> Option<Departure> {
     match word {
         "replaced" => Some(Departure::Replaced),

@@ -1,4 +1,5 @@
-//! Plans: the staged changes, what they would do, in numbers, and the nodes that did not reply.
+//! Encodes and decodes the plan of a ring change: the staged changes, statistics on their effects (such as data moved
+//! and balance), and the nodes that did not reply.
 
 use dynamo::{operation::Failure, staging::Change};
 
@@ -12,14 +13,14 @@ use super::{
 };
 use crate::admin_capnp as wire;
 
-/// Most nodes of a plan that are accepted: as many as a layout may have.
+/// The most nodes accepted in a plan: as many as a layout may have.
 const PLAN_NODES_MAX: u32 = dynamo::layout::NODES_MAX as u32;
 
-/// Most sentences that are accepted in one list: warnings, names of unreachable nodes, changes of a layout.
+/// The most strings accepted in one list of warnings, unreachable nodes or layout changes.
 pub(super) const SENTENCES_MAX: usize = 4096;
 
-/// The staged changes of the cluster, and what they would do. As in the schema, the fields have their released names:
-/// Rust knows no alias for a field.
+/// The cluster's staged changes and their effects. As in the schema, the fields keep their released names, because Rust
+/// has no field aliases.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct StagedPlan {
     /// The epoch of the current layout.
@@ -49,7 +50,7 @@ pub struct PlanReport {
     pub partition_bits: u8,
     /// The number of replicas, N.
     pub replicas: u8,
-    /// Slots that have an owner.
+    /// The replica slots (one per partition and replica) that have an owner.
     pub slots: u64,
     /// Slots whose data moves.
     pub moved: u64,
@@ -234,7 +235,7 @@ impl LoadRange {
     }
 }
 
-/// A malformed message may contain infinite numbers or none at all; they become 0.
+/// Replaces infinity and NaN, which a malformed message may contain, with 0.
 fn finite(number: f64) -> f64 {
     if number.is_finite() { number } else { 0.0 }
 }

@@ -1,4 +1,5 @@
-//! Reaping the tombstones of many keys, with one request to each node.
+//! Encodes and decodes the messages of `Admin.reapMany`, which checks or purges (*reaps*) the tombstones of many keys
+//! with one request per node.
 
 use dynamo::operation::Failure;
 
@@ -11,7 +12,7 @@ use crate::{
     },
 };
 
-/// Most keys of one request: with the longest keys there are, it is as large as the largest batch.
+/// The most keys in one request. With keys of the maximum length, it is as large as the largest batch.
 pub const REAP_KEYS_MAX: usize = 4096;
 
 /// Keys of one bucket whose records are to be checked or removed.

@@ -1,4 +1,5 @@
-//! The partitions that move to or from a node, and draining the node.
+//! Encodes and decodes the `Admin` messages that report a node's rebalancing progress (the partitions moving to or from
+//! it), and that drain a node.
 
 use dynamo::operation::Failure;
 
@@ -8,7 +9,8 @@ use crate::admin_capnp as wire;
 /// Most transfers in one reply.
 pub const TRANSFERS_MAX: usize = 256;
 
-/// The state of a node's moves. As in the schema, the fields have their released names: Rust knows no alias for a field.
+/// A node's rebalancing progress. As in the schema, the fields keep their released names, because Rust has no field
+/// aliases.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Transfers {
     /// The epoch of its newest layout.
@@ -17,7 +19,8 @@ pub struct Transfers {
     pub coming: u32,
     /// Partitions that it must still hand over and delete.
     pub going: u32,
-    /// Partitions of the node, moving ones included, for which more than one configuration may be active.
+    /// The node's partitions, including moving ones, for which more than one configuration (set of owners) may be
+    /// active.
     pub unsettled: u32,
     /// Bytes of records that it received for moves since it started.
     pub bytes_in: u64,

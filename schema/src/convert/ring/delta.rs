@@ -1,5 +1,8 @@
-//! The difference between two layouts on the wire. Its lists are flat, and the runs of spans refer to a table of the
-//! few spans that occur: in a large ring, most of a delta are the numbers of the partitions that changed.
+//! Encodes and decodes a delta, the difference between two ring layouts.
+//!
+//! The encoding is compact: lists are flat, and each run of partitions refers by index to a small table of the distinct
+//! *spans* (the epochs since which partitions have had their owners). In a large ring, a delta therefore consists
+//! mostly of the numbers of the changed partitions.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Tables and segments against the encoder of the `capnp` crate and against arbitrary bytes.
+//! Tests for the framing: compares it with the `capnp` crate's encoder, and parses oversized and arbitrary input.
 
 use capnp::message::{Builder, HeapAllocator, ReaderSegments};
 use proptest::prelude::{Strategy, any, prop};

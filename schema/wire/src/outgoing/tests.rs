@@ -1,4 +1,4 @@
-//! What is queued against what a socket takes, in any portions.
+//! Tests for the outgoing queue: the socket gets exactly the queued bytes, however the writes are split.
 
 use std::io::IoSlice;
 use std::rc::Rc;

@@ -1,4 +1,5 @@
-//! What a certificate says, as far as people and rights need it.
+//! Parses the fields of an X.509 certificate that authorization and status reports need: its user name, hosts, expiry
+//! and issuer chain.
 
 use std::time::{Duration, SystemTime};
 
@@ -9,7 +10,7 @@ use x509_parser::{
     parse_x509_certificate,
 };
 
-/// The content of a certificate.
+/// The parsed fields of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
     /// The common name of its subject: the name of a user. Empty if it has none.

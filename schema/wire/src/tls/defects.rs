@@ -1,4 +1,4 @@
-//! Verifies a node's own certificate as its clients and peers would, so that the node can say what is wrong before
+//! Verifies a node's own certificate as its clients and peers would, so that the node can report a problem before
 //! connections fail.
 
 use std::{fmt, net::IpAddr};

@@ -1,4 +1,4 @@
-//! Errors of TLS in plain words: which certificate did not fit, and why.
+//! Translates TLS errors into messages for operators, which say which certificate was rejected and why.
 
 use std::io;
 

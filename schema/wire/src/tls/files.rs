@@ -1,4 +1,5 @@
-//! The PEM files of a program that speaks TLS.
+//! Loads the PEM files for TLS (CA bundle, certificate and private key), and builds the `rustls` configurations from
+//! them.
 
 use std::{
     fs,
@@ -21,10 +22,10 @@ use super::{
     explain,
 };
 
-/// Which certificates to show and to trust.
+/// The paths of the certificates to present and to trust.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TlsFiles {
-    /// The certificates of the authorities that the other side's certificate must come from.
+    /// The certificates of the CAs that must have issued the other side's certificate.
     pub ca: PathBuf,
     /// This program's certificate, and those of intermediate CAs, in any order. A client may have none.
     pub certificate: Option<PathBuf>,
@@ -34,14 +35,14 @@ pub struct TlsFiles {
     pub server_name: Option<String>,
 }
 
-/// Why files can't be used: which, and what is wrong.
+/// Which file can't be used, and why.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct TlsError(String);
 
 pub(super) struct Loaded {
     pub(super) client: Arc<ClientConfig>,
-    /// Only a program with a certificate can take connections.
+    /// `None` without a certificate, which is needed to accept connections.
     pub(super) server: Option<Arc<ServerConfig>>,
     pub(super) identity: Option<Arc<Identity>>,
     pub(super) roots: Arc<RootCertStore>,
@@ -58,10 +59,10 @@ impl Loaded {
     }
 }
 
-/// By which a changed file is noticed: when it was written last, and its length.
+/// Each file's modification time and length, for detecting changes.
 pub(super) type FileVersions = Vec<Option<(SystemTime, u64)>>;
 
-/// What a program shows of itself.
+/// The certificates and key that this process presents.
 pub(super) struct Identity {
     /// Never empty. The certificate of the key comes first.
     pub(super) certificates: Vec<CertificateDer<'static>>,
@@ -93,7 +94,7 @@ impl TlsFiles {
             roots.add(certificate.clone()).map_err(|error| unusable(&self.ca, &describe(&error)))?;
         }
         let (roots, provider) = (Arc::new(roots), Arc::new(provider()));
-        // A caller without a certificate may show a token instead.
+        // A caller without a certificate may present a token instead.
         let client_verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
             .allow_unauthenticated()
             .build()
@@ -118,7 +119,7 @@ impl TlsFiles {
         // A resumed session skips verification and yields new tickets, so an expired certificate would work for ever.
         config.send_tls13_tickets = 0;
         config.session_storage = Arc::new(NoServerSessionStorage {});
-        // For callers that ask: those of Cap'n Proto do not.
+        // For HTTP callers; Cap'n Proto callers do not use ALPN.
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(Arc::new(config))
     }
@@ -221,7 +222,7 @@ fn explain_absence(content: &[u8], wanted: &str) -> String {
     }
     match content.first() {
         None => "the file is empty".to_owned(),
-        // Of every structure in DER.
+        // The first byte of a DER sequence.
         Some(0x30) => format!("it contains no PEM {wanted} and looks like DER; convert it with openssl"),
         Some(_) if has("CERTIFICATE REQUEST") => format!("it contains a signing request (CSR) instead of a {wanted}"),
         Some(_) if has("TRUSTED CERTIFICATE") => {

@@ -1,4 +1,4 @@
-//! Loading, verifying and reloading certificates, and that sessions are not resumed.
+//! Tests for loading, verifying and reloading certificates, and that TLS sessions are never resumed.
 
 use std::{
     fs,

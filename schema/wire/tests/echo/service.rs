@@ -1,5 +1,5 @@
-//! A test service with methods for each behaviour, and a server on loopback that records how its connections ended. Shared by the
-//! tests and the benchmark.
+//! Test support: an echo service with one method for each behavior under test, and a loopback server that records why
+//! its connections closed.
 #![allow(dead_code, reason = "each user of this file needs another part of it")]
 
 use std::cell::{Cell, RefCell};
@@ -25,7 +25,7 @@ const ECHO: u64 = <echo::Client as capnp::traits::HasTypeId>::TYPE_ID;
 /// Longer than any test should take on a loaded machine; a test that hangs must fail.
 const TEST_LIMIT: Duration = Duration::from_secs(60);
 
-/// Runs a future where connections can live.
+/// Runs a future on a single-threaded runtime, as connections require.
 pub(crate) fn on_one_thread<F: Future>(future: F) -> F::Output {
     let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default()).unwrap();
     runtime.block_on(async { tokio::time::timeout(TEST_LIMIT, future).await.expect("the test takes too long") })
@@ -35,7 +35,7 @@ pub(crate) fn budget() -> Budget {
     Budget::new(256 * MIB)
 }
 
-/// What the object does to all connections of a server.
+/// Call counters shared by all connections of a server.
 #[derive(Default)]
 pub(crate) struct Shared {
     pub(crate) running: Cell<usize>,

@@ -1,4 +1,4 @@
-//! Calls between two honest sides.
+//! Tests for RPC calls between a well-behaved client and server.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Calls that are given up before they are answered: each is answered all the same, and leaves nothing behind.
+//! Tests for call cancellation: a cancelled call still gets an answer, and leaks nothing.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Calls that bypass the RPC layer on either side behave like the others.
+//! Tests that *direct* calls, which bypass `capnp-rpc` on the client or the server, behave like ordinary calls.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -1,4 +1,4 @@
-//! Messages put together by hand, for peers that no library would make.
+//! Test helpers that build raw RPC frames by hand, to simulate peers that violate the protocol.
 
 use capnp::message::{Builder, HeapAllocator};
 use capnp_rpc::rpc_capnp::message;

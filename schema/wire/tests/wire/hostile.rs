@@ -1,4 +1,5 @@
-//! Peers that break the rules, on raw sockets: what ends their connection, and that it ends nothing else.
+//! Tests with malicious peers on raw sockets: each protocol or limit violation closes that peer's connection, and no
+//! other.
 
 use std::time::Duration;
 
@@ -13,13 +14,13 @@ use wire::{Budget, CloseReason, Limits};
 use crate::frames::{LARGE, SLOW, bootstrap, call, finish, frame, table};
 use crate::service::{EchoServer, MIB, admitted, echo, on_one_thread};
 
-/// A limit that passes quickly in a test.
+/// A timeout that expires quickly in a test.
 const SOON: Duration = Duration::from_millis(300);
 
-/// A limit that an honest peer must stay within, even on a busy machine.
+/// A timeout that a well-behaved peer meets even on a busy machine.
 const AMPLE: Duration = Duration::from_secs(4);
 
-/// What the server says about a peer that sends these bytes, while another client is served.
+/// Sends these bytes while another client is served, and returns the server's reason for closing the connection.
 async fn end_of(limits: Limits, bytes: &[u8]) -> CloseReason {
     let server = EchoServer::start(limits);
     let (bystander, _handle) = server.client().await;

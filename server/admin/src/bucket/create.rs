@@ -1,4 +1,5 @@
-//! Gives a bucket its properties, options and limits. Properties are a change of the ring that is committed by itself.
+//! Creates buckets, and changes their properties, storage options and limits. Properties are part of the ring's layout,
+//! so setting them is a ring change, which is committed separately from any staged ones.
 
 use std::time::{Duration, Instant};
 
@@ -42,7 +43,7 @@ pub async fn create(
     let mut with_quota = options;
     with_quota.max_bytes = options.max_bytes.or(quota);
     buckets::check_options(connection.client(), name, with_quota).await?;
-    // First, because the owner of a bucket may not. Those that an operator has set beforehand stay.
+    // Set limits first, because a bucket's owner may not set them. Limits that an operator has set beforehand stay.
     let replaced = if limits == Limits::default() { None } else { replace_limits(connection, name, limits).await? };
     let first = |before| if before == BucketProperties::default() { Ok(properties.clone()) } else { Err(exists(name)) };
     let set = set_properties(connection, name, first).await;
@@ -118,7 +119,7 @@ pub fn checked(properties: BucketProperties) -> Result<BucketProperties, AdminEr
     Ok(properties)
 }
 
-/// Gives a bucket limits, and returns those that it had if they were others.
+/// Sets a bucket's limits, and returns the previous ones if they differed.
 pub async fn replace_limits(
     connection: &ClusterConnection,
     name: &str,

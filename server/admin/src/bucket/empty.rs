@@ -1,4 +1,5 @@
-//! Emptying and dropping buckets. The client library does the work; this adds limits, and the next step after an error.
+//! Empties and drops buckets. The client library deletes the keys; this module also removes the bucket's limits, and
+//! adds a suggested next step to errors.
 
 use quorate::buckets;
 

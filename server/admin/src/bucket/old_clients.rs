@@ -1,4 +1,5 @@
-//! Clients of the first release, which refuse a ring that has a strong bucket.
+//! Finds connected clients that may run Quorate's first release, which can't use a cluster that has a strong
+//! (linearizable) bucket.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The properties and limits of buckets without their contents, which take a scan to count.
+//! Reads the properties, limits and options of buckets without counting their keys, which would need a scan.
 
 use std::collections::BTreeMap;
 

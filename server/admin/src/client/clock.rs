@@ -1,4 +1,5 @@
-//! The time for commands. They often run on a node, whose clock may be the wrong one.
+//! The current time for admin commands. They use the cluster's time rather than the system clock, because they often
+//! run on a node whose own clock may be wrong.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -7,7 +8,7 @@ use std::{
 
 use quorate::{Client, cluster_clock::ClusterClock, hlc};
 
-/// That of the cluster which this process has connected to last.
+/// The clock of the cluster that this process connected to last.
 static CLOCK: Mutex<Option<ClusterClock>> = Mutex::new(None);
 
 pub(super) fn follow(client: &Client) {

@@ -1,5 +1,5 @@
-//! Requests to nodes: to single ones, to all of them at once, or, for what any node can answer for the whole cluster, to one
-//! that does.
+//! Sends admin requests to nodes: to a single node, to all nodes concurrently, or, if any node can answer for the whole
+//! cluster, to the first one that responds.
 
 use std::{sync::PoisonError, time::Instant};
 
@@ -24,7 +24,7 @@ pub struct NodeReply<T> {
     pub answer: Result<T, Error>,
 }
 
-/// The answers to a request that several nodes were asked, with the names of the nodes.
+/// The replies of several nodes to one request, with the nodes' names.
 #[derive(Debug)]
 pub struct Answers<T> {
     pub answers: Vec<(String, T)>,
@@ -42,7 +42,7 @@ impl<T> Answers<T> {
                 Err(error) => failures.push((name, error)),
             }
         }
-        // That a node is down explains less than the refusal of another.
+        // Prefer a node's refusal, which explains more than another node being down.
         match failures.iter().min_by_key(|(_, error)| error.retryable()) {
             Some((_, error)) if answers.is_empty() => Err(error.clone().into()),
             Some(_) | None => Ok(Self { answers, failures }),
@@ -110,14 +110,14 @@ impl ClusterConnection {
     }
 }
 
-/// The timeout of these requests: the node asks all others, or has a layout decided. A longer --timeout of the operator
-/// applies instead.
+/// The minimum timeout of cluster-wide requests, for which the node queries all others or commits a layout. A longer
+/// `--timeout` overrides it.
 const TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
-/// When the next node is asked as well: a little earlier than a node gives up on others that do not answer it.
+/// The delay before a hedged request to the next node: a little less than a node's own timeout for unresponsive peers.
 const HEDGE_AFTER: Duration = Duration::from_secs(1);
 
-/// It is later by this for each member: the node asks all of them, and every further request adds as much load.
+/// The extra hedging delay per member. The node queries all members, and every hedged request adds as much load.
 const HEDGE_PER_MEMBER: Duration = Duration::from_millis(1);
 
 /// How long a lock-out waits for a ring change. The acceptors end an abandoned one within 20 seconds.
@@ -130,7 +130,7 @@ const LOCK_OUT_PAUSE: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct RingRequestError {
     error: AdminError,
-    /// Whether one of the nodes that were asked may have carried it out.
+    /// Whether one of the nodes that were asked may have executed it.
     pub maybe_applied: bool,
 }
 
@@ -208,7 +208,7 @@ impl ClusterConnection {
         nodes.filter(is_replaced).map(|node| node.id).collect()
     }
 
-    /// Has all nodes refuse the data of one that was replaced; returns those that did not confirm it.
+    /// Makes all nodes reject the data of a replaced node; returns those that did not confirm it.
     pub async fn lock_out(&self, node: NodeId) -> Vec<NodeReply<()>> {
         let started = Instant::now();
         // One node goes first, because only a node that lacks the lock-out asks the acceptors. That fails while they decide
@@ -243,7 +243,7 @@ impl ClusterConnection {
         self.ask(nodes, question).await.into_iter().filter(|reply| reply.answer.is_err()).collect()
     }
 
-    /// Has a node refuse new operations, or accept them again; returns how many are still in flight there.
+    /// Makes a node reject new operations, or accept them again; returns how many are still in flight there.
     pub async fn drain(&self, node: NodeIndex, undo: bool) -> Result<u64, Error> {
         let node = self.client.node(node);
         if undo { node.undrain().await } else { node.drain().await }
@@ -338,10 +338,10 @@ impl ClusterConnection {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
-            // A node that received the request and did not answer may have carried it out.
+            // A node that received the request and did not answer may have executed it.
             maybe_applied |= error.maybe_applied() || matches!(error.code(), "timeout" | "connection_lost");
             let is_final = !error.retryable();
-            // That another node is down explains less than a node's answer.
+            // Prefer a node's answer, which explains more than another node being down.
             if is_final || last.is_none() || !matches!(error, Error::Connection(_)) {
                 last = Some(error);
             }

@@ -1,4 +1,4 @@
-//! What the nodes hold under one key, as JSON.
+//! Formats a key inspection (each node's stored data for one key) as JSON.
 
 use dynamo::{
     ident::{KeyName, NodeId},

@@ -1,4 +1,4 @@
-//! The reasons against a reap, one at a time.
+//! Tests for each condition that prevents a key's tombstone from being purged (*reaped*).
 
 use bytes::Bytes;
 use dynamo::{

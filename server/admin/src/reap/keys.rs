@@ -1,5 +1,6 @@
-//! Reaping key by key: whether a key can be removed, whether an audit has removed it, and why not. It also removes keys in
-//! clusters that have no audits yet.
+//! Purges (*reaps*) the tombstones of individual keys. It checks whether each key can be removed, whether an *audit*
+//! (the cluster-wide check that normally precedes reaping) has removed it, and if not, why. In clusters whose version
+//! has no audits yet, it removes the keys itself.
 
 use std::time::Duration;
 
@@ -48,7 +49,7 @@ enum Finding {
     /// All owners have, or have just removed, the dead record with this digest, and no node objects.
     Clear(u128),
     Absent,
-    /// Only an inspection can tell.
+    /// Only a full inspection of the key can decide.
     Unclear,
 }
 
@@ -170,7 +171,7 @@ async fn find(connection: &ClusterConnection, bucket: &str, keys: &[Bytes]) -> V
     ask(connection, bucket, &keys, false).await
 }
 
-/// Has all nodes check keys, or remove those that still have these digests.
+/// Makes all nodes check keys, or remove those that still have these digests.
 async fn ask(connection: &ClusterConnection, bucket: &str, keys: &[(Bytes, u128)], is_removal: bool) -> Vec<Finding> {
     let requests = keys.chunks(KEYS_PER_REQUEST).map(|some| ask_once(connection, bucket, some, is_removal));
     stream::iter(requests).buffered(REQUESTS_IN_FLIGHT).concat().await

@@ -1,4 +1,4 @@
-//! Commits the plan of the staged changes, and lists the commits so far.
+//! Commits the planned layout for the staged ring changes, and lists past commits.
 
 use dynamo::{layout::ConflictRule, staging::Change};
 use quorate::buckets::prepare_change;

@@ -1,4 +1,5 @@
-//! Force-removes dead members in one step. It never commits changes that others have staged.
+//! Force-removes dead members, like `nodetool removenode`, by staging and committing the removal in one step. It never
+//! commits changes that others have staged.
 
 use dynamo::{
     ident::NodeId,

@@ -1,4 +1,5 @@
-//! Lists of nodes, from specifications or a configuration file, and changes to them.
+//! Builds lists of nodes for offline ring planning, from command-line specifications or a configuration file, and
+//! applies hypothetical changes to them.
 
 use std::{collections::BTreeSet, str::FromStr};
 
@@ -11,7 +12,7 @@ use crate::AdminError;
 
 const WEIGHT_DEFAULT: u32 = 100;
 
-/// `name=n1,zone=a,weight=200`, or `count=10,zone=a` for ten nodes with made-up names.
+/// A node specification: `name=n1,zone=a,weight=200`, or `count=10,zone=a` for ten nodes with generated names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeSpec {
     name: Option<String>,
@@ -111,7 +112,7 @@ fn find<'a>(members: &'a mut [Member], name: &str) -> Result<&'a mut Member, Adm
         .ok_or_else(|| AdminError::invalid(format!("there is no node {name}; the nodes are {names}")))
 }
 
-/// Adds the specified nodes to a list. Nodes without a zone get one of their own: nothing is known that they share.
+/// Adds the specified nodes to a list. A node without a zone gets its own, because it shares no known failure domain.
 pub fn append(cluster: &str, members: &mut Vec<Member>, arguments: &[NodeSpec]) -> Result<(), AdminError> {
     let mut taken: BTreeSet<String> = members.iter().map(|member| member.name.clone()).collect();
     let mut made_up = (1_u32..).map(|number| format!("n{number}"));
@@ -140,7 +141,7 @@ pub fn member(cluster: &str, name: String, zone: String, weight: u32, addresses:
 #[derive(Debug)]
 pub struct NodeList {
     pub cluster: String,
-    /// N.
+    /// The replication factor, N.
     pub replicas: u8,
     pub members: Vec<Member>,
 }

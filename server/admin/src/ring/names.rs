@@ -1,4 +1,5 @@
-//! Names of nodes, including those that are staged to join, and changes as text.
+//! Maps between the names and ids of nodes, including those that are staged to join, and describes ring changes as
+//! text.
 
 use dynamo::{
     ident::NodeId,

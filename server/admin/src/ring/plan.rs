@@ -1,4 +1,4 @@
-//! The layout that the planner would make of a list of nodes, or of changes to one. It needs no cluster.
+//! Simulates ring planning offline: computes the layout for a list of nodes, or for changes to one, without a cluster.
 
 use dynamo::{
     ident::Id,

@@ -1,4 +1,4 @@
-//! The layout: each node's share of the ring.
+//! Reports the ring's current layout, with each node's share of the partitions.
 
 use std::sync::Arc;
 

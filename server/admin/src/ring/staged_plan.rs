@@ -1,4 +1,4 @@
-//! Staging changes of the ring, and the plan that they make. Nothing moves before the plan is committed.
+//! Stages ring changes, and fetches the plan that shows their effects. No data moves until the plan is committed.
 
 use dynamo::{layout::Layout, replica::HARD_PERCENT};
 use serde_json::{Value, json};

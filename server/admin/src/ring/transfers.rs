@@ -1,4 +1,5 @@
-//! The progress of a rebalance: the partitions that move to and from each node, and the nodes that have left.
+//! Reports the progress of rebalancing: the partitions that are moving to and from each node, and the nodes that have
+//! finished leaving.
 
 use std::{
     collections::BTreeSet,
@@ -16,11 +17,11 @@ use crate::client::{ClusterConnection, Departure, NodeReply, Transfer, Transfers
 /// How often the progress is polled while waiting.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long leaving nodes are waited for once nothing moves: they check that every second, twice, and then inform the
-/// others.
+/// How long to wait for leaving nodes once all moves are done. Each confirms that twice, a second apart, and then
+/// informs the others.
 const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What moves to and from every node.
+/// The partition transfers of every node.
 #[derive(Debug)]
 pub struct TransfersReport {
     pub answers: Vec<NodeReply<Transfers>>,
@@ -143,8 +144,8 @@ fn node_as_json(answer: &NodeReply<Transfers>, bytes_each: u64, may_be_stopped: 
     }
 }
 
-/// About how many seconds the moves to a node still take, or what people read instead. `bytes_each` is the average number
-/// of bytes of a partition's copy.
+/// The estimated seconds until a node's incoming moves finish, or the text to show instead. `bytes_each` is the average
+/// size of one replica of a partition.
 pub fn remaining(transfers: &Transfers, bytes_each: u64) -> Result<u64, &'static str> {
     let listed = &transfers.transfers;
     match transfers.coming {

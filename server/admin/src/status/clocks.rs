@@ -1,5 +1,5 @@
-//! Finds the nodes whose system clocks are wrong. Such a node keeps time by its peers' clocks if it has at least two
-//! ([`dynamo::cluster_time`]), but a second wrong clock may outvote the right ones.
+//! Finds the nodes whose system clocks are wrong. Such a node uses its peers' time instead if it has at least two peers
+//! ([`dynamo::cluster_time`]), but a second wrong clock may outvote the correct ones.
 
 use std::{cmp::Reverse, fmt};
 

@@ -1,5 +1,5 @@
-//! The first line of `quorate status`: whether data or operations are at risk, from the status of every node and the
-//! owners that partitions have left.
+//! Computes the health summary in the first line of `quorate status`: whether data or operations are at risk, based on
+//! each node's status and on how many owners of each partition are available.
 
 use std::fmt;
 
@@ -19,7 +19,7 @@ use crate::{
     format,
 };
 
-/// How many partitions lack owners without the nodes that are missing, for each purpose.
+/// How many partitions have too few owners, for each kind of unavailable node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct OwnerCoverage {
     /// Without the nodes that do not answer.
@@ -92,7 +92,7 @@ impl OwnerCoverage {
     }
 }
 
-/// What is known of a cluster, to tell who is missing and what follows from it.
+/// The cluster state from which the unavailable nodes and their impact are derived.
 struct Missing<'a> {
     layout: &'a Layout,
     nodes: &'a [NodeStatus],

@@ -1,5 +1,5 @@
-//! Nodes that answer this command, but do not reach each other: the network between them is cut, or the ring has
-//! addresses for them that are out of date. Requests to single nodes do not show it, and operations fail all the same.
+//! Detects nodes that respond to the status command but can't reach each other, because of a network partition or stale
+//! addresses in the ring. Each node then looks healthy by itself, but operations fail.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +14,7 @@ use reports::names::list;
 
 use crate::client::NodeStatus;
 
-/// After this time the check is repeated: nodes that have just started are about to find each other.
+/// The delay before the check is repeated, because nodes that have just started may still be connecting.
 pub(super) const CONFIRM_AFTER: Duration = Duration::from_secs(1);
 
 /// The nodes that are cut off from the others, and what fails because of that.

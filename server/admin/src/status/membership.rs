@@ -1,4 +1,5 @@
-//! Joins, leaves and replacements that can't finish because their node is down, each with the command that ends it.
+//! Finds the joins, leaves and replacements that are stuck because their node is down, and suggests the command that
+//! resolves each.
 
 use dynamo::{
     layout::{Layout, Member, MemberState, NodeIndex},
@@ -12,7 +13,7 @@ use crate::{
     ring::{force_remove, names::Names},
 };
 
-/// Each ends with a command.
+/// The warnings about stuck changes. Each ends with a command to run.
 pub fn findings(report: &ClusterReport) -> Vec<Finding> {
     let staged = dead_staged_joiners(report).into_iter().map(|member| {
         let text = format!(
@@ -77,8 +78,8 @@ pub(super) async fn query_dead_joiners(
     silent
 }
 
-/// Whether one of a member's partitions may still have the owners from before its join. Only the history tells a new
-/// member from an old one when all partitions move.
+/// Whether one of a member's partitions may still have the owners from before its join. When all partitions move, only
+/// the history distinguishes a new member from an old one.
 fn is_joining(layout: &Layout, history: &[HistoryEntry], index: NodeIndex) -> bool {
     let Some(member) = layout.member(index) else { return false };
     let start = format!("{} joined ", member.name);

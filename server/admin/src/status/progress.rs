@@ -1,4 +1,4 @@
-//! The cluster-wide rate and remaining time of anti-entropy, hinted handoff and moves.
+//! Estimates the cluster-wide rate and remaining time of anti-entropy, hinted handoff and rebalancing.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
-//! The warnings of `quorate status`: those that nodes report, and those that the command derives from their answers.
-//! One that several nodes report is listed once, with their names.
+//! Collects the warnings of `quorate status`: those that nodes report, and those derived from their replies. A warning
+//! that several nodes report is listed once, with their names.
 
 use std::{collections::BTreeSet, fmt};
 

@@ -1,6 +1,7 @@
-//! Fetches missing layouts in order, preferably from the nodes that reported them: newer ones, and the older ones that
-//! tell a new member the previous owners of partitions. Layouts form a hash chain, so one valid layout authenticates
-//! the rest. Newer layouts are fetched as deltas if possible ([`server::membership::fetching`]).
+//! Fetches the ring layouts that this node lacks, in order, and preferably from the nodes that reported them. It
+//! fetches newer layouts, as deltas if possible ([`server::membership::fetching`]), and the older ones from which a new
+//! member learns the previous owners of partitions. Layouts form a hash chain, so one valid layout authenticates the
+//! rest.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,6 +1,6 @@
-//! The ring changes that a node stages for itself at startup: its join, or its new address. It resends them until a
-//! member has them; an operator or the autopilot then commits them. They are staged once per process, unless the node
-//! is invited again, so that a discarded change does not return.
+//! Stages the ring changes that a node requests for itself at startup: its join, or its new address. The node resends
+//! them until a member has them; an operator or the autopilot then commits them. They are staged only once per process,
+//! unless `quorate node join` invites the node again, so that a discarded change does not reappear.
 
 use std::{net::SocketAddr, sync::atomic::Ordering};
 

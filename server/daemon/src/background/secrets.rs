@@ -1,6 +1,9 @@
-//! Reloads the cluster's secrets when their files change. The nodes' files change at different times, so a node without
-//! `accepted_secrets_file` takes the three steps of a rotation itself: accept the new secret, use it, drop the old one.
-//! Such a node keeps a copy of its secrets in its data directory, because a restarted pod finds only the new one.
+//! Reloads the cluster secret when its file changes, and rotates to it without downtime.
+//!
+//! The files of different nodes change at different times. So unless the operator manages the rotation with
+//! `accepted_secrets_file`, a node performs its three steps automatically: accept the new secret, start using it, and
+//! drop the old one. It keeps a copy of its secrets in the data directory, because after a restart the file has only
+//! the new one.
 
 use std::{
     fs::{self, File},
@@ -41,7 +44,7 @@ const WITNESSES_MAX: usize = 16;
 /// How often it asks again, and so about how much longer than its peers it can accept that secret.
 const WITNESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Before the node serves, takes back those of its earlier secrets that are known to be still valid.
+/// Before the node serves, restores those of its earlier secrets that are known to be still valid.
 pub(crate) async fn resume(connector: &Connector) {
     let (config, secrets) = (&*connector.config, &connector.membership.secrets);
     let (wanted, mut earlier) = (&config.cluster.secret, load(config).unwrap_or_default());
@@ -51,7 +54,7 @@ pub(crate) async fn resume(connector: &Connector) {
     }
     let mut valid = Vec::new();
     for secret in earlier {
-        // Silence proves nothing: the node may have missed a whole rotation.
+        // A lack of responses proves nothing: the node may have missed a whole rotation.
         if secret == *wanted || !secret.is_default() && is_accepted(connector, &secret).await.unwrap_or(is_in_overlap) {
             valid.push(secret);
         }

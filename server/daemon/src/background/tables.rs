@@ -1,7 +1,9 @@
-//! Anti-entropy for the users and the cluster settings. A node pushes them to all peers at startup and after a change,
-//! and otherwise syncs with one random peer at a time. A node that has not received the users yet polls all peers.
+//! Anti-entropy for the user table and the cluster settings. A node pushes both to all peers at startup and after a
+//! change, and otherwise syncs with one random peer at a time. While its user table is *pending* (not received yet), it
+//! polls all peers.
 //!
-//! In a large ring, a node contacts only its [`topology::successors`], and each node whose users change does the same.
+//! In a large ring, a node pushes only to a logarithmic number of peers ([`topology::successors`]), and each node whose
+//! user table changes as a result does the same.
 
 use std::time::{Duration, Instant};
 
@@ -47,7 +49,8 @@ pub(crate) async fn spread(host: &NodeHost) {
         let mut answers: Vec<Option<bool>> = Vec::new();
         if is_first || access.is_pending() {
             let asks_all = match access.is_pending() {
-                // Among founders, one node must hear from a majority: an acceptor or, if that takes long, any node.
+                // Among founders, one node must get replies from a majority: an acceptor or, if that takes long, any
+                // node.
                 true => std::mem::take(&mut is_overdue) || known.is_acceptor(membership.id) || !known.is_large(),
                 false => !access.is_relayed(),
             };

@@ -1,7 +1,8 @@
-//! Discards the values that lost to a later write in an `lww` bucket, so that the rule `siblings` can't show them.
+//! Discards the values that lost to a later write in a last-writer-wins (`lww`) bucket, so that they do not reappear if
+//! the bucket's conflict rule changes to `siblings`.
 //!
-//! No version is written, so concurrent writes are unaffected. As in [`dynamo::version::prune`], the record's context
-//! still covers the losers, and every replica that merges the record drops them.
+//! No new version is written, so concurrent writes are unaffected. As in [`dynamo::version::prune`], the record's
+//! causal context still covers the discarded values, so every replica that merges the record drops them too.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The configuration from a user's point of view: files, variables, flags, and the errors.
+//! Tests for loading the configuration from files, environment variables and flags, and for its error messages.
 
 use std::fs;
 
@@ -13,7 +13,7 @@ fn load(file: impl AsRef<[u8]>) -> Result<Config, Vec<String>> {
     fs::write(&path, file).unwrap();
     let loaded = Source::defaults().file(&path).load().map_err(|error| error.errors);
     loaded.map(|config| {
-        // Relative to the file; the rest of the tests are not about it.
+        // The path is relative to the file. Strip the directory, which is irrelevant to most tests.
         let data = config.data.strip_prefix(directory.path()).unwrap_or(&config.data).to_owned();
         Config { data, ..config }
     })

@@ -1,4 +1,5 @@
-//! Unknown keys: which setting was probably meant, and in which section it belongs.
+//! Builds the error for an unknown configuration key, which suggests the setting that was probably meant and its
+//! section.
 
 use super::{fields::FIELDS, nearest::nearest};
 

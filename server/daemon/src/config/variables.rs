@@ -1,4 +1,5 @@
-//! Environment variables: those that are settings, those that other software sets, and misspelt settings.
+//! Classifies `QUORATE_*` environment variables as settings, variables of other software (such as those that Kubernetes
+//! injects), or misspelled settings.
 
 use super::{
     fields::{FIELDS, Field},

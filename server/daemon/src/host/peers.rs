@@ -1,4 +1,5 @@
-//! The control plane's calls to other nodes. They are rare, so a host connects on demand and disconnects when dropped.
+//! Implements the control plane's RPCs to other nodes. They are rare, so each `NodeHost` connects on demand, and
+//! disconnects when it is dropped.
 
 use std::{rc::Rc, time::Duration};
 
@@ -26,7 +27,7 @@ use tokio::time::timeout;
 
 use super::NodeHost;
 
-/// The time for the connection and handshake with a node that the workers cannot reach. Others may just be slow.
+/// The timeout for connecting and handshaking with a node that the workers can't reach. Other nodes may just be slow.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long an answer may take: several flushes of a busy disk, and a megabyte over a slow network.
@@ -35,8 +36,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node may take to accept a connection before it counts as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Staged changes and departures that are longer than this together are sent only to nodes that have different ones. Shorter ones are
-/// not worth a second round trip.
+/// Above this combined size, staged changes and departures are sent only to nodes that have different ones. Smaller
+/// ones are not worth a second round trip.
 const UNASKED_BYTES_MAX: usize = 4 << 10;
 
 impl NodeHost {
@@ -115,8 +116,8 @@ impl NodeHost {
         })
     }
 
-    /// Compares users and rights with a node: returns its table, merged with this one if that is sent, or nothing if both are the same;
-    /// and whether the node has yet to learn the cluster's users itself.
+    /// Syncs the user table with a node. Returns that node's table (merged with `table` if that is sent), or nothing if
+    /// the hashes match, and whether that node has yet to receive the cluster's users.
     pub(crate) async fn access(&self, to: &Member, hash: u128, table: &[u8]) -> Result<(Vec<u8>, bool), Failure> {
         let connection = self.connection(to).await?;
         let mut request = connection.capabilities.peer.access_request();
@@ -238,7 +239,7 @@ impl Peers for NodeHost {
     }
 }
 
-/// The error without a connection: certainly nothing was done.
+/// The error for a failed connection: the request was certainly not executed.
 fn unreachable(to: &Member, error: &ConnectError) -> Failure {
     let why = match error {
         ConnectError::Refused(why) => why,
@@ -249,7 +250,7 @@ fn unreachable(to: &Member, error: &ConnectError) -> Failure {
     Failure { retryable: true, ..Failure::with_message(ErrorCode::Unavailable, message) }
 }
 
-/// The error when a request has no answer: the node may have carried it out.
+/// The error for an unanswered request: the node may have executed it.
 fn unanswered(to: &Member, why: &str) -> Failure {
     let message =
         format!("node {} did not answer: {why}; the request may have been executed and is safe to retry", to.name);

@@ -1,5 +1,6 @@
-//! Node names. A node that restarts with an empty disk can't keep its identity, because quorums rely on what it
-//! acknowledged. It joins under a new name and replaces its former self.
+//! Chooses and validates a node's name in the ring. A node that restarts with an empty disk can't keep its identity,
+//! because quorums rely on the writes that it acknowledged. It joins under a new name, and replaces its previous
+//! identity.
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! The JSON of `Node.init`. A waiting node has no users yet, so requests are signed with the cluster secret.
+//! The JSON messages of the `Node.init` RPC, by which `quorate init` creates a new ring. A node without a ring has no
+//! users yet, so requests are signed with the cluster secret.
 
 use dynamo::{
     ident::NodeId,

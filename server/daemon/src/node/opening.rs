@@ -32,7 +32,7 @@ const LOG: &str = "server::node::opening";
 /// How long a data file must be mostly free before the running node compacts it.
 const COMPACT_AFTER: Duration = Duration::from_secs(30);
 
-/// How often a node that compacts at startup checks whether it was told to stop.
+/// How often a node that compacts at startup checks for a shutdown signal.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Node {
@@ -163,7 +163,7 @@ impl Node {
     }
 }
 
-/// `init` has checked that all founders have the same version, so they need not meet first.
+/// `init` has checked that all founders have the same version, so they need not connect to each other first.
 fn finish_init(membership: &Membership, config: &Config, reservation: &Reservation) -> Result<(), Failure> {
     membership.raise_version(config.cluster.version)?;
     reservation.autopilot.iter().try_for_each(|action| control::autopilot::requests::store(membership, action))

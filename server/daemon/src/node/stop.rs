@@ -1,4 +1,4 @@
-//! Cancels startup, which may wait for a ring indefinitely.
+//! A cancellation token for a node's startup, which may otherwise wait indefinitely for a ring to join.
 
 use tokio::sync::watch;
 

@@ -1,4 +1,5 @@
-//! A node without data that has found no ring yet. It refuses clients and peers, and answers [`crate::init`].
+//! The minimal server of a node that has no data and has found no ring to join yet. It rejects clients and peers, and
+//! answers the requests of `quorate init` ([`crate::init`]).
 
 use std::{
     cell::{Cell, RefCell},
@@ -43,7 +44,7 @@ use crate::{
     rpc::accepting::{ACCEPT_BACKOFF, handshake},
 };
 
-/// How long a sign of an existing ring keeps this node from founding one. Members reconnect more often than that.
+/// How long evidence of an existing ring keeps this node from founding one. Members reconnect more often than that.
 const RING_SIGN_LIFETIME: Duration = Duration::from_secs(10);
 
 /// Most open connections. Each ends within seconds, because no `hello` succeeds.
@@ -60,7 +61,7 @@ pub(super) struct WaitingNode {
     config: Config,
     tls: Option<Arc<Tls>>,
     id: NodeId,
-    /// The first layout, once this node has been told to found the ring.
+    /// The first layout, once this node has been asked to found the ring.
     founded: RefCell<Option<Layout>>,
     /// The last sign that a ring exists: when, and from which address.
     ring_sign: RefCell<Option<(Instant, String)>>,
@@ -102,7 +103,7 @@ impl WaitingNode {
         self.ring_sign.replace(Some((Instant::now(), address.to_owned())));
     }
 
-    /// Listens until this node has been told to found a ring, and the caller has hung up.
+    /// Listens until this node has been asked to found a ring, and the caller has disconnected.
     pub(super) async fn serve(self: &Rc<Self>) -> io::Result<Layout> {
         self.found_no_ring.notified().await;
         let listener = TcpListener::bind(self.config.listen).await?;

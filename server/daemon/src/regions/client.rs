@@ -1,5 +1,5 @@
-//! The connections of the regions thread: one to a gateway in each other region, and one to each member that it has called
-//! recently.
+//! The outgoing connections of the cross-region replication thread: one to a *gateway* (the node that executes this
+//! node's calls) in each other region, and one to each member of this ring that it has called recently.
 
 use std::{
     cell::{Cell, RefCell},
@@ -37,14 +37,14 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-/// Enough for TCP, TLS and `hello` around the world.
+/// The connection timeout: enough for the TCP, TLS and `hello` handshakes with the other side of the world.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The delay before the next address is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(500);
 
-/// A call to a region may take this many times its limit while other responses arrive: on a slow link, it waits behind
-/// megabytes of records.
+/// A call to a region may take this many times its timeout while other responses arrive: on a slow link, it waits
+/// behind megabytes of records.
 const BUSY_LINK_FACTOR: u32 = 8;
 
 /// Enough for a gateway to ask all members of its ring twice.

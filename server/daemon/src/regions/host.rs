@@ -1,4 +1,5 @@
-//! The node as the replicator's [`Host`].
+//! Implements [`Host`] for a running node. Through this trait, the cross-region replicator accesses the node's state,
+//! store and network.
 
 use std::{panic::AssertUnwindSafe, pin::Pin, rc::Rc, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Answers `Admin.regions`.
+//! Handles the `Admin.regions` RPC, with which operators add, remove and promote regions and query their status.
 
 use control::{
     regions::{Command, Host, LinkReport, Membership, Phase, Region, RegionList, Report},

@@ -1,4 +1,5 @@
-//! The `Admin` RPC: operators' requests about this node and the ring. They are rare, and their cost is bounded.
+//! Implements the `Admin` RPC interface: operators' requests about this node and the ring. They are rare, and the cost
+//! of each is bounded.
 
 mod autopilot;
 mod backups;
@@ -286,7 +287,7 @@ impl Admin {
             hints => return Err(refused(format!("this node has {hints} hint(s) for the key"))),
         }
         let store_key = reap.address.store_key;
-        // The caller has inspected the record without its guard.
+        // The caller has inspected the record without its guard (the metadata that detects retried writes).
         let digest = match self.held(&reap.address, view) {
             Ok(InspectedRecord::Record(bytes))
                 if record::digest(&record::without_guard(&store_key, bytes.clone())) == reap.digest =>

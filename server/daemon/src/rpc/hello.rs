@@ -1,4 +1,5 @@
-//! `Node`, the bootstrap capability. `hello` authenticates the caller and returns the capabilities that it may use.
+//! Implements `Node`, the Cap'n Proto interface that every connection starts with. Its `hello` handshake authenticates
+//! the caller, and returns the interfaces (capabilities) that the caller may use.
 
 use std::{
     cell::{Cell, RefCell},
@@ -43,7 +44,7 @@ use crate::{host::NodeHost, init::messages::Reply};
 
 const PROTOCOL_OLDEST: u16 = 1;
 
-/// How long a client should wait when all connection slots are taken: connections live for seconds at least.
+/// The retry delay suggested to a client when all connection slots are taken. Connections last for seconds at least.
 const FULL_RETRY_AFTER_MS: u32 = 1_000;
 
 /// The role of the caller of a connection.
@@ -294,7 +295,8 @@ impl node::Server for HelloService {
         let node = &self.driver.node;
         let request = HelloRequest::decode(params.get()?.get_request()?);
         if request.as_ref().is_ok_and(|request| request.role == Role::Client) {
-            // Founders that start together need only a moment. Half a timeout leaves the client time to hear the refusal.
+            // Founders that start together need only a moment. Half a timeout leaves the client time to receive the
+            // refusal.
             node.access.wait_while_pending(Duration::from_millis((node.config.deadlines.default_ms / 2).into())).await;
             // The client derives the limits of its writes from the time in the reply.
             node.membership.clock.settled().await;

@@ -1,4 +1,5 @@
-//! The other nodes as this one sees them, for `status` and metrics. Beyond [`LISTED_PEERS_MAX`], most are only counted.
+//! Collects this node's view of its peers' health, for `status` and metrics. With more than [`LISTED_PEERS_MAX`] peers,
+//! most are only counted instead of listed.
 
 use std::{
     cmp::Reverse,

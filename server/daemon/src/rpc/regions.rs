@@ -1,4 +1,5 @@
-//! `Regions`: calls from the replicators of other nodes, which the regions thread answers.
+//! Implements the `Regions` RPC interface, which receives cross-region replication calls from other nodes and passes
+//! them to this node's replication thread.
 
 use std::rc::Rc;
 

@@ -1,4 +1,4 @@
-//! `Kv.status`: this node's state, counters and warnings.
+//! Builds the reply to the `Kv.status` RPC: this node's state, counters and warnings.
 
 mod warnings;
 

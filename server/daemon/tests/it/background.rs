@@ -1,5 +1,5 @@
-//! Background repair between real nodes, over their ports and on their disks: what a node missed comes back to it without any
-//! read, damage is found and rebuilt, and when there is nothing to do nothing is done.
+//! Tests for background repair between real nodes: anti-entropy restores missed writes without any read, corrupt
+//! records are detected and rebuilt, and replicas that match cause no repair work.
 
 use std::{fs, path::Path};
 
@@ -33,7 +33,7 @@ async fn store(client: &Client, level: Level, keys: &[String], value: &[u8]) {
     }
 }
 
-/// How many of the keys not all nodes hold alike, byte by byte. Asking changes nothing: no read repair follows.
+/// Counts the keys whose records are not byte-identical on all nodes. This triggers no read repair.
 async fn differences(clients: &[Client], keys: &[String]) -> usize {
     let mut differences = 0;
     for key in keys {
@@ -51,7 +51,7 @@ async fn task(client: &Client, name: &str) -> RepairTask {
     client.repairs().await.tasks.into_iter().find(|task| task.name == name).unwrap()
 }
 
-/// Compares everything with everyone, and waits until that is done.
+/// Runs anti-entropy on all nodes, and waits until it is done.
 async fn exchange_everything(clients: &[Client]) {
     for client in clients {
         client.repair(RepairRun { exchange: true, ..RepairRun::default() }).await;
@@ -73,7 +73,7 @@ async fn repaired(clients: &[Client]) -> u64 {
     repaired
 }
 
-/// Turns a bit wherever these bytes stand in a file of a store.
+/// Flips a bit wherever these bytes occur in a store's files.
 fn damage(directory: &Path, bytes: &[u8]) -> usize {
     let mut turned = 0;
     for entry in fs::read_dir(directory).unwrap() {
@@ -215,7 +215,7 @@ fn hints_are_delivered_when_their_owner_returns_and_gone_once_it_has_them_on_dis
             kept >= 180
         })
         .await;
-        // Three of five nodes own each key, so the one that is away owns three fifths of them.
+        // Three of five nodes own each key, so the one that is down owns three fifths of them.
         assert!((180..=300).contains(&kept), "{kept}");
     });
     cluster.start_node(4);

@@ -1,5 +1,5 @@
-//! Five nodes in one process, one key range owned by three of them: what the others keep when owners are away (paper,
-//! section 4.6).
+//! Tests hinted handoff (Dynamo paper, section 4.6) with five in-process nodes and three replicas: fallback nodes store
+//! hints for owners that are down, keep them across a restart, and deliver them.
 
 use dynamo::{
     layout::Level,
@@ -47,7 +47,7 @@ fn fallbacks_keep_what_owners_that_are_down_miss_across_a_restart_and_hand_it_ov
     }
     local(async {
         let (records, _) = kept(&cluster).await;
-        // A key has one hint for each owner that is away, however often it was written.
+        // A key has one hint for each owner that is down, however often it was written.
         assert!((before..=2 * KEYS as u64).contains(&records), "{records} hints after a restart, {before} before");
         let client = cluster.client(0).await;
         let gets: Vec<Operation> = (0..KEYS).map(|key| at(Level::Available, get(&format!("k{key}")))).collect();
@@ -65,8 +65,8 @@ fn fallbacks_keep_what_owners_that_are_down_miss_across_a_restart_and_hand_it_ov
     });
 }
 
-/// What the nodes that are up keep for those that are down: how many hints, and their bytes. On a busy machine a node that is
-/// up may be slow enough to have some kept for it too.
+/// The number and size of the hints that running nodes store for those that are down. On a busy machine, a running node
+/// may be slow enough to get hints too.
 async fn kept(cluster: &Cluster) -> (u64, u64) {
     let (mut records, mut bytes) = (0, 0);
     for node in 0..3 {

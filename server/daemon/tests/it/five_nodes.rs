@@ -1,4 +1,5 @@
-//! Five nodes with three replicas, over their ports: level `available` while nodes are away.
+//! Tests for the consistency level `available` (a sloppy quorum) while nodes are down, on five nodes with three
+//! replicas.
 
 use dynamo::{
     layout::Level,
@@ -55,11 +56,11 @@ fn while_any_two_nodes_can_be_reached_every_put_is_accepted_and_read_back() {
             }
             let receipts = || stored.iter().map(|stored| &stored.receipt);
             assert!(down == 1 || receipts().any(|receipt| receipt.stand_ins > 0), "{down} down");
-            // A slow machine may take a node for gone; only the other way round is certain.
+            // On a slow machine, a running node may be considered down, so only one direction can be asserted.
             let by_fallbacks_alone = receipts().any(|receipt| usize::from(receipt.stand_ins) == receipt.answered.len());
             assert!(down < 3 || by_fallbacks_alone, "some keys have lost all their owners");
             if down == 3 {
-                // Both nodes that are left are met. What they kept of the same key in turn may stand side by side.
+                // Each read reaches both remaining nodes. Their versions of the same key may be siblings.
                 for client in [&first, &second] {
                     for found in client.execute(&gets(&keys(), Level::Available)).await {
                         let values = values(&found);

@@ -1,4 +1,4 @@
-//! A node that joins a ring with a history needs layouts from before its own first one.
+//! Tests that a joining node fetches and stores the ring layouts from before it joined.
 
 use std::{fs, path::Path};
 
@@ -9,7 +9,7 @@ use store::{Store, StoreConfig};
 
 use crate::cluster::{Client, Cluster, free_address, local, until};
 
-/// Far more than a node has, and far fewer than tokio's pool for blocking work may have.
+/// A thread limit far above what a node uses, and far below the limit of Tokio's blocking pool.
 const THREADS_MAX: usize = 200;
 
 fn open_store(directory: &Path) -> Store {

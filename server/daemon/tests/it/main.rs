@@ -1,4 +1,4 @@
-//! Nodes inside the test process, through their ports.
+//! Integration tests that run nodes inside the test process and call them over TCP.
 
 mod background;
 mod fallbacks;

@@ -1,4 +1,4 @@
-//! One node alone, over its port: every kind of operation, every refusal, and what survives a restart.
+//! Tests for a single node over TCP: every kind of operation, the errors, and durability across restarts.
 
 use std::time::Duration;
 
@@ -383,7 +383,8 @@ fn the_ring_counts_whatever_the_configuration_says_but_a_directory_is_for_one_no
     cluster.start_node(0);
 }
 
-/// What the first version that had format 2 left when it was killed: a ring of one over two shards (`server/daemon/tests/fixtures/README.md`).
+/// The fixture is the data directory of a one-node ring with two shards, left by killing the first version that used
+/// format 2 (`server/daemon/tests/fixtures/README.md`).
 #[test]
 fn a_data_directory_of_format_2_opens_whole_and_serves() {
     let (folder, fixture) = (tempfile::tempdir().unwrap(), "tests/fixtures/data-format-2.tar.gz");

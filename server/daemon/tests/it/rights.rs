@@ -1,5 +1,5 @@
-//! Users and their rights over a node's port: every method refuses a caller who may not call it, rights hold at every node, and limits, tokens
-//! and connections can be changed while clients work.
+//! Tests for authorization: every RPC method rejects unauthorized callers, permissions apply on every node, and limits,
+//! tokens and connections can be changed while clients are active.
 
 use std::{cell::Cell, net::SocketAddr, time::Instant};
 
@@ -119,7 +119,7 @@ fn every_method_refuses_who_may_not_call_it() {
             let refused = call(&admin_of(&stranger), admin::Client::TYPE_ID, method).await.unwrap_err();
             assert_eq!(refused.code, ErrorCode::Unauthenticated, "method {method}: {}", refused.message);
         }
-        // A method that the node does not know is no way around the rules either.
+        // An unknown method does not bypass authorization either.
         assert_eq!(
             call(&admin_of(&ann), admin::Client::TYPE_ID, count).await.unwrap_err().code,
             ErrorCode::Unsupported
@@ -152,7 +152,7 @@ fn every_method_refuses_who_may_not_call_it() {
             let reply = response.get().unwrap().get_reply().unwrap();
             assert_eq!(decode_optional_failure(reply.has_error(), reply.get_error()).unwrap_err().code, expected);
         }
-        // What clients need for finding the nodes is for all users.
+        // All users may call the methods that clients need to discover the nodes.
         let kv = capnp::capability::Client::new(stranger.kv.clone().into_client_hook());
         for method in [4, 6] {
             assert_eq!(call(&kv, kv::Client::TYPE_ID, method).await.unwrap_err().code, ErrorCode::Unauthenticated);
@@ -190,7 +190,7 @@ fn rights_are_checked_for_each_operation_and_at_every_node() {
         let Outcome::Failed(failure) = &replies[1].outcome else { panic!("{replies:?}") };
         assert!(failure.message.contains("quorate auth grant ann --write carts"), "{}", failure.message);
 
-        // A right that is given counts for connections that there are, also at other nodes.
+        // A granted permission applies to existing connections, including those to other nodes.
         let root = connect(cluster.addresses[0], TOKENS[0]).await;
         let grant = vec![Right { role: Role::Owner, buckets: "carts".to_owned() }];
         change(&root, UserChange { name: "ann".to_owned(), grant, ..UserChange::default() }).await;

@@ -1,4 +1,5 @@
-//! Three nodes in one process, over their ports: quorums, forwarding, repair, and what is said when nodes are away.
+//! Tests for a three-node cluster in one process: quorums, request forwarding, repair, and the errors while nodes are
+//! down.
 
 use std::{
     fs,
@@ -258,12 +259,13 @@ fn a_budget_is_kept_when_an_owner_hangs() {
     local(async { drop(clients(&cluster).await) });
     let address = cluster.addresses[1];
     cluster.end_node(1);
-    // Somebody listens there and never answers.
+    // A listener that never responds.
     let silent = std::net::TcpListener::bind(address).unwrap();
     local(async {
         let client = cluster.client(0).await;
         let mut shortest = Duration::MAX;
-        // Once is enough: where nobody keeps to a budget, every call takes seconds, and on a busy machine some do.
+        // One fast call is enough: if timeouts were ignored, every call would take seconds, but on a busy machine some
+        // do anyway.
         for _ in 0..20 {
             let began = Instant::now();
             let replies = client.try_execute(&[at(Level::All, get("k"))], 300).await.unwrap();

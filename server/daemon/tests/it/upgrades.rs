@@ -1,4 +1,5 @@
-//! Cluster versions and settings between nodes. The test poses as the peers of other releases.
+//! Tests for how nodes agree on the cluster version and settings during upgrades. The tests impersonate peers that run
+//! other releases.
 
 use dynamo::{
     custody::{Custody, SETTING_FALLBACKS},

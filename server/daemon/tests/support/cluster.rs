@@ -1,4 +1,5 @@
-//! Nodes in this process, on loopback ports and temporary directories, and a client made of nothing but the schema.
+//! Test support: an in-process cluster on loopback ports and temporary directories, and a minimal client that uses the
+//! RPC schema directly instead of the client library.
 
 #[path = "../../../../tests/support/src/harness.rs"]
 mod harness;
@@ -33,7 +34,7 @@ use wire::{ConnectionHandle, Limits};
 
 use self::harness::TEST_TIMEOUT;
 
-/// How a cluster shall be.
+/// The configuration of a test cluster.
 pub struct Options {
     pub nodes: usize,
     pub replicas: u8,
@@ -131,7 +132,7 @@ impl Drop for Cluster {
     }
 }
 
-/// A client that knows the schema and nothing else.
+/// A minimal client that uses only the RPC schema.
 pub struct Client {
     pub kv: kv::Client,
     pub admin: admin::Client,
@@ -182,7 +183,7 @@ impl Client {
         }
     }
 
-    /// Executes an operation by the call of its own kind.
+    /// Executes an operation with its dedicated RPC method instead of a batch.
     pub async fn alone(&self, operation: &Operation) -> Reply {
         let mut message = capnp::message::Builder::new_default();
         let mut built = message.init_root::<kv_capnp::operation::Builder<'_>>();
@@ -220,20 +221,20 @@ impl Client {
         decode_status(response.get().unwrap().get_reply().unwrap()).unwrap()
     }
 
-    /// How the node's repairs stand.
+    /// The node's repair status.
     pub async fn repairs(&self) -> RepairStatus {
         let response = self.admin.repair_status_request().send().promise.await.unwrap();
         RepairStatus::decode(response.get().unwrap().get_reply().unwrap()).unwrap()
     }
 
-    /// Has the node repair at once.
+    /// Starts repairs on the node at once.
     pub async fn repair(&self, run: RepairRun) {
         let mut request = self.admin.repair_run_request();
         run.encode(request.get().init_request());
         request.send().promise.await.unwrap();
     }
 
-    /// Has the node give up what only its unreadable records have.
+    /// Makes the node accept the loss of data that exists only in its unreadable records.
     pub async fn accept_loss(&self) {
         let mut request = self.admin.repair_run_request();
         RepairRun::default().encode_accepting_loss(request.get().init_request());
@@ -277,7 +278,7 @@ pub fn local<F: Future<Output = ()>>(test: F) {
     runtime.block_on(async { tokio::time::timeout(TEST_TIMEOUT, test).await.expect("the test hangs") });
 }
 
-/// Waits until something is so.
+/// Waits until a condition holds.
 pub async fn until(mut is_so: impl AsyncFnMut() -> bool) {
     let began = Instant::now();
     while !is_so().await {

@@ -1,4 +1,4 @@
-//! Parses the values of settings from TOML; each error says what is expected instead.
+//! Parsers for the TOML values of settings. Each error message states what was expected.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 

@@ -1,4 +1,5 @@
-//! `Admin.autopilot`: requests of operators, and the reports that nodes ask each other for.
+//! Handles the `Admin.autopilot` RPC: operators' requests to the autopilot (the service that commits routine ring
+//! changes), and the status reports that nodes request from each other for it.
 
 use control::autopilot::requests;
 use dynamo::operation::Failure;

@@ -1,5 +1,5 @@
-//! This node's part in backups and restores: it exports and imports the records of its own replicas, and keeps the
-//! cluster closed to clients during a restore. The caller chooses the replicas and counts their replies.
+//! Handles this node's part in backups and restores: it exports and imports the records of its own replicas, and keeps
+//! the cluster closed to clients during a restore. The backup command chooses the replicas and counts their replies.
 
 mod log;
 mod unguarded;
@@ -45,13 +45,14 @@ pub(super) use self::unguarded::PageMerger;
 use super::Admin;
 use crate::{background::tables::compare_users, host::NodeHost};
 
-/// Most members that are sent the users at the same time.
+/// The most members to which the user table is sent concurrently.
 const CALLS_MAX: usize = 32;
 
-/// How long a drop waits for the other members to record it. Those that take longer learn of it in the background.
+/// How long dropping a bucket waits for the other members to record it. Slower ones learn of it in the background.
 const SPREAD_WAIT: Duration = Duration::from_millis(500);
 
-/// The longest change log for backups: enough for weekly ones. After a longer interval, an increment walks all keys.
+/// The longest change log retention for backups: enough for weekly ones. After a longer interval, an incremental backup
+/// scans all keys.
 pub(super) const RETENTION_MS_MAX: u64 = 8 * 86_400_000;
 
 pub(super) type CheckedBuckets = RefCell<BTreeSet<String>>;
@@ -104,7 +105,7 @@ impl Admin {
             (records, last) = self.page_merger.merge(&request, (records, last)).await?;
         }
         let mut records: Vec<_> = records.into_iter().map(|(key, record)| request.entry(key, record)).collect();
-        // After a promotion, only a strong read can tell whether votes still count.
+        // After a promotion, only a strong read can determine whether votes still count.
         let role = node.membership.regions.role();
         records.iter_mut().for_each(|record| record.is_accepted &= role.decides && role.ballot_base == 0);
         Ok(ExportPage { records, last, floor_clock: floor_clock.max(role.floor_clock) })
@@ -125,7 +126,7 @@ impl Admin {
         let mut last = chunk.next.unwrap_or(last).min(last);
         if let Some(&damaged) = chunk.unreadable.first().filter(|key| **key <= last) {
             self.driver.node.maintenance.corrupt(damaged);
-            // The page ends before the damage, so that other owners only have to cover the rest.
+            // The page ends before the corrupt record, so that other owners only have to cover the rest.
             let before = chunk.records.iter().map(|(key, _)| *key).rfind(|key| *key < damaged);
             last = before.ok_or_else(|| corrupt(format!("partition {partition} has damaged records")))?;
         }

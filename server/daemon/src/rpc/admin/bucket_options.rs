@@ -1,4 +1,5 @@
-//! `Admin.bucketOptions`. Whoever may read a bucket sees its options, and its owners may change them.
+//! Handles the `Admin.bucketOptions` RPC, which reads and sets a bucket's storage options, such as its quota and
+//! compression. Any user who may read a bucket can see them, and the users who own it can change them.
 
 use std::sync::Arc;
 

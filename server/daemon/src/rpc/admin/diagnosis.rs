@@ -1,4 +1,4 @@
-//! `Admin.diagnose`: this node's part of `quorate top`, `slow`, `clients` and `disk`.
+//! Handles the `Admin.diagnose` RPC, which supplies this node's data for `quorate top`, `slow`, `clients` and `disk`.
 
 use std::{sync::Arc, time::Instant};
 

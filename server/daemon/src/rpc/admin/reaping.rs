@@ -1,5 +1,6 @@
-//! `Admin.reaping`, and `Admin.reapMany`, which checks or removes thousands of keys without an audit. It applies the
-//! same checks as the request for a single key, but returns no reasons.
+//! Handles the RPCs that purge (*reap*) tombstones: `Admin.reaping` and `Admin.reapMany`. The latter checks or removes
+//! thousands of keys without an *audit*, the usual cluster-wide check for older copies. It applies the same local
+//! checks as the request for a single key, but does not report why a key was kept.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 

@@ -1,4 +1,4 @@
-//! The `Admin` requests that concern all regions.
+//! Handles the `Admin` requests that affect all regions, by passing them to the cross-region replication thread.
 
 use dynamo::operation::Failure;
 use reports::regions::{RegionAction, RegionsReport};

@@ -1,4 +1,5 @@
-//! The `Admin` requests that stage ring changes, and show history and transfers. [`control::ring`] does the work.
+//! Handles the `Admin` requests that stage ring changes and report the ring's history and rebalancing progress. The
+//! logic is in [`control::ring`].
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! `Admin.settings`: lists the cluster settings, or changes one and passes it to all members.
+//! Handles the `Admin.settings` RPC: lists the cluster settings, or changes one and propagates it to all members.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,7 +15,7 @@ use server::membership::unblocked;
 use super::Admin;
 use crate::host::NodeHost;
 
-/// Enough unless a node hangs, which must not make the command time out.
+/// How long to wait for a change to be enforced: enough unless a node hangs, which must not make the command time out.
 const ENFORCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Admin {

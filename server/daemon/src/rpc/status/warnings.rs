@@ -1,5 +1,5 @@
-//! The warnings in a node's status. Each says what to do next, in an operator's words. Few contain measurements, so
-//! that `quorate status` can list a warning once for all nodes that share it.
+//! Builds the warnings in a node's status. Each tells the operator what to do next. Most avoid measured values, so that
+//! their text is the same on all nodes and `quorate status` can list it once.
 
 use control::{ClusterState, state::reaping::TombstoneBacklog};
 use dynamo::{

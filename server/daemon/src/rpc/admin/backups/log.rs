@@ -1,4 +1,5 @@
-//! Increments from the change log: enabling it for all buckets, listing the changed keys, and exporting their records.
+//! Supports incremental backups from the change log: enables the log for all buckets, lists the changed keys, and
+//! exports their records.
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,7 +26,8 @@ use crate::{background::tables::compare_users, host::NodeHost};
 /// A page of records ends once it has this size, like that of a scan.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// A log that was just enabled begins with each shard's next commit. Without waiting for it, the next backup would walk.
+/// The most polls while waiting for a newly enabled log to start, which happens at each shard's next commit. Without
+/// this wait, the next backup would need a full scan.
 const START_POLLS_MAX: usize = 100;
 const START_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -106,7 +108,7 @@ impl Admin {
                     ReplicaReply::Failed(failure) => return Err(failure),
                     _ => {
                         node.maintenance.corrupt(key);
-                        // As in a scan, the page ends before the damage.
+                        // As in a scan, the page ends before the corrupt record.
                         let before =
                             records.last().map(|(key, _)| *key).ok_or_else(|| RecordError::Damaged.failure())?;
                         return Ok((records, before));

@@ -1,7 +1,9 @@
-//! Exports for the backup command of 0.2.0. It merges copies without their guards, so it would prefer a lagging owner's
-//! longer TTL. Each owner therefore merges its copies with those of a majority before it removes the guards.
+//! Exports records for the backup command of release 0.2.0, which can't decode a record's *guard* (the metadata that
+//! keeps a retried write from undoing later ones). Merging replicas without guards, that command would prefer a lagging
+//! owner's longer TTL. So each owner merges its records with those of a majority before it removes the guards.
 //!
-//! Registers, and keys that this node lacks, are left to the command, which still reads a majority itself.
+//! Strong (Paxos-replicated) keys, and keys that this node lacks, are left to the command, which still reads a majority
+//! itself.
 
 use std::{cell::RefCell, collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -23,7 +25,7 @@ use crate::host::NodeHost;
 /// How long a page waits for other owners. The command queues four requests at a node, and gives each ten seconds.
 const PAGE_WAIT: Duration = Duration::from_secs(2);
 
-/// Leaves time to ask another owner.
+/// The timeout for one owner, short enough to leave time to ask another.
 const OWNER_WAIT: Duration = Duration::from_secs(1);
 
 /// Ascending records, and the key up to which they are complete.
@@ -122,8 +124,8 @@ fn merge_records(store_key: StoreKey, ours: Bytes, theirs: &Bytes, bytes_max: us
     Ok(merged.into())
 }
 
-/// The merge has already dropped the twins of what a majority has overwritten. Owners that merged different majorities
-/// can still each list the other's value as overwritten, and the command would drop both.
+/// The merge has already dropped the duplicates of writes that a majority has overwritten. Owners that merged different
+/// majorities can still each list the other's value as overwritten, and the command would drop both.
 fn forget_overwritten(store_key: StoreKey, bytes: &mut Bytes) -> Result<(), Failure> {
     let Record { bucket, key, mut object, .. } = record::decode(&store_key, bytes).map_err(RecordError::failure)?;
     if object.register.is_none() && !object.spent.is_empty() {
