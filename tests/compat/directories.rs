@@ -1,6 +1,6 @@
-//! The data directories of a release can be opened and served, are complete, and accept writes.
-//! `tests/compat/directories/make` has made them with the released binary, from nodes that were killed while they served, with
-//! hints for others. `quorate dev --dir` serves its old directories, too.
+//! Tests that data directories written by an earlier release can be opened and served, are complete, and accept writes.
+//! `tests/compat/directories/make` created them with the released binary, by killing nodes that were serving and held
+//! hints for other nodes. `quorate dev --dir` must serve its old directories, too.
 
 mod format_5;
 
@@ -24,7 +24,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// The time to live of the value that had the longest one.
+/// The longest TTL of any value in the directories.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// The exit code of a read that found no value.
@@ -43,7 +43,7 @@ struct Released {
 }
 
 impl Released {
-    /// Unpacks the directories of so many nodes.
+    /// Unpacks the directories of `count` nodes.
     fn unpack(archive: &str, count: usize) -> Self {
         let alone = wait_for("another run has ended", || claim_name("quorate-tests-directories").ok());
         let folder = TempDir::with_prefix("quorate-released-").expect("a temporary folder");

@@ -1,4 +1,4 @@
-//! What earlier releases offered and stored keeps working.
+//! Backward compatibility tests: the interfaces and stored data of earlier releases must keep working.
 
 mod directories;
 mod frozen;

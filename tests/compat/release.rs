@@ -1,6 +1,6 @@
-//! What the first release offered goes on working: programs and scripts that were written against commit 42c0db0 run unchanged. Each stands
-//! in a file of its own beside this one, in the words of that time. Where a word has changed since, the older one is an alias; a failure here
-//! means that one is missing, or that something else is meant by it.
+//! Tests that programs and scripts written against the first release (commit 42c0db0) still run unchanged. Each is a
+//! separate file in `release/`, and uses the names of that release. Anything renamed since then keeps its old name as
+//! an alias, so a failure here means that an alias is missing or has changed its meaning.
 
 mod api;
 mod program;
@@ -10,7 +10,7 @@ use std::{path::Path, process::Command};
 
 use quorate_tests::{command::binary, languages, ports::free_addresses, repository};
 
-/// Runs a program of this folder, which ends in success and says "done".
+/// Runs one of the programs, which must succeed and print "done".
 #[track_caller]
 fn run(command: &mut Command) {
     // Settings of the tests are none of a user's; the clients find the binary by its variable.

@@ -1,6 +1,6 @@
-//! Runs the code of the documents: every Rust, Python and JavaScript block of the pages in `pages::RUNNABLE`, each on a
-//! cluster of three nodes without other data. The output is compared with the comments at the ends of the lines that
-//! print. If a language is missing, the summary says so.
+//! Tests the code examples in the documentation. Every Rust, Python and JavaScript block of the pages in
+//! `pages::RUNNABLE` runs against a three-node cluster without other data. Its output must match the comments at the
+//! ends of the lines that print. If a language is not installed, the test summary reports a skip.
 
 use std::{
     collections::BTreeMap,

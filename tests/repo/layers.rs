@@ -1,10 +1,10 @@
-//! The order of the modules inside each crate: a module may import only lower layers.
+//! Tests the layering of the modules inside each crate: a module may import only from lower layers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_tests::repository;
 
-/// The order of ideas inside `dynamo`: a file may use only files of a smaller rank.
+/// The layers of `dynamo`: a file may use only files of a lower rank.
 const DYNAMO_RANKS: &[(&str, u8)] = &[
     ("bug", 0),
     ("tick", 0),
@@ -355,8 +355,9 @@ fn exports(root: &str) -> BTreeMap<String, String> {
     exports
 }
 
-/// The first names of all paths from the root of a crate: `a` and `b` of `use crate::{a::c, b}`. Code that only tests have does not count.
-/// `depth` is the number of names in the path of the file's module: so many `super` lead to the root as well.
+/// The first names of all paths from the root of a crate: `a` and `b` of `use crate::{a::c, b}`. Code that only tests
+/// have does not count. `depth` is the number of names in the path of the file's module: that many `super` lead to the
+/// root as well.
 fn names_from_root(text: &str, depth: usize) -> BTreeSet<String> {
     let code = production_code(text).replace(&"super::".repeat(depth), "crate::");
     let first_name = |path: &str| path.trim_start().split(is_no_name).next().map(str::to_owned);

@@ -1,4 +1,4 @@
-//! The repository's own rules, and the code in its documents.
+//! Tests that enforce the repository's conventions, and that run the code examples in its documentation.
 
 mod documents;
 mod layers;

@@ -1,4 +1,5 @@
-//! What leaves the repository with its packages: licenses, and lock files that work anywhere.
+//! Tests for the files that are published with the packages: each package includes the licenses, and lock files name no
+//! registry host, so that they work anywhere.
 
 use quorate_tests::repository;
 

@@ -1,5 +1,5 @@
-//! The repository's own rules as tests: who may import whom, how long a file may be, that the README's commands exist, that generated code
-//! is what the compiler generates. Nothing here runs the product.
+//! Lint tests for the repository's conventions, such as allowed dependencies, the maximum file length, that the
+//! README's commands exist, and that generated code is up to date. Nothing here runs the product.
 
 use std::{
     fs,
@@ -9,8 +9,8 @@ use std::{
 
 use quorate_tests::repository;
 
-/// What each crate may depend on besides development dependencies. Names not listed are refused, so a new
-/// dependency is a decision made here, beside its neighbours.
+/// The allowed dependencies of each crate, apart from development dependencies. Any other is rejected, so that adding
+/// one is a deliberate decision made in this table.
 const MAY_DEPEND: &[(&str, &[&str])] = &[
     ("dynamo", &["blake3", "bytes", "md5", "slab", "xxhash-rust"]),
     ("schema", &["bytes", "capnp", "quorate-dynamo", "serde", "thiserror"]),

@@ -1,5 +1,6 @@
-//! One version number everywhere: crates, packages of other languages, the binary, and the names of clients.
-//! `tests/repo/version` sets it; this test checks the built and the written ones.
+//! Tests that the version number is the same everywhere: in the crates, the packages of other languages, the binary,
+//! and the names of clients. The script `tests/repo/version` sets it; these tests check both the source files and the
+//! build results.
 
 use std::{fs, path::Path, process::Command};
 

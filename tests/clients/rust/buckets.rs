@@ -1,4 +1,4 @@
-//! Creating, listing, emptying and dropping buckets from code, against real nodes.
+//! Tests for creating, listing, emptying and dropping buckets through the Rust client, against real nodes.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Values as text and JSON.
+//! Tests for the Rust client's codecs, which store typed values as text or JSON.
 
 use std::collections::HashMap;
 

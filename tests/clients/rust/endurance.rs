@@ -1,6 +1,6 @@
-//! The client at its limits, against real nodes: large values, ten thousand calls at once, paused nodes, clients that
-//! are closed or dropped during calls, thousands of clients. Every call must end by its deadline with the right error,
-//! and leave no state behind. Python and Node have the same tests in their packages.
+//! Stress tests for the Rust client against real nodes: large values, ten thousand concurrent calls, paused nodes,
+//! clients that are closed or dropped during calls, and thousands of clients. Every call must end by its deadline with
+//! the right error, and leave no state behind. The Python and Node packages have the same tests.
 
 use std::{
     fs,
@@ -14,7 +14,7 @@ use futures_util::future::poll_immediate;
 use quorate::{Client, Error, Level};
 use quorate_tests::{TEST_TIMEOUT, cluster::Cluster};
 
-/// Calls at the same time: ten times what a client lets under way at once, so that most of them wait in its queue.
+/// The number of concurrent calls: ten times a client's in-flight limit, so that most of them wait in its queue.
 const CALLS: usize = 10_000;
 
 /// How late a call may end: the machine may be busy, and a call that hangs on a paused node would never end.
@@ -23,7 +23,7 @@ const LATE_MAX: Duration = Duration::from_secs(60);
 /// Timeout of an operation that must succeed.
 const LONG: Duration = Duration::from_secs(120);
 
-/// Tests here count this process's threads and descriptors, so they take turns.
+/// Serializes the tests in this file, because they count this process's threads and file descriptors.
 static TURN: Mutex<()> = Mutex::new(());
 
 fn run<T>(scenario: impl Future<Output = T>) -> T {
@@ -179,7 +179,7 @@ fn calls_that_are_left_in_the_middle_leave_nothing() {
         (0..3).for_each(|node| cluster.resume(node));
         for round in 0..20usize {
             let calls: Vec<_> = (0..2000).map(|at| tokio::spawn(put(at))).collect();
-            // Sometimes before anything is sent, sometimes while the call is under way.
+            // Sometimes before anything is sent, sometimes while the call is in flight.
             tokio::time::sleep(Duration::from_micros(500 * round as u64)).await;
             calls.iter().for_each(tokio::task::JoinHandle::abort);
         }

@@ -1,4 +1,4 @@
-//! The client's examples, run as their readers would run them: on a real cluster, with `QUORATE_ENDPOINTS`.
+//! Runs the Rust client's example programs as a user would: against a real cluster, given by `QUORATE_ENDPOINTS`.
 
 use std::process::Command;
 

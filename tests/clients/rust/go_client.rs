@@ -1,5 +1,6 @@
-//! The Go client in `tests/clients/go`, which was written from the schema alone: its own tests on a real cluster, of
-//! which they kill one node. Its bindings are generated first. Without Go or `capnp`, the summary says so.
+//! Runs the tests of the Go client in `tests/clients/go`, which was written from the Cap'n Proto schema alone. This
+//! generates its bindings and starts a real cluster, in which the Go tests kill one node. If Go or `capnp` is missing,
+//! the test summary reports a skip.
 
 use std::{
     path::PathBuf,

@@ -1,4 +1,5 @@
-//! Every kind of call as the first one of a lazy client, against real nodes.
+//! Tests that every kind of call works as the first call of a lazy client (one that connects on first use), against
+//! real nodes.
 
 use std::time::{Duration, Instant};
 

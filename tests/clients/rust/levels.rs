@@ -1,4 +1,4 @@
-//! The default level of a client, against buckets that have their own.
+//! Tests that a bucket's own consistency level takes precedence over the client's default level.
 
 use quorate::{Builder, Client, Level, testing::LocalCluster};
 use quorate_tests::{TEST_TIMEOUT, run};

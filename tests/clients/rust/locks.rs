@@ -1,4 +1,5 @@
-//! Locks with cancelled calls, competing waiters and outages. The shared scenarios have their ordinary use.
+//! Tests for distributed locks with cancelled calls, competing waiters and outages. Ordinary use is covered by the
+//! scenarios that all clients share.
 
 use std::{cell::Cell, time::Duration};
 
@@ -7,10 +8,10 @@ use quorate::{Bucket, Client, Error, testing::LocalCluster};
 use quorate_tests::{TEST_TIMEOUT, run};
 use tokio::time::{sleep, timeout};
 
-/// No lock expires within a test.
+/// Long enough that no lock expires during a test.
 const TTL: Duration = Duration::from_secs(3600);
 
-/// The timeout of clients that are to run into it.
+/// The timeout of clients that are expected to time out.
 const SHORT: Duration = Duration::from_millis(200);
 
 fn cluster(nodes: usize) -> LocalCluster {

@@ -1,5 +1,6 @@
-//! The Rust client against the shared scenarios and golden vectors, its examples and its test kit; the Go client; and the
-//! table that compares the clients.
+//! Integration tests for the client libraries. They run the Rust client against the scenarios and golden vectors that
+//! all languages share, test its examples and its test kit, run the Go client, and check the table that compares the
+//! clients.
 
 mod buckets;
 mod codecs;

@@ -1,4 +1,5 @@
-//! `tests/clients/parity.md`: the methods of each client and the scenarios it has passed, side by side.
+//! Generates and checks `tests/clients/parity.md`, a table of each client library's methods and of the scenarios that
+//! it has passed.
 //!
 //! The tests of Python and Node write their results to the folder `QUORATE_CONFORMANCE`; Rust's methods are read from
 //! its sources. `tests/run --ci` makes this comparison last; `QUORATE_UPDATE=1` writes the page.
@@ -45,7 +46,7 @@ const TYPES: [(&str, &str); 18] = [
 /// The sources with these types; the bridge is for other languages, not for applications.
 const RUST: [&str; 3] = ["sdk-rust/src/", "dynamo/src/operation.rs", "dynamo/src/layout.rs"];
 
-/// Types whose members are calls of scenarios.
+/// The types whose methods scenarios call.
 const CALLED: [&str; 2] = ["Client", "Bucket"];
 
 /// The members of each type, in snake case.

@@ -1,6 +1,6 @@
-//! The scenarios of `tests/clients/scenarios/`, run by the Rust client: against real nodes, and against fake ones.
+//! Runs the scenarios in `tests/clients/scenarios/` with the Rust client, against both real and fake nodes.
 //!
-//! `QUORATE_SCENARIO=words` runs only those with these words in their names, or in the name of their kind of nodes.
+//! `QUORATE_SCENARIO=words` runs only the scenarios whose name, or kind of nodes, contains these words.
 
 use std::sync::{Arc, Mutex};
 

@@ -1,4 +1,4 @@
-//! The Rust example of the testing page, unchanged, run as its readers would run it.
+//! Runs the Rust example from the manual's page on testing, unchanged, as a reader would run it.
 
 use quorate::{Level, testing::LocalCluster};
 

@@ -1,5 +1,5 @@
-//! `quorate::testing` as an application's test uses it: the nodes of a real cluster are killed, restarted, paused and
-//! partitioned, and the client sees what it would see in production.
+//! Tests for `quorate::testing`, used as an application's tests would use it: the nodes of a real cluster are killed,
+//! restarted, paused and partitioned, and the client sees what it would see in production.
 
 use std::{
     collections::BTreeSet,
@@ -12,7 +12,7 @@ use quorate::{
 };
 use quorate_tests::TEST_TIMEOUT;
 
-/// How long an operation on the wrong side of a partition tries: long enough for a first attempt to fail.
+/// The timeout of an operation on the wrong side of a network partition: long enough for a first attempt to fail.
 const TIMEOUT: Duration = Duration::from_millis(800);
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {

@@ -1,4 +1,5 @@
-//! The data directories of release c68df649 open whole, and stay whole through `quorate upgrade finalize`.
+//! Tests that the data directories of release c68df649 open without data loss, and lose nothing during
+//! `quorate upgrade finalize`.
 //!
 //! `format-5.tar.zst` has four nodes that were killed while their journals had entries; n4 was down for the last writes,
 //! so hints wait for it. The records include siblings, tombstones, expired values, binary keys and a value of 700 kB.

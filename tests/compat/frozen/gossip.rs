@@ -1,5 +1,6 @@
-//! Gossip packets of every kind. Nonces are random, so the goldens are plaintexts, and one captured datagram pins the
-//! encryption. Failure detectors on a simulated clock must send exactly these packets, and react to them as expected.
+//! Golden tests for every kind of gossip packet. Nonces are random, so the golden bytes are plaintexts, and one
+//! captured datagram checks the encryption. Failure detectors on a simulated clock must send exactly these packets, and
+//! react to them as expected.
 
 use std::{rc::Rc, time::Duration};
 

@@ -1,4 +1,5 @@
-//! The canonical bytes and hashes of layouts, and the Cap'n Proto types in which clients get them.
+//! Golden tests for cluster layouts: their canonical bytes and hashes, and the Cap'n Proto types in which clients
+//! receive them.
 
 use std::collections::BTreeMap;
 

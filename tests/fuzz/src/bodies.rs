@@ -1,4 +1,4 @@
-//! The bodies, by the kind of their bytes.
+//! The functions that the fuzz targets run on each input (their *bodies*), grouped by the kind of input.
 
 pub mod encodings;
 pub mod frames;

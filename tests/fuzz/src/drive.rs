@@ -1,6 +1,6 @@
-//! Drives a body without any tool: takes an input, changes it in ways that often break parsers, and tries it, for a
-//! while. It does not see which code an input reaches; libFuzzer does, and finds more in the same time. But this runs
-//! on every machine.
+//! A simple mutation fuzzer that needs no external tools. For a given time, it mutates inputs in ways that often break
+//! parsers, and runs a fuzz target on them. Unlike libFuzzer it has no coverage feedback, so it finds less in the same
+//! time, but it runs on every machine.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -13,7 +13,7 @@ use crate::Target;
 
 const CHANGES_MAX: u64 = 6;
 
-/// Longest input: longer ones find nothing new, only later.
+/// The maximum input size. Longer inputs find nothing new, and take more time.
 const INPUT_BYTES_MAX: usize = 64 << 10;
 
 /// Numbers that often break parsers.

@@ -1,9 +1,9 @@
-//! Fuzz targets: one *body* for each place where bytes come in from outside or from a disk. A body takes any bytes and
-//! panics if the code under test misbehaves; libFuzzer can drive it (`tests/fuzz/run`, in the layout of cargo-fuzz), and
-//! so can a plain test without any tool ([`drive`]).
+//! Fuzz targets for every place where bytes enter from outside or from a disk. Each target has a *body*: a function
+//! that takes arbitrary bytes and panics if the code under test misbehaves. libFuzzer can run it (`tests/fuzz/run`, in
+//! the layout of cargo-fuzz), and so can a plain test without external tools ([`drive`]).
 //!
-//! Checksums and seals would reject nearly every input at once. So the bodies that have them try each input twice:
-//! unchanged, and with a valid checksum.
+//! Checksums and authentication codes would reject nearly every input at once. So targets for such formats try each
+//! input twice: unchanged, and with a valid checksum.
 
 pub mod bodies;
 pub mod drive;

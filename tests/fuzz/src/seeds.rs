@@ -1,5 +1,5 @@
-//! The first inputs, one or a few of each kind, which random changes would never find. They are checked in under
-//! `libfuzzer/corpus`, and a test reports when they are out of date.
+//! Builds the seed corpus of the fuzz targets: one or a few inputs of each kind, which random mutation would never
+//! find. They are checked in under `libfuzzer/corpus`, and a test reports when they are out of date.
 
 use bytes::Bytes;
 use capnp::{
@@ -44,7 +44,7 @@ const PIECE: u8 = 64;
 /// The first byte of a message: the position at which it is split; 0 leaves it whole.
 const WHOLE: u8 = 0;
 
-/// Connections: an introduction, one with operations that do not wait for its answer, a node's introduction.
+/// Seeds for connections: a client's handshake, a handshake with pipelined operations, and a node's handshake.
 pub fn frames() -> Seeds {
     let (bootstrap, client) = (bootstrap(), hello(Role::Client));
     let joined = |frames: &[&[u8]]| [&[PIECE], frames.concat().as_slice()].concat();

@@ -1,5 +1,5 @@
-//! The checked-in corpus is the one that libFuzzer should start with, and every target has a binary. In a process of
-//! its own: the body that talks to a node takes any panic in its process for one of the node.
+//! Tests that the checked-in seed corpus is up to date, and that every fuzz target has a libFuzzer binary. This is a
+//! separate test binary, because the target that runs a node blames that node for any panic in the process.
 
 use std::{collections::BTreeSet, fs, path::Path};
 

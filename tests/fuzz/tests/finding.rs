@@ -1,5 +1,5 @@
-//! A body that fails is reported. In a process of its own: the panic of this test would count as one of the node that
-//! other bodies share.
+//! Tests that the fuzzer reports a target that panics. This is a separate test binary, because the panic would be
+//! blamed on the in-process node that other targets share.
 
 use std::time::Duration;
 

@@ -1,13 +1,13 @@
-//! Every body for a moment, without any tool.
+//! Runs every fuzz target briefly with the built-in fuzzer, which needs no external tools.
 
 use std::{thread, time::Duration};
 
 use quorate_fuzz::{TARGETS, drive::drive};
 
-/// A body that has tried no more inputs than this has hardly run; on a busy machine it gets more time.
+/// A target that has tried no more inputs than this has hardly run, so on a busy machine it gets more time.
 const INPUTS_MIN: u64 = 20;
 
-/// Time for each body at scale 1.
+/// The time for each target at scale 1.
 const MOMENT: Duration = Duration::from_millis(1_500);
 
 #[test]

@@ -1,5 +1,5 @@
-//! A cluster whose ring is changed as an administrator does, by the command line: stage, plan, commit, and wait until
-//! the ring is stable.
+//! A test cluster whose ring is changed through the command line, as an administrator would do it: stage, plan, commit,
+//! and wait for the rebalance to finish.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +23,7 @@ pub struct Changing {
     pub cluster: Cluster,
 }
 
-/// A change of the ring: the planner's figures, and the measured ones.
+/// A ring change, with the planner's estimates and the measured results.
 #[derive(Clone, Debug, Default)]
 pub struct Change {
     pub epoch: u64,
@@ -41,7 +41,7 @@ impl Changing {
     }
 
     /// A client whose operations are sent at most `attempts` times, with long timeouts: this tests how often an
-    /// operation is sent, not how fast two busy processors serve six processes.
+    /// operation is sent, not how fast two busy CPUs serve six processes.
     pub async fn client(&self, attempts: u32) -> Client {
         let builder = unhurried(Client::builder()).endpoints(&self.cluster.running()).attempts(attempts);
         connect(builder).await
@@ -53,7 +53,7 @@ impl Changing {
         (ran.json(), ran.code == 0)
     }
 
-    /// Waits until so many changes are staged, gets their plan and commits it.
+    /// Waits until `staged` changes are staged, gets their plan and commits it.
     pub fn commit(&self, staged: usize) -> Change {
         let plan = self.plan(staged);
         let ran = self.begin(&plan, &self.cluster.running()).end();
@@ -118,7 +118,7 @@ impl Changing {
         number(name).is_some_and(|number| self.cluster.process_id(number).is_some())
     }
 
-    /// Waits until so many changes are staged, and returns their plan.
+    /// Waits until `staged` changes are staged, and returns their plan.
     pub fn plan(&self, staged: usize) -> Change {
         let started = Instant::now();
         loop {
@@ -147,7 +147,7 @@ pub struct RebalanceProgress {
     pub epoch: u64,
     /// Partitions that nodes still have to receive.
     pub coming: u64,
-    /// Partitions that nodes still have to hand over and delete.
+    /// Partitions that nodes still have to hand off and delete.
     pub going: u64,
     /// Copies of partitions of which more than one configuration may be active.
     pub unsettled: u64,

@@ -1,4 +1,4 @@
-//! Silent damage to records: changes bytes of records in the `data.mdb` of a stopped node.
+//! Injects silent corruption by changing bytes of records in the `data.mdb` of a stopped node.
 
 use std::{
     collections::BTreeMap,

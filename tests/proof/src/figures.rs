@@ -1,4 +1,5 @@
-//! The table of figures: for each row the requirement, the observation, and the time it took.
+//! The results table that `quorate-proof` prints. Each row has a scenario's requirement, what was observed, and how
+//! long it took.
 
 use std::{
     fmt::Write as _,

@@ -1,10 +1,10 @@
-//! Tests with real processes and real faults.
+//! A Jepsen-style fault injection suite, which tests real server processes under real faults.
 //!
 //! A [`proxied::Proxied`] cluster consists of real nodes with a proxy on every link ([`cli::local::links`]).
-//! [`workload`] runs clients while a [`nemesis`] injects faults; their operations become a history, [`replicas`] adds
-//! the contents of every node's disk at the end, and the checker of `quorate_history` decides whether all guarantees
-//! were kept. Each row of the table of figures is a function of [`scenario`]; the binary `quorate-proof` prints the
-//! table.
+//! [`workload`] runs clients while a [`nemesis`] injects faults. Their operations are recorded as a history,
+//! [`replicas`] adds the final contents of every node's disk, and the checker of `quorate_history` decides whether all
+//! guarantees held. The binary `quorate-proof` runs the functions of [`scenario`], and prints a results table with one
+//! row for each.
 
 pub mod changing;
 pub mod damage;

@@ -1,4 +1,4 @@
-//! Loads that run through the client library of every language ([`crate::programs`]), and their timeouts.
+//! Workloads that run through the client library of every language ([`crate::programs`]), and their timeouts.
 
 pub mod kinds;
 pub mod memory;
@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use quorate::{Builder, Client};
 use quorate_tests::TEST_TIMEOUT;
 
-/// Timeout of an operation, and of one attempt, where it matters that it succeeds and how often it is sent, not how
-/// fast. Clients notice a dead node at once by its connections.
+/// The timeouts of an operation and of one attempt, for tests that measure success and retries rather than speed.
+/// Clients detect a dead node at once anyway, because its connections close.
 pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 

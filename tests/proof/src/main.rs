@@ -1,5 +1,5 @@
-//! `quorate-proof`: prints the table of figures of `docs/concepts/reliability.md` by running its scenarios. `tests/proof/run` builds
-//! and runs it.
+//! `quorate-proof`: runs the fault injection scenarios, and prints the results table of `docs/concepts/reliability.md`.
+//! `tests/proof/run` builds and runs it.
 
 use std::{path::PathBuf, process::ExitCode};
 

@@ -1,4 +1,4 @@
-//! Injects a fault into one node at a time, and ends it.
+//! The fault injector (a *nemesis*, as in Jepsen). It injects a fault into one node at a time, and later heals it.
 
 use cli::local::links::LinkEnd;
 
@@ -23,7 +23,7 @@ pub enum Fault {
 /// The delay of [`Harm::Delay`]: more than a disk takes, less than any deadline.
 const DELAY: std::time::Duration = std::time::Duration::from_millis(120);
 
-/// Every how many chunks [`Harm::Breaks`] breaks a connection.
+/// [`Harm::Breaks`] breaks a connection once in this many chunks.
 const BREAKS_ONE_IN: u32 = 400;
 
 impl Fault {

@@ -1,6 +1,6 @@
-//! Several hosts on one machine: each has a network namespace with an address, connected to the bridge of its zone, and
-//! the zones' bridges are connected by another one. Links fail as real ones do: packets in transit are lost without a
-//! notice.
+//! Emulates a network of several hosts on one machine. Each host is a network namespace with an IP address, connected
+//! to the bridge of its zone, and another bridge connects the zones. Links fail as real ones do: packets in transit are
+//! dropped silently.
 //!
 //! The machine's own network is not changed, and nothing is left behind: the namespaces have no names, and end with the
 //! last process that runs in them or has them open.
@@ -16,7 +16,7 @@ use std::{
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-/// The network of all hosts: that of the examples in the documents.
+/// The subnet of all hosts, which is the one in the manual's examples.
 const NETWORK: &str = "10.0.0.";
 
 #[derive(Debug)]

@@ -1,5 +1,6 @@
-//! A process for each client library, which makes the calls that it is sent: `quorate-load` for Rust, and the soak
-//! test's clients for Python and Node. A library that is not built is reported by name, never skipped silently.
+//! Runs a load generator process for each client library, which executes the calls that it is sent: `quorate-load` for
+//! Rust, and the soak test's clients for Python and Node. A library that is not built is reported by name, never
+//! skipped silently.
 //!
 //! A request is a line `{"id", "call": [method, arguments, options]}`, with Python's method names and contexts as text.
 //! Its reply has the same `id`, and a `result` or an `error`. `update` concatenates siblings, `scan` counts keys, and

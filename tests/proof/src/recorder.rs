@@ -1,4 +1,4 @@
-//! Records the operations of all clients on one clock.
+//! Records the operations of all clients in one history for the checker, with timestamps from a single clock.
 
 use std::{
     sync::{

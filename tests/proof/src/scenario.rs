@@ -1,5 +1,5 @@
-//! The scenarios, one for each row of the table of figures, and their common parts: the size of a run, waiting for a
-//! stable cluster, and the check of the history.
+//! The fault injection scenarios, one for each row of the results table, and their shared helpers: scaling a run,
+//! waiting for the cluster to converge, and checking the history.
 
 mod availability;
 mod clients;

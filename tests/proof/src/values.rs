@@ -1,5 +1,5 @@
-//! Values that identify their write: its id, followed by bytes derived from the id, so that a value with a single wrong
-//! bit is detected.
+//! Encodes self-verifying test values. Each is the id of its write, followed by bytes derived from that id, so that
+//! even a single wrong bit is detected.
 
 use dynamo::random::Random;
 

@@ -1,4 +1,5 @@
-//! Clients that read and write while faults happen, and record their operations and results.
+//! The main workload of the fault injection scenarios: clients that read and write during faults, and record their
+//! operations and results in a history.
 
 use std::{
     collections::BTreeMap,
@@ -27,8 +28,8 @@ const TOLD_MAX: usize = 5;
 pub struct Habits {
     pub level: Level,
     pub keys: u64,
-    /// How many of a hundred operations are reads; most of the others replace a value that was read, some add a
-    /// sibling, some delete.
+    /// The percentage of operations that are reads. Most of the others replace a value that was read; some add a
+    /// sibling, and some delete.
     pub reads_percent: u64,
     pub value_bytes_max: u64,
     pub pause: Duration,
@@ -113,8 +114,8 @@ impl Workload {
         Self { recorder, tally, stop, processes: handles }
     }
 
-    /// Lets the processes work for so long, and until so many more writes are acknowledged, so that the next fault
-    /// meets some load even on a busy machine.
+    /// Lets the processes work for at least `least`, and until `writes` more writes are acknowledged, so that the next
+    /// fault happens under load even on a busy machine.
     pub async fn work(&self, least: Duration, writes: u64) {
         let acknowledged = || self.tally.acknowledged.load(Ordering::Relaxed);
         let (started, before) = (Instant::now(), acknowledged());

@@ -1,5 +1,5 @@
-//! Puts the Rust blocks of the documents into one file that the program includes: a function for each, and a table of
-//! them.
+//! A build script that collects the Rust code blocks of the documentation into one source file for `quorate-snippet`,
+//! with a function for each block and a table of those functions.
 
 #[path = "src/markdown.rs"]
 #[allow(dead_code, unreachable_pub, reason = "they are modules of the library, too")]

@@ -1,6 +1,6 @@
-//! The bug bank: switches on every failpoint of [`dynamo::bug`], one after the other, and runs seeds until an invariant
-//! is broken. A check that can't fail is worthless; this shows that each can. An invariant that the same seed also
-//! breaks without the failpoint does not count.
+//! The bug bank, which tests the simulator's own checks by mutation testing. Each failpoint of [`dynamo::bug`] injects
+//! a deliberate bug. The bank enables them one at a time, and runs seeds until an invariant is violated, which shows
+//! that the checks can fail. A violation does not count if the same seed also causes it without the failpoint.
 
 #[cfg(not(feature = "bugs"))]
 use crate::{options::Options, runs::Run};

@@ -1,4 +1,4 @@
-//! Many runs, one after the other on each of several threads.
+//! Runs a campaign: many simulation seeds, spread over several threads, with combined statistics.
 
 use std::{
     ops::Range,
@@ -17,7 +17,7 @@ use crate::{
     runs::{self, Run},
 };
 
-/// A branch must be taken by one seed in so many.
+/// Each tracked branch must be taken by at least one in this many seeds.
 const SEEDS_PER_BRANCH: u64 = 100;
 
 /// Branches that few of thousands of runs take; some of them have tests of their own.
@@ -88,7 +88,7 @@ pub struct Campaign {
     /// Seeds that broke an invariant, the lowest first.
     pub failures: Vec<(u64, Run)>,
     pub took: Duration,
-    /// The processor time of all threads.
+    /// The CPU time of all threads.
     pub worked: Duration,
     pub jobs: usize,
     /// Whether all keys were in a strong bucket.
@@ -171,7 +171,7 @@ impl Campaign {
         few.map(|(name, _)| *name).collect()
     }
 
-    /// Simulated time divided by processor time.
+    /// Simulated time divided by CPU time.
     pub fn speed(&self) -> f64 {
         self.total.simulated_us as f64 / 1e6 / self.worked.as_secs_f64().max(1e-9)
     }
@@ -185,7 +185,7 @@ impl Campaign {
     }
 }
 
-/// The processor time of this thread, so that other load on the machine does not count as slowness.
+/// The CPU time of this thread, so that other load on the machine does not count as slowness.
 fn time_on_core() -> Duration {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     Duration::from_nanos(text.split_whitespace().next().and_then(|text| text.parse().ok()).unwrap_or(0))

@@ -1,5 +1,6 @@
-//! Everything that the oracles excuse, in one table. An oracle that accepts a violation of a guarantee, or skips a check,
-//! does so through [`Exemption::excuses`], so that a run can report how often that happened.
+//! The table of documented exceptions to Quorate's guarantees. Whenever an oracle (one of the simulator's checkers)
+//! accepts a violation or skips a check, it does so through [`Exemption::excuses`], so that a run can report how often
+//! that happened.
 //!
 //! A test requires each row's sentence to be in `docs/concepts/guarantees.md` or `docs/reference/edge-cases.md`.
 
@@ -19,7 +20,7 @@ pub struct Row {
     pub exemption: Exemption,
     pub verdict: Verdict,
     pub reason: &'static str,
-    /// The sentence of the manual that tells users about it.
+    /// The sentence in the manual that documents it.
     pub manual: &'static str,
 }
 

@@ -1,5 +1,5 @@
-//! The figures of one run or many: operations, faults, time, and how often interesting branches were taken. A branch
-//! that hardly any run takes is not tested, so one run in a hundred must take each.
+//! Statistics of one or many simulation runs: operations, faults, time, and how often interesting branches were taken.
+//! A branch that hardly any run takes is effectively untested, so at least one run in a hundred must take each.
 
 use std::{collections::BTreeMap, ops::AddAssign};
 
@@ -52,7 +52,7 @@ sometimes! {
     without_own_disk,
     /// Writes that were retried with the same id.
     asked_again,
-    /// Crashes while a commit was under way.
+    /// Crashes while a commit was in progress.
     crash_in_commit,
     /// Transactions that a crash undid.
     lost_in_crash,
@@ -186,7 +186,7 @@ sometimes! {
     locked_out,
     /// Commits that were refused because the staged changes no longer gave the reviewed plan.
     plans_changed,
-    /// Writes of peers that a fence refused.
+    /// Writes of peers that an audit fence refused.
     refused_writes,
     /// Writes that were refused because their sender is no member.
     refused_senders,

@@ -1,8 +1,8 @@
-//! The invariants by name, and their descriptions.
+//! The invariants that the simulator checks in every run, numbered from I1, with their descriptions.
 
 use std::fmt;
 
-/// What must hold in every run.
+/// A property that must hold in every run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Invariant {
     /// Every acknowledged write can be read, or was replaced.

@@ -1,4 +1,5 @@
-//! `quorate-sim`: many seeds with a table at the end, one seed with its event log, or the bug bank.
+//! The `quorate-sim` command. It runs many seeds and prints a summary table, replays one seed with its event log, or
+//! runs the bug bank (injected bugs that the simulator must detect).
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! The command line.
+//! Parses the command-line options of `quorate-sim`.
 
 use std::ops::Range;
 
@@ -26,7 +26,7 @@ pub struct Options {
     pub is_trace: bool,
     pub jobs: usize,
     pub format: Format,
-    /// Faults that are switched off, whatever the seed says.
+    /// Faults that are switched off, regardless of the seed.
     pub without: Vec<Fault>,
     pub is_ring: bool,
     /// Whether all keys are in a strong bucket.

@@ -1,10 +1,10 @@
-//! The oracle: it sees every mint, every commit and every reply of the cluster, keeps plain sets of dots, and reports a
-//! broken invariant. It knows which versions each write was *entitled* to replace, and so which versions any record or
-//! reply must contain.
+//! The simulator's correctness checker. It observes every new version, commit and reply in the cluster, and reports any
+//! violated invariant. It models causality with plain sets of dots (unique version IDs). It knows which versions each
+//! write was *entitled* to replace, and therefore which versions any record or reply must contain.
 //!
-//! For every record, context and reply: the dots below its context are exactly those that its makers knew (I6), and its
-//! versions are those of these dots that no other of them replaces (I3, I4). So it is enough to check each new record
-//! once, when it is made.
+//! Two rules apply to every record, causal context and reply. Its context covers exactly the dots that the nodes which
+//! produced it knew (invariant I6). Its versions are those of these dots that no other of them replaces (I3, I4). So it
+//! is enough to check each record once, when it is created.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -166,7 +166,7 @@ struct KeyTruth {
     demoted: Dots,
     /// All dots known to records that were reaped.
     forgotten: Dots,
-    /// The highest fence of those records.
+    /// The highest write fence of those records.
     reaped_fence: u64,
     /// Dots whose only copies are on force-removed nodes.
     abandoned: Dots,

@@ -1,6 +1,6 @@
-//! The plan of a run, drawn from its seed: the size of the cluster, the mix of operations, the faults and their rates,
-//! and the limits. Each run has its own mix (swarm testing), because a fault that is always on hides what happens
-//! without it.
+//! The parameters of a simulation run, generated from its seed: the cluster size, the mix of operations, the faults and
+//! their rates, and the limits. Each run has its own mix (swarm testing), because a fault that is always on hides what
+//! happens without it.
 
 use dynamo::{
     autopilot::Policy,
@@ -82,7 +82,7 @@ pub struct Limits {
 pub struct Repair {
     /// How often a partition is synced with another owner.
     pub exchange_every_ms: u64,
-    /// How often nodes look for hints to deliver.
+    /// How often nodes check for hints to deliver.
     pub hints_every_ms: u64,
     pub scrub_every_ms: u64,
 }
@@ -121,7 +121,7 @@ pub struct Plan {
     pub limits: Limits,
     pub repair: Repair,
     pub faults: Faults,
-    /// Whether operators commit a plan that force-removes so many nodes that writes of a quorum may be lost.
+    /// Whether operators commit a plan that force-removes enough nodes that writes of a quorum may be lost.
     pub accepts_loss: bool,
     /// Whether all keys are in a strong bucket.
     pub is_strong: bool,
@@ -135,7 +135,7 @@ pub struct Plan {
     pub feed: Option<FeedPlan>,
     /// `None` for a single ring.
     pub regions: Option<Regions>,
-    /// A ring of so many nodes counts as large, whatever the product's threshold.
+    /// A ring of this many nodes counts as large, whatever the product's threshold.
     pub large_from: usize,
     pub custody: Custody,
     /// Whether an application uses a session, and scans and empties buckets or fails over between regions.
@@ -173,9 +173,9 @@ impl Plan {
         plan
     }
 
-    /// The plan of a cluster in which nothing happens by itself, for [`crate::world::Simulation::scripted`]. Its nodes look for
-    /// hints, but sync and scrub only on request. The first `founders` nodes are its ring, which a test may change if there
-    /// are more.
+    /// The plan of a cluster in which nothing happens by itself, for [`crate::world::Simulation::scripted`]. Its nodes
+    /// check for hints, but sync and scrub only on request. The first `founders` nodes are its ring, which a test may
+    /// change if there are more.
     pub fn quiet((nodes, founders): (usize, usize), partition_bits: u8, keys: usize) -> Self {
         let mut faults = Faults::NONE;
         if nodes > founders {

@@ -1,4 +1,4 @@
-//! Repeatable random numbers: SplitMix64, a counter and three multiplications. One seed is one run.
+//! A deterministic random number generator (SplitMix64), so that the same seed always produces the same run.
 
 #[derive(Clone, Debug)]
 pub struct Random(u64);

@@ -1,4 +1,5 @@
-//! The output: one run, the table of many, the command that repeats a run.
+//! Formats the simulator's output: the result of one run, the summary table of many, and the command that reproduces a
+//! run.
 
 use std::fmt::Write;
 

@@ -1,4 +1,4 @@
-//! Runs one plan and checks it, and reduces a plan that fails.
+//! Runs and checks one simulation plan, and shrinks a failing plan to a smaller one that still fails.
 
 use std::panic::{self, AssertUnwindSafe};
 
@@ -22,7 +22,7 @@ pub fn run(plan: Plan, is_shown: bool) -> Run {
     run_script(plan, is_shown, Simulation::run)
 }
 
-/// The same with a script that leads a single ring.
+/// The same, with a script that drives a single ring.
 pub fn run_script(plan: Plan, is_shown: bool, script: fn(&mut Simulation)) -> Run {
     let attempt = panic::catch_unwind(AssertUnwindSafe(|| {
         if let Some(regions) = &plan.regions {

@@ -1,5 +1,6 @@
-//! The simulated cluster: nodes with the real protocol code, clients with the real client engine, and between them a
-//! network, disks and clocks that follow the plan. One thread, one event queue, one seed.
+//! The simulated cluster. Its nodes run the real protocol code and its clients the real client engine, while the
+//! network, disks and clocks are simulated according to the run's plan. Everything runs on one thread, from one event
+//! queue and one seed.
 
 use std::{
     cell::RefCell,
@@ -82,12 +83,14 @@ use watching::Watches;
 /// endless.
 const SAFETY_MS_MAX: u64 = 600_000;
 
-/// Most events in so many seconds of a run, counted from its start; more means an endless loop. Nodes whose commits
-/// always fail start to move their partitions again and again, so the limit depends on the duration.
+/// The maximum number of events per `EVENTS_MAX_IN_S` seconds of a run, counted from its start; more means an endless
+/// loop. Nodes whose commits always fail start to move their partitions again and again, so the limit depends on the
+/// duration.
 const EVENTS_MAX: u64 = 3_000_000;
 const EVENTS_MAX_IN_S: u64 = 100;
 
-/// Most events at one instant; more means that some component asks to be woken again and again without need.
+/// The maximum number of events at one instant; more means that some component asks to be woken again and again without
+/// need.
 const EVENTS_AT_ONCE_MAX: u64 = 20_000;
 
 /// The wall time at which runs start, in milliseconds since 1970.

@@ -1,5 +1,5 @@
-//! Every failpoint of the bug bank breaks an invariant, except those that unit tests of `dynamo` notice. `quorate-sim
-//! --bugs` says how many seeds that takes.
+//! Tests that the simulator detects every bug that a failpoint can inject, except those that the unit tests of `dynamo`
+//! cover. `quorate-sim --bugs` reports how many seeds each one takes.
 
 use dynamo::bug::{self, Bug};
 use sim::{

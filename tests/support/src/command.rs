@@ -1,4 +1,4 @@
-//! The `quorate` command as a user runs it, with its output and exit code.
+//! Runs the `quorate` command as a user would, and captures its output and exit code.
 
 use std::{
     io::Write,
@@ -34,7 +34,7 @@ const REMOTE: [&str; 15] = [
     "upgrade",
 ];
 
-/// What a command did.
+/// The result of running a command.
 #[derive(Debug)]
 pub struct Ran {
     pub code: i32,

@@ -1,4 +1,5 @@
-//! What a Rust test and `tests/run` agree on: the timeout, the scale and skips.
+//! The conventions that Rust tests share with the `tests/run` script: the timeout, the scale factor, and how skipped
+//! tests are reported.
 //!
 //! It depends on `std` alone, so that the tests of lower crates can include it by its path.
 

@@ -1,5 +1,6 @@
-//! Python and Node with the packages of this tree, for tests that run programs in these languages: those that `tests/run` has built, or
-//! built now. If this machine lacks a language, the summary says what was not run.
+//! Provides Python and Node with this repository's client packages, for tests that run programs in those languages. It
+//! uses the packages that `tests/run` has built, or builds them on demand. If a language is not installed, the test
+//! summary reports what was skipped.
 
 use std::{
     path::{Path, PathBuf},

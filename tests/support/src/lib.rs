@@ -1,6 +1,6 @@
-//! What the Rust tests share: the cluster launcher (`cluster`, `node`), the `quorate` command (`command`), reserved
-//! ports (`ports`), disks that fill up and lose power (`disk`), the repository's files (`repository`), and Python and
-//! Node with this tree's packages (`languages`).
+//! Shared helpers for the Rust tests: the cluster launcher (`cluster`, `node`), the `quorate` command (`command`),
+//! reserved ports (`ports`), disks that fill up and lose power (`disk`), the repository's files (`repository`), and
+//! Python and Node with this repository's packages (`languages`).
 
 pub mod cluster;
 pub mod command;

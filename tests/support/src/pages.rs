@@ -1,4 +1,5 @@
-//! Finds each kind of page in a file of LMDB, and damages it in place. It shares no code with the store's own reader.
+//! Finds each kind of page in an LMDB file and corrupts it in place, for corruption tests. It shares no code with the
+//! store's own page reader.
 
 use std::{
     fs::{self, File},

@@ -1,8 +1,8 @@
-//! Loopback ports for nodes that a test starts, stops and restarts, reserved until the test's process ends.
+//! Reserves loopback ports for the nodes that a test starts, stops and restarts, until the test process exits.
 //!
-//! The workers of a node share its port, so the system would let a second node listen where another test's node is
-//! about to, and clients would reach either. So a port is reserved by claiming its name, as `quorate dev` does, and
-//! chosen below the range from which the system assigns ports to connections: a stopped node keeps its port.
+//! A node's workers share its port, so the OS would let a second node listen on a port that another test's node is
+//! about to use, and clients would reach either one. So a port is reserved by claiming a name derived from it, as
+//! `quorate dev` does. Ports are chosen below the ephemeral range, so that a stopped node keeps its port.
 
 #[path = "../../../server/cli/src/local/system.rs"]
 pub mod system;

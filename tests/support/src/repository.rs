@@ -1,4 +1,5 @@
-//! The repository as files: its root, its sources, and its manifests. Used by the rules in `tests/repo`.
+//! Helpers for reading the repository's files: its root, its sources and its manifests. The lint tests in `tests/repo`
+//! use them.
 
 use std::{
     fs,

@@ -1,4 +1,5 @@
-//! Checked-in files that a test generates: each must be up to date, and `QUORATE_UPDATE=1` writes it.
+//! Helpers for golden files, which tests generate and which are checked in. A test fails if its file is out of date;
+//! `QUORATE_UPDATE=1` rewrites the file instead.
 
 use std::fs;
 
@@ -6,10 +7,10 @@ use serde_json::Value;
 
 use quorate_tests::repository;
 
-/// The longest line of a list or an object; longer ones are broken.
+/// The maximum width of a JSON list or object on one line; longer ones are wrapped.
 const LINE_CHARACTERS: usize = 150;
 
-/// Elements up to this length are put on common lines.
+/// Elements up to this length share lines.
 const WORD_CHARACTERS: usize = 20;
 
 /// Compares a file with its generated text, or writes it.

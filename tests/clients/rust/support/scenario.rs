@@ -1,8 +1,8 @@
-//! Runs the scenarios that every client must pass (`tests/clients/scenarios/`) with the Rust client: an interpreter of their
-//! small language. Python's and Node's are among the tests of those clients; all three read the same file and must have
-//! the same results.
+//! An interpreter that runs the shared test scenarios (`tests/clients/scenarios/`) with the Rust client. Every client
+//! library must pass them. The Python and Node test suites have their own interpreters; all three read the same file
+//! and must get the same results.
 //!
-//! An invalid step fails: a scenario with a typing error must not pass.
+//! An invalid step fails, so that a scenario with a typo can't pass.
 
 pub(crate) mod pattern;
 pub(crate) mod results;
@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 
 use super::world::World;
 
-/// How long a step with `until` is repeated, and the pause between.
+/// How long a step with `until` is retried, and the pause between attempts.
 const UNTIL: Duration = Duration::from_secs(60);
 const UNTIL_PAUSE: Duration = Duration::from_millis(20);
 
@@ -54,7 +54,7 @@ pub(crate) struct Scenario<'a> {
     sessions: Mutex<HashMap<String, Session>>,
 }
 
-/// A step's future: steps have steps inside.
+/// The future of a step. It is boxed because steps nest.
 type Running<'a> = Pin<Box<dyn Future<Output = Result<Value, String>> + 'a>>;
 
 impl<'a> Scenario<'a> {

@@ -1,6 +1,6 @@
-//! The nodes of a scenario: a process that starts them and injects faults, controlled by lines of JSON. `quorate
-//! testkit` has real nodes, `quorate-stage` has fake ones that follow a script. Dropping it ends the process and its
-//! nodes.
+//! Controls the cluster that a scenario runs against. A child process starts the nodes and injects faults, driven by
+//! lines of JSON: `quorate testkit` for real nodes, or `quorate-stage` for scripted fake ones. Dropping the handle
+//! stops the process and its nodes.
 
 use std::{
     io::{BufRead, BufReader, Lines, Write},

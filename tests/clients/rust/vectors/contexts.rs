@@ -1,4 +1,5 @@
-//! Contexts: bytes and their base64url text, and invalid ones. Only nodes can interpret the bytes.
+//! Generates the golden vectors for causal contexts: their bytes, their base64url text, and invalid examples. Only
+//! nodes can interpret the bytes.
 
 use quorate::Context;
 use serde_json::{Value, json};

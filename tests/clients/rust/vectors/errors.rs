@@ -1,5 +1,6 @@
-//! Errors: the kinds with their classes in every language, and cases: the cause, as steps of a scenario, and the
-//! client's error. The cases cover every code of a node, with and without an effect, and those of the client itself.
+//! Generates the golden vectors for errors. They list each kind of error with its class in every language, and test
+//! cases that pair a cause (as scenario steps) with the error that the client must return. The cases cover every error
+//! code of a node, both with and without a possible effect, and the client's own errors.
 
 use dynamo::operation::ErrorCode;
 use serde_json::{Value, json};

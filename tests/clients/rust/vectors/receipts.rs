@@ -1,5 +1,5 @@
-//! Encoded answers, and what the client makes of them: receipts with the names of nodes, clocks of 64 bits, hashes, the
-//! number of siblings.
+//! Generates the golden vectors for responses: the encoded bytes, and what a client must decode from them. They cover
+//! receipts (the names of the nodes that responded), 64-bit clocks, hashes and sibling counts.
 
 use serde_json::{Value, json};
 

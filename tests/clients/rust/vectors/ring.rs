@@ -1,6 +1,6 @@
-//! The owners of keys: bucket and key → MD5 → partition → owners in order of preference, in layouts that the planner
-//! made for clusters of one, three and five nodes, with equal and unequal weights and zones and several numbers of
-//! partitions.
+//! Generates the golden vectors for key placement: bucket and key → MD5 → partition → owners in order of preference.
+//! The layouts come from the planner, for clusters of one, three and five nodes, with equal and unequal weights and
+//! zones and several partition counts.
 
 use dynamo::{
     ident::Id,

@@ -1,4 +1,4 @@
-//! libFuzzer on the body `hints`; see `quorate_fuzz`.
+//! The libFuzzer entry point for the fuzz target `hints`, which `quorate_fuzz` defines.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| quorate_fuzz::run("hints", bytes));

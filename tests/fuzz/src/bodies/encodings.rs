@@ -1,5 +1,6 @@
-//! Our own encodings: context tokens, records, rows and keys of hints, layouts, partition rows. An input that is
-//! accepted must have the same meaning when it is written again.
+//! Fuzz targets for Quorate's own binary encodings: context tokens, records, hints and their keys, layouts, and
+//! partition rows (a replica's metadata for a partition). An input that decodes must keep its meaning when it is
+//! encoded again.
 
 use bytes::Bytes;
 use dynamo::{

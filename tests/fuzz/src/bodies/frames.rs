@@ -1,5 +1,6 @@
-//! A byte stream on a connection: frames with RPC messages, read by the real transport and a node that accepts every
-//! message and does nothing. Whatever the bytes, the connection must end with the stream and release its memory.
+//! Fuzz target for the RPC transport. The input is the byte stream of a connection, which the real transport reads on
+//! behalf of a stub node that accepts every message and does nothing. For any input, the connection must close when the
+//! stream ends, and release its memory.
 
 use std::{
     future::Future,
@@ -26,7 +27,7 @@ const BUDGET_BYTES: usize = 1 << 20;
 
 const VALUE_BYTES_MAX: usize = 4096;
 
-/// A stream of bytes. The first one is the size of the pieces in which the others arrive.
+/// Feeds a byte stream to the transport. The first byte is the size of the chunks in which the rest arrives.
 pub fn frames(bytes: &[u8]) {
     let Some((&piece, bytes)) = bytes.split_first() else { return };
     let stream = Pieces { bytes: bytes.to_vec(), at: 0, length: usize::from(piece).max(1) };
@@ -55,7 +56,7 @@ pub fn frames(bytes: &[u8]) {
     });
 }
 
-/// Bytes that arrive in pieces, followed by the end.
+/// A stream that delivers its bytes in chunks and then ends.
 struct Pieces {
     bytes: Vec<u8>,
     at: usize,

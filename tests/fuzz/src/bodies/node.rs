@@ -1,4 +1,5 @@
-//! Bodies that need a whole node: its configuration, and its connections, on a real node in this process.
+//! Fuzz targets that need the whole server: one for a node's configuration, and one for connections to a real node that
+//! runs in this process.
 
 use std::{
     fs,
@@ -20,7 +21,8 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Whether any thread has panicked: a node survives the panic of one connection, so it would go unnoticed.
 static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
 
-/// A byte stream to the port of a node. The first byte is skipped, because other bodies for streams use it.
+/// Sends a byte stream to the node's port. The first byte is skipped, because the other stream target uses it as a
+/// chunk size.
 pub fn sessions(bytes: &[u8]) {
     let Some((_, bytes)) = bytes.split_first() else { return };
     let mut stream = TcpStream::connect(node()).expect("the node listens");

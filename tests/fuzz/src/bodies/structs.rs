@@ -1,5 +1,5 @@
-//! Messages of the schema. Any words are a valid message to Cap'n Proto, so any bytes are decoded as every struct that
-//! is read from another process.
+//! Fuzz target for the decoders of Cap'n Proto messages. Cap'n Proto accepts any sequence of words as a message, so
+//! each input is decoded as every struct that can be received from another process.
 
 use capnp::{
     Word,
@@ -7,7 +7,7 @@ use capnp::{
 };
 use schema::{admin_capnp, convert, kv_capnp, node_capnp, peer_capnp};
 
-/// Longest value and record: small, so that the limits are reached.
+/// The size limit of values and records. It is small, so that inputs reach it.
 const BYTES_MAX: usize = 4096;
 
 /// The nesting limit of pointers, as in a node.

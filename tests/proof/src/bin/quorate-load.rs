@@ -1,4 +1,5 @@
-//! `quorate-load [ATTEMPTS]`: makes the calls of [`quorate_proof::programs`] with the Rust client.
+//! `quorate-load [ATTEMPTS]`: the Rust load generator. It receives calls in the JSON protocol of
+//! [`quorate_proof::programs`], and executes them with the Rust client.
 
 use futures_util::TryStreamExt;
 use quorate::{Builder, Client, Context, Error, Found, Level, Stored};

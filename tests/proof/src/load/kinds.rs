@@ -1,4 +1,4 @@
-//! Operations of every kind, each result compared with what was written before.
+//! A workload that runs every kind of operation, and checks each result against what was written before.
 
 use futures_util::future::join_all;
 use serde_json::json;

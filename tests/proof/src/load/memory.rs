@@ -1,11 +1,11 @@
-//! Many calls, to find memory that a client library leaks.
+//! A workload that makes many calls to detect memory leaks in a client library.
 
 use futures_util::future::join_all;
 use serde_json::json;
 
 use crate::programs::Running;
 
-/// One of so many calls is made before the first measurement, so that buffers and caches have grown by then.
+/// One in this many calls is warm-up, made before the first measurement so that buffers and caches have grown by then.
 const WARM: u64 = 5;
 
 /// The number of keys and the size of values that many applications have.

@@ -1,4 +1,5 @@
-//! Writes and reads at `quorum` by clients that may send each operation twice, while the scenario stops nodes.
+//! A workload that writes and reads at `quorum` while a scenario stops nodes. Clients may retry each operation once;
+//! failed operations and wrong reads are counted.
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +22,7 @@ const KEYS: usize = 20;
 /// An operation and one retry.
 const ATTEMPTS: u32 = 2;
 
-/// The load of all languages. They run concurrently, so that they see the same failures.
+/// The running workload of all client languages. They run concurrently, so that they see the same failures.
 pub struct Load {
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<Summary>>,

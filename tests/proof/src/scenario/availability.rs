@@ -1,6 +1,6 @@
-//! Row "availability": clients write at level `available` while nodes are killed, paused and cut off in turn.
-//! Operations must go on succeeding, no acknowledged write may be lost, and at the end all replicas must be equal with
-//! no repair left. The number of operations that missed their deadline is reported: a busy machine misses some, too.
+//! The "availability" scenario: clients write at consistency level `available` while nodes are killed, paused and cut
+//! off in turn. Operations must keep succeeding, no acknowledged write may be lost, and in the end all replicas must be
+//! equal with no repair pending. Missed deadlines are only reported, because a busy machine causes some, too.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -20,10 +20,10 @@ use crate::{
     workload::{Habits, Tally, Workload},
 };
 
-/// Keys: enough that hints are many, few enough that each is written often.
+/// The number of keys: enough to produce many hints, few enough that each is written often.
 const KEYS: u64 = 300;
 
-/// Timeout of an operation: what a person waits for.
+/// The timeout of an operation: about as long as a person would wait.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Attempts of two of the clients: the first and two more, as by default.

@@ -1,6 +1,6 @@
-//! Rows "forwards", "one-retry" and "client-memory": common properties of the clients in every language. Nodes count
-//! the operations they forward, a node is killed under load, and a million calls are made, all by load programs that do
-//! not know the measurement.
+//! The "forwards", "one-retry" and "client-memory" scenarios, which test the client library of every language. The
+//! first counts the operations that nodes have to forward, the second kills a node under load, and the third measures
+//! memory over a million calls. The load generators don't know what is being measured.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ use crate::{
 /// wrong.
 const CARELESS_GETS: usize = 90;
 
-/// How often the kills are repeated because no operation had to be sent a second time.
+/// The maximum number of runs. The kills are repeated if no operation needed a retry.
 const RUNS_MAX: usize = 5;
 
 /// How long a node is away, and how long all are running before the next kill.
@@ -94,7 +94,7 @@ pub fn one_retry(settings: &Settings, kills: u64) -> Finding {
     })
 }
 
-/// Kills so many nodes, one after the other, while all clients work. Returns the result of each, and how often they
+/// Kills `kills` nodes, one after the other, while all clients work. Returns the result of each, and how often they
 /// retried.
 async fn kill_under_load(cluster: &mut Cluster, watcher: &Client, kills: u64) -> (Vec<(bool, String)>, u64) {
     meet(watcher).await;

@@ -1,5 +1,5 @@
-//! Row "corruptions": records on one node's disk are damaged. Every one of them must still be read correctly, and at
-//! the end the damaged node must have them again, byte for byte like the others.
+//! The "corruptions" scenario: records on one node's disk are corrupted. Every one of them must still be read
+//! correctly, and in the end that node's copies must be repaired and match the other replicas byte for byte.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -17,8 +17,8 @@ const KEYS_MAX: u64 = 1_000;
 /// Records damaged before a node is started again.
 const PER_ROUND: u64 = 20;
 
-/// Records that were damaged so many rounds ago are repaired; before that, they may still wait for their rebuild, and
-/// damaging them again could not be detected. So many rounds take a quarter of the keys.
+/// Records that were damaged this many rounds ago have been repaired. More recent ones may still await their rebuild,
+/// so damaging them again could not be detected. This many rounds use a quarter of the keys.
 const RECENT_ROUNDS: usize = 12;
 
 /// Damages `count` records, some on each node.
@@ -63,7 +63,7 @@ pub fn corruptions(settings: &Settings, count: u64) -> Finding {
     })
 }
 
-/// So many keys that were not damaged recently.
+/// Picks `count` keys that were not damaged recently.
 fn others(random: &mut Random, count: u64, all_keys: u64, recent: &BTreeSet<u64>) -> BTreeSet<u64> {
     let mut keys = BTreeSet::new();
     while (keys.len() as u64) < count {

@@ -1,6 +1,7 @@
-//! Row "debian": real data, the package index of Debian. Some of one node's records are damaged, and every record must
-//! still be read correctly; one scrub must find all of them, and they must be repaired; the same with another node
-//! away; and a node whose directory was emptied must not come back as the owner it was.
+//! The "debian" scenario, which tests corruption with real data: Debian's package index. After some of one node's
+//! records are corrupted, every record must still be read correctly, and one scrub must find them all and get them
+//! repaired. This is repeated while another node is down. Finally, a node whose data directory was wiped must not
+//! rejoin as the owner that it was.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,10 +28,10 @@ const REFUSED_TIMEOUT: Duration = Duration::from_secs(3);
 /// Records that are written and read together.
 const BATCH: usize = 1_000;
 
-/// So many records have every node among their coordinators.
+/// Enough records that every node coordinates at least one of them.
 const MEETING: usize = 64;
 
-/// One record of so many is damaged.
+/// One in this many records is damaged.
 const DAMAGED_ONE_IN: usize = 100;
 
 /// The value that was put under each key.

@@ -1,5 +1,5 @@
-//! Row "harms": every kind of fault in one node after the other under load: kills, pauses, links that are cut, one-way,
-//! slow or breaking, and a full disk.
+//! The "harms" scenario: injects every kind of fault under load, into one node after another. The faults are kills,
+//! pauses, a full disk, and links that are cut, one-way, slow or dropping connections.
 
 use std::{path::Path, time::Duration};
 
@@ -21,7 +21,7 @@ use crate::{
 
 const KEYS: u64 = 150;
 
-/// Writes acknowledged before each fault, at least.
+/// The minimum number of acknowledged writes before each fault.
 const WRITES: u64 = 50;
 
 const TIMEOUT: Duration = Duration::from_secs(3);

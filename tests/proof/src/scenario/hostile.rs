@@ -1,8 +1,9 @@
-//! Row "hostile": a thousand attacking connections to one node: some announce frames and don't send them, some send
-//! byte by byte, some ask for large values and never read, and some call without end. The node's memory must stay
-//! bounded, and honest clients must be served as before.
+//! The "hostile" scenario: a thousand malicious connections attack one node. Some announce frames and never send them,
+//! some send one byte at a time, some request large values and never read them, and some send calls endlessly. The
+//! node's memory must stay bounded, and well-behaved clients must be served as before.
 //!
-//! Row "malformed" sends only invalid or incomplete frames. Unlike "hostile", it does not need an idle machine.
+//! The "malformed" scenario sends only invalid or incomplete frames. Unlike "hostile", it does not need an idle
+//! machine.
 
 use std::{
     io::ErrorKind,
@@ -49,15 +50,15 @@ const IDLE_BYTES_MAX: u64 = 44 << 20;
 /// The frame sizes that attackers announce.
 const FRAME_WORDS: [u32; 3] = [(64 << 20) / 8, 1000, u32::MAX];
 
-/// The aim for the honest clients' 99th percentile, relative to that without attackers. It is reported and decides
-/// nothing: attackers and node share the machine with everything else that runs there.
+/// The target for the p99 latency of well-behaved clients, relative to that without attackers. It is reported but not
+/// enforced, because the attackers and the node share the machine with everything else that runs there.
 const RATIO_GOAL: f64 = 1.5;
 
 /// How long honest clients are measured, with and without attackers.
 const MEASURED: Duration = Duration::from_secs(4);
 
-/// Honest operations under way at a time, and the pause of each client between two: so few that they don't affect each
-/// other.
+/// The number of well-behaved operations in flight, and the pause of each client between two: few enough that they
+/// don't affect each other.
 const HONEST: usize = 8;
 const HONEST_PAUSE: Duration = Duration::from_millis(4);
 

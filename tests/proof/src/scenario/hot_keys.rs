@@ -1,5 +1,6 @@
-//! Row "hot-keys": separate clients put and delete a few keys at `quorum`, with and without contexts, while one node at
-//! a time is frozen, killed or cut off. Attempts wait at that node while their retries are overwritten many times.
+//! The "hot-keys" scenario: independent clients put and delete a few keys at `quorum`, with and without contexts, while
+//! one node at a time is frozen, killed or cut off. A write's first attempt can be stuck at that node while its retry
+//! succeeds elsewhere and is overwritten many times.
 
 use std::{
     sync::{
@@ -29,7 +30,7 @@ const BUCKETS: [&str; 2] = ["siblings", "lww"];
 const KEYS_PER_BUCKET: u64 = 3;
 const FAULTS: [Fault; 5] = [Fault::Pause, Fault::Kill, Fault::CutOff, Fault::Pause, Fault::Split];
 
-/// Longer than any fault, so that few writes end unclear.
+/// Longer than any fault, so that few writes end with an unknown outcome.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const ATTEMPTS: u32 = 100;
 

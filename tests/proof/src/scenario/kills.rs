@@ -1,5 +1,5 @@
-//! Row "kills": nodes are killed with SIGKILL and started again while clients read and write: one at a time, and
-//! sometimes all at once.
+//! The "kills" scenario: nodes are killed with SIGKILL and restarted while clients read and write. Usually one node is
+//! killed at a time, and sometimes all at once.
 
 use std::time::Duration;
 
@@ -20,10 +20,10 @@ const KEYS: u64 = 120;
 /// Timeout of an operation: more than a restart takes.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Writes acknowledged before each kill, at least.
+/// The minimum number of acknowledged writes before each kill.
 const WRITES: u64 = 20;
 
-/// In every cycle of this number all nodes are killed at once.
+/// All nodes are killed at once in one of this many cycles.
 const ALL_EVERY: u64 = 5;
 
 pub fn kills(settings: &Settings, cycles: u64) -> Finding {

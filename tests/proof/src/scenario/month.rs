@@ -1,7 +1,8 @@
-//! Row "month": a simulated month of an operator who has only the documents. Five hosts with a network of their own are
-//! in three zones; the ring on them is founded, grows, shrinks, loses a disk, loses its power, changes its shape and
-//! its addresses, and is partitioned, while clients read and write. Every command is taken from the documents and run
-//! on an administrator's host, and the output of `status` is compared with the truth at each step.
+//! The "month" scenario: a compressed month of operations, by an operator who has only the manual. Five hosts in three
+//! zones have their own virtual network. While clients read and write, the ring on them is created, grows, shrinks,
+//! loses a disk, loses power, is reshaped, changes its addresses, and suffers a network partition. Every command is
+//! taken from the manual and run on an administrator's host, and at each step the output of `status` is compared with
+//! the true state.
 
 mod manual;
 mod ring;

@@ -1,5 +1,5 @@
-//! Row "power": the power of nodes' disks is cut while clients read and write: of one node, or of all at the same
-//! moment. Unflushed writes are lost; acknowledged ones must not be.
+//! The "power" scenario: disks lose power while clients read and write, either on one node or on all at the same
+//! moment. Unflushed writes are lost, but acknowledged ones must survive.
 
 use std::{path::Path, process::Command, time::Duration};
 
@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Size of each disk: what the store reserves, and many times the data.
 const DISK_MEBIBYTES: u64 = 128;
 
-/// Writes acknowledged before each cut, at least.
+/// The minimum number of acknowledged writes before each power cut.
 const WRITES: u64 = 20;
 
 /// One cut of this number hits a single node; the others hit all nodes, so that no other replica can help.

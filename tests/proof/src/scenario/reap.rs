@@ -1,5 +1,6 @@
-//! Row "reap": many keys are written and deleted, and `quorate reap` removes what that leaves. What a tombstone costs is
-//! its part of a disk flush, so the row counts commits; how long a million take is printed.
+//! The "reap" scenario: many keys are written and deleted, and `quorate reap` purges their tombstones. The cost of
+//! purging a tombstone is its share of a disk flush, so the scenario checks the number of commits. It also prints how
+//! long a million tombstones take.
 
 use std::{
     io::{BufRead, BufReader},
@@ -25,7 +26,8 @@ const LIVE: u64 = 1_000;
 /// Keys that are written together: enough to share commits, few enough to be repeated if a node was late.
 const TOGETHER: u64 = 4_096;
 
-/// The fewest tombstones that share a commit of a node, on average over the nodes. Singly, each takes a commit everywhere.
+/// The minimum average number of tombstones that a node purges per commit. Without batching, each would take a commit
+/// on every node.
 const SHARED_MIN: u64 = 5;
 
 pub fn reap(settings: &Settings, tombstones: u64) -> Finding {
@@ -41,7 +43,7 @@ pub fn reap(settings: &Settings, tombstones: u64) -> Finding {
 
         let (before, started) = (commits(&cluster), Instant::now());
         let mut removed = 0;
-        // A busy machine may keep some keys back because a node was late or an operation was under way.
+        // A busy machine may keep some keys back because a node was late or an operation was in flight.
         while removed < tombstones && started.elapsed() < TEST_TIMEOUT {
             removed += block_in_place(|| lines(&cluster, &["reap", "--bucket", BUCKET, "--yes"], "\"removed\""));
         }

@@ -1,7 +1,7 @@
-//! Row "reconfigure": a ring of three nodes grows by two, loses a founder, replaces a node with a lost disk, and gives
-//! another one more weight, with real data and clients that write at `quorum`. They may send each operation twice; no
-//! operation may fail, no read be stale and no acknowledged write be lost. The load must match the weights, and no more
-//! data may move than necessary, both by the plans and by the bytes that nodes count.
+//! The "reconfigure" scenario: a ring of three nodes gains two, loses one of its original nodes, replaces a node whose
+//! disk is lost, and raises another's weight. It holds real data, and clients write at `quorum` with at most one retry.
+//! No operation may fail, no read may be stale, and no acknowledged write may be lost. The load must match the weights,
+//! and no more data may move than necessary, according to both the plans and the nodes' byte counters.
 
 use std::{
     collections::BTreeMap,

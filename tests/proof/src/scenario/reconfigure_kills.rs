@@ -1,7 +1,7 @@
-//! Row "reconfigure-kills": the node that sends partitions, the one that receives them, and an acceptor during a commit
-//! are killed in turn. A move continues where it was when the node is back: no data is sent twice, and the rebalance
-//! always finishes. A commit whose acceptor or proposer was killed is decided by the remaining ones, or by repeating
-//! the command.
+//! The "reconfigure-kills" scenario: kills nodes during ring changes. The victims are, in turn, the node that sends
+//! partitions, the one that receives them, and a Paxos acceptor during the commit. A transfer must resume where it
+//! stopped when the node is back: no data is sent twice, and the rebalance always finishes. A commit whose acceptor or
+//! proposer was killed is decided by the remaining acceptors, or by repeating the command.
 
 use std::time::{Duration, Instant};
 
@@ -36,8 +36,8 @@ const ATTEMPTS: u32 = 3;
 /// and sent twice.
 const RECEIVED_MAX: f64 = 1.2;
 
-/// Rounds in which a node was killed too early or too late prove nothing: at most so many times as many rounds are
-/// made.
+/// A round in which a node was killed too early or too late proves nothing and is repeated, up to this multiple of the
+/// requested number of rounds.
 const ROUNDS_MAX: u64 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

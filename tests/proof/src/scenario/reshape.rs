@@ -1,6 +1,6 @@
-//! Row "reshape": the shape of a serving ring is changed: the number of partitions doubles, each key gets two owners
-//! instead of three and three again, two administrators commit at the same time, and a node is away for more changes
-//! than other nodes remember. Clients write at `quorum` meanwhile; no operation may fail and no write be lost.
+//! The "reshape" scenario: reconfigures a ring while it serves. The partition count doubles, the replication factor
+//! goes from three to two and back, two administrators commit concurrently, and a node is down for more layout changes
+//! than the other nodes retain. Meanwhile clients write at `quorum`; no operation may fail, and no write may be lost.
 
 use std::{
     fmt,
@@ -33,7 +33,7 @@ const NODES: usize = 4;
 
 const ABSENT: usize = 3;
 
-/// More layouts than nodes keep without need.
+/// More layouts than nodes normally retain.
 const CHANGES_MISSED: u64 = 36;
 
 /// The messages of a node that was replaced while it was away, when no node has the layouts in between any more.
@@ -57,7 +57,7 @@ struct Contests {
     at_a_loss: u64,
 }
 
-/// Changes the shape of a ring, and has two administrators commit at once so many times.
+/// Changes the shape of a ring, and has two administrators commit concurrently `contests` times.
 pub fn reshape(settings: &Settings, contests: u64) -> Finding {
     let (index, source) = debian::index(RECORDS.min(settings.scaled(RECORDS as u64) as usize));
     settings.run(async {

@@ -1,5 +1,5 @@
-//! Row "rolling-restart": every node is drained (`quorate node drain --wait`), stopped and started again in turn, as
-//! for an upgrade, while the clients of every language read and write at `quorum`. No operation may fail, and no read
+//! The "rolling-restart" scenario: every node in turn is drained (`quorate node drain --wait`), stopped and restarted,
+//! as in an upgrade, while the clients of every language read and write at `quorum`. No operation may fail, and no read
 //! may miss a write.
 
 use std::time::{Duration, Instant};

@@ -1,5 +1,6 @@
-//! Rows "simulation" and "bugs": the figures of `quorate-sim` for many seeds, for as many with a changing ring, and for
-//! the bug bank. The simulator is a program of its own; its figures are only compared with the requirements here.
+//! The "simulation" and "bugs" scenarios, which run the deterministic simulator `quorate-sim` and compare its
+//! statistics with the requirements. The first runs many seeds with a fixed ring, and as many with a changing one. The
+//! second runs the bug bank, the set of deliberately injected bugs that the simulator must detect.
 
 use std::{
     path::PathBuf,
@@ -18,7 +19,7 @@ const FAULTS_PER_SEED: f64 = 20.0;
 /// The fewest failpoints in the bug bank, including those for changing rings.
 const BUGS_MIN: usize = 50;
 
-/// Runs so many seeds with a ring that does not change, and with one that does.
+/// Runs `seeds` seeds with a fixed ring, and as many with a changing one.
 pub fn simulation(_: &Settings, seeds: u64) -> Finding {
     let Some(((fixed_holds, fixed), (changing_holds, changing))) =
         campaign(seeds, &[]).zip(campaign(seeds, &["--ring"]))
@@ -28,7 +29,7 @@ pub fn simulation(_: &Settings, seeds: u64) -> Finding {
     Finding::new(fixed_holds && changing_holds, format!("{fixed}; rings that change: {changing}"))
 }
 
-/// Whether the figures of so many seeds meet the requirements, and the figures as text; `None` if there is no
+/// Whether the statistics of `seeds` seeds meet the requirements, and the statistics as text; `None` if there is no
 /// simulator.
 fn campaign(seeds: u64, more: &[&str]) -> Option<(bool, String)> {
     let output = run("QUORATE_SIM", &[&["--seeds", &seeds.to_string(), "--output", "json"], more].concat())?;

@@ -1,5 +1,6 @@
-//! Waits until a cluster without faults is stable: hints are delivered, owners become equal, and then no repair happens
-//! any more. Every owner is inspected by itself; reads of the test help only if the nodes can't repair by themselves.
+//! Waits for a cluster to converge after its faults have ended: hints are delivered, replicas become equal, and repairs
+//! stop. Each replica is inspected separately. The test falls back on read repair only if the nodes can't converge by
+//! themselves.
 
 use std::{
     fmt,
@@ -24,7 +25,7 @@ const IDLE_LOOKS: usize = 20;
 #[derive(Clone, Copy, Debug)]
 pub struct Stability {
     pub took: Duration,
-    /// Whether the nodes did it by themselves; otherwise our reads at level `all` did.
+    /// Whether the nodes converged by themselves, rather than through the test's reads at level `all`.
     pub is_by_itself: bool,
     /// Repairs after that, which must be 0: otherwise they never stop.
     pub idle_repairs: u64,

@@ -1,6 +1,6 @@
-//! Row "refresh-storm": a thousand clients with connections of their own, and two changes of the ring while they work:
-//! one that moves no partition and one that moves most of them. Every client must learn of both with one request each,
-//! and these requests must not overload a node.
+//! The "refresh-storm" scenario: a thousand clients, each with its own connections, keep working through two ring
+//! changes, one that moves no partition and one that moves most of them. Every client must fetch each new layout with a
+//! single request, and these requests must not overload any node.
 
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,6 @@
-//! Two administrators commit different plans at the same time, on real processes: the proposal of one is paused halfway
-//! while the other's reaches the same acceptors. One layout must be decided, and the other administrator must learn
-//! which.
+//! Tests two administrators who commit different ring changes concurrently, on real processes. One's Paxos proposal is
+//! paused halfway while the other's reaches the same acceptors. Exactly one layout must be decided, and the losing
+//! administrator must learn which.
 
 use std::time::{Duration, Instant};
 
@@ -26,8 +26,9 @@ const SECOND: usize = 1;
 /// pause it in the middle.
 const DELAY: Duration = Duration::from_millis(100);
 
-/// Collecting what is staged waits for a paused node, and the second administrator does that twice; a proposal has five
-/// seconds. On a machine so busy that they pass, the first one's commit is not decided, and the test is repeated.
+/// The maximum number of tries. Collecting the staged changes waits for a paused node, which the second administrator
+/// does twice, and a proposal times out after five seconds. If a busy machine exceeds that, the first administrator's
+/// commit is not decided, and the test is repeated.
 const MEETINGS_MAX: usize = 4;
 
 /// The exit code of a command that the cluster refused.

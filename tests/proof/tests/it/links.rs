@@ -1,4 +1,5 @@
-//! The proxies themselves: cut links delay data, broken connections end, and each direction has its own faults.
+//! Tests for the fault injection proxies: a cut link holds data back, a broken connection closes, and each direction
+//! has its own faults.
 
 use std::{
     io::{Read, Write},

@@ -1,5 +1,5 @@
-//! Runs one Rust block of the documents, named as `page:line`, on the nodes in `QUORATE_ENDPOINTS`. If the block uses a
-//! client without creating it, `db` is one.
+//! Runs one Rust code block of the documentation, given as `page:line`, against the nodes in `QUORATE_ENDPOINTS`. A
+//! block that creates no client of its own can use the predefined client `db`.
 
 use std::{env, error::Error, future::Future, pin::Pin, process::ExitCode, sync::LazyLock};
 

@@ -1,4 +1,5 @@
-//! The pages with code that runs. The build script uses this file, too, so it depends on the file system only.
+//! Lists the documentation pages whose code examples are run as tests. The build script uses this file too, so it
+//! depends only on the file system.
 
 use std::path::{Path, PathBuf};
 

@@ -1,7 +1,7 @@
-//! Figure 8 of the paper: how evenly its three strategies spread load over 30 nodes with three copies of everything, by
-//! the memory that a node needs for the ring; and this planner's layout for comparison. Efficiency is the mean load of
-//! the nodes divided by the largest. Load is requests: keys are hashed as in the server, and some are requested far
-//! more often than others.
+//! Reproduces Figure 8 of the Dynamo paper: how evenly its three partitioning strategies spread load over 30 nodes with
+//! three replicas, as a function of the ring metadata that each node stores. Quorate's own layout is included for
+//! comparison. Efficiency is the mean node load divided by the maximum. Load is measured in requests: keys are hashed
+//! as in the server, and some are far more popular than others.
 
 use bytes::Bytes;
 use dynamo::{
@@ -209,7 +209,7 @@ pub fn figure(draws: &[Requests]) -> Vec<Line> {
     ]
 }
 
-/// Efficiency of a strategy with so many tokens for each node.
+/// Efficiency of a strategy with the given number of tokens for each node.
 type Strategy = fn(usize, &Requests, &mut Random) -> f64;
 
 pub fn row(line: &Line) -> String {

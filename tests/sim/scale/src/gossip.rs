@@ -1,7 +1,7 @@
-//! The cost of gossip as a cluster grows: bytes per node and second without any change, and how long it takes until
-//! every node knows of a new epoch, a death, and a return. All nodes run in this process with simulated time, with the
-//! server's own members and packets ([`Swim`]), encryption included. They start as an established cluster, in which
-//! every node knows all others.
+//! Measures the cost of gossip as a cluster grows: the bytes per node per second when idle, and the time until every
+//! node knows of a new layout epoch, a node's failure, and its return. All nodes run in this process on simulated time,
+//! with the server's own membership code and packets ([`Swim`]), including encryption. They start as an established
+//! cluster, in which every node knows all others.
 
 use std::{
     cmp::{Ordering, Reverse},
@@ -25,7 +25,7 @@ const HEADERS_BYTES: u64 = 28;
 const NEAR_US: u64 = 200;
 const FAR_US: u64 = 1_000;
 
-/// One packet of so many is lost.
+/// One in this many packets is lost.
 const LOST: u64 = 100;
 
 /// How long a node takes to fetch a newer epoch that it has learned of; from then on it announces that epoch itself.
@@ -286,7 +286,7 @@ fn swim(me: Identity, roster: &Rc<MemberAddresses>, epoch: u64) -> Swim {
     swim
 }
 
-/// Runs the gossip of so many nodes, at least two.
+/// Runs the gossip of `nodes` nodes, at least two.
 pub fn measure(nodes: usize) -> Row {
     let nodes = nodes.clamp(2, NODES_MAX);
     let mut cluster = Cluster::new(nodes);

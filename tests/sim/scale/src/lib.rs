@@ -1,14 +1,14 @@
-//! How the ring scales, measured with its own parts: the planner and the encoding and deltas of layouts ([`maps`]), the
-//! gossip of thousands of nodes in simulated time ([`gossip`]), and the balance of load compared with the strategies of
-//! the paper ([`balance`]); also connections and commands ([`rings`]). There are no processes and no data:
-//! the cost of a running cluster is measured in `bench`.
+//! Measures how the ring scales, using the production code in a single process. It covers the layout planner and the
+//! encodings and deltas of layouts ([`maps`]), gossip among thousands of nodes on simulated time ([`gossip`]), load
+//! balance compared with the strategies of the Dynamo paper ([`balance`]), and connections and commands ([`rings`]). No
+//! servers run and no data is stored; `bench` measures the cost of a running cluster.
 
 pub mod balance;
 pub mod gossip;
 pub mod maps;
 pub mod rings;
 
-/// Nodes out of a hundred in each zone.
+/// The percentage of nodes in each zone.
 const ZONES: [usize; 5] = [40, 25, 15, 12, 8];
 
 fn zone(node: usize) -> usize {

@@ -1,4 +1,5 @@
-//! The cost of the planner and of layouts from 10 to 10,000 nodes with mixed weights in five zones of unequal size.
+//! Measures the cost of planning layouts (assignments of partitions to nodes) and of the layouts themselves, for 10 to
+//! 10,000 nodes with mixed weights in five zones of unequal size.
 
 use std::time::Instant;
 

@@ -1,5 +1,7 @@
-//! Extends `bench/rings` to sizes that one machine can't run, with the same three zones. Layouts, partners, intervals
-//! and concurrency come from the code that nodes run. The network is a model, and idle maintenance connections are ignored.
+//! Estimates the connection counts, ping rates and command latencies of large rings. This extends `bench/rings`, with
+//! the same three zones, to sizes that one machine can't run. Layouts, partners (nodes that share a partition),
+//! intervals and concurrency come from the production code. The network is a model, and idle maintenance connections
+//! are ignored.
 
 use std::{
     cmp::Reverse,
@@ -28,7 +30,7 @@ const SAMPLES: usize = 30;
 /// TCP, TLS, `hello`, and the call itself.
 const ROUND_TRIPS: u32 = 4;
 
-/// How long a node waits for a connection to a silent peer.
+/// How long a node waits for a connection to an unresponsive peer.
 const CONNECT_TIMEOUT_MS: u32 = 1_000;
 
 #[derive(Clone, Copy, Debug)]

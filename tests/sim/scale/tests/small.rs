@@ -1,5 +1,5 @@
-//! The figures of tests/sim/scale/README.md for smaller clusters: the limits for 10,000 nodes must hold for a few hundred,
-//! and the command that prints them must keep working.
+//! Runs the measurements of `tests/sim/scale/README.md` on smaller clusters. The limits for 10,000 nodes must hold for
+//! a few hundred, and the command that prints the tables must keep working.
 
 use std::process::Command;
 

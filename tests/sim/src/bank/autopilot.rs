@@ -1,4 +1,5 @@
-//! Staged plans for the failpoints of the autopilot: short runs with only the faults that each one needs.
+//! Simulation plans tailored to expose the bugs that failpoints inject into the autopilot (automatic ring changes).
+//! They are short runs with only the faults that each bug needs.
 
 use dynamo::{autopilot::Policy, bug::Bug};
 

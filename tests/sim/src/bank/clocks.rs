@@ -1,4 +1,5 @@
-//! Staged plans for the failpoints of locks and cluster time: three nodes, and strong keys whose values all expire.
+//! Simulation plans tailored to expose the bugs that failpoints inject into locks and cluster time (clock correction).
+//! They use three nodes, and strong keys whose values all expire.
 
 use dynamo::bug::Bug;
 

@@ -1,5 +1,5 @@
-//! Staged plans for the failpoints of counters, sets, maps, touches and groups. Each has only the operations and the faults
-//! that its mistake needs.
+//! Simulation plans tailored to expose the bugs that failpoints inject into counters, sets, maps, touches (TTL
+//! extensions) and groups. Each has only the operations and faults that its bug needs.
 
 use dynamo::{bug::Bug, crdt::retention::Bounds};
 
@@ -9,7 +9,7 @@ const ONE: Levels = Levels { one: 1, available: 0, quorum: 0, all: 0, explicit: 
 const AVAILABLE: Levels = Levels { one: 0, available: 1, ..ONE };
 const QUORUM: Levels = Levels { one: 0, quorum: 1, ..ONE };
 
-/// Updates of counters, sets and maps that add, and nothing else.
+/// A workload of only those counter, set and map updates that add.
 const ADDITIONS: Extended = Extended {
     typed_keys: 2,
     items: 0,
@@ -22,7 +22,7 @@ const ADDITIONS: Extended = Extended {
     bounds: Bounds::DEFAULT,
 };
 
-/// Attempts that end with an unknown outcome, and replicas that miss them.
+/// Faults that leave attempts with an unknown outcome, and make replicas miss them.
 const DOUBTS: &[(Fault, u32)] = &[(Fault::Loss, 100), (Fault::Stall, 100), (Fault::Isolate, 2_000)];
 
 /// `None` for the failpoints of other features.

@@ -1,4 +1,4 @@
-//! Staged plans for the failpoints of the change feed.
+//! Simulation plans tailored to expose the bugs that failpoints inject into the change feed.
 
 use dynamo::bug::Bug;
 

@@ -1,5 +1,6 @@
-//! Chooses the plans in which each failpoint can be detected: in a ring that does not change, in one that does, or with
-//! some faults more often than usual; or says why other tests detect it.
+//! Chooses the simulation plans that can expose each failpoint (a deliberately injected bug): a fixed ring, a changing
+//! ring, or higher rates of certain faults. For failpoints that the simulator can't detect, it lists the reason; other
+//! tests cover those.
 
 use dynamo::bug::Bug;
 
@@ -11,16 +12,16 @@ use crate::{
 
 const LOAD: &str = "it only adds load";
 
-/// What is missing arrives in other ways.
+/// The reason for a bug that other repair mechanisms compensate for.
 const COSTS: &str = "costs time but breaks no invariant while everything else works";
 
-/// Random schedules hardly ever reach it.
+/// The reason for a bug that random schedules hardly ever reach.
 const REMOVED_ON_THE_WAY: &str = "a partition's new owners must be force-removed while it can't be moved again";
 
-/// Random schedules hardly ever reach it.
+/// The reason for a bug that random schedules hardly ever reach.
 const COPIED_IN_BETWEEN: &str = "a majority must change or be repaired between two messages of one proposer";
 
-/// All nodes here run one program.
+/// The reason for a bug that needs mixed versions. All simulated nodes run the same one.
 const UPGRADES: &str = "upgrades have a simulation of their own, beside their rules";
 
 /// Random schedules hardly ever reach it.

@@ -1,5 +1,6 @@
-//! Staged plans for the failpoints of reaping. Their races are narrow, so these runs have many deletes, frequent
-//! audits, and only the faults that leave an old copy of a value where the failpoint overlooks it.
+//! Simulation plans tailored to expose the bugs that failpoints inject into reaping (tombstone purging). The races are
+//! narrow, so these runs have many deletes and frequent audits (the cluster-wide checks that precede a purge). They
+//! have only the faults that leave an old copy of a value where the bug overlooks it.
 
 use dynamo::bug::Bug;
 
@@ -21,7 +22,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             plan.levels = Levels { one: 0, available: 0, quorum: 2, all: 1, explicit: 0 };
             (plan.reaping.delays_removals, plan.partition_bits) = (true, 2);
             (plan.keys, plan.operations, plan.think_ms) = (16, 2_000, 400);
-            // Older clients set no fences, which would keep records from being reaped.
+            // Older clients set no write fences, which would keep records from being reaped.
             plan.strong.old_clients = plan.clients;
             &[(Fault::Delay, 100), (Fault::ClockJump, 300)]
         }
@@ -35,14 +36,15 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             (plan.keys, plan.think_ms, plan.timeout_ms, plan.limits.call_timeout_ms) = (20, 300, 12_000, 3_000);
             &[(Fault::Delay, 200)]
         }
-        // A hint is delivered between drain and fence, and a duplicate of it arrives after the removal.
+        // A hint is delivered between an audit's drain and its audit fence, and a duplicate of it arrives after the
+        // removal.
         Bug::OnlyPresentHintsNoted => {
             (plan.reaping.settle_ms, plan.repair.hints_every_ms, plan.repair.exchange_every_ms) =
                 (4_000, 10_000, 1_000);
             (plan.keys, plan.think_ms, plan.levels.available) = (30, 500, 100);
             &[(Fault::Delay, 700), (Fault::Duplicate, 750)]
         }
-        // A write that begins between drain and fence.
+        // A write that begins between an audit's drain and its audit fence.
         Bug::ConfirmAfterFence => {
             (plan.reaping.settle_ms, plan.repair.hints_every_ms, plan.keys) = (1_500, 3_000, 20);
             &[(Fault::Delay, 100), (Fault::Duplicate, 500)]

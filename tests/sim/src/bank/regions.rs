@@ -1,4 +1,5 @@
-//! Staged plans for the failpoints of regions: short runs with only the faults and operations that each one needs.
+//! Simulation plans tailored to expose the bugs that failpoints inject into multi-region replication. They are short
+//! runs with only the faults and operations that each bug needs.
 
 use control::regions::Config;
 use dynamo::bug::Bug;
@@ -9,7 +10,7 @@ const RING: RingShape = RingShape { founders: 3, replicas: 3, partition_bits: 1,
 
 const SINGLE_NODE: RingShape = RingShape { founders: 1, replicas: 1, is_healthy: true, ..RING };
 
-/// Votes that are committed only after a promotion has passed over their keys.
+/// Faults that delay the commit of votes until a promotion's anti-entropy pass has gone past their keys.
 const FLAPPING: &[(Fault, u32)] = &[(Fault::Promote, 150), (Fault::SlowDisk, 200)];
 
 /// Adapts the base plan to a group of failpoints.

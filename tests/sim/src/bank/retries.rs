@@ -1,4 +1,5 @@
-//! Plans for the failpoints of late attempts and of catching up.
+//! Simulation plans tailored to expose the bugs that failpoints inject into the handling of retried and delayed writes,
+//! and into how a coordinator catches up on writes that it has missed.
 
 use dynamo::{bug::Bug, version::guard::Memory};
 

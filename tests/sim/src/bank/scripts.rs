@@ -1,4 +1,5 @@
-//! Scripts for the failpoints that other safeguards hide in nearly all random runs. The seed only varies the delays.
+//! Scripted simulations for the injected bugs (failpoints) that other safeguards mask in nearly all random runs. The
+//! seed only varies the delays.
 
 use dynamo::bug::Bug;
 
@@ -18,8 +19,8 @@ pub(super) fn run(bug: Bug, seed: u64, is_shown: bool) -> Option<Run> {
     })
 }
 
-/// Only an audit tells the other nodes of a lock-out. Usually they are acceptors, which the leader tells at once, or a
-/// survey reaches them.
+/// Makes an audit the only way for the other nodes to learn of a lock-out. Usually they are acceptors, which the leader
+/// notifies at once, or a survey reaches them.
 fn lock_out_by_audit(world: &mut Simulation) {
     world.begin_script();
     world.set_reap_after(None);

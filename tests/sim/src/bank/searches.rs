@@ -1,4 +1,5 @@
-//! Searches: runs seeds with a failpoint until one breaks an invariant that holds in the same seed without it.
+//! Searches for a seed that detects an injected bug: runs seeds with the bug's failpoint enabled, until one violates an
+//! invariant that holds for the same seed without it.
 
 use std::{
     ops::Range,
@@ -18,7 +19,7 @@ use crate::{
     runs::{self, Run},
 };
 
-/// After so many seeds a failpoint counts as undetected.
+/// After this many seeds a failpoint counts as undetected.
 const SEEDS_MAX: u64 = 2_000;
 
 /// The first seeds of the searches for each failpoint, far apart; the median is reported.

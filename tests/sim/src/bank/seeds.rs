@@ -1,9 +1,9 @@
-//! For each failpoint a seed that detected it. When a seed does so no longer, because the machines have changed, the test
-//! of the bug bank searches for another one and prints it.
+//! A known seed for each failpoint (injected bug) with which the simulator detects it. When a change to the protocol
+//! code makes a seed stop working, the bug bank's test searches for another one and prints it.
 
 use dynamo::bug::Bug;
 
-/// A failpoint that is missing here is searched for from seed 0 on.
+/// For a failpoint that is not listed here, the search starts at seed 0.
 const SEEDS: &[(Bug, u64)] = &[
     (Bug::ReuseDotAfterForgetting, 0),
     (Bug::AcknowledgeBeforeDurable, 0),

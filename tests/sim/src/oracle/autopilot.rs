@@ -1,5 +1,6 @@
-//! Judges each layout that the autopilot proposes (I18). It compares the layout with its parent, and with what really
-//! happened: who asked for what, and who could reach whom. It uses none of the autopilot's rules, timers or settings.
+//! Checks each layout that the autopilot (automatic ring changes) proposes, for invariant I18. It compares the layout
+//! with the previous one and with what really happened: which changes were requested, and which nodes could reach each
+//! other. It is independent of the autopilot's rules, timers and settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ use dynamo::{
 /// The pairs of nodes that can complete a call in this round, in both orders. A running node reaches itself.
 pub type Links = BTreeSet<(NodeId, NodeId)>;
 
-/// What an operator has told the autopilot.
+/// An operator's instruction to the autopilot.
 #[derive(Clone, Copy, Debug)]
 pub enum Instruction {
     Pause(bool),

@@ -1,5 +1,5 @@
-//! Sets of dots of one key, as bits: a dot is numbered in the order in which it was minted. Plain sets are the simplest
-//! model of what a replica knows.
+//! A bit set of one key's dots (unique version IDs), which are numbered in order of creation. The oracle uses plain
+//! sets as the simplest model of what a replica knows.
 
 /// A set of dots, by their numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

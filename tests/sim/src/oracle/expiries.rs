@@ -1,6 +1,6 @@
-//! Touches: an expiry moves only to where a touch asked for it, and only while its value was live. Once a touch is
-//! acknowledged, every read of a majority sees the later expiry. That no touch undoes a delete follows from the invariants of
-//! versions, because it mints none for a plain value.
+//! Checks touches, the operations that extend a value's TTL. An expiry may move only to a time that a touch requested,
+//! and only while the value is live. Once a touch is acknowledged, every majority read must see the later expiry. A
+//! touch of a plain value creates no version, so the invariants on versions already ensure that it can't undo a delete.
 
 use std::collections::HashMap;
 
@@ -138,7 +138,7 @@ impl Oracle {
     pub(super) fn check_expiry(&mut self, key: KeyNumber, version: &Version) {
         let truth = &mut self.keys[key];
         let put = truth.numbers.get(&version.dot).map(|number| truth.minted[*number].op);
-        // A twin takes over the expiry of the revised version, which a touch may have extended.
+        // A duplicate inherits the expiry of the revised version, which a touch may have extended.
         let is_touched = truth.expiries.touches.iter().any(|(_, until, _)| *until == version.expires);
         let may_inherit = is_touched && put.is_some_and(|put| self.ops[put].dots.iter().nth(1).is_some());
         let mut revisions = truth.revisions.iter().filter(|revision| Some(revision.put) == put);
@@ -203,7 +203,7 @@ impl Oracle {
         for sibling in siblings {
             let truth = &self.keys[key];
             let shown = live.clone().filter(|(number, _)| truth.minted[*number].clock == sibling.clock);
-            // A joined state has the latest expiry of all. Plain values with one clock can't be told apart.
+            // A joined state has the latest expiry of all. Plain values with one clock can't be distinguished.
             let least = match truth.states {
                 Some(_) => live.clone().map(|(_, life)| life.low).max(),
                 None if truth.minted.iter().filter(|minting| minting.clock == sibling.clock).count() > 1 => None,

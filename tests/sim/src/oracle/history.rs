@@ -1,8 +1,9 @@
-//! Judges the plain puts and deletes of one key by what clients were told. A call is one write, however many attempts it
-//! took, and it may take effect only between its start and its acknowledgment.
+//! Checks the plain puts and deletes of one key against the responses that clients received. A call is one write,
+//! however many attempts it took, and it may take effect only between its start and its acknowledgment.
 //!
-//! Of the replicas, it knows only when a write was minted, pinned or forgotten, and whether the key has overflowed.
-//! That narrows the exemptions: a write that failed explains a missing value only if it was minted after it.
+//! The check knows little about the replicas: only when a write's version was created, when the write was pinned
+//! (recorded as retried) or forgotten, and whether the key has overflowed its limits. This makes the permitted
+//! exceptions narrower: a failed write explains a missing value only if its version was created after that value.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -331,7 +332,7 @@ impl History {
         if lost.is_revived && !survivors.is_empty() {
             return lost.lacks_fence();
         }
-        // Replacing one version of a write drops its twins, which may have replaced newer values than it has.
+        // Replacing one version of a write drops its duplicates, which may have replaced newer values than it has.
         let mut reach_us = survivors.iter().map(|write| self.reach_us(write)).max()?;
         let mut suspects = survivors.to_vec();
         for duplicate in self.writes.iter().filter(|write| write.mints > 1 && !std::ptr::eq(*write, lost)) {
@@ -361,7 +362,7 @@ impl History {
         })
     }
 
-    /// The last twin gives way to any sibling, and what it had replaced stays gone.
+    /// The last duplicate gives way to any sibling, and what it had replaced stays gone.
     fn excuse_cycle(&self, lost: &Write, survivors: &[&Write]) -> Option<Exemption> {
         let is_replaced = self.writes.iter().any(|by| by.was_last_duplicate && self.may_replace(by, lost));
         let has_sibling = survivors.iter().any(|it| !it.was_last_duplicate && it.last_minted_us >= lost.began_us);
@@ -422,7 +423,7 @@ impl Write {
         }
     }
 
-    /// Whether its coordinator must have had the fence and the pin of an earlier write.
+    /// Whether its coordinator must have had the write fence and the pin of an earlier write.
     fn has_read(&self, earlier: &Self) -> bool {
         let read = match &self.replaces {
             Replaces::Observed(observation) if observation.writer == Some(earlier.op_id) => self.acknowledged,

@@ -1,5 +1,5 @@
-//! Checks the replies of coordinators: acknowledgements against the disks, reads against everything acknowledged
-//! before, contexts against the versions that were returned with them.
+//! Checks the replies of coordinators. An acknowledgement must match what is on the disks, a read must reflect the
+//! writes acknowledged before it, and a causal context must match the versions that were returned with it.
 
 use std::{collections::BTreeSet, rc::Rc};
 

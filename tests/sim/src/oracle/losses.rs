@@ -1,31 +1,32 @@
-//! Force-removed nodes, and the losses that they may cause. By force-removing a node, an operator declares that its
-//! copies do not count any more; from that layout on, every node that knows it neither waits for the removed node, nor
-//! asks it, nor counts it.
+//! Tracks force-removed nodes, and decides which data losses they may cause. By force-removing a node, an operator
+//! declares that its copies no longer count. Every node that has the resulting layout stops waiting for it, querying it
+//! and counting it toward quorums.
 //!
-//! The remaining guarantee: of a configuration with force-removed owners, so many of the remaining owners must answer
-//! that two quorums have one of them in common, and that each intersects the remainder of every earlier majority
-//! ([`majority`]). So, as long as a majority of a configuration is left, nothing is lost, and none of the exceptions
-//! below applies. Once no majority is left, the quorum is all remaining owners, and these exceptions apply:
+//! A *configuration* is one set of owners of a partition; several are active while the partition moves. If some of its
+//! owners are force-removed, enough of the remaining ones must respond that any two quorums intersect, and that each
+//! intersects the remainder of every earlier majority ([`majority`]). So nothing is lost while a majority of the
+//! configuration remains. Otherwise, the quorum is all remaining owners, and these exceptions apply:
 //!
-//! * An acknowledged write that none of the remaining owners has in the configuration that *carries* the key is
-//!   **forsaken**: reads may miss it. The carrier is the oldest configuration that no row has retired. All views name
-//!   it, and newer configurations have its data once they are FULL, so whatever it still has is found in any case. If
-//!   one of the remaining owners has the write, all of them are asked, and reads must return it as before.
-//! * While a coordinator does not know of a force-removal, it may acknowledge a write, or answer a read, with removed
-//!   nodes only. Such a write is forsaken, and such a read must only return what its own nodes acknowledged. One that
-//!   counted a single remaining owner must meet all rules: nodes that know of the removal ask all of the remaining
-//!   owners.
-//! * A node that does not know of a force-removal may retire a configuration although owners of the next one were
-//!   removed. Writes that the remaining owners of that one do not have are forsaken, as if they had been missing when
-//!   the layout was decided.
-//! * A write whose only copies, records or hints, are on force-removed nodes is **abandoned**: the owners need not have
-//!   it at the end. So is one whose last other copy was handed to a removed node by a node that did not know of the
-//!   removal. Every other acknowledged write must be at all owners at the end, whichever node acknowledged it.
+//! * An acknowledged write is **forsaken**, meaning that reads may miss it, if no remaining owner in the key's
+//!   *carrier* has it. The carrier is the oldest configuration that no replica has retired. Every request includes it,
+//!   and newer configurations have its data once they are FULL (have finished copying), so whatever it still has is
+//!   always found. If one remaining owner has the write, reads must return it as before, because they query all of
+//!   them.
+//! * A coordinator that does not yet know of a force-removal may acknowledge a write, or answer a read, using only
+//!   removed nodes. Such a write is forsaken, and such a read need only return what those nodes acknowledged. A request
+//!   that counted even one remaining owner must meet all rules, because nodes that know of the removal query all
+//!   remaining owners.
+//! * A node that does not yet know of a force-removal may retire a configuration although owners of the next one were
+//!   removed. Writes that the remaining owners of the next one lack are forsaken, as if they had been missing when the
+//!   layout was decided.
+//! * A write whose only copies (records or hints) are on force-removed nodes is **abandoned**: the owners need not have
+//!   it at the end of the run. So is a write whose last other copy was handed off to a removed node by a node that did
+//!   not know of the removal. Every other acknowledged write must end up on all owners, whichever node acknowledged it.
 //!
-//! Faults like bit rot or a lost directory destroy a copy only if a node that is not force-removed has all of it. That
-//! node may leave, or be removed, before the damage is noticed. Then the record stays unreadable until an operator
-//! accepts the loss ([`Oracle::accept_loss`]): the versions that only damaged records had are abandoned and forsaken,
-//! and no others.
+//! Faults such as bit rot or a lost directory destroy a copy only if a node that is not force-removed has all of its
+//! data. That node may leave, or be removed, before the damage is detected. The record then stays unreadable until an
+//! operator accepts the loss ([`Oracle::accept_loss`]). Exactly the versions that only damaged records had are then
+//! abandoned and forsaken.
 
 use std::collections::BTreeSet;
 
@@ -37,12 +38,12 @@ use crate::exemption::Exemption;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Losses {
-    /// Each with the epoch of the layout that removed it, in the order of epochs.
+    /// The force-removed nodes, each with the epoch of the layout that removed it, in epoch order.
     nodes: Vec<(u64, usize)>,
 }
 
-/// How many of the remaining owners of a configuration are a quorum: any two quorums intersect, and each intersects the
-/// remainder of a majority of all owners, if there is one.
+/// The quorum size for a configuration of `all` owners, of which `left` remain. Any two quorums intersect, and each
+/// intersects the remainder of any majority of all owners, if there is a remainder.
 pub fn majority(all: usize, left: usize) -> usize {
     let lost = all - left;
     // The fewest that can remain of a majority of all.
@@ -75,8 +76,8 @@ impl Losses {
     }
 
     /// The lowest epoch at which an owner must have become FULL for these configurations, except the newest, to be
-    /// retired, as a node sees it that knows of these force-removals: an owner that was FULL before so many nodes were
-    /// removed may lack what is left there.
+    /// retired, as seen by a node that knows of these force-removals: an owner that was FULL before most of the owners
+    /// were removed may lack what is left there.
     pub(super) fn full_since(&self, sets: &[Configuration], lost: &BTreeSet<usize>) -> u64 {
         let newest = sets.last().map_or(0, |newest| newest.epoch);
         let is_reduced = |one: &&Configuration| one.is_bereft(lost) && one.left(lost).next().is_some();
@@ -98,8 +99,7 @@ impl Configuration {
         self.owners.iter().copied().filter(|owner| !lost.contains(owner))
     }
 
-    /// Whether so many were removed that they may have been a majority: then the others need not have what was
-    /// acknowledged at one.
+    /// Whether fewer than half of the owners remain. Those need not have a write that was acknowledged by a majority.
     pub(super) fn is_bereft(&self, lost: &BTreeSet<usize>) -> bool {
         2 * self.left(lost).count() < self.owners.len()
     }

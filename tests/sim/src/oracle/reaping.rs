@@ -1,8 +1,9 @@
-//! Checks removals, stripping and collapsing: none may lose a live value (I1), and no value that a removed record had
-//! replaced may be stored by a member of the ring afterwards (I3).
+//! Checks the ways in which nodes purge data: reaping (removing dead records), stripping (freeing expired values) and
+//! collapsing (dropping hidden values). None may lose a live value (invariant I1), and no member of the ring may later
+//! store a value that a removed record had replaced (I3).
 //!
-//! There is one exception. A write in doubt or without a limit that arrives after its key was reaped is a new write, with
-//! a new dot. That is allowed only after the grace period of the audit.
+//! There is one exception. If a write's outcome is unknown or it has no time limit, and it arrives after its key was
+//! reaped, it counts as a new write with a new version ID. That is allowed only after the grace period for reaping.
 
 use bytes::Bytes;
 use dynamo::{
@@ -153,7 +154,7 @@ impl Oracle {
         let Written { key, demand, new_write_from_ms: Some(from_ms), .. } = self.ops[op] else { return };
         self.seen.retried_after_reaping += 1;
         let (truth, limit) = (&self.keys[key], write.fencing.limit);
-        // Below a quorum, the fence of the retry may have been lost with its only disk.
+        // Below a quorum, the write fence of the retry may have been lost with its only disk.
         let has_lost_fence = truth.reaped_fence < limit && !truth.ownership.is_majority(&demand, Kind::Write);
         let is_excused = self.witnesses.confirmed_ms >= from_ms
             && (Exemption::RetryAfterReaping.excuses(!self.is_fenced(op))

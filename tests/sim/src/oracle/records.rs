@@ -1,4 +1,5 @@
-//! Checks what a record contains, once, when its bytes are first seen.
+//! Checks that each stored record contains exactly the versions that it should. A record is checked once, when the
+//! oracle first sees its bytes.
 
 use std::rc::Rc;
 
@@ -13,13 +14,13 @@ use crate::invariant::Invariant;
 
 #[derive(Debug, Default)]
 pub(super) struct Expected {
-    /// These must be there.
+    /// The versions that must be present.
     pub(super) must: Dots,
-    /// These belong to an operation with two versions, one of which was replaced: they may have been dropped or not.
+    /// Versions that may or may not have been dropped: their operation created two, and the other one was replaced.
     pub(super) may: Dots,
-    /// These were replaced.
+    /// The versions that were replaced.
     pub(super) gone: Dots,
-    /// These were in a record that was reaped, so a context may cover them although nothing has replaced them.
+    /// Versions of a record that was reaped. A context may cover them although nothing has replaced them.
     pub(super) reaped: Dots,
 }
 
@@ -84,7 +85,7 @@ impl Oracle {
         let mut may = Dots::default();
         for number in must.clone().iter() {
             let op = truth.minted[number].op;
-            // The versions of an update have no operation id, and so no twins.
+            // The versions of an update have no operation id, and so no duplicates.
             if self.ops[op].dots.iter().nth(1).is_none() || self.ops[op].entitled == Entitled::State {
                 continue;
             }

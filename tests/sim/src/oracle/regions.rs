@@ -1,5 +1,6 @@
-//! The oracle of runs with several regions. It tracks which nodes have stored each write, and which regions are owed it.
-//! The exact siblings of a record are left to the oracle of a single ring, since merging is the same everywhere.
+//! The correctness checker for multi-region runs. It tracks which nodes have stored each write, and which regions must
+//! receive it. Checking the exact siblings of a record is left to the single-ring oracle, since merging is the same
+//! everywhere.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +30,7 @@ use crate::{
     world::WALL_MS,
 };
 
-/// Updates of one key: each has a bit of a counter.
+/// The maximum number of updates of one key. Each is identified by one bit of a counter.
 const UPDATES_MAX: usize = 60;
 
 #[derive(Debug, Default)]
@@ -38,7 +39,7 @@ pub struct RegionOracle {
     pub violation: Option<Violation>,
     pub seen: Sometimes,
     pub rings: Vec<RingHistory>,
-    /// By version.
+    /// The lists of regions, by version.
     lists: BTreeMap<u64, RegionList>,
     keys: Vec<KeyHistory>,
     /// When a primary was last destroyed.

@@ -1,29 +1,30 @@
-//! What a strong bucket promises: every key has one value and one order of changes, and each operation takes effect at one
-//! moment between its request and its reply (linearizability).
+//! Checks that a strong bucket is linearizable: every key has one value and one order of changes, and each operation
+//! takes effect at one moment between its request and its reply.
 //!
-//! Clients write only what says whose place it takes: `DEPTH.ITSELF.PREVIOUS.`. So the values that anybody has seen must
-//! form one chain, and no operation may meet a place in it before one that an earlier operation has already seen. For
-//! writes of this kind that is all of linearizability, and takes no search.
+//! Every value that clients write names the value that it replaces, in the format `DEPTH.ITSELF.PREVIOUS.`. So all
+//! observed values must form a single chain, and no operation may see an earlier position in that chain than an earlier
+//! operation saw. For such writes, these two conditions are equivalent to linearizability, and checking them needs no
+//! search.
 
 use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 use dynamo::ident::OpId;
 
-/// A value's place in the chain of its key, and its name. The first place is 1; 0 is the absence of a value.
+/// A value's position in the chain of its key, and its name. The first position is 1; 0 means no value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
     pub depth: usize,
     pub name: String,
 }
 
-/// A write as its client has it in mind.
+/// A write as its client intends it.
 #[derive(Clone, Debug)]
 pub struct Change {
     /// What it replaces.
     pub previous: Link,
     pub name: String,
-    /// The highest place that had been seen when it was first requested.
+    /// The highest position that had been seen when it was first requested.
     began: usize,
     /// An earlier request may have stored it.
     is_unclear: bool,
@@ -36,7 +37,7 @@ struct Chain {
     /// The highest place that an operation has seen that has ended.
     seen: usize,
     contexts: HashMap<Bytes, Link>,
-    /// Writes whose clients were told that nothing was written.
+    /// Writes whose clients received an error saying that nothing was written.
     denied: BTreeSet<String>,
     /// Writes that were refused because of what they were to replace: that place, and the highest seen when they began.
     refused: Vec<(usize, usize)>,

@@ -1,4 +1,5 @@
-//! `expire` on plain values. It mints a dot but no version, and every read that knows this *revision* must apply its TTL.
+//! Checks the `expire` operation, which sets or shortens the TTL of a plain value. It creates a *revision*, which has a
+//! dot (version ID) but is not a new version. Every read that has seen a revision must apply its TTL.
 
 use dynamo::{
     operation::Action,
@@ -43,7 +44,8 @@ impl Oracle {
         let (truth, minting) = (&self.keys[key], &self.keys[key].minted[number]);
         let revisions = || truth.revisions.iter().filter(|it| it.put == minting.op && known.contains(it.number));
         revisions().next()?;
-        // A twin gets a revision only if it meets the revised version, and a context still covers what was reaped.
+        // A duplicate gets a revision only if it is merged with the revised version, and a context still covers what
+        // was reaped.
         let may_miss = self.ops[minting.op].dots.iter().nth(1).is_some() || truth.forgotten.contains(number);
         let latest = revisions().filter(|it| may_miss || revisions().all(|later| !later.known.contains(it.number)));
         let lives = latest.map(|it| it.expires).chain(may_miss.then_some(minting.expires)).map(Lifetime::exactly);

@@ -1,5 +1,7 @@
-//! Quorums across configurations (I11): the owners of each key in every decided layout, the state of every row over
-//! time, and whether the nodes draw the right conclusions. Kept by key, so that split partitions are no special case.
+//! Checks that quorums intersect while the ring changes (invariant I11). It tracks the owners of each key in every
+//! decided layout, and the history of each replica's *row* (its metadata for the partition, including which sets of
+//! owners are active). Against these, it verifies the conclusions that nodes draw. The state is kept per key, so that
+//! partition splits need no special handling.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -339,8 +341,8 @@ impl Oracle {
         }
     }
 
-    /// FULL means that a majority of every older active configuration was merged, each record as it was after its fence
-    /// or later. Force-removed nodes do not count, as far as the node knew of them.
+    /// FULL means that a majority of every older active configuration was merged, each record as it was after its view
+    /// fence or later. Force-removed nodes do not count, as far as the node knew of them.
     fn check_full(&mut self, node: usize, key: KeyNumber, (lo, _): ViewEpochs, full: u64, epoch: u64) {
         let truth = &self.keys[key];
         let ownership = &truth.ownership;

@@ -1,5 +1,6 @@
-//! Judges one key of one session: a read must know every version that the session has written or read, unless that
-//! version was really reaped. The client can only infer a reap.
+//! Checks read-your-writes and monotonic reads for one key of one client session. A read must reflect every version
+//! that the session has written or read, unless that version was really reaped (purged after a delete or expiry). The
+//! client can only infer that, but the oracle knows.
 
 use dynamo::{
     layout::Level,

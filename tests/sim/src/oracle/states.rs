@@ -1,8 +1,10 @@
-//! What a counter, set or map must hold, computed from the attempts of updates and from what each had seen. It shares no
-//! logic with `dynamo::crdt`: there are no shares, marks or resets here, only sets of attempts.
+//! A reference model for counters, sets and maps. It computes the values that they may hold from the attempts of all
+//! updates, and from what each attempt had seen. It uses only sets of attempts, and shares no logic or data structures
+//! with `dynamo::crdt`.
 //!
-//! An update counts once, however many attempts it had, and not at all if a removal has seen any of them. Where a state
-//! is allowed to forget ([`Bounds`]), the model finds out whether it can have done so, and only then accepts either result.
+//! An update counts once, however many attempts it took, and not at all if a removal has seen any of them. A real state
+//! may forget old updates to stay within its size limits ([`Bounds`]). The model works out whether that can have
+//! happened, and only then accepts either result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +17,7 @@ use crate::exemption::Exemption;
 /// With more possible totals than this, only the lowest and the highest are checked.
 const TOTALS_MAX: usize = 256;
 
-/// What can excuse a value, in the order in which they are tried.
+/// The exemptions that can excuse an unexpected value, in the order in which they are tried.
 const EXEMPTIONS: [Exemption; 3] = [Exemption::RetriedMapPut, Exemption::FenceNotSeen, Exemption::UpdateForgotten];
 
 /// Generous sizes of the parts of an encoded state.

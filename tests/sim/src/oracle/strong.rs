@@ -1,4 +1,5 @@
-//! Checks the calls on a strong key against a sequential register with expiry. It sees only what clients were told.
+//! Checks that the calls on a strong key are linearizable, against a sequential register with expiry. It sees only the
+//! responses that clients received.
 //!
 //! The key holds a number. Every put starts an *epoch* of its own, as a multiple of [`EPOCH`], and an increment adds 1.
 //! So a number identifies its put and the increments since. Epoch 0 counts from an absent key.
@@ -102,7 +103,7 @@ impl StrongHistory {
         self.calls.len() - 1
     }
 
-    /// A call has failed, and its client was told that nothing was written.
+    /// A call has failed, and its client received an error saying that nothing was written.
     pub fn deny(&mut self, call: usize) {
         self.calls[call].is_denied = true;
     }

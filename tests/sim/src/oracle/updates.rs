@@ -1,5 +1,5 @@
-//! Counters, sets and maps: follows each call of an application into the update that the client sends for it, and checks
-//! every state that is minted or read against the model of [`super::states`].
+//! Checks counters, sets and maps. It matches each application call to the update that the client sends for it, and
+//! checks every state that a replica creates or a read returns against the model in [`super::states`].
 //!
 //! An update is a write like any other, so the other invariants cover its acknowledgement, its durability, and the reads
 //! and removals that must see it.
@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{exemption::Exemption, invariant::Invariant};
 
-/// Most versions that an update leaves: its own, and some of earlier lives.
+/// The maximum number of versions that an update leaves: its own, and some expired ones.
 const VERSIONS_MAX: usize = 4;
 
 /// The calls of applications. Each makes one change.
@@ -75,7 +75,7 @@ impl Oracle {
         *self.calls.generations.entry(node).or_default() += 1;
     }
 
-    /// Whether a client has asked for this change since then. Two such calls could not be told apart in an update.
+    /// Whether a client has asked for this change since then. Two such calls could not be distinguished in an update.
     pub fn has_called(&self, client: usize, key: KeyNumber, change: &Change, since_us: u64) -> bool {
         self.call_of(client, key, change).is_some_and(|call| self.calls.calls[call].began_us >= since_us)
     }
@@ -139,7 +139,7 @@ impl Oracle {
             Action::Update { .. } => self.calls.calls[call].op,
             Action::Get { .. } | Action::PutIfAbsent { .. } | Action::Increment { .. } | Action::Touch { .. } => None,
         };
-        // Nothing fences the attempts of an earlier call that failed.
+        // No write fence rejects the attempts of an earlier call that failed.
         if let Some(op) = op.filter(|op| self.ops[*op].status == WriteStatus::Open) {
             self.calls.confirmed.entry(op).or_insert((self.now_us, is_released));
         }

@@ -1,4 +1,5 @@
-//! The life of a write: requested, minted, merged, committed, acknowledged or denied.
+//! Tracks each write in the oracle (the simulator's checker) through its stages: requested, given a version, merged,
+//! committed, and acknowledged or rejected.
 
 use std::rc::Rc;
 
@@ -19,7 +20,7 @@ use crate::{exemption::Exemption, invariant::Invariant};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientResult {
     Stored,
-    /// It failed, and may be stored all the same.
+    /// It failed, but may have been stored anyway.
     Unclear,
     /// It failed, and nothing was stored.
     Denied,
@@ -230,7 +231,7 @@ impl Oracle {
         }
         self.keys[key].held[node] = known;
         if record.is_none() {
-            // The record was handed over or reaped: this node does not answer for it any more.
+            // The record was handed off or reaped: this node is no longer responsible for it.
             self.keys[key].acknowledgements.iter_mut().for_each(|known| known.owners &= !(1 << node));
         }
     }

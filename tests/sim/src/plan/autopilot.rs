@@ -1,5 +1,5 @@
-//! What only runs with the autopilot draw: its policy, and the requests and outages that it reacts to. The numbers are
-//! from a stream of their own, so other runs do not depend on them.
+//! Generates the parameters of simulation runs with the autopilot (automatic ring changes): its policy, and the
+//! requests and outages that it reacts to. They come from a separate random stream, so they don't affect other runs.
 
 use dynamo::autopilot::Policy;
 

@@ -1,5 +1,6 @@
-//! How the nodes of a run keep time. The numbers are from a stream of their own, so the rest of a plan does not depend on
-//! them.
+//! Generates the clock parameters of a simulation run: which clocks fail, and whether nodes correct theirs by cluster
+//! time (the median of the nodes' clocks). They come from a separate random stream, so they don't affect the rest of
+//! the plan.
 
 use dynamo::cluster_time::TOLERANCE_MS;
 

@@ -1,5 +1,5 @@
-//! What only extended runs draw: counters, sets and maps, touches, and groups. The numbers are from a stream of their own, so
-//! other runs do not depend on them.
+//! Generates the parameters of *extended* simulation runs, whose clients also use counters, sets, maps, touches (TTL
+//! extensions) and groups. They come from a separate random stream, so they don't affect other runs.
 
 use dynamo::crdt::retention::Bounds;
 
@@ -10,15 +10,15 @@ const STREAM: u64 = 0xe87e;
 const EXPIRE_STREAM: u64 = 0xe87f;
 const COLD_STREAM: u64 = 0xe880;
 
-/// Fewer than in other runs, because every update rewrites a whole state.
+/// The number of operations. It is lower than in other runs, because every update rewrites a whole state.
 const OPERATIONS: u32 = 300;
 
-/// Rates are out of a thousand operations.
+/// The workload of an extended run. Rates are per thousand operations.
 #[derive(Clone, Copy, Debug)]
 pub struct Extended {
-    /// The first so many keys are counters, sets and maps, in turn.
+    /// The number of keys, from the first on, that are counters, sets and maps in turn.
     pub typed_keys: usize,
-    /// The next so many are items of groups.
+    /// The number of keys after those that are items of groups.
     pub items: usize,
     /// Operations on counters, sets and maps.
     pub typed: u32,
@@ -80,7 +80,7 @@ impl Plan {
             self.keys = extended.typed_keys + extended.items + self.keys.min(4);
             // Updates are combined only while one of their key is in flight.
             self.strong.overlaps = random.chance(300);
-            // A state needs more room than a plain value. Tiny limits still refuse some updates.
+            // A state needs more space than a plain value. Tiny limits still refuse some updates.
             self.limits.value_bytes_max *= 10;
             self.limits.hint_bytes_max *= 4;
             if extended.touches > 0 {

@@ -1,4 +1,5 @@
-//! The faults that a run may have, by name, so that a failing run can be repeated without one of them.
+//! The kinds of faults that the simulator can inject. Each has a name, so that a failing run can be repeated without
+//! it.
 
 use crate::random::Random;
 

@@ -1,4 +1,5 @@
-//! The change feed of a run. Its reads repair keys and could hide other faults, so half of the runs have none.
+//! The change feed parameters of a simulation run. The feed's reads trigger read repair, which could hide other bugs,
+//! so half of the runs have no feed.
 
 use super::Plan;
 use crate::random::Random;

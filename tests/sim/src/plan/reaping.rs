@@ -1,4 +1,5 @@
-//! How a run reaps. The numbers are from a stream of their own, so the rest of a plan does not depend on them.
+//! Generates the reaping (tombstone purging) parameters of a simulation run. They come from a separate random stream,
+//! so they don't affect the rest of the plan.
 
 use super::{Fault, KeyKind, Plan};
 use crate::random::Random;
@@ -17,13 +18,13 @@ pub struct Reaping {
     pub lock_out_after_ms: u64,
     /// The mean time between two audits that operators request, which have no grace period.
     pub operator_every_ms: Option<u64>,
-    /// The pause between drain and fence.
+    /// The pause between an audit's drain and its audit fence.
     pub settle_ms: u64,
     /// Most records that a node lists in one audit.
     pub listed_max: usize,
     /// Whether [`Fault::Delay`] also hits requests to remove records, which ends their audit.
     pub delays_removals: bool,
-    /// A node whose clock is off by so many milliseconds.
+    /// A node whose clock is wrong, and its offset in milliseconds.
     pub wrong_clock: Option<(usize, i64)>,
     /// A node that is short of space, so that it frees values soon after they expire, and shrinks its caches.
     pub nearly_full: Option<usize>,

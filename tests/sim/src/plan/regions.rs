@@ -1,4 +1,5 @@
-//! Plans with several regions. The plan of each region's ring is derived from the plan of the run.
+//! Generates the parameters of multi-region simulation runs. Each region is a ring with its own plan, which is derived
+//! from the plan of the whole run.
 
 use control::regions::Config;
 use dynamo::operation::Address;
@@ -8,15 +9,16 @@ use crate::random::Random;
 
 const STREAM: u64 = 0x4e61;
 
-/// Keeps the rest of a plan independent of [`Fault::Rejoin`].
+/// A separate random stream, which keeps the rest of a plan independent of [`Fault::Rejoin`].
 const REJOIN_STREAM: u64 = 0x4e62;
 const FEATURES_STREAM: u64 = 0x4e63;
 const LWW_STREAM: u64 = 0x4e64;
 
-/// Most rings of a run.
+/// The maximum number of rings in a run.
 pub const RINGS_MAX: usize = 4;
 
-/// Losing a whole node needs the oracle of a single ring, and all replicators share one monotonic clock.
+/// The faults that multi-region runs omit. Checking the loss of a whole node needs the single-ring oracle, and all
+/// replicators share one monotonic clock.
 const EXCLUDED: [Fault; 4] = [Fault::Wipe, Fault::Restore, Fault::ForceRemove, Fault::ClockDrift];
 
 /// The mean time between scrubs in a ring whose disks corrupt records.
@@ -27,7 +29,7 @@ pub struct Regions {
     pub rings: Vec<RingShape>,
     /// In the plan of one ring, its position in `rings`.
     pub ring: usize,
-    /// The first so many rings are linked at the start. [`Fault::AddRegion`] adds the others.
+    /// The number of rings that are linked at the start. [`Fault::AddRegion`] adds the others.
     pub linked: usize,
     /// The one-way delay between regions.
     pub latency_ms: u64,

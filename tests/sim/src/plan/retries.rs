@@ -1,5 +1,5 @@
-//! Plans in which attempts of plain writes run late, and in which coordinators have missed writes. The numbers are from a
-//! stream of their own, so the rest of a plan does not depend on them.
+//! Generates simulation plans in which attempts of plain writes execute late, and in which coordinators have missed
+//! writes. The parameters come from a separate random stream, so they don't affect the rest of the plan.
 
 use dynamo::version::guard::PINS_MAX;
 
@@ -45,7 +45,7 @@ impl Plan {
                 *bound = random.between(1, 4) as usize;
             }
         }
-        // A twin returns only if both memories have dropped it.
+        // A duplicate returns only if the record has dropped both its pin and its entry among the overwritten writes.
         if memory.pins_max < PINS_MAX && random.chance(700) {
             memory.spent_max = memory.pins_max;
             self.faults.set(Fault::CrashAfterMint, Fault::CrashAfterMint.draw(random));

@@ -1,5 +1,6 @@
-//! What makes a run behave like a large ring: low thresholds, few fallbacks and long absences, or really many nodes. The
-//! numbers are from a stream of their own, so the rest of a plan does not depend on them.
+//! Generates the parameters that make a simulation run behave like a large cluster: either low size thresholds, few
+//! fallback nodes and long outages, or actually many nodes. They come from a separate random stream, so they don't
+//! affect the rest of the plan.
 
 use dynamo::custody::Custody;
 
@@ -57,7 +58,7 @@ impl Plan {
         self.resized(founders)
     }
 
-    /// This plan with a first ring of so many nodes, the product's thresholds, and nearly always a node away.
+    /// This plan with a first ring of the given size, the product's thresholds, and nearly always a node away.
     #[must_use]
     pub fn with_founders(mut self, founders: usize) -> Self {
         if self.workload != Workload::Sequential {

@@ -1,4 +1,5 @@
-//! What only runs with a strong bucket draw. The numbers are from a stream of their own, so other runs do not depend on them.
+//! Generates the parameters of simulation runs with a strong (linearizable) bucket. They come from a separate random
+//! stream, so they don't affect other runs.
 
 use dynamo::version::applied::LANES_MAX;
 
@@ -12,9 +13,11 @@ pub struct Strong {
     /// Whether keys hold numbers that clients put, increment and delete ([`crate::oracle::strong`]). Otherwise clients replace
     /// what they have read ([`crate::oracle::registers`]).
     pub has_numbers: bool,
-    /// Lanes that a register remembers. With few, it forgets all the time.
+    /// How many lanes (sequences of one client's writes) a register remembers. With a low limit, it forgets them
+    /// constantly.
     pub lanes_max: usize,
-    /// The first so many clients are older ones, which stamp nothing. Nothing is reaped then: their late duplicates may return.
+    /// The number of clients, from the first on, that act like an older release and put no stamps on their writes. If
+    /// there are any and keys hold numbers, nothing is reaped, because their late duplicates could return.
     pub old_clients: usize,
     /// Whether a client starts operations while others of its own are in flight.
     pub overlaps: bool,

@@ -1,5 +1,6 @@
-//! An application that uses a session, scans buckets and empties them, with the real client above the first client's
-//! engine. Unlike a real owner, a simulated one leaves the deletes that it has selected to that engine.
+//! A simulated application that uses a session, scans buckets and empties them, through the real client library on top
+//! of the first simulated client's engine. When a bucket is emptied, a simulated owner only selects the deletes and
+//! leaves them to that engine, whereas a real owner executes them itself.
 
 use std::{cell::RefMut, pin::pin, rc::Rc, time::Duration};
 
@@ -35,10 +36,10 @@ use crate::{
     oracle::{KeyNumber, sessions::SessionHistory},
 };
 
-/// Few, so that partitions have several pages.
+/// The records per page of a scan: few, so that partitions have several pages.
 const CHUNK_RECORDS: usize = 3;
 
-/// Few, so that the session reads a key again before its replicas agree.
+/// The keys that the session uses: few, so that it reads a key again before its replicas agree.
 const SESSION_KEYS: usize = 3;
 
 struct Application {

@@ -1,5 +1,6 @@
-//! Runs the real autopilot on every node, in rounds that all nodes share. Each round draws the links that work. Calls
-//! for reports use those and take no time, so that the oracle knows exactly who could reach whom. Votes use the network.
+//! Runs the real autopilot (automatic ring changes) on every simulated node, in synchronized rounds. Each round
+//! randomly chooses which links work. Requests for status reports use those links and take no time, so that the oracle
+//! knows exactly which nodes could reach each other. Paxos votes use the simulated network.
 
 mod incidents;
 pub(super) mod liveness;

@@ -1,4 +1,5 @@
-//! Maintenance: the real scheduler of each node, its requests to other nodes, and the scrub of all records.
+//! Runs background maintenance in the simulator: each node's real maintenance scheduler, its requests to other nodes,
+//! and the scrub that checks all records for corruption.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -21,7 +22,7 @@ use super::{
 };
 use crate::invariant::Invariant;
 
-/// Most inputs of a scheduler at one instant; more means that it keeps itself busy.
+/// The maximum number of inputs to a scheduler at one instant; more means that it is in a busy loop.
 const STEPS_AT_ONCE_MAX: u32 = 20_000;
 
 /// A few records are enough to exceed this limit.
@@ -76,7 +77,7 @@ impl World {
         self.arm(node);
     }
 
-    /// Carries out a request of a node's maintenance; returns the answer if there is one at once.
+    /// Executes a request of a node's maintenance; returns the answer if there is one at once.
     fn execute_ask(&mut self, node: usize, call: CallId, ask: RoundRequest) -> Option<RoundAnswer> {
         let caller = Caller::Maintenance(call);
         match ask {

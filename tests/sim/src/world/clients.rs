@@ -1,5 +1,5 @@
-//! Clients: each drives the real client engine, follows the mix of its plan, keeps contexts, old ones too, and retries
-//! failed writes with the same operation id.
+//! Simulated clients. Each drives the real client engine with the operation mix of the run's plan, keeps the causal
+//! contexts that it receives (including stale ones), and retries failed writes with the same operation id.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Drives the real [`ClusterTime`] as the server does: pings carry samples over the network, and requests wait while the
-//! time is in doubt. [`faults`] makes one node's clock fail.
+//! Simulates clock synchronization by driving the real [`ClusterTime`] as the server does. Pings carry clock samples
+//! over the network, and requests wait while a node is unsure of its time. [`faults`] makes one node's clock fail.
 
 mod faults;
 

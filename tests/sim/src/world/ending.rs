@@ -1,6 +1,6 @@
-//! The second phase: the faults have ended, every node that can run does, and within a limited time every owner must
-//! have the same records, every hint with a reachable target must be delivered, every unreadable record must be
-//! rebuilt, and no repair may be left.
+//! The second and final phase of a simulation run, which checks convergence. Faults have ended, and every node that can
+//! run is running. Within a time limit, all owners must have the same records, every hint with a reachable target must
+//! be delivered, every unreadable record must be rebuilt, and no repair may remain.
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
@@ -80,7 +80,7 @@ impl Simulation {
             }
             self.judge_end();
         }
-        // A sync counts what it has repaired when it hears of it.
+        // A sync counts what it has repaired when it receives the reply.
         self.run_for(1_000);
         let repairs = self.repairs();
         for node in 0..self.plan.nodes {

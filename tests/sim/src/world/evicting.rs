@@ -1,5 +1,6 @@
-//! The operations that reapers issue: evictions from cache buckets, and rounds that strip or settle strong keys. The
-//! oracles judge an eviction like a client's read and delete. This adds the check that it takes the right entry (I32).
+//! Simulates the operations that a node's reaper (its tombstone purging task) issues: evictions from cache buckets, and
+//! Paxos rounds that free the expired values of strong keys or settle their state. The oracles check an eviction like a
+//! client's read and delete. This module adds the check that it deletes the right entry (invariant I32).
 
 use std::collections::BTreeMap;
 
@@ -73,7 +74,8 @@ impl World {
         }
     }
 
-    /// Gives a delete its id, and announces an eviction. No oracle hears of the other deletes: they must change no read.
+    /// Gives a delete its id, and announces an eviction. The other deletes are not reported to any oracle, because they
+    /// must not affect any read.
     pub(super) fn issue(&mut self, node: usize, mut operation: Operation) -> Issued {
         let (key, outcome, mut call) = (self.oracle.number(&operation.address.store_key), Promise::new(), None);
         let (client, now) = (self.random.draw() | 1, hlc::clock_of(self.nodes[node].wall_ms(self.now_us)));

@@ -1,4 +1,5 @@
-//! The operations of extended runs: updates and reads of counters, sets and maps, touches, and `expire`.
+//! Generates the additional client operations of *extended* simulation runs: updates and reads of counters, sets and
+//! maps, and the TTL changes `touch` and `expire`.
 
 use bytes::Bytes;
 use dynamo::{
@@ -15,7 +16,7 @@ use dynamo::{
 use super::World;
 use crate::{oracle::is_expire, plan::Extended, trace::Short};
 
-/// Members of a set, and fields of a map: few, so that changes of one meet.
+/// The number of members of a set and of fields of a map: few, so that concurrent changes often affect the same one.
 const MEMBERS: u64 = 6;
 const FIELDS: u64 = 3;
 

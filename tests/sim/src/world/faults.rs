@@ -1,5 +1,5 @@
-//! Injects faults and ends them. No fault destroys data that the cluster has to keep: before a copy is destroyed, the
-//! oracle checks that another owner has all of it. Then every loss is a bug.
+//! Injects and heals faults in the simulated cluster. No fault destroys data that the cluster has to keep: before a
+//! copy is destroyed, the oracle checks that another owner has all of it. So every loss is a bug.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -1,7 +1,8 @@
-//! Consumers of the change feed: the real state machine, whose reads go through the real coordinators. Their calls are
-//! delayed and lost, and they crash and resume from a token that they have saved together with their mirror.
+//! Simulated consumers of the change feed. They run the real state machine, and their reads go through the real
+//! coordinators. Their calls may be delayed or lost. They also crash, and resume from a token that they saved together
+//! with their *mirror*, the copy of the data that they build from the feed.
 //!
-//! They rest while the cluster converges, so that their reads do not stand in for repair.
+//! They pause while the cluster converges, so that their reads can't mask a failure to repair.
 
 mod checks;
 mod logs;

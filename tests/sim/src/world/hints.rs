@@ -1,4 +1,5 @@
-//! The writer of a node's hints: the real hint table, in transactions of its own.
+//! Simulates a node's hint storage for hinted handoff. It runs the real hint table, in transactions separate from those
+//! of records.
 
 use dynamo::{
     coordinator::Input,
@@ -129,7 +130,7 @@ impl World {
         self.arm_hint_writer(node);
     }
 
-    /// A crash while a commit of hints was under way: it may have reached the disk.
+    /// A crash while a commit of hints was in progress: it may have reached the disk.
     pub(super) fn crash_hints(&mut self, node: usize, keeping: Option<Keeping>) {
         if let Some(Keeping { hint_store, .. }) = keeping.filter(|_| self.random.chance(500)) {
             self.commit_hint_store(node, hint_store);

@@ -1,4 +1,4 @@
-//! A simulated process as the control plane's [`Host`].
+//! Implements [`Host`], the control plane's interface to its environment, for a simulated node process.
 
 mod peers;
 mod replica;

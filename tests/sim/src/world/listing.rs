@@ -1,7 +1,7 @@
-//! Clients that list groups at `quorum`, page by page. Owners select, and clients count and merge their lists, with the
-//! real code. Items on which the owners agree are judged as reads, and the others are read through the client's engine.
-//! Only the calls to the owners are the simulator's own: it asks all of them at once, and gives up a listing that no
-//! majority answers.
+//! Simulated clients that list the items of groups (keys stored together in sort order) at `quorum`, page by page. The
+//! real code selects the items on each owner, and counts and merges the owners' lists in the client. Items on which the
+//! owners agree are checked as reads, and the others are read through the client's engine. Only the calls to the owners
+//! are specific to the simulator: it queries all of them at once, and abandons a listing if no majority responds.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,6 @@
-//! Force-removals: of nodes with a lost directory, of nodes that are away and come back later, and of healthy ones.
-//! They are planned and decided like every other change ([`super::operators`]); the oracle knows what may be lost.
+//! Simulates force-removals (like `nodetool removenode`) of nodes that lost their data directory, of nodes that are
+//! down and return later, and of healthy nodes. They are planned and committed like any other ring change
+//! ([`super::operators`]), and the oracle knows which data may be lost.
 
 use std::sync::Arc;
 
@@ -81,7 +82,7 @@ impl World {
         self.plan.accepts_loss && self.plan.faults.rate(Fault::ForceRemove) > 0
     }
 
-    /// A node with a lost directory without which the ring can't become stable, after so many others were removed:
+    /// A node with a lost directory without which the ring can't become stable, after too many others were removed:
     /// `ring transfers` names it.
     pub(super) fn hopeless(&self) -> Option<Member> {
         let is_hopeless = |member: &&Member| match member.state {

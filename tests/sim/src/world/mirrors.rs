@@ -1,4 +1,5 @@
-//! The check that watches and feeds share: when writes have stopped, what a consumer has built equals the store.
+//! A check shared by watches and change feeds: once writes have stopped, the *mirror* that a consumer has built from
+//! the events must equal the store.
 
 use dynamo::{
     hlc,

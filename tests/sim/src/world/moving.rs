@@ -1,5 +1,6 @@
-//! Requests between nodes about partitions that move, and requests with a newer view than a row: those wait until the
-//! row has caught up.
+//! Simulates the requests between nodes about partitions that are moving to new owners. It also handles any request
+//! whose *view* (the partition's active sets of owners) is newer than the one in the replica's *row* (its metadata for
+//! the partition). Such a request waits until the row is updated.
 
 use dynamo::{
     coordinator::{CallId, Input, PeerCallResult},

@@ -1,5 +1,5 @@
-//! The network: delay, loss, duplication, reordering, damage, partitions in one or both directions, and links that
-//! delay all messages for a while.
+//! The simulated network. It injects delay, loss, duplication, reordering, corruption, one-way and two-way partitions,
+//! and links that temporarily delay all messages.
 
 use bytes::Bytes;
 use dynamo::{

@@ -1,4 +1,5 @@
-//! A node: a disk and clocks that outlive its process, and the process, which drives the real coordinator and replica.
+//! A simulated node. It consists of a disk and clocks, which survive restarts, and a process that drives the real
+//! coordinator and replica.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -297,7 +298,7 @@ impl World {
         self.watches.stopped(node, process.committing.is_some() || process.keeping.is_some() || process.has_failed);
         if let Some(committing) = process.committing {
             self.figures.sometimes.crash_in_commit += 1;
-            // The commit was under way: it may have reached the disk before the process died.
+            // The commit was in progress: it may have reached the disk before the process died.
             if self.random.chance(500) {
                 self.apply(node, &committing.changes);
                 self.log_for_feeds(node, committing.entries);

@@ -1,4 +1,5 @@
-//! Clients of strong keys that hold numbers: they put, increment, delete and take locks ([`crate::oracle::strong`]).
+//! Simulated clients for strong (linearizable) keys that hold numbers. They put, increment, delete and take locks, and
+//! [`crate::oracle::strong`] checks the results.
 
 use dynamo::operation::{Action, Basis, Consistency, Increment, Operation, Outcome, Reply, Waiter};
 use quorate::Error;
@@ -57,7 +58,7 @@ impl World {
         Operation { address: self.oracle.address(key).clone(), consistency: Consistency::default(), action }
     }
 
-    /// Tells the oracle of an operation; returns the number of its call.
+    /// Reports an operation to the oracle; returns the number of its call.
     pub(super) fn begin_number(&mut self, key: usize, action: &Action) -> usize {
         let intent = match action {
             Action::Get { .. } => Intent::Read,

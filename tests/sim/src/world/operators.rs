@@ -1,4 +1,5 @@
-//! Operators who change the ring with the real procedures: they stage changes, review the plan, and commit it.
+//! Simulated operators, who change the ring through the real procedures: they stage changes, review the plan, and
+//! commit it.
 
 use std::{rc::Rc, sync::Arc};
 
@@ -25,7 +26,7 @@ use super::{
 };
 use crate::{invariant::Invariant, plan::Fault};
 
-/// Most bits of partition numbers in a run.
+/// The maximum number of partition bits in a run.
 const BITS_MAX: u8 = 6;
 
 /// What an operator does with a plan.
@@ -252,7 +253,7 @@ impl World {
 /// Replaces what is staged. Returns `None` if the ring has changed, or other changes remain.
 async fn stage(host: &NodeHost, layout: &Layout, changes: &[Change]) -> Option<StagedPlan> {
     host.log(|| format!("an operator stages {changes:?}"));
-    // Clearing misses the changes with later stamps that only other nodes have. The first plan fetches those.
+    // Clearing misses the changes with later timestamps that only other nodes have. The first plan fetches those.
     for _ in 0..2 {
         host.world().schedule_cleanup();
         host.clear_staged().expect("tables are always saved");

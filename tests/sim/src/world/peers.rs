@@ -1,5 +1,5 @@
-//! Calls between nodes, and their view of each other: the server's circuit breaker decides when a peer counts as away,
-//! and a probe finds out when it is back.
+//! Simulates RPCs between nodes, and failure detection. The server's real circuit breaker decides when a peer counts as
+//! down, and a probe detects when it is back.
 
 use std::collections::VecDeque;
 

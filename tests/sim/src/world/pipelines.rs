@@ -1,4 +1,5 @@
-//! An application that makes many calls on one key without waiting for them, and checks that they keep their order.
+//! A simulated application that pipelines many calls on one key, without waiting for replies, and checks that they take
+//! effect in order.
 
 use std::rc::Rc;
 

@@ -1,4 +1,4 @@
-//! The event queue, ordered by time and, for the same time, by the order in which events were added.
+//! The simulator's event queue. Events are ordered by time, and those with the same time by insertion order.
 
 use std::{cmp::Reverse, collections::BinaryHeap, sync::Arc};
 
@@ -16,7 +16,7 @@ use dynamo::{
 use super::{FaultEnd, executor::Promise, host::Handler};
 use crate::plan::Fault;
 
-/// Nodes come first, then clients.
+/// The index of a node or client. Nodes come first, then clients.
 pub(super) type Party = usize;
 
 #[derive(Clone, Debug)]
@@ -95,7 +95,7 @@ pub(super) struct Message {
     pub(super) to: Party,
     /// The process that sent a request, or that an answer is for.
     pub(super) incarnation: u64,
-    /// Whether a duplicate is under way, so that a refusal of this copy says nothing about the other.
+    /// Whether a duplicate is in flight, so that a refusal of this copy says nothing about the other.
     pub(super) doubled: bool,
     pub(super) connection: Connection,
     pub(super) body: Body,

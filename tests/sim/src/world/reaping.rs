@@ -1,5 +1,6 @@
-//! What surrounds the real reaper: operators' settings and requests, the admission of peers' writes, and the checks of
-//! audits and lock-outs.
+//! The simulated environment of the real reaper, which purges tombstones. It provides operators' settings and requests,
+//! and decides whether peers' writes are admitted. It also checks audits (the cluster-wide searches for old copies that
+//! precede a purge) and lock-outs (the permanent rejection of a replaced node's data).
 
 use std::{collections::BTreeMap, rc::Rc};
 
@@ -203,7 +204,8 @@ impl World {
         }
     }
 
-    /// The worst moment for a restart: the node forgets its notes, and the leader may not notice before the fence.
+    /// The worst moment for a restart: the node forgets its notes, and the leader may not notice before the audit
+    /// fence.
     pub(super) fn drained(&mut self, node: usize) {
         let may_crash = self.is_stormy && self.plan.faults.rate(Fault::Crash) > 0;
         if may_crash && self.random.chance(self.plan.reaping.restarts) {
@@ -243,7 +245,7 @@ impl World {
         self.is_member(node) && !self.oracle.is_force_removed(node) && !self.locked_out.contains(&node)
     }
 
-    /// Checks all copies of a key that members would hand over or sync, after a replica has removed its record.
+    /// Checks all copies of a key that members would hand off or sync, after a replica has removed its record.
     pub(super) fn check_copies(&mut self, key: KeyNumber) {
         let (store_key, bits) = (self.oracle.address(key).store_key, self.newest().partition_bits);
         for node in self.audited() {
@@ -259,8 +261,8 @@ impl World {
         }
     }
 
-    /// A record is not due while its fence is far ahead. Instead of waiting, this sets the clocks to the first moment
-    /// at which all are due.
+    /// A record is not due while its write fence is far ahead. Instead of waiting, this sets the clocks to the first
+    /// moment at which all are due.
     pub(super) fn approach_fences(&mut self) {
         let records = self.nodes.iter().flat_map(|node| &node.disk.records);
         let objects = records.filter_map(|(key, bytes)| Some(record::decode(key, bytes).ok()?.object));

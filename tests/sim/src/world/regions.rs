@@ -1,5 +1,6 @@
-//! Several regions in one thread. Each ring is a [`World`] with its own events and faults, and each of its processes also
-//! runs the real [`Replicator`]. Replicators, clients and operators are tasks of one deterministic executor.
+//! Simulates several regions in one thread. Each region's ring is a [`World`] with its own events and faults, and each
+//! of its processes also runs the real cross-region [`Replicator`]. Replicators, clients and operators are tasks of one
+//! deterministic executor.
 
 use std::{
     cell::{Cell, RefCell, RefMut},
@@ -42,7 +43,7 @@ pub(super) use hooks::{Notice, RegionState};
 use host::SimHost;
 use links::Links;
 
-/// Most polls of tasks in a run; more means an endless loop.
+/// The maximum number of task polls in a run; more means an endless loop.
 const POLLS_MAX: u64 = 3_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,13 +52,13 @@ struct Place {
     node: usize,
 }
 
-/// No cell stays borrowed across an `await` or a call into a replicator.
+/// The state of a multi-region run. No cell stays borrowed across an `await` or a call into a replicator.
 struct Globe {
     plan: Plan,
     regions: Regions,
     rings: Vec<RefCell<Simulation>>,
     executor: Executor<Place>,
-    /// Of the running processes.
+    /// The replicators of the running processes.
     replicators: RefCell<BTreeMap<Place, Rc<Replicator<SimHost>>>>,
     links: RefCell<Links>,
     oracle: RefCell<RegionOracle>,

@@ -1,4 +1,5 @@
-//! Clients of a strong bucket: they replace what they have read, now or earlier, or write a key that has no value.
+//! Simulated clients of a strong (linearizable) bucket. They make conditional writes, which either replace a value that
+//! they have read (possibly a stale one), or create a key that has no value.
 
 use bytes::Bytes;
 use dynamo::{
@@ -10,7 +11,7 @@ use quorate::Error;
 use super::World;
 use crate::invariant::Invariant;
 
-/// The bucket in which majorities decide.
+/// The name of the strong bucket.
 pub(super) const BUCKET_STRONG: &str = "strong";
 
 impl World {
@@ -40,7 +41,8 @@ impl World {
         Operation { address, consistency: Consistency::default(), action }
     }
 
-    /// Compares the end of an operation with everything that was seen before; `began` is what had been seen at its begin.
+    /// Checks an operation's result against everything that was seen before. `began` is the latest position in the
+    /// key's chain of values that had been seen when the operation started.
     pub(super) fn judge_register(
         &mut self,
         client: usize,

@@ -1,6 +1,6 @@
-//! The ring of each node: the layouts it has, durably, how it learns of newer ones and fetches them, and how its rows,
-//! its coordinator and its maintenance follow. Node indexes are used in layouts only; in the simulation a node has a
-//! fixed number, and its id is that number plus one.
+//! Simulates how each node tracks the ring: it stores layouts durably, learns of newer ones and fetches them, and then
+//! updates its partition metadata (*rows*), its coordinator and its maintenance. Node indexes are used only in layouts.
+//! Elsewhere in the simulation a node has a fixed number, and its id is that number plus one.
 
 use std::sync::Arc;
 
@@ -92,7 +92,7 @@ impl World {
     }
 
     /// Brings a node's rows up to date with its ring, then its coordinator and its maintenance. A transaction that is
-    /// under way ends first.
+    /// in progress ends first.
     pub(super) fn follow(&mut self, node: usize) {
         let Some(process) = self.nodes[node].process.as_mut() else { return };
         if process.committing.is_some() || process.has_failed {

@@ -1,5 +1,5 @@
-//! Clusters that a test leads by hand: nothing happens in them except what the test does, and the work that this gives
-//! to their nodes. So a test can say which owners have a write, and what maintenance then costs.
+//! Helpers for scripted simulations, in which nothing happens except what the test does and the work that this causes
+//! on the nodes. A test can thus choose which owners have a write, and measure what maintenance then costs.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ const REQUEST_MS: u64 = 2_000;
 const START_MS: u64 = 2_000;
 
 impl Simulation {
-    /// The cluster of a plan, led by hand once its nodes have caught up.
+    /// Creates the cluster of a plan for a script, and lets its nodes catch up.
     pub fn scripted(plan: Plan) -> Self {
         let mut world = Self::new(plan, false);
         world.begin_script();

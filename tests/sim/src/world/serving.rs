@@ -1,5 +1,5 @@
-//! Requests of clients, and of nodes that forward for them, to a node's coordinator, and its replies: each is checked
-//! before it is sent.
+//! Delivers client requests, direct or forwarded by another node, to a simulated node's coordinator. Each reply is
+//! checked before it is sent.
 
 use dynamo::{
     cluster_time,

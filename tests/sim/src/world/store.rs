@@ -1,5 +1,6 @@
-//! A node's writer: applies the writes in its queue with the real replica, in one transaction, and answers when the
-//! commit has returned. Transactions take time, may fail in both ways, and are lost in a crash.
+//! A simulated node's storage writer. It applies the queued writes with the real replica code in one transaction, and
+//! responds when the commit has returned. Transactions take time, may fail with or without taking effect, and are lost
+//! in a crash.
 
 use bytes::Bytes;
 use dynamo::{

@@ -1,7 +1,8 @@
-//! Watchers: the real logs and the real merger. [`checks`] judges what they deliver.
+//! Simulated watchers (clients that stream every write), which use the real logs and the real code that merges them.
+//! [`checks`] verifies what they deliver.
 //!
-//! Watchers only observe. They send no messages and have random numbers of their own, so a seed is the same run with and
-//! without them. They lose links to single nodes, and go away and resume from their tokens.
+//! Watchers only observe. They send no messages and have their own random stream, so a seed gives the same run with or
+//! without them. They lose links to single nodes, and they disconnect and resume from their tokens.
 
 mod checks;
 

@@ -1,4 +1,4 @@
-//! One wrong clock among three is harmless, and needs no exemption.
+//! Tests that one wrong clock among three nodes is harmless, and needs no exception to the guarantees.
 
 use sim::{
     exemption::Exemption,

@@ -1,4 +1,4 @@
-//! The oracles excuse only what the manual admits.
+//! Tests that the simulator's checkers allow only those exceptions to the guarantees that the manual documents.
 
 use dynamo::version::guard::Memory;
 use sim::{
@@ -9,7 +9,7 @@ use sim::{
 
 #[test]
 fn a_duplicate_returns_as_a_sibling_only_after_pins_overflow() {
-    // Overflows, and reads that show a twin. The oracle checks that it replaces nothing.
+    // Overflows, and reads that show a duplicate. The oracle checks that it replaces nothing.
     let run = |seed, pins_max| {
         let plan = Plan { replicas: 3, expiring: 0, faults: Faults::NONE, reaping: Reaping::OFF, ..Plan::new(seed) };
         let mut plan = plan.hot(8);

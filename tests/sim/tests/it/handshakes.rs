@@ -1,4 +1,5 @@
-//! A client limits its writes even if it connects while the node is still confirming its time.
+//! Tests that a client puts time limits on its writes even if it connects while the node is still verifying its clock.
+//! Otherwise, a delayed attempt could restore data that was deleted and purged.
 
 use sim::{options::Options, runs};
 

@@ -1,4 +1,5 @@
-//! Lock-outs in a ring with custodians, while another node is always down.
+//! Scripted tests for locking out a replaced node (permanently rejecting its data) while some other node is always
+//! down. In these rings, only some nodes may hold a given partition's data: its *custodians*.
 
 use dynamo::{custody::Custody, departures::Departure, layout::NodeIndex};
 use sim::{

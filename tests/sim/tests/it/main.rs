@@ -1,4 +1,5 @@
-//! The simulator as tests: seeds, scripted maintenance, and its store against the real one.
+//! Integration tests that use the simulator: seeded random runs, scripted scenarios, and a comparison of the simulated
+//! store with the real one.
 
 mod clocks;
 mod exemptions;

@@ -1,5 +1,5 @@
-//! What maintenance does and says in clusters that these tests lead by hand: when it works, what it waits for, what it
-//! sends, and what operators see of it. That nothing is lost on the way is checked as in every run of the simulator.
+//! Scripted simulator tests for background maintenance: when it runs, what it waits for, what it sends, and what it
+//! reports to operators. As in every simulation, the oracle also checks that no data is lost.
 
 use std::collections::BTreeSet;
 
@@ -169,7 +169,7 @@ fn moving(keys: usize) -> Simulation {
     world
 }
 
-/// Lets time pass until the new node has got so many records.
+/// Lets time pass until the new node has received the given number of records.
 fn copy(world: &mut Simulation, records: u64) {
     let is_there = (0..10_000).any(|_| {
         world.pass(1);

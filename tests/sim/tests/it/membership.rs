@@ -1,4 +1,5 @@
-//! Scripted ring changes, departures and lock-outs, through the real control plane.
+//! Scripted simulator tests for ring changes, departing nodes and lock-outs (permanently rejecting a replaced node's
+//! data), through the real control plane.
 
 use dynamo::{
     autopilot::Policy, departures::Departure, ident::NodeId, layout::MemberState, operation, reap::Scope,
@@ -45,7 +46,7 @@ fn a_replaced_node_blocks_reaping_until_it_is_locked_out() {
     assert_eq!((world.departure(1, 2), world.records(0)), (Some(Departure::Replaced), 1));
     world.pass(15_000);
     assert_eq!([0, 1, 3].map(|node| world.departure(node, 2)), [Some(Departure::Rejected); 3]);
-    // Fences do not survive a restart, so only the lock-out is left.
+    // Audit fences do not survive a restart, so only the lock-out is left.
     for node in [0, 1, 3] {
         world.stop(node);
         world.start(node);
@@ -493,7 +494,7 @@ fn taking_a_node_back_clears_its_marks_on_the_acceptors() {
     let autopilot = Some(Policy { min_nodes: 3, join_delay_ms: 0, remove_dead_after_ms: None });
     let mut world = Simulation::scripted(Plan { autopilot, ..Plan::quiet((5, 4), 2, 1) });
     let join = Change::Join(world.newest().members[3].clone());
-    // It stays listed as leaving while it can't hand over.
+    // It stays listed as leaving while it can't hand off its data.
     world.stop(3);
     assert_eq!(world.change_ring(0, &[Change::Leave(id(3))]), Outcome::Committed);
     assert_eq!(world.change_ring(0, &[join]), Outcome::Committed);

@@ -1,6 +1,5 @@
-//! The simulated disk behaves like LMDB: one random script of writes runs on it and on a real LMDB store, and after
-//! every group both must have the same results and the same bytes, also after both were closed and opened again. The
-//! simulator depends on that.
+//! Tests that the simulated disk behaves like LMDB, which the simulator depends on. One random sequence of writes runs
+//! on both. After every batch they must have the same results and the same bytes, also after being closed and reopened.
 
 use std::{
     collections::BTreeMap,

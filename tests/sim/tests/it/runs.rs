@@ -1,5 +1,6 @@
-//! Runs of the simulator as tests: the same seed is the same run, a few hundred seeds break no invariant, and rare
-//! situations occur under plans that favor them. Single seeds that once found a fault are kept as well.
+//! Tests that run the simulator with random seeds: the same seed gives the same run, a few hundred seeds violate no
+//! invariant, and rare situations do occur under plans that favor them. Seeds that once found a bug are kept as
+//! regression tests.
 
 use std::collections::BTreeSet;
 
@@ -219,7 +220,7 @@ fn faults_have_names_that_are_understood() {
 }
 
 /// A node with a damaged hint must not loop: hinted handoff finds that hint, can't read it, and has to pause before it
-/// looks for hints again.
+/// checks for hints again.
 #[test]
 fn a_hint_that_cannot_be_read_does_not_keep_maintenance_busy() {
     let mut damaged = 0;

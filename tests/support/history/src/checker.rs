@@ -1,10 +1,10 @@
-//! Checks whether a history keeps the guarantees of the store, as seen by clients. Each key is checked by itself, since
-//! there are no guarantees across keys.
+//! Checks a history of client operations against the store's guarantees. Each key is checked separately, since there
+//! are no guarantees across keys.
 //!
-//! A value is *explained* by a reader's answer if it is among it, or if a chain of writes, each of which may have
-//! replaced the one before, leads from it to a value in the answer, or to a delete. Which write may have replaced which
-//! follows from contexts alone: a write with a context replaces the values that were returned with that context, and a
-//! write without one any write that had started before it ended.
+//! A read's result *explains* a value if it contains that value, or if a chain of writes leads from the value to one in
+//! the result or to a delete, where each write may have replaced the one before. Causal contexts alone determine which
+//! write may have replaced which. A write with a context replaces the values that were returned with that context, and
+//! a write without one may replace any write that started before it ended.
 
 mod hot_key;
 mod key;

@@ -1,10 +1,10 @@
-//! The operations of clients and their results, as a history in lines of JSON, and a checker that decides whether the
-//! store has kept its guarantees. One format for real processes, the simulator and clients in any language: this crate
+//! A JSON Lines format for histories of client operations and their results, and a checker that decides whether the
+//! store kept its guarantees. Real processes, the simulator and clients in any language share the format: this crate
 //! does not know how a history was recorded, and does not talk to a store.
 //!
-//! Every write has a number of its own, its *id*, which is also in the written value. So a value identifies its write,
-//! and the checker needs no model of the store: an acknowledged write must be found at the end, or a later write must
-//! have replaced it knowingly.
+//! Every write has a unique *id*, which is also part of the written value. So a value identifies its write, and the
+//! checker needs no model of the store: an acknowledged write must either be found at the end, or have been replaced by
+//! a later write that had seen it.
 
 mod checker;
 

@@ -1,9 +1,10 @@
-//! The commands of the fake cluster.
+//! Executes the JSON commands with which a test controls the fake cluster. An *act* is a scripted way in which a node
+//! responds to a call.
 //!
 //! | command | fields | what it does |
 //! |---|---|---|
 //! | `act` | `node`, `first` (acts), `then` (an act) | the next calls are answered by the acts of `first`, all later ones by `then` (`serve` by default) |
-//! | `publish` | `layout`, or `epoch` and `rotate` | every node serves this layout, or its present one with the owners rotated by so many nodes |
+//! | `publish` | `layout`, or `epoch` and `rotate` | every node serves this layout, or its present one with the owners rotated by `rotate` nodes |
 //! | `scans_fail` | `node`, `fail` | whether it refuses to list keys |
 //! | `link` | `node` | it reports that its ring is one of two regions |
 //! | `kill`, `restart` | `node` | its port refuses and its connections break; it listens again |

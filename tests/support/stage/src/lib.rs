@@ -1,8 +1,9 @@
-//! A small cluster of fake nodes inside a test or in a process of its own. Every node serves the real interface on a
-//! real port, with the data in one map in memory, handles calls as its script says, and records what it receives.
+//! A small cluster of fake nodes for testing clients, which runs inside a test or as a separate process. Every node
+//! serves the real RPC interface on a real port, handles calls as its script specifies, and records what it receives.
+//! The data is in a single in-memory map.
 //!
-//! It is not a model of a node: there is no replication, no durability, and levels have no effect. It tests clients: to
-//! which nodes operations go, how often, with which ids, and what the application receives.
+//! It does not model a real node: there is no replication or durability, and consistency levels have no effect. It
+//! shows which nodes a client sends operations to, how often and with which ids, and what the application receives.
 
 mod map;
 mod node;
@@ -27,7 +28,7 @@ pub use node::Node;
 
 #[derive(Clone, Debug)]
 pub enum Act {
-    /// Carries it out and answers.
+    /// Executes the call and responds.
     Serve,
     /// The same, a little later.
     ServeAfter(Duration),

@@ -1,5 +1,5 @@
-//! The data of the fake cluster, as simple as possible: a number for each write, and a context that is the highest
-//! number that was read. Nothing expires, and a context is not bound to its key.
+//! The fake cluster's in-memory data store, kept as simple as possible. Each write gets a sequence number, and a causal
+//! context is the highest number that was read. Nothing expires, and a context is not bound to its key.
 
 use std::{collections::BTreeMap, sync::Mutex};
 

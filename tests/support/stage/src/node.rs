@@ -59,7 +59,7 @@ impl Node {
         *self.control.script.lock().unwrap() = Box::new(script);
     }
 
-    /// Sets how it handles the first calls; after those it carries calls out.
+    /// Sets how it handles the first calls; after those it executes calls normally.
     pub fn first(&self, acts: impl IntoIterator<Item = Act>) {
         let mut acts = acts.into_iter().collect::<std::collections::VecDeque<_>>();
         self.script(move |_| acts.pop_front().unwrap_or(Act::Serve));

@@ -1,6 +1,7 @@
-//! The fake cluster's JSON notation: acts, errors, replies and layouts as a scenario writes them, and the received
-//! operations as a scenario reads them. Numbers of 64 bits are strings, because not every language's JSON can hold
-//! them. Anything unknown is an error that names it, so that a scenario with a typing error does not pass.
+//! The fake cluster's JSON notation. It parses the acts (scripted responses), errors, replies and layouts that a
+//! scenario specifies, and formats the received operations for the scenario to check. 64-bit numbers are strings,
+//! because not every language's JSON can hold them. Anything unknown is an error that names it, so that a scenario with
+//! a typo can't pass.
 
 use std::{collections::BTreeSet, time::Duration};
 

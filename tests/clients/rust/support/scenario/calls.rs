@@ -1,4 +1,4 @@
-//! The steps that are calls of the client: the method and its options.
+//! Executes the scenario steps that call the client: maps each step to a method and its options.
 
 use std::{sync::Arc, time::Duration};
 

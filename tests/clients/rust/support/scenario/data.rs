@@ -1,4 +1,4 @@
-//! The steps for counters, sets, maps, groups, TTLs, codecs and the management of buckets.
+//! Executes the scenario steps for counters, sets, maps, groups, TTLs, codecs and bucket management.
 
 use quorate::{Bucket, Client, ConflictRule, Error, Stored, types::Edit};
 use serde_json::{Value, json};

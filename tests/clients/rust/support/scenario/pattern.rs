@@ -1,14 +1,15 @@
-//! The notation of expected results and of bytes in scenarios. The tests of the clients in Python and Node have the
-//! same.
+//! Parses the notation for byte strings in scenarios, and matches results against expected ones. The Python and Node
+//! test suites implement the same notation.
 //!
-//! Bytes are `"text"`, `{"hex": "00ff"}` or `{"bytes": 16385}`: so many of a pattern that is the same everywhere.
+//! Bytes are written as `"text"`, `{"hex": "00ff"}` or `{"bytes": 16385}`. The last form means that many bytes of a
+//! fill pattern that is the same in every language.
 
 use serde_json::{Value, json};
 
-/// Longer bytes than this are shown as their number, if they are of the pattern.
+/// A longer byte string is shown as its length, if it consists of the fill pattern.
 const SHOWN_BYTES_MAX: usize = 64;
 
-/// The pattern: `length` bytes that show where they were cut or shifted.
+/// Returns `length` bytes of the fill pattern, which reveals where a value was truncated or shifted.
 pub(crate) fn fill(length: usize) -> Vec<u8> {
     (0..length).map(|at| ((at * 31 + length) % 251) as u8).collect()
 }

@@ -1,4 +1,5 @@
-//! The results of calls in the notation of scenarios. One notation for all clients, so that one expectation is enough.
+//! Converts the results of client calls to the JSON notation of scenarios. All clients use the same notation, so each
+//! step needs only one expected result.
 
 use quorate::{Change, Context, Error, Explanation, Found, Layout, Lookup, Receipt, Scanned, Sibling, Stats, Stored};
 use serde_json::{Value, json};

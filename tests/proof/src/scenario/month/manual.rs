@@ -1,4 +1,4 @@
-//! The commands shown in the operations guides. The operator in this scenario uses no others.
+//! Extracts the commands that the operations guides show. The operator in the "month" scenario may use no others.
 
 use std::collections::BTreeSet;
 

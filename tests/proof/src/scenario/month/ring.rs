@@ -1,4 +1,4 @@
-//! The true state of the ring at each moment, and the comparison with `status`.
+//! Tracks the true state of the ring during the "month" scenario, and checks the output of `quorate status` against it.
 
 use std::{
     collections::BTreeMap,
@@ -55,7 +55,7 @@ pub(super) struct Ring<'n> {
     /// The counters of the clients, and the client whose layout is read.
     tallies: Vec<Arc<Tally>>,
     client: Option<Client>,
-    /// Whether data is under way that can't arrive.
+    /// Whether a data transfer is in progress that can't finish.
     pub(super) is_moving: bool,
     /// How often `status` was compared with the truth, and how often it was worse.
     pub(super) looks: u64,
@@ -163,7 +163,7 @@ impl<'n> Ring<'n> {
         self.expect(away, waiting);
     }
 
-    /// Waits until `status` reports so many staged changes.
+    /// Waits until `status` reports `count` staged changes.
     pub(super) fn expect_staged(&self, count: usize) {
         self.site.wait_until(&format!("{count} changes are staged"), || {
             let (summary, _) = self.site.json(&format!("status --summary {TIMEOUT}"));

@@ -1,5 +1,5 @@
-//! The machines of the month: nodes on hosts of their own, and an administrator on another host. Every command and its
-//! output are recorded, to be read after a failure.
+//! The machines of the "month" scenario: one host for each node, and another for the administrator. Every command and
+//! its output are recorded, for debugging a failure.
 
 use std::{
     fs::{self, OpenOptions},
@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use super::manual::Manual;
 use crate::{changing::Ran, network::Network};
 
-/// The data directory of the documents. Each machine has a folder of its own for it.
+/// The data directory that the manual uses. Each machine maps it to a folder of its own.
 const DATA: &str = "/var/lib/quorate";
 
 /// A general timeout: far more than anything takes, since a test machine may be busy.
@@ -27,7 +27,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// The exit code of a command that the cluster refused.
 const EXIT_REFUSED: i32 = 8;
 
-/// How often an administrator may lose against another one. Each of two has one change to make.
+/// How often an administrator's commit may lose the race against another's. Each of the two has one change to make.
 const REFUSALS_MAX: u32 = 10;
 
 /// The interval of repeated checks.
@@ -51,7 +51,7 @@ struct Machine {
 }
 
 impl<'n> Site<'n> {
-    /// Empty machines: the first so many hosts of the network. The next host is the administrator's.
+    /// Creates empty machines on the first `machines` hosts of the network. The next host is the administrator's.
     pub(super) fn new(network: &'n Network, machines: usize) -> Self {
         Self {
             network,

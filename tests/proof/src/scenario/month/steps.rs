@@ -1,4 +1,4 @@
-//! The steps of the month, each named after its section in the operations guides (see `manual.rs`).
+//! The steps of the "month" scenario, each named after its section in the operations guides (see `manual.rs`).
 
 use std::{
     thread::{scope, sleep},
@@ -122,7 +122,7 @@ fn replace(ring: &mut Ring<'_>) {
     ring.site.network().connect_host(1, true);
     serve(ring, 1, &FIRST, "");
     ring.expect_soon(&["n2"], &["n2.2"]);
-    // The host is disconnected again when the others commit this, so that its data stays under way.
+    // The host is disconnected again when the others commit this, so that its data transfer stays in progress.
     let line = ring.site.plan().expect("what is staged makes a plan");
     ring.site.network().connect_host(1, false);
     ring.site.succeed(line.trim_end_matches(" --wait"));

@@ -1,9 +1,10 @@
-//! Replays the versions that clients have seen, in clock order, on a sequential register.
+//! Checks a strong key's history by replaying the versions that clients have seen, in clock order, on a sequential
+//! register.
 //!
-//! A call without a clock has no known position: a write in doubt, one that was replaced before it was acknowledged, or
-//! a read of an absent key. Real time confines it to a range of *gaps* between versions. Where a version does not follow
-//! from the one before it, such writes must fill the gap, each at most once. Taking the write whose range ends first is
-//! always safe, so there is no search.
+//! A call that returned no clock has no known position in that order: a write with an unknown outcome, a write that was
+//! replaced before it was acknowledged, or a read of an absent key. Its start and end times confine it to a range of
+//! *gaps* between versions. Where a version does not follow from the one before it, such writes must fill the gap, each
+//! at most once. It is always safe to pick the write whose range ends first, so no search is needed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,5 @@
-//! Histories that a sequential register with expiry allows, and ones that it does not.
+//! Tests for the checker of strong keys, with histories that a sequential register with expiry allows and ones that it
+//! does not.
 
 use super::{ClockError, EPOCH, Intent, NEVER, Response, StrongHistory};
 use crate::random::Random;

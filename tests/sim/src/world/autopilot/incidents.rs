@@ -1,4 +1,5 @@
-//! What the autopilot reacts to: the requests of nodes, the commands of operators, and outages that outlast its timers.
+//! Generates the events that the autopilot reacts to in a simulation: requests from nodes, commands from operators, and
+//! outages that outlast its timers.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Once the faults have ended, the autopilot must serve every request that its policy allows, without an operator (I19).
+//! Checks the liveness of the autopilot (invariant I19): once the faults have ended, it must execute every requested
+//! ring change that its policy allows, without help from an operator.
 
 use std::collections::BTreeSet;
 
@@ -23,14 +24,14 @@ use crate::{
     },
 };
 
-/// Longer than a process stays paused, so that all nodes hear the operators' last commands.
+/// Longer than a process stays paused, so that all nodes receive the operators' last commands.
 pub(in crate::world) const RESUME_MS: u64 = 6_000;
 
 /// Longer than a proposal may take.
 pub(in crate::world) const PROPOSAL_TIMEOUT_MS: u64 = 6_000;
 
 impl Simulation {
-    /// Waits for the autopilot to finish, then turns it off, so that the remaining checks see a ring at rest.
+    /// Waits for the autopilot to finish, then turns it off, so that the remaining checks see a stable ring.
     pub(in crate::world) fn finish_autopilot(&mut self) {
         if self.plan.autopilot.is_none() {
             return;
@@ -45,7 +46,7 @@ impl Simulation {
 }
 
 impl World {
-    /// Withdraws whatever operators have put in its way, and returns the time.
+    /// Cancels the operators' instructions that block the autopilot, and returns the time.
     pub(in crate::world) fn resume_autopilot(&mut self) -> u64 {
         if let Some(office) = self.last_office() {
             self.instruct(office, Instruction::Pause(false));

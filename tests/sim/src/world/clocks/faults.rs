@@ -1,6 +1,7 @@
-//! The faults of a single clock, and the check that they are harmless (I38).
+//! Injects faults into a single node's clock, and checks that they are harmless (invariant I38).
 //!
-//! No oracle excuses them. Instead, requests are kept from the node while it has the wrong time in a [`Window`].
+//! The checkers allow no exceptions for these faults. Instead, the simulator withholds requests from the node while its
+//! time is wrong during a [`Window`], the period after a start or resume in which it has not yet reached two peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! What a feed promises: order for each key, completeness when it has caught up, and resets only for a cause.
+//! Checks the guarantees of the change feed: each key's events are in order, a consumer that has caught up has missed
+//! nothing, and a consumer is reset only for a documented cause.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -142,8 +143,9 @@ impl World {
         Exemption::LostPrimary.excuses(self.feeds.has_lost_region && self.rule_of(key) == ConflictRule::Strong)
     }
 
-    /// Whether a node was force-removed since an epoch, some partition's owners can no longer tell what has changed, or
-    /// a minute has passed without an answer from its former owners. The removal of a corrupt record counts too.
+    /// Whether a node was force-removed since an epoch, some partition's owners can no longer determine what has
+    /// changed, or a minute has passed without an answer from its former owners. The removal of a corrupt record counts
+    /// too.
     fn justifies_reset(&self, consumer: &Consumer, epoch: u64) -> bool {
         if consumer.mirror.lost_key_us >= Some(consumer.mirror.complete_us) {
             return true;

@@ -1,4 +1,5 @@
-//! A node's side of the feed. The rules are those of [`dynamo::feed::log`]; only the storage is a model.
+//! Simulates the change logs from which a node serves the change feed. The logic is that of [`dynamo::feed::log`]; only
+//! the storage is a model.
 
 use std::collections::VecDeque;
 

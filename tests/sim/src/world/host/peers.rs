@@ -1,4 +1,5 @@
-//! The control plane's calls. A request and its reply are messages, and the callee serves it in a task of its own.
+//! Simulates the control plane's RPCs between nodes. A request and its reply are messages on the simulated network, and
+//! the callee serves each request in its own task.
 
 use std::{cell::Cell, fmt, pin::Pin, rc::Rc, time::Duration};
 
@@ -29,7 +30,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many of a thousand votes are followed by a crash of the acceptor.
 const ACCEPTOR_CRASHES: u32 = 60;
 
-/// What a message does when it arrives. It is told whether the process that it was sent to still runs.
+/// A callback that runs when a message arrives. It receives whether the destination process is still running.
 #[derive(Clone)]
 pub(in crate::world) struct Handler(Rc<Cell<Option<OnArrival>>>);
 

@@ -1,4 +1,5 @@
-//! The records, hints and replication of a simulated process, for its reaper.
+//! Gives the reaper (the task that purges tombstones) access to the records, hints and replication of a simulated
+//! process.
 
 use bytes::Bytes;
 use control::{Cache, ClusterState, Host, Replica, state::reaping::ReapState};
@@ -18,13 +19,13 @@ use futures_util::future::join_all;
 use super::NodeHost;
 use crate::world::{World, executor::Promise, node::Process, regions::Notice, serving::Asker, store::Origin};
 
-/// Most records of a page: few, so that partitions have several.
+/// The maximum number of records in a page: few, so that partitions have several.
 const PAGE_RECORDS: usize = 2;
 
 /// The first and the longest pause between two checks of a condition.
 const POLL_US: (u64, u64) = (1_000, 100_000);
 
-/// Attempts of a reaper's operation: enough for a timeout and a refusal by a fence.
+/// Attempts of a reaper's operation: enough for a timeout and a refusal by a write fence.
 const ATTEMPTS_MAX: usize = 3;
 
 impl NodeHost {

@@ -1,4 +1,4 @@
-//! The control plane's state in a simulated process, and its tables on the node's disk.
+//! Holds the control plane's state for a simulated process, and stores its tables on the node's simulated disk.
 
 use std::{
     cell::{Cell, RefCell, RefMut},
@@ -35,11 +35,12 @@ use crate::world::{Lent, World, ring::identity};
 /// All nodes run one release.
 const VERSION: ClusterVersion = ClusterVersion::NEWEST;
 
-/// Event handlers may use its tables and its ring. Only tasks may call what needs [`Self::world`].
+/// The control plane state of one process. Event handlers may use its tables and its ring. Only tasks may call methods
+/// that need [`Self::world`].
 pub(in crate::world) struct Control {
     pub(in crate::world) node: usize,
     pub(in crate::world) reaping: ReapState,
-    /// What the settings say, and since which clock.
+    /// The custody rule in the settings, and the clock at which it was set.
     pub(in crate::world) custody: Cell<(Custody, u64)>,
     /// The tasks that wait for a layout.
     pub(super) ring_waiters: RefCell<Vec<Waker>>,

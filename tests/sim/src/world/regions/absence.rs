@@ -1,4 +1,5 @@
-//! A script in which audits go on without a gateway, which then returns with a deleted value.
+//! A scripted multi-region test in which a gateway (a node that receives records from another region) is paused while a
+//! key is deleted and its tombstone is purged. The gateway is then sent the deleted value, which must not come back.
 
 use control::regions::{Call, Host, Origin, Query, Reply, Request};
 use dynamo::{
@@ -9,13 +10,14 @@ use dynamo::{
 
 use super::{Globe, Place};
 
-/// Long enough for a few audits that wait for a silent node.
+/// Long enough for a few audits that wait for an unresponsive node.
 const ABSENCE_MS: u64 = 180_000;
 
 const SETTLE_MS: u64 = 5_000;
 
 impl Globe {
-    /// Needs two regions, of which only this one has custodians.
+    /// Needs two regions. Only in `ring` are a partition's custodians (the nodes that may hold its data) a subset of
+    /// the nodes.
     pub(super) async fn pause_gateway(&self, ring: usize) {
         self.link_and_put(0).await;
         self.sleep(SETTLE_MS).await;

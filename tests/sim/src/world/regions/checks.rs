@@ -1,4 +1,5 @@
-//! The checks that look at the state of the rings: after passes, at each new list, and once the faults have ended.
+//! Checks the state of the rings in a multi-region run: after each anti-entropy pass between regions, whenever a new
+//! list of regions is decided, and once the faults have ended.
 
 use std::{cell::RefMut, collections::BTreeSet, rc::Rc};
 

@@ -1,5 +1,5 @@
-//! Clients that send each attempt to any node of any region, so contexts and retries cross regions. Only the
-//! [`FailoverClient`] uses the client engine.
+//! Simulated clients for multi-region runs. They send each attempt to any node of any region, so causal contexts and
+//! retries cross regions. Only the [`FailoverClient`] uses the real client engine.
 
 use std::rc::Rc;
 
@@ -33,7 +33,7 @@ use crate::{
 /// A local operation in a healthy ring takes a few commits. This is less than most round trips between regions.
 const LOCAL_US_MAX: u64 = 75_000;
 
-/// Attempts of a plain write: enough for a timeout, a refusal by a fence and a failover.
+/// Attempts of a plain write: enough for a timeout, a refusal by a write fence and a failover.
 const ATTEMPTS_MAX: usize = 4;
 
 /// The longest time that an attempt is stalled on its way.

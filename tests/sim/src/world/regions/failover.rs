@@ -1,5 +1,5 @@
-//! A client with the real engine and a session, which changes regions at random, also during an operation. How a real
-//! client detects an outage is left out.
+//! A simulated client that fails over between regions at random, even during an operation. It uses the real client
+//! engine and a session. It does not simulate how a real client detects an outage.
 
 use std::{
     cell::{Cell, RefCell},

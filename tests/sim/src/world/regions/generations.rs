@@ -1,4 +1,6 @@
-//! Scripts in which a region with a single acceptor could lose its generations or votes.
+//! Scripted tests in which a region with a single Paxos acceptor could lose state that the acceptor stores: its votes
+//! on the list of regions, or its *generations* (counters that reveal a region that was restored from old disk
+//! snapshots).
 
 use control::regions::{Call, Command, Origin, RegionList, Reply, Request, seal, sealed_epoch};
 use dynamo::{
@@ -47,7 +49,7 @@ impl Globe {
         self.ring(1).start(successor);
     }
 
-    /// The primary's acceptor accepts a list, which decides it, and is replaced before any other node hears of that.
+    /// The primary's acceptor accepts a list, which decides it, and is replaced before any other node learns of that.
     pub(super) async fn hand_over_vote(&self) {
         self.link_and_put(0).await;
         let acceptor = usize::from(self.ring(0).newest().electors[0].0);

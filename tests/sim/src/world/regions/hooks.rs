@@ -1,5 +1,6 @@
-//! What a ring does differently as a region: it stores the list, reports terms, and leaves notices for the replicators
-//! and for the oracle of all regions.
+//! The additional behavior of a simulated ring that is one of several regions. Its nodes store the list of regions, and
+//! report their *term* (a number that increases as the regions change). They also queue notifications for the
+//! cross-region replicators and for the multi-region oracle.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -26,9 +27,9 @@ use crate::{
 
 #[derive(Debug)]
 pub(in crate::world) struct RegionState {
-    /// By node.
+    /// The stored state of each node.
     pub(super) stored: Vec<Stored>,
-    /// Each with its node. They are handled before anything else happens.
+    /// Pending notifications, each with its node. They are handled before anything else happens.
     pub(in crate::world) notices: VecDeque<(usize, Notice)>,
 }
 

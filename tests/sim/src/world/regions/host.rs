@@ -1,4 +1,4 @@
-//! A simulated process as its replicator sees it.
+//! Implements the cross-region replicator's interface to its node, for a simulated process.
 
 use std::{
     cell::{RefCell, RefMut},

@@ -1,4 +1,5 @@
-//! Calls between replicators. Within a ring they suffer the faults of its network; between rings they have their own.
+//! Simulates RPCs between cross-region replicators. Calls within a region are subject to the faults of that ring's
+//! network; links between regions have faults of their own.
 
 use std::{fmt::Debug, rc::Rc};
 

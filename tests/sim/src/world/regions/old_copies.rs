@@ -1,4 +1,5 @@
-//! A region starts from copies of its disks that were taken, while it ran, before a key was deleted and reaped.
+//! A scripted test in which a region restarts from old disk snapshots. They were taken while it was running, before a
+//! key was deleted and its tombstone purged.
 
 use std::rc::Rc;
 

@@ -1,4 +1,5 @@
-//! Operators, who send commands to any node at any time, and the loss of whole regions.
+//! Simulated operators for multi-region runs, who send commands to any node at any time. This module also injects the
+//! loss of whole regions.
 
 use std::{rc::Rc, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Schedules that random faults hardly ever produce.
+//! Scripted multi-region tests, for sequences of events that random faults hardly ever produce.
 
 use std::rc::Rc;
 
@@ -50,7 +50,7 @@ impl Globe {
         self.run_strong(0, Intent::Read).await;
     }
 
-    /// Operators give up the third region, which keeps running, and the primary dies before it has removed it.
+    /// Operators force-remove the third region, which keeps running, and the primary dies before it has removed it.
     pub(super) async fn lose_primary_during_removal(&self) {
         self.link_and_put(0).await;
         let office = |ring| Place { ring, node: 0 };

@@ -1,5 +1,6 @@
-//! What a watch promises: every write that a majority acknowledged, none after the one that overwrote it, the state of
-//! the store in the end, and gaps only for a cause.
+//! Checks the guarantees of a watch. It must deliver every write that a majority acknowledged, never deliver a write
+//! after the one that overwrote it, and end up matching the store. It may report a gap (possibly missed writes) only
+//! for a documented cause.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,8 +1,8 @@
-//! Checks keys that many processes write at `quorum`, also without contexts, in O(n log n) time.
+//! Checks the history of hot keys, which many processes write at `quorum` with or without contexts, in O(n log n) time.
 //!
-//! Among hundreds of overlapping writes, some chain of replacements explains any answer. So this checker uses real
-//! time instead: a write is *overwritten* once another write that began after its acknowledgment is acknowledged. A
-//! write with a context begins with the read that returned it.
+//! Among hundreds of overlapping writes, some chain of replacements could explain any read result. So this checker uses
+//! real time instead: a write is *overwritten* once another write that began after its acknowledgment is acknowledged.
+//! A write with a context counts as beginning with the read that returned that context.
 
 use super::{
     Report, ViolationKind, by_key, check_inventions,
@@ -10,7 +10,8 @@ use super::{
 };
 use crate::{Event, Stage};
 
-/// How long after it failed an unclear write may still replace others. Each attempt has a time limit far below this.
+/// How long after its failure a write with an unknown outcome may still replace others. Each attempt has a time limit
+/// far below this.
 const UNCLEAR_GRACE_US: u64 = 10_000_000;
 
 /// The conflict rule of the keys in a history.

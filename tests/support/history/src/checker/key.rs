@@ -1,5 +1,5 @@
-//! The history of one key: its writes with what each may have replaced, its answered reads, and its replicas at the
-//! end.
+//! The history of one key, as the checker uses it: its writes and what each may have replaced, its successful reads,
+//! and the final contents of its replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! The checker on correct histories, made by a register without faults, and on the same ones with one change: a checker
-//! that accepts everything would be worthless.
+//! Tests for the history checker. It must accept the histories of a fault-free register, and reject the same histories
+//! after a single change that makes them wrong.
 
 use std::collections::{BTreeMap, BTreeSet};
 
