@@ -55,7 +55,7 @@ const CLUSTER: &str = "quorate";
 
 const KEYS: u64 = 150;
 
-/// Runs the month; a zone is cut off for so many seconds.
+/// Runs the month; a zone is cut off for `cut_seconds` seconds.
 pub fn month(settings: &Settings, cut_seconds: u64) -> Finding {
     let network = match Network::new(&HOSTS) {
         Ok(network) => network,
