@@ -20,10 +20,10 @@ pub enum Fault {
     Breaks,
 }
 
-/// The delay of [`Harm::Delay`]: more than a disk takes, less than any deadline.
+/// The delay of [`Fault::Delay`]: more than a disk takes, less than any deadline.
 const DELAY: std::time::Duration = std::time::Duration::from_millis(120);
 
-/// [`Harm::Breaks`] breaks a connection once in this many chunks.
+/// [`Fault::Breaks`] breaks a connection once in this many chunks.
 const BREAKS_ONE_IN: u32 = 400;
 
 impl Fault {
