@@ -1,4 +1,4 @@
-//! Link arguments for an addon.
+//! Build script that sets the linker arguments for a Node.js addon.
 
 fn main() {
     napi_build::setup();

@@ -1,4 +1,4 @@
-//! One client: the methods that TypeScript calls, and the answers that it drains.
+//! The native client object for Node.js. TypeScript calls its methods to submit requests and to drain their results.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -31,10 +31,10 @@ use crate::{
     settings::ConnectOptions,
 };
 
-/// The token of events. No call has it, because slots are numbered from 0.
+/// The token under which cluster events are delivered. No call has it, because call slots are numbered from 0.
 const EVENTS: u64 = u32::MAX as u64;
 
-/// How long one turn of the event loop polls the sockets: about what a node on the same machine takes.
+/// How long one event loop iteration polls the sockets: about the latency of a node on the same machine.
 const POLL_MAX: Duration = Duration::from_micros(50);
 
 /// The calls on a lock, in the order in which `../src/lock.ts` numbers them.
@@ -47,14 +47,14 @@ pub struct Native {
     settings: Option<ConnectOptions>,
     /// `None` before the client is connected; includes the last bucket that was used.
     connected: Option<Connected>,
-    /// The tickets of withdrawable calls.
+    /// The tickets of calls that can be canceled.
     tickets: HashMap<u64, Ticket>,
     /// Held only while TypeScript polls.
     lease: Option<Lease>,
     fresh: Vec<Ended>,
     ended: VecDeque<Ended>,
     writer: Writer,
-    /// Whether the last answer is still to be copied, because it did not fit.
+    /// Whether the last answer is still to be copied, because it did not fit in the caller's buffer.
     waits_for_room: bool,
 }
 

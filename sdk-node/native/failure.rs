@@ -1,4 +1,4 @@
-//! Errors as plain data, for the few functions that return them directly.
+//! Converts client errors into plain JavaScript objects, for the few native functions that return an error directly.
 
 use napi_derive::napi;
 use quorate::Error;

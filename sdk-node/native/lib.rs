@@ -1,7 +1,9 @@
-//! The Quorate client for Node: converts types and wakes the event loop. All decisions are made in the Rust client.
+//! The native addon of the Node.js client. It only converts types and wakes the event loop; all client logic is in the
+//! Rust client.
 //!
-//! Calls and answers are passed as bytes: the requests of one turn of the event loop are submitted together, and all answers that
-//! are there are drained together ([`request`], [`reply`]). Promises, signals and classes are in TypeScript, in `../src`.
+//! Requests and replies cross the language boundary as bytes, in batches: the requests of one event loop iteration are
+//! submitted together, and all available replies are drained together ([`request`], [`reply`]). Promises, abort signals
+//! and classes are implemented in TypeScript, in `../src`.
 
 mod client;
 mod codes {

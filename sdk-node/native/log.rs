@@ -1,5 +1,5 @@
-//! The client's log records, for every environment of the process that subscribes (the main thread, each worker): each drains the records
-//! that it has not seen.
+//! Forwards the Rust client's log records to JavaScript. Each Node.js environment that subscribes (the main thread or a
+//! worker) has its own queue of records to drain.
 
 use std::{
     mem,
@@ -14,7 +14,7 @@ use quorate::bridge::log::{self, Level, Record};
 /// The lowest level that is recorded.
 const LEVEL: Level = Level::DEBUG;
 
-/// Most records that wait for one environment. A flood of records repeats itself, so the rest is dropped.
+/// The most records queued for one environment. A flood of records is repetitive, so the excess is dropped.
 const RECORDS_MAX: usize = 4096;
 
 static LISTENERS: Mutex<Vec<Weak<Listener>>> = Mutex::new(Vec::new());

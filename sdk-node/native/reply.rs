@@ -1,5 +1,7 @@
-//! Encodes answers for `../src/reply.ts`. Numbers are little-endian. A large value is not copied among the others, where a reference to
-//! a small one would keep it in memory, but passed separately, in a buffer of its own.
+//! Encodes the results of calls in the binary format that `../src/reply.ts` decodes. Numbers are little-endian.
+//!
+//! Each large value is passed in a separate buffer. In the shared buffer, a reference to any small value would keep it
+//! in memory.
 
 mod view;
 
@@ -13,7 +15,7 @@ use crate::codes::Kind;
 /// Larger values are passed separately.
 const VALUE_BYTES_WITHIN: usize = 4096;
 
-/// Replaces a length: of a value that is passed separately, or of text that is missing.
+/// A sentinel in a length field, for a value that is passed separately or for absent text.
 const NOT_HERE: u32 = u32::MAX;
 
 /// The header of an answer: its length, its token, the number of separate values, its kind.

@@ -17,7 +17,7 @@ use crate::{
     settings::milliseconds,
 };
 
-/// Replaces a context's length if there is no context.
+/// A sentinel in the context's length field, for a request without a context.
 const NO_CONTEXT: u32 = u32::MAX;
 
 /// The length field before a request, which is included in the length.
@@ -37,7 +37,7 @@ const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
 pub(crate) struct Call {
     /// The token of the call in TypeScript and Rust.
     pub(crate) token: u64,
-    /// Whether the call can be withdrawn, so that its ticket is kept.
+    /// Whether the call can be canceled, in which case its ticket is kept.
     pub(crate) withdrawable: bool,
     pub(crate) target: Target,
     pub(crate) options: CallOptions,

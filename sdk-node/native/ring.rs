@@ -1,4 +1,4 @@
-//! The layout, converted for TypeScript.
+//! Converts the cluster layout (its nodes, partition count and replication factor) into objects for TypeScript.
 
 use napi::bindgen_prelude::BigInt;
 use napi_derive::napi;

@@ -1,4 +1,5 @@
-//! Sessions. A request names its own by a number, because it is encoded as bytes.
+//! Exposes read-your-writes sessions to TypeScript. Requests are encoded as bytes and can't hold an object, so they
+//! refer to a session by its number in a process-wide table.
 
 use std::{
     collections::HashMap,
@@ -11,7 +12,7 @@ use quorate::Session;
 
 use crate::failure::Failure;
 
-/// The sessions that TypeScript has.
+/// The sessions that TypeScript holds, by number.
 static SESSIONS: LazyLock<Mutex<Sessions>> = LazyLock::new(Mutex::default);
 
 #[derive(Default)]

@@ -1,4 +1,4 @@
-//! The settings of a client, as TypeScript passes them.
+//! Converts the connection options that TypeScript passes into a `Builder` for the Rust client.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -32,7 +32,7 @@ fn client_at_level(builder: Builder, level: u32) -> Builder {
     }
 }
 
-/// A time; 0 for none. A time too long for a `Duration` becomes the longest one.
+/// Converts milliseconds into a duration, and 0 into `None`. A value too large for a `Duration` saturates.
 pub(crate) fn milliseconds(milliseconds: f64) -> Option<Duration> {
     (milliseconds > 0.0).then(|| Duration::try_from_secs_f64(milliseconds / 1e3).unwrap_or(Duration::MAX))
 }

@@ -19,7 +19,8 @@ use crate::{
     values::{self, Names},
 };
 
-/// What the caller expects, where the answer alone does not say. Reads carry their keys for `DecodeError`.
+/// The Python type that the caller expects, where the answer alone does not determine it. Reads carry their keys for
+/// `DecodeError`.
 pub(crate) enum Shape {
     /// Whatever the answer is.
     Plain,

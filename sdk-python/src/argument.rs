@@ -1,5 +1,5 @@
-//! Converts arguments: keys and values from anything bytes-like, the options of a call, entries of batches. Wrong types
-//! raise `TypeError`, wrong values `InvalidRequestError`; both before anything was sent.
+//! Converts Python arguments into Rust types: keys and values (from any bytes-like object), call options and batch
+//! entries. A wrong type raises `TypeError` and a wrong value `InvalidRequestError`, both before anything is sent.
 
 use std::time::{Duration, SystemTime};
 

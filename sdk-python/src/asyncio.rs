@@ -1,9 +1,10 @@
-//! Waits for calls in an event loop: a future for each, and one wake for all answers that are there.
+//! Integrates the client with asyncio: each call returns a future, and one wakeup of the event loop resolves all
+//! futures whose results have arrived.
 //!
-//! Each running loop has one mailbox, whichever clients are used in it. I/O threads put answers into its outbox and
-//! raise its signal, which the loop watches like a socket; they never take the interpreter's lock. The loop then
-//! resolves the futures of all answers. The loop owns the mailbox through the descriptor or attribute that it watches:
-//! closing the loop drops the mailbox, and later answers are dropped.
+//! Each running loop has one mailbox, shared by all clients used in that loop. I/O threads add results to the mailbox's
+//! queue (an `Outbox`) and signal a file descriptor, which the loop watches like a socket, so they do not take the GIL.
+//! The loop owns the mailbox, through the descriptor that it watches or through an attribute. Closing the loop
+//! therefore drops the mailbox, and later results are discarded.
 
 mod calls;
 mod poller;
@@ -36,8 +37,8 @@ pub(crate) use signal::Signal;
 const LOOP_ATTRIBUTE: &str = "_quorate_mailbox";
 
 thread_local! {
-    /// The mailboxes of the loops of this thread, by the address of the loop. A mailbox lives no longer than its loop,
-    /// which owns it, so an address with a living mailbox is the address of that loop and of no other.
+    /// The mailboxes of this thread's loops, by the loop's memory address. A mailbox never outlives the loop that owns
+    /// it, so the address of a live mailbox can't have been reused by another loop.
     static MAILBOXES: RefCell<Vec<(usize, Weak<Mailbox>)>> = const { RefCell::new(Vec::new()) };
 }
 

@@ -1,5 +1,5 @@
-//! Waits for one call in the thread that made it: without the interpreter's lock, and with checks for signals that are
-//! frequent enough for Ctrl-C to seem immediate. Under [`gevent`], only the calling greenlet waits.
+//! Blocks the calling Python thread until its call completes. The wait releases the GIL, and checks for signals often
+//! enough for Ctrl-C to seem immediate. Under [`gevent`], only the calling greenlet waits.
 
 use std::{
     cell::RefCell,
@@ -18,10 +18,12 @@ use quorate::{
 
 use crate::{answer::Shape, client_bucket::ClientBucket, error, fork, gevent};
 
-/// Interval of the checks for signals: shorter than what a person notices, longer than any call that has to be fast.
+/// The interval between checks for signals: too short for a person to notice, but longer than any latency-sensitive
+/// call.
 const SIGNALS_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The address of the waiter of the latest call. Threads that take turns gain nothing from a lease.
+/// The address of the latest call's waiter, to detect a single calling thread. Threads that alternate gain nothing from
+/// a lease (doing their own socket I/O).
 static LAST_WAITER: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {

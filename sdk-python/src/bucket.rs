@@ -1,5 +1,6 @@
-//! The two native buckets. They have the same methods: one blocks until a call has ended, the other returns a future of
-//! the running loop. Arguments are positional only, in the order in which the Python code passes them.
+//! The two native bucket classes, which have the same methods. `Bucket` blocks until a call completes, and
+//! `AsyncBucket` returns an asyncio future. Arguments are positional-only, in the order in which the Python wrapper
+//! passes them.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,5 +1,6 @@
-//! A bucket or group of a client: the target of calls. It keeps its settings, so that a lazy client can recreate it in
-//! each process.
+//! Wraps the Rust client's handle for a bucket or group, on which the Python bucket classes execute their calls. It
+//! keeps the handle's settings, so that a lazy client (one that connects on first use) can recreate the handle in each
+//! forked process.
 
 use std::{
     sync::Arc,

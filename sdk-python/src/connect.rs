@@ -1,5 +1,5 @@
-//! Creates clients. Their options are the keyword arguments of `quorate.connect`; without `endpoints`, the environment
-//! names the cluster.
+//! Creates clients from the keyword arguments of `quorate.connect`. Without `endpoints`, the cluster's address comes
+//! from environment variables.
 
 use std::{path::PathBuf, time::Duration};
 

@@ -1,5 +1,6 @@
-//! Converts errors into exceptions. The Rust client chooses the kind, which names the class; the classes are in
-//! `quorate.errors`, in Python, so that they have the standard library's bases, attributes, documentation and pickling.
+//! Converts Rust errors into Python exceptions. The error's kind selects the exception class. The classes are defined
+//! in Python, in `quorate.errors`, so that they can derive from standard exceptions and have ordinary attributes,
+//! documentation and pickling.
 
 use std::{
     any::Any,

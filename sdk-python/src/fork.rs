@@ -1,8 +1,9 @@
-//! Clients and `fork`: a client belongs to the process that made it, because its I/O threads exist only there. In a
-//! child its handles reject every call and are never dropped: dropping them would take locks that a thread of the
-//! parent may have held at the fork. A lazy client makes a new one in each process.
+//! Makes clients safe across `fork`. A client belongs to the process that created it, because its I/O threads exist
+//! only there. In a child process, its handles reject every call and are never dropped, since dropping them would take
+//! locks that a thread of the parent may have held at the fork. A lazy client creates a new Rust client in each
+//! process.
 //!
-//! The interpreter reports when a process is a child, so that the check costs a comparison and no system call.
+//! Fork hooks increment a counter in the child, so the check costs one comparison and no system call.
 
 use std::{
     mem,
@@ -17,7 +18,7 @@ use quorate::bridge;
 
 use crate::error;
 
-/// Rises in each child of `fork`.
+/// Incremented in each child of `fork`.
 static GENERATION: AtomicU64 = AtomicU64::new(0);
 
 /// A value that only the process that made it may use or drop.

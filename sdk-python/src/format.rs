@@ -1,4 +1,5 @@
-//! How a bucket's values look in Python: its codec and resolver, and the errors of decoding.
+//! Applies a bucket's codec (which encodes and decodes values) and resolver (which merges siblings), both supplied by
+//! the Python application, and reports decoding errors.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! The results of reads and writes. They are created for every call, so the values are copied once and everything else
-//! is converted only when it is accessed.
+//! The Python result classes of reads and writes: `Found`, `Absent` and `Stored`. One is created for every call, so
+//! values are copied only once, and all other fields are converted on access.
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},

@@ -1,6 +1,8 @@
-//! Waits for blocking calls in a process that gevent has patched, where blocking the thread would stop every greenlet.
+//! Makes blocking calls cooperative in a process that gevent has monkey-patched, where blocking the thread would stop
+//! every greenlet.
 //!
-//! Each hub has one inbox, whose signal it watches like a socket. `quorate._gevent` suspends and resumes the greenlets.
+//! Each gevent hub has one inbox for results, and watches the inbox's file descriptor like a socket. `quorate._gevent`
+//! suspends and resumes the greenlets.
 
 use std::sync::{
     Arc, Mutex, PoisonError,

@@ -1,8 +1,10 @@
-//! The Quorate client for Python: converts types and waits. All decisions are made in the Rust client.
+//! The native extension of the Python client. It only converts types and waits for results; all client logic is in the
+//! Rust client.
 //!
-//! Calls come in through the two buckets ([`bucket`]), their arguments are converted ([`argument`]), and a bucket of
-//! the Rust client carries them out ([`client_bucket`]). They are awaited in a blocked thread ([`blocking`]) or an event loop
-//! ([`asyncio`]), and the answers are converted into Python objects ([`answer`], [`found`], [`values`], [`error`]).
+//! A call enters through the blocking or the async bucket class ([`bucket`]), its arguments are converted
+//! ([`argument`]), and the Rust client executes it ([`client_bucket`]). The caller waits in a blocked thread
+//! ([`blocking`]) or an event loop ([`asyncio`]), and the result is converted into Python objects ([`answer`],
+//! [`found`], [`values`], [`error`]).
 
 mod answer;
 mod argument;

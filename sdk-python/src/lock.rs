@@ -1,4 +1,5 @@
-//! The handle of a lock, from the moment it is requested.
+//! The native Python handle of a distributed lock. It exists from the moment the lock is requested, before it is
+//! granted.
 
 use pyo3::{PyResult, pyclass, pymethods};
 use quorate::bridge::{self, LockCall, Request};

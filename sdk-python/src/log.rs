@@ -15,7 +15,7 @@ const DEBUG: u8 = 10;
 const INFO: u8 = 20;
 const WARNING: u8 = 30;
 const ERROR: u8 = 40;
-/// Below Python's own levels, as other libraries have it.
+/// Below Python's standard levels, following the convention of other libraries.
 const TRACE: u8 = 5;
 
 /// Starts recording, from the current level of the logger `quorate` up.

@@ -1,4 +1,5 @@
-//! The results of scans, and the handles of scans and updates under way.
+//! The Python classes for scan results, and the handles of scans, watches and read-modify-write updates that are in
+//! progress.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! A session as a Python object. Threads and processes may go on with the same one by its token.
+//! The Python class for a read-your-writes session. Another thread or process can resume the session from its token.
 
 use pyo3::{PyResult, Python, pyclass, pymethods};
 

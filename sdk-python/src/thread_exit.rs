@@ -34,7 +34,7 @@ mod glibc {
         time::Duration,
     };
 
-    /// Room for `struct _pthread_cleanup_buffer`.
+    /// Storage for `struct _pthread_cleanup_buffer`.
     type Buffer = [usize; 4];
 
     unsafe extern "C" {

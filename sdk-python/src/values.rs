@@ -1,4 +1,5 @@
-//! The classes of the module `quorate.values`, built when they are accessed: receipts, siblings, the ring, statistics.
+//! Builds instances of the Python classes in `quorate.values`, on access: receipts (which nodes responded), siblings,
+//! the ring and statistics.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Many keys at once: load, read back, scan, delete. Looks for a node at `QUORATE_ENDPOINTS`, or at 127.0.0.1:7601.
+//! Example of bulk operations: loads many keys, reads them back, scans them and deletes them. Connects to
+//! `QUORATE_ENDPOINTS`, or to 127.0.0.1:7601.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! Concurrent writes become siblings, and nothing is lost: shopping carts, as in the Dynamo paper. Looks for a node at
-//! `QUORATE_ENDPOINTS`, or at 127.0.0.1:7601.
+//! Example of conflict resolution, with the shopping cart of the Dynamo paper: concurrent writes are kept as siblings
+//! and then merged, so none is lost. Connects to `QUORATE_ENDPOINTS`, or to 127.0.0.1:7601.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! The first ten minutes: put, get, conditional put, delete. Needs a cluster: `cargo run -- dev`, then
-//! `cargo run --example quickstart`. Looks for a node at `QUORATE_ENDPOINTS`, or at 127.0.0.1:7601.
+//! Introductory example: put, get, put with a context, and delete. Start a cluster with `cargo run -- dev`, then run
+//! `cargo run --example quickstart`. Connects to `QUORATE_ENDPOINTS`, or to 127.0.0.1:7601.
 
 use quorate::{Client, Error, Level};
 

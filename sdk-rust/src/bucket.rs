@@ -246,7 +246,7 @@ impl Bucket {
         self.handle.shared.ready(crate::deadline::after(self.defaults.timeout)).await
     }
 
-    /// Carries out one operation by a deadline.
+    /// Executes one operation with a deadline.
     pub(crate) fn execute(&self, operation: Operation, deadline: Instant) -> Request {
         Request::with_deadline(Arc::clone(self.handle.fresh()), operation, deadline, self.defaults)
     }

@@ -32,7 +32,7 @@ pub use schema::{
 pub use survey::{Survey, overlapping_level};
 pub use usage::{Contents, count};
 
-/// The pause before a step that has failed is repeated.
+/// The delay before a failed step is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The shortest timeout of a request for which a node waits for other nodes.

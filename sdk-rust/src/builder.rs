@@ -1,4 +1,4 @@
-//! The settings of a client.
+//! The `Builder` that configures a client, and the default settings.
 
 use std::{env, path::PathBuf, sync::OnceLock, time::Duration};
 
@@ -13,7 +13,7 @@ use crate::{
     url::Url,
 };
 
-/// Timeout of an operation, retries included: what a person still takes for prompt.
+/// The default timeout of an operation, including retries: about the longest delay that still feels responsive.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout of one attempt: long enough for a commit on a busy disk, short enough for several of them.
@@ -22,10 +22,10 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout to connect and complete the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a connection stays open without use: reopening it then costs a negligible share of the time.
+/// How long an idle connection stays open. After this long, the cost of reopening it is negligible in comparison.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Most operations under way at a time. More wait in the client; they would only wait at the nodes otherwise.
+/// The most operations in flight. Others wait in the client; otherwise they would only wait at the nodes.
 const IN_FLIGHT: usize = 1024;
 
 /// Most operations that one client holds, waiting ones included: a limit on its memory. Further ones are rejected.

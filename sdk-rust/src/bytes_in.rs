@@ -1,4 +1,4 @@
-//! The types that keys and values can be given as.
+//! The `IntoBytes` trait, which lets callers pass keys and values as strings, slices, vectors or `Bytes`.
 
 use bytes::Bytes;
 

@@ -1,4 +1,5 @@
-//! The client: a handle that can be cloned and shared freely, over I/O threads of its own.
+//! The `Client` type, the entry point of the API: a cloneable, shareable handle to a client that runs its own I/O
+//! threads.
 
 use std::{
     sync::{Arc, mpsc},

@@ -1,7 +1,9 @@
-//! The client's default consistency level, which yields to the levels of requests, handles and buckets. It is applied
-//! when an operation is submitted, because a lazy client has no layout before then.
+//! Applies the client's default consistency level to an operation. A level set on the request, the handle or the bucket
+//! takes precedence. The default is resolved when the operation is submitted, because a lazy client does not know the
+//! buckets' properties before then.
 //!
-//! No bucket's level implies `atomic` or `each_quorum`, so these two add to it instead of yielding.
+//! The defaults `atomic` and `each_quorum` are exceptions. No bucket's level implies them, so they are combined with
+//! the bucket's level instead of being overridden by it.
 
 use dynamo::{
     layout::{BucketProperties, ConflictRule, Layout, Level, bucket_of},
@@ -84,8 +86,8 @@ fn covering_level(level: Level, count: u8, layout: &Layout) -> Level {
 
 /// Whether a client's default level applies to a bucket that was created with these properties.
 ///
-/// The layout does not say whether `available` was chosen or is the default, so a client may raise it, but not lower it.
-/// `atomic` and `each_quorum` can't be a bucket's level, and only add to `quorum`.
+/// The layout does not record whether `available` was chosen or is the default, so a client may raise it, but not lower
+/// it. `atomic` and `each_quorum` can't be a bucket's level, and only add to `quorum`.
 fn leaves_level_to(properties: &BucketProperties, client: Consistency) -> bool {
     let is_plain = properties.conflict_rule != ConflictRule::Strong && (properties.r, properties.w) == (0, 0);
     is_plain

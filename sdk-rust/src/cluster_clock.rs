@@ -1,15 +1,16 @@
-//! The cluster's time, for the few decisions about expiry that a client makes itself. It is the system clock, unless the
-//! last handshake has shown that to be wrong. It is not part of the public interface.
+//! The client's estimate of the cluster's time, for the few TTL expiry decisions that a client makes itself. It uses
+//! the system clock, unless the time reported in the last handshake with a node showed that clock to be wrong. It is
+//! not part of the public interface.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant, SystemTime},
 };
 
-/// A clock that is this close is used as it is, because NTP keeps it from drifting.
+/// A system clock within this distance of the cluster's time is used unchanged, because NTP keeps it from drifting.
 const TOLERANCE: Duration = Duration::from_secs(2);
 
-/// Clones share their state.
+/// The client's estimate of the cluster's time. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterClock(Arc<Mutex<Option<Sample>>>);
 

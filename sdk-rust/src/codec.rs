@@ -1,4 +1,4 @@
-//! Values as text, JSON or any other encoding.
+//! Typed buckets, which encode and decode values as text, JSON or with a custom codec.
 //!
 //! ```no_run
 //! #[derive(serde::Serialize, serde::Deserialize)]

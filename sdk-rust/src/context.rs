@@ -1,4 +1,4 @@
-//! The causal context of a read: an opaque token that names the versions that were read.
+//! The causal context (Dynamo's vector clock): an opaque token that identifies the versions that a read returned.
 
 use std::{fmt, str::FromStr};
 

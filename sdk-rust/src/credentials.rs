@@ -1,5 +1,5 @@
-//! What a client shows the nodes: a certificate, a token, or nothing. Files are read again for new connections, and a changed
-//! token replaces the present ones, so that a running client follows a rotation.
+//! The client's credentials: a TLS certificate, an access token, or neither. To support rotation without a restart,
+//! their files are reread for new connections, and a changed token causes existing connections to be replaced.
 
 use std::{
     fmt, fs,

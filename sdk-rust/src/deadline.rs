@@ -1,4 +1,4 @@
-//! The instant at which something that begins now has to be over, for every timeout that a program can name.
+//! Converts timeouts into deadlines. Very long timeouts are capped, so that no value can overflow an `Instant`.
 
 use std::time::{Duration, Instant};
 

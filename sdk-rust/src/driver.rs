@@ -1,8 +1,9 @@
-//! An I/O thread: it performs the effects of the engine ([`crate::engine`]) and owns the connections.
+//! The event loop of a client I/O thread. It owns the connections, and performs the I/O requested by the engine
+//! ([`crate::engine`]), the state machine that makes all routing and retry decisions.
 //!
-//! One pass takes the contents of the queue, lets the engine route and send the operations, and delivers results; the
-//! same happens when a reply arrives. All decisions are the engine's. A caller with a [`Lease`] takes over the sending
-//! and receiving for a while.
+//! Each iteration (a *pass*) drains the submission queue, lets the engine route and send the operations, and delivers
+//! results. The same happens when a reply arrives. An application thread that holds a [`Lease`] temporarily takes over
+//! the sending and receiving.
 
 pub(crate) mod bootstrap;
 mod busy_poll;
@@ -50,7 +51,7 @@ pub(crate) use queue::Contents;
 use queue::Job;
 pub(crate) use shared::{Config, Shared};
 
-/// How often the file of a token is read.
+/// How often the access token file is reread.
 const TOKEN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The shortest interval between two checks for idle connections.
@@ -279,7 +280,7 @@ impl Driver {
         let mut shown = credentials.token().unwrap_or_default();
         loop {
             tokio::time::sleep(TOKEN_POLL_INTERVAL).await;
-            // Without the file, the connections that there are go on.
+            // If the file is missing, the existing connections stay open.
             if let Ok(token) = credentials.token()
                 && !token.is_empty()
                 && token != shown

@@ -1,13 +1,12 @@
-//! The engine of the client: everything between an operation that was submitted and its result, without any input or
-//! output.
+//! The client's core state machine, which routes, batches, retries and times out operations. It performs no I/O.
 //!
-//! An operation is routed to the link of a node, waits there while a call is under way, and leaves in a batch with
-//! others. Replies, lost connections and the passing of time are inputs, too; calls to make, connections to open and
-//! results to deliver are outputs, as [`Effect`]s. The driver ([`crate::driver`]) performs them on an I/O thread; tests
-//! perform them by hand.
+//! An operation is routed to a node's *link* (its connection and send queues), waits there while an RPC (a *call*) is
+//! in flight, and is then sent in a batch with others. The inputs are operations, replies, lost connections and the
+//! current time. The outputs are [`Effect`]s: calls to make, connections to open and results to deliver. The driver
+//! ([`crate::driver`]) performs them on an I/O thread, and tests perform them directly.
 //!
-//! Deadlines cost nothing per operation: they are kept in the table of operations, and the whole table is swept when
-//! the earliest of them has come. Usually that is once per timeout, not once per operation.
+//! There is no timer per operation. Deadlines are stored in the table of operations, and the whole table is swept when
+//! the earliest one is due. That usually happens once per timeout period.
 
 mod attempts;
 mod backlog;
@@ -67,19 +66,19 @@ use subset::Subset;
 use table::{Entry, OperationTicket, Stage, Table};
 use updates::Updates;
 
-/// A queue may have so many calls in flight, however few operations they have: the node works on one while the other's
-/// answers are taken in and followed by new operations.
+/// A queue may have this many calls in flight, however small they are. The node works on one while the client handles
+/// the other's replies and submits new operations.
 const CALLS_BESIDE: u32 = 2;
 
-/// While as many calls are under way, a new batch is sent when it has this many operations: enough to make the call's own cost
-/// small beside theirs, few enough that the node always has the next batch while it works on one.
+/// Once `CALLS_BESIDE` calls are in flight, another batch is sent when it has this many operations: enough to amortize
+/// the call's overhead, but few enough that the node always has the next batch while it works on one.
 const BATCH_WANTED: usize = 128;
 
 /// The same in bytes.
 const BATCH_BYTES_WANTED: usize = 64 * 1024;
 
-/// Most operations in one call: with more, node and client would take turns instead of working at the same time, while
-/// the call's own cost is spread over enough operations already. Only the rest of a [`pipeline`] may exceed it.
+/// The most operations in one call. With more, node and client would alternate instead of working in parallel, and the
+/// call's overhead is already amortized. Only the rest of a [`pipeline`] may exceed it.
 const CALL_OPERATIONS_MAX: usize = if BATCH_OPERATIONS_MAX < 256 { BATCH_OPERATIONS_MAX } else { 256 };
 
 /// How many nodes may fail an operation before all nodes are considered again.
@@ -94,9 +93,9 @@ pub(crate) struct Settings {
     pub(crate) attempts_max: Option<u32>,
     /// Whether an operation fails as soon as no other node can help, instead of waiting for a node to recover.
     pub(crate) fail_fast: bool,
-    /// Whether nodes may delay its writes, so that their silence means nothing.
+    /// Whether nodes may throttle this client's writes, so that a slow reply is no sign of failure.
     pub(crate) is_background: bool,
-    /// Most operations under way at a time; more wait.
+    /// Most operations in flight at a time; more wait.
     pub(crate) in_flight_max: usize,
     /// The client's own zone.
     pub(crate) zone: Option<String>,
@@ -144,7 +143,7 @@ pub(crate) struct Counts {
     pub(crate) disconnects: u64,
 }
 
-/// A call under way.
+/// A call in flight.
 struct Call {
     link: LinkId,
     traffic: Traffic,
@@ -290,7 +289,8 @@ impl Engine {
         self.entries(call).map(|entry| (&entry.submission.operation, entry.limits))
     }
 
-    /// The trace that a call to make belongs to: the part of its first operation. All its parts are told that it leaves.
+    /// Records in each span of a call's operations that they are being sent. Returns the trace context for the call:
+    /// that of its first traced operation.
     pub(crate) fn leave_in_trace(&self, call: u64, link: LinkId) -> Option<TraceContext> {
         let mut contexts = Vec::new();
         for trace in self.submissions(call).filter_map(|submission| submission.trace.as_ref()) {
@@ -393,7 +393,7 @@ impl Engine {
         self.budget.tokens()
     }
 
-    /// Operations under way and operations that wait.
+    /// Operations in flight and operations that wait.
     pub(crate) fn load(&self) -> (usize, usize) {
         let waiting = self.backlog.waiting(Kind::Read) + self.backlog.waiting(Kind::Write);
         (self.backlog.in_flight(), waiting + self.queues.queued)

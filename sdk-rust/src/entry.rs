@@ -1,4 +1,4 @@
-//! The entries of a batch of writes: one for each key, with its own options.
+//! The entry types of `put_many` and `delete_many`. Each entry names one key and has its own options.
 
 use std::time::Duration;
 

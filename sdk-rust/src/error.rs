@@ -1,5 +1,5 @@
-//! The errors of the client. Each has a kind to match on, and says which nodes were tried, for how long, and whether a
-//! write may have been applied.
+//! The client's error type. Each error has a kind to match on, and reports which nodes were tried, for how long, and
+//! whether a write may have been applied.
 
 use std::{fmt, time::Duration};
 
@@ -229,7 +229,7 @@ impl Error {
     /// Converts an error returned by a node.
     #[doc(hidden)]
     pub fn from_failure(failure: Failure) -> Self {
-        // Released nodes have no other way to say that they do not know an operation.
+        // Released nodes have no other way to report that they do not support an operation.
         if failure.code == ErrorCode::InvalidRequest && failure.message.starts_with("operation: kind ") {
             return Self::unsupported(
                 "the node is too old for this operation; nothing was done. Upgrade the cluster and run `quorate \
@@ -298,12 +298,12 @@ impl Error {
         self
     }
 
-    /// If `writes`, the operation under way may have been applied.
+    /// If `writes`, the operation in flight may have been applied.
     pub(crate) fn with_doubt(self, writes: bool) -> Self {
         if writes { self.with_something_applied() } else { self }
     }
 
-    /// Another attempt may have stored something, although this error may say that it has changed nothing itself.
+    /// Marks that another attempt may have stored something, even if this error's own attempt changed nothing.
     pub(crate) fn with_something_applied(mut self) -> Self {
         let fields = &mut *self.details_mut().0;
         if !std::mem::replace(&mut fields.maybe_applied, true) {

@@ -1,4 +1,5 @@
-//! Changes of the cluster as a client sees them, for its subscribers. Who they are is not known here.
+//! Defines the cluster events that a client observes (topology changes, nodes going up or down), and delivers them to
+//! subscribers through a trait.
 
 use std::{
     collections::HashMap,

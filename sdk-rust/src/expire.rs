@@ -1,5 +1,5 @@
-//! Sets, shortens or removes a TTL. Replicas keep the later of two expiries of a version, so only a later expiry can be
-//! a touch. An earlier one needs a write.
+//! Implements `expire`, which sets, shortens or removes a key's TTL. When replicas merge, the later of a version's two
+//! expiry times wins. So a TTL can be extended in place (a *touch*), but shortening it requires a write.
 
 use std::time::{Duration, Instant};
 

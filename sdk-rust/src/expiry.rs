@@ -20,7 +20,7 @@ use crate::{
 const RENEWAL_WAIT: Duration = Duration::from_millis(250);
 
 impl Bucket {
-    /// Extends a key's life to at least `ttl` from now, and returns whether the key has a value.
+    /// Extends a key's TTL to at least `ttl` from now, and returns whether the key has a value.
     ///
     /// It never shortens a TTL or gives one to a value that has none; [`expire`](Bucket::expire) does. It writes no new
     /// version, so contexts stay valid, and a concurrent delete or put always wins. It needs a majority of the

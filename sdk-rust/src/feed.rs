@@ -1,4 +1,5 @@
-//! Change feeds: the current state of each key of a bucket that has changed since a token.
+//! The API for change feeds (change data capture). A feed streams the current state of each key in a bucket that has
+//! changed since a resume token.
 
 mod task;
 

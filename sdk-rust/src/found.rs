@@ -1,4 +1,4 @@
-//! The results of reads and writes.
+//! The result types of reads and writes: the values found, their causal context, and which nodes responded.
 
 use std::time::{Duration, SystemTime};
 

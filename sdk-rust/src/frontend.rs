@@ -1,5 +1,5 @@
-//! The client above its engine, for simulators: sessions, scans and tours exactly as in the real client, without threads
-//! or sockets. It is not part of the public interface and may change at any time.
+//! Lets simulators run the client's upper layer (sessions, scans and bucket-wide jobs) exactly as in the real client,
+//! but without threads or sockets. It is not part of the public interface and may change at any time.
 
 use std::{
     future::poll_fn,

@@ -1,4 +1,5 @@
-//! Ordered groups: a bucket's handle whose keys are the sort keys of one group.
+//! The API for groups: sets of items that are stored together and listed in sort key order, like a Cassandra partition.
+//! A `Group` is a bucket handle whose keys are the sort keys of one group.
 
 use std::{
     fmt,
@@ -17,7 +18,8 @@ use dynamo::{
 
 use crate::{Bucket, Client, Error, IntoBytes, List, Session, deadline, list::Part};
 
-/// The items that are listed when the owners first disagree about those to skip: most often, only about the newest.
+/// How many items are listed when the owners first disagree about which ones to skip. Usually they disagree only about
+/// the newest.
 const DISPUTED_ITEMS: usize = 8;
 
 /// The items of a bucket that share a partition, and can be listed in byte order of their sort keys.

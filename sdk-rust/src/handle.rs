@@ -1,4 +1,5 @@
-//! What the clones of a client share with the buckets made by it.
+//! The reference-counted handle that a client's clones and buckets share, and through which they submit operations. It
+//! also carries the session and the staleness bound, if any, that apply to those operations.
 
 use std::{
     sync::Arc,
@@ -15,18 +16,18 @@ use crate::{
     Completer, Error, Session, client_level, driver::Shared, read_cache::ReadCache, submission::Order, trace::Trace,
 };
 
-/// Through it operations are submitted. Dropping the last clone closes the client.
+/// The handle through which operations are submitted. Dropping the last clone closes the client.
 pub(crate) struct Handle {
     pub(crate) shared: Arc<Shared>,
-    /// Tells the tasks of locks that the client is to be closed. Each has a receiver for as long as it runs.
+    /// Notifies the lock tasks that the client is closing. Each holds a receiver for as long as it runs.
     pub(crate) closing: watch::Sender<bool>,
     /// The session that its operations belong to.
     session: Option<Session>,
-    /// How old the answers to its reads may be; `None` if all of them ask nodes.
+    /// The staleness bound of its reads; `None` if they never use the cache.
     max_staleness: Option<Duration>,
-    /// The client's own handle, if this is another one.
+    /// The client's root handle, if this one is derived from it.
     own: Option<Arc<Self>>,
-    /// The same handle for reads that must ask nodes.
+    /// The same handle without the staleness bound, for reads that must bypass the cache.
     fresh: Option<Arc<Self>>,
 }
 

@@ -1,4 +1,5 @@
-//! A page of a group: the owners list their first items, and those on which they disagree are read.
+//! Lists one page of a group (items stored together in sort key order, like a Cassandra partition). The owners each
+//! list their first items in the range, and the client reads any items on which the lists disagree.
 
 mod owners;
 pub(crate) mod token;
@@ -26,7 +27,7 @@ use crate::{
     types::Value,
 };
 
-/// The items of a page, unless the request names a limit.
+/// The default number of items in a page.
 const LIMIT_DEFAULT: usize = 100;
 
 /// A request for a page of a [`Group`](crate::Group). Await it to get the [`Page`].

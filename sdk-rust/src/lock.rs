@@ -1,7 +1,7 @@
-//! Locks: keys of strong buckets that one client holds for a limited time.
+//! Distributed locks. A lock is a key with a TTL in a strong (linearizable) bucket, held by one client at a time.
 //!
-//! Each lock has a [`task`] on an I/O thread that makes all its writes, one after the other. Callers only send it
-//! commands, so cancelling a call never interrupts a write.
+//! Each lock has a [`task`] on an I/O thread that performs all its writes sequentially. Callers only send it commands,
+//! so cancelling a call never interrupts a write.
 
 mod acquire;
 mod task;

@@ -28,7 +28,7 @@ pub struct MachineSettings {
     pub attempt_timeout: Duration,
     /// The most times an operation is sent; `None` for as often as its deadline allows.
     pub attempts_max: Option<u32>,
-    /// Most operations under way at a time.
+    /// Most operations in flight at a time.
     pub in_flight_max: usize,
     /// The client's own zone.
     pub zone: Option<String>,

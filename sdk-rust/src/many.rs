@@ -1,4 +1,5 @@
-//! Many operations at once, with a result for each: one future, one waker, a bounded number of operations under way.
+//! The future of a batch call, such as `get_many`. It executes many operations with a single waker, keeps a bounded
+//! number of them in flight, and resolves to one result for each.
 
 pub(crate) mod running;
 
@@ -25,10 +26,10 @@ pub struct Batch<T> {
     /// Taken, like the operations, when it is first polled.
     terms: Option<Terms>,
     operations: Vec<Result<Operation, Error>>,
-    /// With the number of operations.
+    /// The receiver of the results, and the number of operations.
     replies: Option<(oneshot::Receiver<Replies>, usize)>,
     read: fn(Reply) -> Result<T, Error>,
-    /// The key of each operation, or none at all; and how a result takes it.
+    /// The key of each operation (or an empty list), and the function that attaches a key to a result.
     origins: Vec<Option<Origin>>,
     with_origin: fn(T, Option<Origin>) -> T,
 }

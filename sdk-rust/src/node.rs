@@ -1,5 +1,5 @@
-//! Administration through a single node: its status, its repairs, its records of a key, and changes of the ring, for
-//! which any node will do. For operators and their tools; applications do not need it.
+//! The administration API for a single node: its status, repairs, and inspection of its records for a key. It also
+//! makes ring changes, which any node accepts. It is for operators and their tools; applications do not need it.
 
 use std::{rc::Rc, time::Duration};
 

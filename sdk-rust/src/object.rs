@@ -1,5 +1,5 @@
-//! A record as [`crate::Node::inspect`] returns it. Applications construct and destructure this type, so it keeps the
-//! fields and methods of release 0.2.0 while the protocol's own object changes.
+//! The public form of a replica's record for one key, as [`crate::Node::inspect`] returns it. Applications construct
+//! and destructure this type, so it keeps the fields and methods of release 0.2.0 even when the internal type changes.
 
 use dynamo::{
     ident::OpId,

@@ -1,5 +1,6 @@
-//! Calls that are more than one operation and have not ended. Each ends once, however it ends, and can be withdrawn by
-//! its number. Single operations need no entry here: the engine has them.
+//! A registry of the client's pending calls that consist of several operations. It ensures that each completes only
+//! once, and lets it be canceled by its number. Single operations are not registered here, because the engine tracks
+//! them.
 
 use std::{
     collections::HashMap,
@@ -37,7 +38,7 @@ impl OpenCalls {
         Ok(open)
     }
 
-    /// Ends a call. Returns false if it has ended before or was withdrawn: then its result is not wanted.
+    /// Ends a call. Returns false if it has already ended or was canceled, in which case its result is not wanted.
     pub(crate) fn end(&self, call: u64) -> bool {
         self.lock().remove(&call).is_some()
     }
@@ -60,7 +61,7 @@ impl OpenCall {
         self.withdrawn.load(Ordering::Acquire)
     }
 
-    /// Resolves when the call is withdrawn.
+    /// Resolves when the call is canceled.
     pub(crate) async fn withdrawn(&self) {
         self.notify.notified().await;
     }

@@ -1,4 +1,5 @@
-//! Rankings: groups that can be read in the order of their members' scores. This file has the calls on one member.
+//! The API for rankings, which are like Redis sorted sets: groups of members that can be read in score order. This file
+//! has the operations on a single member.
 
 mod pages;
 
@@ -17,7 +18,8 @@ use crate::{
 };
 pub use pages::RankingPage;
 
-/// With this many versions, even a lower score replaces them with their highest, long before the limit of siblings.
+/// Once a member has this many versions, even a write of a lower score collapses them into the highest one, long before
+/// the sibling limit.
 const VERSIONS_MAX: usize = 16;
 
 /// Members with integer scores, the highest first. Ties are in byte order of the members.

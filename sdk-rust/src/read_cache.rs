@@ -1,4 +1,6 @@
-//! Where operations leave for the nodes, unless a read may be a little old and this client has read the same lately.
+//! Implements bounded-staleness reads. Operations pass through this layer on their way to the nodes. A read with
+//! `max_staleness` is served from the client's cache if a recent enough reply is there. Other such reads fill the
+//! cache, and writes invalidate it.
 
 use std::{
     sync::Arc,
@@ -18,14 +20,15 @@ use crate::{
     trace::Trace,
 };
 
-/// Submits operations, or answers reads that may be as old as this.
+/// Submits operations, or serves reads from the cache if its reply is at most `max_staleness` old.
 #[derive(Clone)]
 pub(crate) struct ReadCache {
     pub(crate) shared: Arc<Shared>,
     pub(crate) max_staleness: Option<Duration>,
 }
 
-/// Keeps the reply to a read, or notes a write, on its way to the application.
+/// A completion callback that caches a read's reply, or invalidates the key after a write, and then passes the result
+/// on.
 struct CacheUpdate {
     shared: Arc<Shared>,
     key: StoreKey,

@@ -1,4 +1,4 @@
-//! What a client has read lately, for reads that may be a little old.
+//! A size-limited cache of the client's recent read replies, which serves bounded-staleness reads (`max_staleness`).
 
 use std::{
     collections::{HashMap, hash_map::Entry},
@@ -13,14 +13,14 @@ use dynamo::{
 };
 use quick_cache::{Weighter, unsync::Cache};
 
-/// Bytes that a client keeps, and the number of values that room is made for at first.
+/// The cache's capacity in bytes, and the number of entries that it is initially sized for.
 const BYTES_MAX: u64 = 32 << 20;
 const KEYS_EXPECTED: usize = 1_000;
 
-/// What a kept read costs besides its bytes.
+/// The memory overhead of one cache entry, in bytes.
 const READ_BYTES: usize = 200;
 
-/// What a client has read lately.
+/// The cache of a client's recent reads.
 pub(crate) struct RecentReads {
     reads: Mutex<Cache<StoreKey, Read, ByBytes>>,
     /// The number of unfinished writes of each key.

@@ -1,6 +1,6 @@
-//! Requests: futures that are submitted when they are first polled, with the options of one call. They need no
-//! particular executor. Dropping one cancels it: an operation that was not sent yet is not sent, one that was sent may
-//! still be carried out.
+//! The futures of single-key requests, such as `Get`, `Put` and `Delete`, with their per-call options. A request is
+//! submitted when it is first polled, and works on any executor. Dropping it cancels it: an unsent operation is not
+//! sent, but one that was already sent may still be executed.
 
 mod slot;
 
@@ -52,7 +52,7 @@ pub struct Exists(pub(crate) Request);
 #[must_use = "a request does nothing unless it is awaited"]
 pub struct Update(pub(crate) Request);
 
-/// Extends a key's life. Resolves to whether the key has a value.
+/// Extends a key's TTL. Resolves to whether the key has a value.
 #[must_use = "a request does nothing unless it is awaited"]
 pub struct Touch(pub(crate) Request);
 

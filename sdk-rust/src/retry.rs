@@ -1,7 +1,7 @@
-//! What to do when an attempt has failed: a pure function with a rule for each error.
+//! The client's retry policy: a pure function with a rule for each error, the backoff delays, and the retry budget.
 //!
-//! A write that may have been applied keeps its operation id, by which a node recognises it. So the only questions are
-//! whether to retry, where, and how long to wait before.
+//! A write that may have been applied keeps its operation ID, by which nodes recognize the retry. So the policy only
+//! has to decide whether to retry, on which node, and after what delay.
 
 use std::time::{Duration, Instant};
 
@@ -19,16 +19,16 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// First pause after a node has reported that it is overloaded.
 const PAUSE_BASE_OVERLOADED: Duration = Duration::from_millis(100);
 
-/// How often a full budget can retry everything in flight. When a node freezes, each operation that was sent to it is
-/// first retried there, then at another node, and none of them should fail for that. Later retries are paid for by
-/// refunds, one for fourteen operations.
+/// How many times a full budget can retry every operation in flight. When a node freezes, each operation sent to it is
+/// retried first there and then at another node, and none should fail for lack of budget. Later retries are funded by
+/// successes, at one retry per fourteen operations.
 const BUDGET_RETRIES_PER_OPERATION: u32 = 2;
 
 /// How often an operation is sent if it does not wait for nodes to recover: once to each of three owners.
 pub(crate) const ATTEMPTS_AT_ONCE: u32 = 3;
 
-/// An empty budget is full again after so long without a success. During a long outage, a client with a thousand
-/// operations under way then sends about a hundred retries a second instead of thousands.
+/// An empty budget refills in this time even without a success. During a long outage, a client with a thousand
+/// operations in flight then sends about a hundred retries per second instead of thousands.
 const BUDGET_FILLS_IN: Duration = Duration::from_secs(60);
 
 /// The price of a retry after an attempt that may have cost a node work, and after one that was rejected.
@@ -176,7 +176,7 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    /// A full budget for a client with at most so many operations in flight.
+    /// A full budget for a client with at most `in_flight` operations in flight.
     pub(crate) fn full(in_flight: usize, now: Instant) -> Self {
         let operations = u32::try_from(in_flight).unwrap_or(u32::MAX);
         let capacity = operations.saturating_mul(BUDGET_RETRIES_PER_OPERATION * BUDGET_COST_UNCLEAR);
@@ -192,13 +192,13 @@ impl Budget {
         enough
     }
 
-    /// An operation has succeeded whose last retry cost so much. The price is returned: when an outage ends, each
-    /// success lets other operations retry.
+    /// Refunds the `cost` of the last retry of an operation that has succeeded. So when an outage ends, each success
+    /// lets other operations retry.
     pub(crate) fn refund(&mut self, cost: u32) {
         self.tokens = (self.tokens + cost + 1).min(self.capacity);
     }
 
-    /// Adds tokens for the time that has passed: without any success, retries go on at a low rate.
+    /// Adds tokens for the elapsed time, so that retries continue at a low rate even without any success.
     pub(crate) fn fill(&mut self, now: Instant) {
         let passed = now.saturating_duration_since(self.filled).min(BUDGET_FILLS_IN);
         let tokens = u128::from(self.capacity) * passed.as_micros() / BUDGET_FILLS_IN.as_micros();

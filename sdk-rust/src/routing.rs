@@ -1,14 +1,16 @@
-//! Chooses the node for an operation: a pure function of the layout, the nodes' health and the key.
+//! Chooses the coordinator for an operation, as a pure function of the cluster layout, the nodes' health and the key.
 //!
-//! Writes go to the first healthy owner in the order of preference, always the same one while it is healthy: that keeps
-//! the number of actors per key low, and one node orders the writes of a key. Reads go to the better of two random
-//! owners, by their operations in flight and their latency, in the client's zone first. A node that owns nothing of the
-//! key is chosen only when no owner can be used: at level `available` the first fallback, which coordinates in the
-//! owners' place, so that all clients of the key use the same node; at other levels any node, which forwards. When no
-//! node looks healthy, an owner is tried anyway: the client's view may be wrong, and an error is certain otherwise.
+//! Writes go to the first healthy owner in the key's preference list. Always using the same owner keeps the key's
+//! vector clock small, and lets one node order its writes. Reads go to the better of two random owners, judged by
+//! operations in flight and latency, and preferring the client's zone.
 //!
-//! A member that is leaving the ring is chosen only when there is no other, one that has left or was force-removed
-//! never.
+//! A non-owner is chosen only when no owner is usable. At level `available`, that is the first fallback node, which
+//! coordinates in place of the owners, so that all clients of the key use the same node. At other levels it is any
+//! node, which forwards the request. If no node appears healthy, an owner is tried anyway, because the client's health
+//! information may be wrong and the alternative is a certain error.
+//!
+//! A node that is leaving the ring is chosen only as a last resort. One that has left or was force-removed is never
+//! chosen.
 
 use dynamo::{
     custody::Custody,
@@ -25,7 +27,7 @@ pub(crate) struct Health {
     pub(crate) usable: bool,
     /// Whether it is in the client's zone.
     pub(crate) near: bool,
-    /// Operations that wait for it or are under way to it.
+    /// The operations that are queued for it or in flight to it.
     pub(crate) in_flight: u32,
     /// A moving average of its latency.
     pub(crate) latency_micros: f32,
@@ -45,7 +47,7 @@ pub(crate) enum Kind {
 pub(crate) struct Route<'a> {
     pub(crate) id: &'a Id,
     pub(crate) kind: Kind,
-    /// Only the first so many owners count; 0 for all.
+    /// Only this many of the first owners count; 0 for all.
     pub(crate) owners_used: u8,
     /// Whether fallbacks may coordinate in the owners' place.
     pub(crate) fallbacks: bool,

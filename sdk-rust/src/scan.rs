@@ -1,19 +1,19 @@
-//! Scans: every key of a bucket, or of a segment of it, in the order of their hashes.
+//! Scans all keys of a bucket, or of one segment (hash range) of it, in hash order.
 //!
-//! A scan asks owners for their keys and merges the lists. At level `one` it asks a single owner of each partition; at
-//! stronger levels as many as a read waits for, and it then reads each key at that level, so that keys which one owner
-//! lacks are found and deleted ones are left out. When an owner fails, or has records that fail their checksums,
-//! another one continues where it stopped ([`listing`]). Several partitions are listed at a time ([`window`]).
+//! A scan requests key lists from each partition's owners and merges them. At level `one` it queries a single owner. At
+//! stronger levels it queries as many as a read waits for, and then reads each key at that level, so that keys which
+//! one owner lacks are found and deleted ones are left out. When an owner fails, or has records that fail their
+//! checksums, another continues where it stopped ([`listing`]). Several partitions are listed at a time ([`window`]).
 //!
-//! The nodes apply a prefix, so only matching keys are sent, but they walk the whole bucket.
+//! The nodes apply a prefix filter, so only matching keys are sent, but they still read through the whole bucket.
 //!
-//! During a rebalance, a new owner of a partition reports that it is still receiving it, and former owners that they
-//! have it no longer. The scan then asks others; where too few can answer, it waits for the newer layout or for the
-//! data to arrive, for at most the timeout of an operation. It continues after the last key that it returned, whatever
-//! number the partition has by then.
+//! During a rebalance, a partition's new owner may report that it is still receiving the data, and a former owner that
+//! it no longer has it. The scan then queries other owners. If too few can respond, it waits for a newer layout or for
+//! the data to arrive, for at most the operation timeout. It resumes after the last key that it returned, even if
+//! partitions have been renumbered.
 //!
-//! At level `available` it merges the lists of as many owners as can be reached, up to a majority and at least one.
-//! Fallbacks are not asked: keys that only they have are missed until they have handed their hints to the owners.
+//! At level `available` it merges the lists of as many owners as are reachable, at least one and up to a majority.
+//! Fallback nodes are not queried, so keys that exist only as hints are missed until hinted handoff delivers them.
 
 mod listing;
 pub(crate) mod reading;

@@ -1,4 +1,5 @@
-//! Sessions: what a user has written and read, so that later reads show at least that.
+//! Sessions, which provide read-your-writes and monotonic reads. A session records which versions a user has written
+//! and read, so that later reads return nothing older.
 
 mod evidence;
 mod following;
@@ -58,7 +59,7 @@ impl Session {
         token::to_text(&self.lock())
     }
 
-    /// Tells it apart from other sessions.
+    /// A number that distinguishes it from other sessions.
     pub(crate) fn number(&self) -> usize {
         Arc::as_ptr(&self.0) as usize
     }

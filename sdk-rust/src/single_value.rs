@@ -1,4 +1,5 @@
-//! Changes in strong buckets that depend on the one value that a key has there: counters, and compare-and-set.
+//! Atomic operations on keys in strong (linearizable) buckets, where a key has only one value: counter increments and
+//! compare-and-set.
 
 use std::{
     ops::{Bound, RangeBounds},
@@ -15,7 +16,7 @@ use crate::{
     Bucket, Error, IntoBytes, Lookup, PutEntry, Stored, deadline, request, submission::Started, update::pause_after,
 };
 
-/// How often the client looks whether it has heard of a new bucket.
+/// How often the client checks whether a new bucket has appeared in its layout.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Bucket {

@@ -1,5 +1,6 @@
-//! An operation on its way into the engine, and the trait through which its result comes back. Futures, batches and the
-//! clients of other languages each have their own [`Completer`]; nothing below them knows which.
+//! Defines a submitted operation as the client's engine receives it, and the [`Completer`] callback trait through which
+//! its result is returned. Futures, batches and language bindings each implement that trait, so the lower layers need
+//! not distinguish them.
 
 use std::{
     pin::Pin,

@@ -1,5 +1,6 @@
-//! The application's trace that operations belong to. A client that sends traces adds a part of its own for each operation, or each batch
-//! of them: how long it waited in the client, which nodes it was sent to, and how it failed.
+//! Distributed tracing: associates operations with the application's trace. If the client exports traces, it adds its
+//! own span (a `Part`) for each operation or batch, which records how long it waited in the client, which nodes it was
+//! sent to, and how it failed.
 
 #[cfg(feature = "traces")]
 pub(crate) mod sending;
@@ -14,31 +15,32 @@ use crate::Error;
 /// A trace that operations belong to.
 #[derive(Clone)]
 pub(crate) struct Trace {
-    /// The application's part, within which all of it happens.
+    /// The application's span, which is the parent of all the work.
     application: TraceContext,
-    /// The client's own part, with the parent that it is for the nodes' parts. It ends with its last operation.
+    /// The client's own span, and its context, which is the parent of the nodes' spans. It ends with its last
+    /// operation.
     part: Option<(TraceContext, Arc<dyn Part>)>,
 }
 
-/// A part of a trace that the client sends. It ends when it is dropped.
+/// A span that the client exports. It ends when it is dropped.
 pub(crate) trait Part: Send + Sync {
-    /// Operations of this part were sent to a node, for the first time or again.
+    /// Records that operations of this span were sent to a node, for the first time or again.
     fn sent(&self, node: &str);
 
-    /// An operation of this part has failed.
+    /// Records that an operation of this span has failed.
     fn failed(&self, error: &Error);
 }
 
-/// What begins the client's parts of traces.
+/// Creates and exports the client's spans.
 pub(crate) trait Tracer: fmt::Debug + Send + Sync {
-    /// Begins a part for work that belongs to `parent`. Returns the parent of what the nodes do for it.
+    /// Starts a child span of `parent`. Also returns the context that is the parent of the nodes' spans.
     fn begin(&self, parent: TraceContext, work: &Work<'_>) -> Option<(TraceContext, Arc<dyn Part>)>;
 
-    /// Sends what has not been sent yet, and no more from then on. May block for a second.
+    /// Exports the remaining spans, and stops exporting. May block for a second.
     fn end(&self);
 }
 
-/// What a part of a trace is about.
+/// The operations that a span describes.
 #[cfg_attr(not(feature = "traces"), expect(dead_code, reason = "only what sends traces reads it"))]
 pub(crate) struct Work<'a> {
     pub(crate) action: &'static str,
@@ -48,7 +50,7 @@ pub(crate) struct Work<'a> {
 }
 
 impl<'a> Work<'a> {
-    /// Some operations, by the first of them.
+    /// Describes `count` operations by the first of them.
     pub(crate) fn new(first: &'a Operation, count: usize) -> Self {
         let action = match first.action {
             Action::Get { .. } => "get",
@@ -70,17 +72,17 @@ impl From<TraceContext> for Trace {
 }
 
 impl Trace {
-    /// The application's part. Operations of one can share a call.
+    /// The application's span. Operations with the same one can share a call.
     pub(crate) fn application(&self) -> TraceContext {
         self.application
     }
 
-    /// The parent of what the nodes do.
+    /// The parent of the nodes' spans.
     pub(crate) fn context(&self) -> TraceContext {
         self.part.as_ref().map_or(self.application, |(context, _)| *context)
     }
 
-    /// The same with a part for this work, unless it has one: that of a batch is that of its operations.
+    /// Adds a client span for this work, unless the trace has one: the operations of a batch share the batch's span.
     pub(crate) fn with_part(self, tracer: &dyn Tracer, work: &Work<'_>) -> Self {
         Self { part: self.part.or_else(|| tracer.begin(self.application, work)), ..self }
     }
@@ -105,7 +107,7 @@ mod tests {
 
     use super::{Action, Arc, Error, Operation, Part, Trace, TraceContext, Tracer, Work};
 
-    /// Notes what it is told.
+    /// Records the calls that it receives.
     #[derive(Debug, Default)]
     struct Notes(Arc<Mutex<Vec<String>>>);
 

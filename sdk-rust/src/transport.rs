@@ -1,4 +1,4 @@
-//! A connection to one node: connects, completes the handshake, and holds the interfaces that the node offers.
+//! Opens a connection to one node, completes the handshake, and holds the RPC interfaces that the node offers.
 
 use std::{
     io,
@@ -48,7 +48,7 @@ pub(crate) struct Connection {
 /// Closes the connection when it is dropped.
 struct CloseOnDrop(ConnectionHandle);
 
-/// Who connects, and how long it waits.
+/// The identity and timeouts of the connecting client.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Caller<'c> {
     pub(crate) name: &'c str,

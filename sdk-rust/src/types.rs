@@ -1,8 +1,8 @@
-//! Counters, sets and maps that merge by themselves.
+//! The API for CRDTs: counters, sets and maps that merge concurrent changes automatically.
 //!
-//! They live in buckets with siblings, stay writable while any W nodes answer, and never have siblings. A change is one
-//! request, and an increment counts once even if the client retries it through another node
-//! (`docs/guides/data-types.md` has the exact limits).
+//! They are stored in buckets with the `siblings` conflict rule, but never have siblings themselves, and stay writable
+//! while any W nodes respond. A change is one request, and an increment counts once even if the client retries it
+//! through another node (`docs/guides/data-types.md` has the exact limits).
 //!
 //! ```no_run
 //! # async fn example(shop: quorate::Bucket) -> Result<(), quorate::Error> {

@@ -1,5 +1,5 @@
-//! The batches that have not submitted all of their entries yet. A later call must not overtake those entries, so it
-//! first has the ones for its key submitted.
+//! Tracks the batches that have not yet submitted all their entries, to preserve per-key order. A later call must not
+//! overtake those entries, so it first forces the ones for its key to be submitted.
 
 use std::{
     collections::BTreeMap,

@@ -1,5 +1,6 @@
-//! The rounds of an update as single steps: read, merge, write, and again if another writer stored a value in between.
-//! The code that merges, in whichever language and however long it takes, need not know why there is another round.
+//! Implements read-modify-write (`update`) as separate steps: read, merge, write, and repeat if another writer stored a
+//! value in between. The caller runs the merge function between the steps, so that function can be in any language, can
+//! take any time, and need not know why a round is repeated.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -26,10 +27,11 @@ use crate::{
 /// Most rounds of an update.
 const ROUNDS_MAX: u32 = 5;
 
-/// Most updates whose values one write stores together: the first of them waits until the last has merged.
+/// The most updates that are combined into one write. The first of them waits until the last has merged.
 const TOGETHER_MAX: usize = 32;
 
-/// The pause after a conflict is shorter than twice this, then than four times, up to the longest one.
+/// The bounds on the limit of the random backoff after a conflict. The limit starts at twice `PAUSE_MIN` and doubles
+/// each time.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
@@ -68,14 +70,14 @@ struct State {
     stored: bool,
 }
 
-/// A time to wait after so many conflicts: somewhere below a limit that doubles each time, so that many writers of one key
-/// come to take turns.
+/// The backoff after this many conflicts: a random time below a limit that doubles each time, so that competing writers
+/// of one key spread out.
 pub(crate) fn pause_after(conflicts: u32) -> Duration {
     let most = PAUSE_MIN.saturating_mul(1 << conflicts.min(16)).min(PAUSE_MAX);
     Duration::from_micros(Random::from_system().below(most.as_micros() as u64))
 }
 
-/// Ends the update when the future that carries it out is dropped.
+/// Ends the update when the future that executes it is dropped.
 struct EndedOnDrop(Arc<Update>);
 
 impl Bucket {
@@ -156,7 +158,7 @@ impl Update {
         let (position, others) = (state.position.take(), std::mem::take(&mut state.others));
         let is_writing = state.merged.is_some();
         drop(state);
-        // Its write is under way, and may include theirs. Merged again, a counter would count twice.
+        // Its write is in flight, and may include theirs. If they were merged again, a counter would count twice.
         if is_writing && self.bucket.is_strong() {
             let message = "this update was combined with another update from this client, which was canceled; read the key again before retrying";
             let error = Error::timeout(message).with_story(true, None, 0, self.begun.elapsed());

@@ -1,10 +1,10 @@
-//! Runs the updates of one key by one client one after the other. If all of them read at once, all but one would write
-//! to an outdated context and merge again, and the key would soon have as many siblings as are allowed. The waiting
-//! updates do not read either: each continues from the value that the one before it has merged, and one write stores
-//! the changes of several.
+//! Serializes one client's read-modify-write updates of the same key. If they all read concurrently, all but one would
+//! write with an outdated context and have to merge again, and the key would soon reach its sibling limit. Queued
+//! updates skip the read: each starts from the value that its predecessor merged, and one write stores the changes of
+//! several.
 //!
-//! This is no lock: it makes updates fast, not safe. Other clients write at any time, and an update that keeps others
-//! waiting for too long is overtaken, so that an update whose merge function updates the same key ends, too.
+//! The queue is an optimization, not a lock. Other clients can write at any time. An update that blocks the queue for
+//! too long is overtaken, which also prevents a deadlock when a merge function updates the same key.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -22,7 +22,7 @@ use crate::{Context, Error, Stored};
 /// machine.
 pub(crate) const TURN_MAX: Duration = Duration::from_millis(250);
 
-/// The queues of a client: one for each key with an update under way.
+/// The queues of a client: one for each key with an update in progress.
 #[derive(Default)]
 pub(crate) struct UpdateQueues(Mutex<State>);
 

@@ -1,5 +1,5 @@
-//! Connection URLs: `quorate://[TOKEN@]HOST[:PORT],…[/BUCKET][?NAME=VALUE&…]`, or `quorates://` for TLS. A plain list of
-//! addresses is a URL without settings.
+//! Parses connection URLs: `quorate://[TOKEN@]HOST[:PORT],…[/BUCKET][?NAME=VALUE&…]`, or `quorates://` for TLS. A plain
+//! list of addresses is accepted as a URL without settings.
 //!
 //! General URL libraries do not accept several hosts. No error here quotes the input, because any part of a malformed
 //! URL may be its token.

@@ -1,4 +1,4 @@
-//! Statistics of the client, and where the requests for a key would go.
+//! Client diagnostics: statistics, and `explain`, which shows a key's partition, owners and current coordinators.
 
 use std::{rc::Rc, sync::atomic::Ordering};
 

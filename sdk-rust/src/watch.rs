@@ -1,4 +1,4 @@
-//! Watches: the changes of a bucket or a group, or of the keys with a prefix, as they happen.
+//! The API for watches, which stream the writes to a bucket, a group or a key prefix as they happen.
 
 mod polling;
 mod resync;
@@ -25,7 +25,7 @@ use tokio::{sync::mpsc, task::spawn_local};
 use crate::{Bucket, Client, Error, IntoBytes};
 use polling::{Batch, Plan};
 
-/// Batches that wait for a slow application before the nodes are asked for more.
+/// The most batches that are buffered for a slow application before the watch stops polling the nodes.
 const BATCHES_WAITING: usize = 2;
 
 /// A write reported by a watch, or a [`Marker`].

@@ -1,5 +1,5 @@
-//! The client's log records, as a library in another language receives them. In a process of its own, because the
-//! subscriber is global.
+//! Tests for the log records that the client forwards to language bindings. They run in their own process, because the
+//! `tracing` subscriber is global.
 
 use std::sync::{
     Arc,

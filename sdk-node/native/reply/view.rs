@@ -1,4 +1,5 @@
-//! Encodes explanations, statistics, pings and events.
+//! Encodes the diagnostic replies for TypeScript: the routing of a key (`explain`), client statistics, pings and
+//! cluster events.
 
 use bytes::BufMut;
 use quorate::{

@@ -1,5 +1,5 @@
-//! The calls of one loop that have not ended: looked up by token when their answers arrive, by future when a task is
-//! cancelled.
+//! A table of the pending calls of one asyncio event loop. A call is looked up by its token (a sequence number) when
+//! its result arrives, and by its future when a task is cancelled.
 
 use std::{
     collections::HashMap,
@@ -12,7 +12,7 @@ use quorate::bridge::{Ended, Ticket};
 use super::poller::Habit;
 use crate::{answer::Shape, bucket::AsyncBucket};
 
-/// A call that has not ended.
+/// A pending call.
 pub(super) struct Open {
     pub(super) future: Py<PyAny>,
     pub(super) purpose: Purpose,
@@ -31,14 +31,14 @@ pub(super) struct Calls {
     by_token: HashMap<u64, Open, Quick>,
     /// The tokens by the address of the future, which the entry in the first map keeps alive.
     tokens: HashMap<u64, u64, Quick>,
-    /// Kept for its capacity.
+    /// Reused to avoid allocations.
     buffer: Vec<Ended>,
     /// Whether another call was open when the latest was made.
     was_concurrent: bool,
     pub(super) habit: Habit,
 }
 
-/// Tokens are sequential and addresses differ; an attacker can choose neither.
+/// A fast hasher. It is safe here because an attacker can choose neither the sequential tokens nor the addresses.
 type Quick = BuildHasherDefault<Multiplied>;
 
 #[derive(Default)]

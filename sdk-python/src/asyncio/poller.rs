@@ -1,6 +1,9 @@
-//! Polls for the answer of a single call in the iterations of the loop, instead of sleeping until an I/O thread wakes
-//! it. Waking costs more than a whole call that is answered at once, and between polls the loop does all its other
-//! work. With a lease, it polls the socket itself.
+//! A latency optimization for asyncio: polls for the result of a single call in each iteration of the event loop,
+//! instead of sleeping until an I/O thread wakes the loop.
+//!
+//! The wakeup costs more than a whole call that is answered immediately, and the loop does all its other work between
+//! polls. If the poller holds a `Lease` (the temporary right to use the client's connections), it polls the socket
+//! directly.
 
 use std::{
     sync::{Arc, LazyLock, Mutex, MutexGuard},
@@ -14,19 +17,19 @@ use quorate::bridge::Lease;
 use super::{Mailbox, running};
 use crate::{error, fork::ProcessBound, log, thread_exit::ExitGuard};
 
-/// How long a loop polls: a few times what a nearby node takes.
+/// How long a loop polls: a few times the latency of a nearby node.
 const POLL_DURATION: Duration = Duration::from_micros(200);
 
 /// With more calls than this, answers arrive in batches, and one wake serves many.
 const CALLS_MAX: usize = 4;
 
-/// Longer waits count as this, so that the average recovers within a few calls.
+/// Longer waits are clamped to this, so that the average recovers within a few calls.
 const WAIT_MAX: Duration = Duration::from_millis(1);
 
 /// The weight of the last wait in the average is 1 / PART.
 const PART: u32 = 4;
 
-/// With a single processor, the I/O thread can't run while the loop polls.
+/// Whether polling can help. With a single CPU, the I/O thread can't run while the loop polls.
 static PAYS: LazyLock<bool> = LazyLock::new(|| thread::available_parallelism().is_ok_and(|count| count.get() > 1));
 
 /// The average duration of recent single calls.

@@ -1,9 +1,9 @@
-//! The signal by which an I/O thread wakes a loop: a descriptor that becomes readable, or a call where loops can't
-//! watch descriptors.
+//! Lets an I/O thread wake a Python event loop. The signal is a file descriptor that becomes readable, or a callback
+//! for loops that can't watch descriptors.
 
 use std::io;
 
-/// A signal that is raised or lowered, however often it was raised.
+/// A level-triggered signal: raising it several times has the same effect as raising it once.
 pub(crate) enum Signal {
     /// Raised while readable.
     Descriptor(Descriptor),

@@ -1,5 +1,5 @@
-//! Turns an [`Ask`] into operations. A single operation goes straight into the core with the sink as its completer: no
-//! allocation, no task.
+//! Translates a language binding's call (an [`Ask`]) into client operations. A single operation is submitted directly,
+//! with the binding's result sink as its completion callback, so it needs no allocation or task.
 
 use std::{
     sync::Arc,
@@ -344,7 +344,8 @@ impl<S: Sink + 'static> CallBuilder<'_, S> {
         Self { deadline, ..self }
     }
 
-    /// A call of several operations that have deadlines of their own, and errors that say more: its own is later.
+    /// Extends the deadline for a call of several operations. They have their own deadlines and more informative
+    /// errors, so they should time out first.
     fn of_several(self, wait: Duration) -> Self {
         let timeouts = self.defaults.timeout.saturating_mul(4);
         self.until(deadline::after(wait.saturating_add(timeouts)))

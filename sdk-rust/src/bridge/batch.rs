@@ -1,5 +1,5 @@
-//! Many operations as one call: a bounded number is under way at a time, and the sink receives one answer when the last
-//! has ended.
+//! Executes a batch of operations as one call of a language binding. A bounded number of operations is in flight at a
+//! time, and the binding receives all results together when the last one completes.
 
 use std::{
     sync::{Arc, Weak},

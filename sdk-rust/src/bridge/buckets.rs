@@ -1,4 +1,4 @@
-//! Managing buckets on behalf of a language binding.
+//! Bucket management calls for language bindings: create, list, empty and drop.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Calls of more than one operation: each delivers exactly one result, however it ends, and can be withdrawn by its
-//! ticket.
+//! Tracks a language binding's calls that consist of several operations, and implements `connect`. Each call delivers
+//! exactly one result, however it ends, unless it is canceled through its `Ticket` (its ID).
 
 use std::{sync::Arc, time::Duration};
 
@@ -78,7 +78,7 @@ impl<S: Sink> Call<S> {
         self.shared.calls.withdraw(self.id.sequence);
     }
 
-    /// Delivers the result, unless one was delivered before or the call was withdrawn.
+    /// Delivers the result, unless one was already delivered or the call was canceled.
     pub(super) fn deliver(&self, result: Result<Answer, Error>) {
         if self.shared.calls.end(self.id.sequence) && self.sink.is_wanted(self.token) {
             self.sink.deliver(self.token, result);

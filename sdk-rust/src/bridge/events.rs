@@ -1,4 +1,4 @@
-//! Subscriptions of sinks to changes of the cluster.
+//! Lets a language binding subscribe to cluster events, such as topology changes and nodes going up or down.
 
 use std::sync::Arc;
 

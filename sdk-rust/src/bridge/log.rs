@@ -23,13 +23,13 @@ use tracing::{
 
 pub use tracing::Level;
 
-/// Most records that wait to be drained. Warnings are rare; a flood of them repeats itself.
+/// The most records that are buffered. Warnings are rare, and a flood of them is repetitive.
 const RECORDS_MAX: usize = 4096;
 
 /// Most bytes of one message; the rest is cut off.
 const MESSAGE_BYTES_MAX: usize = 4096;
 
-/// Above the rank of every level: nothing is recorded.
+/// A threshold above every level, which disables recording.
 const SILENCE: u8 = u8::MAX;
 
 /// A log record.

@@ -1,4 +1,5 @@
-//! Collects answers until their owner drains them: one wake for all that are there.
+//! A queue of call results for a language binding's event loop. It wakes the loop once for all results that accumulate
+//! until the next drain.
 
 use std::{
     mem,

@@ -1,4 +1,4 @@
-//! Scans, watches and feeds that are read page by page, and the pages of groups.
+//! Lets language bindings read scans, watches, change feeds and group listings one page at a time.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -20,11 +20,11 @@ use crate::{
     Watch, deadline,
 };
 
-/// Keys in a page at most: as many as a scan reads together.
+/// The most keys in a page: as many as a scan reads in one batch.
 const PAGE_KEYS_MAX: usize = 256;
 
-/// What one page may need in turn: an owner that times out, another one that answers, and a read of the keys. Each gets
-/// this part of the timeout.
+/// The sequential steps that one page may need: an owner that times out, another that responds, and a read of the keys.
+/// The timeout is divided equally among them.
 const STEPS: u32 = 3;
 
 /// Options for a scan. A field that is `None` or 0 uses the bucket's default.
@@ -93,7 +93,7 @@ pub struct ScanPages {
     shown: Mutex<(String, Vec<Scanned>)>,
     /// Ends the page that a watch waits for.
     is_over: Notify,
-    /// A page has ended. That of a watch that was withdrawn may take a moment.
+    /// Signaled when a page request has finished. For a watch whose request was canceled, that may take a moment.
     is_free: Notify,
 }
 
@@ -360,8 +360,8 @@ impl From<Vec<Scanned>> for Page {
     }
 }
 
-/// Sets the state after a page, unless it was ended meanwhile. If a page of a scan fails, is withdrawn or times out, the scan
-/// is over.
+/// Sets the state after a page, unless the stream was ended meanwhile. A scan ends if one of its pages fails, is
+/// canceled or times out.
 struct Ending<'a> {
     pages: &'a ScanPages,
     state: State,

@@ -1,4 +1,5 @@
-//! The calls that [`Ask`] has no variant for. Released programs match on [`Ask`] and [`Answer`], so those can't grow.
+//! Defines `Request`, the extensible set of calls for language bindings. It holds the calls that [`Ask`] has no variant
+//! for: released programs match exhaustively on [`Ask`] and [`Answer`], so those enums can't gain variants.
 
 use std::time::{Duration, SystemTime};
 
@@ -77,7 +78,8 @@ pub enum Request {
     /// Read a counter, set or map: [`Answer::Values`], with UTF-8 texts. They are a counter's decimal total, a set's
     /// members, or a map's names and JSON values in turn.
     View(Bytes, Kind),
-    /// Read so many of the highest integer fields of a map: [`Answer::Values`], with names and decimal numbers in turn.
+    /// Read this many of the highest integer fields of a map: [`Answer::Values`], with alternating names and decimal
+    /// numbers.
     Top(Bytes, usize),
     /// Count, trim or clear the group that the handle belongs to, or read it as a ranking.
     Group(GroupCall),
@@ -111,7 +113,7 @@ impl From<Ask> for Request {
 }
 
 impl LockCall {
-    /// Queues the call at once, so that withdrawing it can't keep a release from happening.
+    /// Queues the call immediately, so that canceling it can't prevent a release.
     pub(super) fn start(self, lock: LockHandle) -> BoxFuture<'static, Result<Answer, Error>> {
         let done = |()| Answer::Values(Vec::new());
         match self {

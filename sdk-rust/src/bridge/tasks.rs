@@ -1,5 +1,5 @@
-//! Calls that are not single operations: explanations, statistics, pings, pages of scans. Each runs as a task on an I/O
-//! thread of the client.
+//! Runs a language binding's calls that are not single key operations (`explain`, statistics, pings, scan pages) as
+//! async tasks on one of the client's I/O threads.
 
 use std::{sync::Arc, time::Duration};
 
@@ -64,7 +64,7 @@ pub(super) fn close<S: Sink + 'static>(asking: &CallBuilder<'_, S>) -> Ticket {
     let shared = &asking.bucket.handle().shared;
     let (token, sink) = (asking.token, Arc::clone(asking.sink));
     let ticket = shared.next_id().into();
-    // The longest deadline: that of the last operation under way is not known here.
+    // The longest deadline, because that of the last operation in flight is not known here.
     asking.sink.expect(token, deadline::after(Duration::MAX), false);
     shared.when_ended(move || {
         if sink.is_wanted(token) {

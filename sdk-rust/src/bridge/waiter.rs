@@ -1,5 +1,5 @@
-//! Blocks one thread until one answer arrives. The thread polls for a moment before it sleeps: waking a sleeping thread
-//! costs more than a whole call that is answered at once.
+//! Blocks a language binding's thread until the result of its call arrives. The thread spins briefly before it sleeps,
+//! because waking a sleeping thread costs more than a whole call that is answered immediately.
 
 use std::{
     sync::{
@@ -15,25 +15,24 @@ use dynamo::operation::Reply;
 use super::{Answer, Lease, Parts, Sink};
 use crate::{Completer, Error};
 
-/// How long a thread polls for its answer before it sleeps: about as long as waking it takes, or a call to a nearby
-/// node.
+/// How long a thread spins for its answer before it sleeps: about the cost of a wakeup, or of a call to a nearby node.
 const SPIN: Duration = Duration::from_micros(150);
 
 /// How long after a call's deadline its answer may arrive. The I/O thread's timers are exact to a millisecond; the rest
 /// is for a busy machine.
 const GRACE: Duration = Duration::from_millis(250);
 
-/// Threads that wait. Only a single one polls: several would take the processor from each other and from the I/O
-/// thread.
+/// The number of waiting threads. A thread spins only if it is alone, because several would take CPU time from each
+/// other and from the I/O thread.
 static WAITING: AtomicUsize = AtomicUsize::new(0);
 
 /// The average wait of the last calls, in nanoseconds. Polling pays off while it is below [`SPIN`].
 static USUAL_NANOS: AtomicU64 = AtomicU64::new(0);
 
-/// Longer waits count as this, so that the average recovers within a few calls.
+/// Longer waits are clamped to this, so that the average recovers within a few calls.
 const NANOS_MAX: u64 = 1_000_000;
 
-/// With a single processor, the I/O thread can't run while this one polls.
+/// With a single CPU, the I/O thread can't run while this one spins.
 static SPINNING_PAYS: LazyLock<bool> =
     LazyLock::new(|| thread::available_parallelism().is_ok_and(|count| count.get() > 1));
 
@@ -179,7 +178,7 @@ impl Completer for Waiter {
 impl Sink for Waiter {
     fn deliver(&self, token: u64, result: Result<Answer, Error>) {
         let mut state = self.lock();
-        // An answer to an earlier call that was withdrawn while it was being delivered must not be taken for this
+        // An answer to an earlier call that was canceled while it was being delivered must not be taken for this
         // one's.
         if !state.left && state.token.is_none_or(|expected| expected == token) {
             state.answer = Some(result);

@@ -26,11 +26,11 @@ use super::{
 };
 use crate::{Client, Error, Scanned};
 
-/// Groups of partitions that the nodes empty at a time, each with one batch of deletes in flight. A larger cluster
-/// gets one for each node.
+/// How many groups of partitions are emptied concurrently, each with one batch of deletes in flight. A cluster with
+/// more nodes than this gets one group per node.
 const GROUPS_IN_FLIGHT_MIN: usize = 4;
 
-/// Deletes in flight at a time, if they are sent from here.
+/// The most deletes in flight, if the client sends them itself.
 const DELETES_IN_FLIGHT: usize = 256;
 
 /// How many keys are deleted before the progress is reported again.
@@ -83,7 +83,8 @@ async fn delete_losers(client: &Client, name: &str, level: Level) -> Result<(), 
     keys.try_for_each_concurrent(DELETES_IN_FLIGHT, delete).await
 }
 
-/// A tour that finds every acknowledged write, and its level. Fails if the nodes that respond can't guarantee that.
+/// A partition scan that finds every acknowledged write, and its level. Fails if the responding nodes can't guarantee
+/// that.
 async fn complete_scan<'c>(client: &'c Client, name: &str) -> Result<(PartitionScan<'c>, Level), Error> {
     check_name(name)?;
     let check = async || {

@@ -1,5 +1,5 @@
-//! Creates a bucket unless it exists. Many clients may race to do so, so the layout decides the result, whatever became
-//! of this client's own attempt.
+//! Creates a bucket unless it already exists. Many clients may race to create it, so success is judged by the bucket's
+//! properties in the cluster layout afterward, not by the outcome of this client's own attempt.
 
 use std::time::{Duration, Instant};
 
@@ -20,8 +20,8 @@ use super::{
 };
 use crate::{Client, Error};
 
-/// How long responding nodes may take to apply a layout that another client has had committed. Those that take longer
-/// refuse this client's writes to a strong bucket, which are then retried elsewhere.
+/// How long responding nodes may take to apply a layout that another client has committed. Slower nodes reject this
+/// client's writes to a strong bucket, which are then retried elsewhere.
 const ROLLOUT_WAIT: Duration = Duration::from_secs(1);
 
 const ROLLOUT_POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -1,5 +1,5 @@
-//! The storage options of buckets: quota, eviction and compression. They are kept with the limits, not in the layout, so
-//! any node takes a change and passes it on.
+//! Reads and changes the storage options of buckets: quota, eviction and compression. Nodes store these with the
+//! resource limits, not in the cluster layout, so any node can accept a change and propagate it.
 
 use futures_util::future::join_all;
 use schema::bucket_options::{ChangeMode, Compression, OptionChange, Options, OptionsReply, OptionsRequest, WhenFull};
@@ -79,7 +79,7 @@ pub(super) async fn set_on(
     let reaches_all = survey.silent.is_empty() && !client.shared().layout_and_rules().1.is_linked;
     let mode = if reaches_all { ChangeMode::Apply } else { ChangeMode::Override };
     let options = ask_in_turn(client, survey, name, change, mode).await?;
-    // Most nodes have heard of the change by now, and do nothing. One that fails here gets it from the others.
+    // Most nodes have received the change by now, and do nothing. One that fails here gets it from the others.
     let request = OptionsRequest::Change { bucket: name.to_owned(), change, mode: ChangeMode::Apply };
     let tell = async |node| client.node(node).timeout(timeout(client)).bucket_options(&request).await;
     for error in join_all(survey.proposers().into_iter().map(tell)).await.into_iter().filter_map(Result::err) {

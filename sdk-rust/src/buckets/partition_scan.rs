@@ -1,5 +1,6 @@
-//! Visits every partition on its owners, and follows the ring if it changes meanwhile. Partitions with the same owners
-//! are visited together, so a small cluster is covered in a few calls to each node.
+//! Runs a bucket-wide job, such as counting or deleting keys, on the owners of every partition, and adapts if the ring
+//! changes meanwhile. Partitions with the same owners are handled together, so a small cluster takes only a few calls
+//! to each node.
 
 use std::{
     cell::{Cell, RefCell},
@@ -26,7 +27,7 @@ const RING_TIMEOUT: Duration = Duration::from_secs(10);
 
 const RING_PAUSE: Duration = Duration::from_millis(100);
 
-/// How much of a tour is in flight at a time.
+/// The concurrency limits of a partition scan.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Concurrency {
     /// Groups of partitions.

@@ -1,4 +1,5 @@
-//! The properties of a bucket: their names, and changing them. A change is a layout that is committed by itself.
+//! Changes the properties of a bucket (conflict rule and default consistency), and defines their text names. Properties
+//! are part of the cluster layout, so each change commits a new layout that contains only that change.
 
 use dynamo::{
     layout::{BucketProperties, ConflictRule, Layout, Level, NodeIndex},
@@ -18,7 +19,7 @@ use super::{
 };
 use crate::{Client, Error};
 
-/// How often a change is attempted. Each time, another client has changed the same bucket first.
+/// The most attempts at a change. It is retried when another client has changed the same bucket first.
 const ATTEMPTS: u32 = 10;
 
 /// Whether a bucket has keys that must read the same after a change of its properties.
@@ -145,7 +146,7 @@ pub(super) async fn propose(
                 changes: Vec::new(),
             });
         }
-        // A node that received the request and did not answer may have carried it out.
+        // A node that received the request and did not respond may have executed it.
         maybe_applied |= error.maybe_applied() || matches!(error.code(), "timeout" | "connection_lost");
         if !error.retryable() {
             return Err(error.with_doubt(maybe_applied));

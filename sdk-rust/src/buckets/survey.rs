@@ -1,5 +1,5 @@
-//! One round of status requests to all nodes: which of them respond, which layouts they have, and whether absent owners
-//! or pending hints could hide keys.
+//! Requests the status of all nodes before a bucket management operation. The result shows which nodes respond, which
+//! layout version each has, and whether unreachable owners or undelivered hints could hide keys.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +25,7 @@ const STRAGGLER_WAIT: Duration = Duration::from_millis(500);
 pub struct Survey {
     statuses: BTreeMap<NodeIndex, Status>,
     pub(super) silent: BTreeSet<NodeIndex>,
-    /// Why one of them is silent.
+    /// The error from one of the nodes that did not respond.
     problem: Option<Error>,
 }
 

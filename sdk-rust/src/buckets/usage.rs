@@ -50,7 +50,8 @@ pub async fn count(client: &Client, name: Option<&str>, on_progress: impl FnMut(
     count_on(&PartitionScan::new(client, Required::Count(1)), name, None, on_progress).await
 }
 
-/// The same on any tour. `level` is that of the scan which stands in for it in an older cluster.
+/// Like [`count`], with a given partition scan. `level` applies to the key scan that is used instead in an older
+/// cluster.
 pub(super) async fn count_on(
     partition_scan: &PartitionScan<'_>,
     name: Option<&str>,

@@ -1,5 +1,5 @@
-//! Starts the I/O threads when the first of their queues is used. They drive their engines until the client is closed;
-//! the first one also finds the cluster ([`super::connecting`]).
+//! Starts the client's I/O threads on the first use of any of their queues. The threads run until the client is closed,
+//! and the first one also discovers the cluster ([`super::connecting`]).
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -22,13 +22,14 @@ use crate::Error;
 /// How long connections may take to close when the client closes.
 const FAREWELL: Duration = Duration::from_millis(100);
 
-/// Listens on the queues until their threads do, so that no call has to check whether the threads are running.
+/// A waker that is registered on the queues until their threads start, so that no call has to check whether the threads
+/// are running.
 struct Starter {
     shared: Weak<Shared>,
     has_started: AtomicBool,
 }
 
-/// The place of one I/O thread. Dropping it reports the end of the thread, even one that never ran.
+/// Represents one I/O thread. Dropping it reports that the thread has exited, even if it never ran.
 struct ThreadGuard {
     shared: Arc<Shared>,
     at: usize,
@@ -87,7 +88,8 @@ fn start(shared: &Arc<Shared>, make: MakeRuntime) {
 fn spawn(thread_guard: ThreadGuard, make: MakeRuntime, begun: impl FnOnce() + Send + 'static) {
     let name = format!("quorate-io-{}", thread_guard.at);
     let run = move || {
-        // Dropped after the seat, so that a client which fails here is closed before the first thread goes on.
+        // Dropped after the thread guard, so that a client which fails here is closed before the first thread
+        // continues.
         let begun = begun;
         let thread_guard = thread_guard;
         match make(thread_guard.at) {

@@ -1,9 +1,9 @@
-//! Keeps an I/O thread awake between two operations of a caller that makes one after another, and while it waits for
-//! the answer to a single one. Such a caller's next operation follows within microseconds of the answer; falling asleep
-//! and being woken for it takes longer than that, on both sides.
+//! Adaptive busy polling for an I/O thread, which lowers the latency of a caller that makes one call after another.
+//! Such a caller's next operation arrives within microseconds of the previous reply, which is less than it takes either
+//! thread to sleep and wake up. So the I/O thread spins between operations, and while it awaits a single reply.
 //!
-//! The thread polls only where that has paid off lately: it measures how long the next operation took to arrive, and
-//! its answer. With an idle client, or one whose calls are far apart, it does not poll at all.
+//! It spins only if that has paid off recently, judging by the measured delays of operations and replies. With an idle
+//! client, or one whose calls are far apart, it does not spin at all.
 
 use std::{
     cell::Cell,
@@ -17,26 +17,27 @@ use tokio::task::{spawn_local, yield_now};
 
 use super::Driver;
 
-/// How long the thread polls its queue at most: several times what two sleeps and wakes cost. An interpreter needs less
-/// between two calls.
+/// The longest that the thread spins on its queue: several times the cost of two sleeps and wakeups, and more than an
+/// interpreter needs between two calls.
 const LINGER_MAX: Duration = Duration::from_micros(50);
 
-/// How long the thread polls its sockets for an answer before it sleeps: a few times what a nearby node takes.
+/// How long the thread polls its sockets for a reply before it sleeps: a few times the latency of a nearby node.
 const WATCH_MAX: Duration = Duration::from_micros(150);
 
-/// With more operations under way than this, answers arrive in batches, and one wake serves many.
+/// With more operations in flight than this, replies arrive in batches, and one wakeup serves many.
 const WATCHED_MAX: usize = 16;
 
-/// The most writes that are waited for. Of more, a node had better flush one part while the next is on its way.
+/// The most writes that the thread waits to collect into one batch. With more, it is better for a node to flush one
+/// batch while the next is in transit.
 const GATHERED_MAX: usize = 32;
 
-/// Longer pauses count as this, so that the average recovers within a few operations.
+/// Longer pauses are clamped to this, so that the average recovers within a few operations.
 const PAUSE_MAX: Duration = Duration::from_micros(400);
 
 /// Weight of a new measurement in the average.
 const WEIGHT: f32 = 0.25;
 
-/// With a single processor, the caller can't run while the thread polls.
+/// Whether polling can help. With a single CPU, the caller can't run while the thread polls.
 pub(super) static PAYS: LazyLock<bool> =
     LazyLock::new(|| thread::available_parallelism().is_ok_and(|count| count.get() > 1));
 
@@ -79,7 +80,7 @@ impl BusyPoll {
         }
     }
 
-    /// So many writes have ended together.
+    /// Records that `count` writes have completed together.
     pub(super) fn note_ended(&self, count: usize) {
         self.ended.set((count > 1).then(|| (Instant::now(), count.min(GATHERED_MAX))));
     }
@@ -127,7 +128,7 @@ impl Driver {
         queue.may_sleep();
     }
 
-    /// Operations are under way: keeps the thread awake for a moment, so that it polls its sockets.
+    /// Operations are in flight: keeps the thread awake for a moment, so that it polls its sockets.
     pub(super) fn poll_sockets(self: &Rc<Self>) {
         if !self.busy_poll.watching_pays()
             || self.shared.admitted() > WATCHED_MAX
@@ -151,7 +152,7 @@ impl Driver {
         });
     }
 
-    /// No operation is under way: polls the queue for a moment, if the next operation is likely to arrive.
+    /// No operation is in flight: polls the queue for a moment, if the next operation is likely to arrive.
     pub(super) fn poll_queue(self: &Rc<Self>) {
         let now = Instant::now();
         self.busy_poll.note_idle(now);

@@ -1,8 +1,9 @@
-//! The first connection, and the calls that wait for it.
+//! Establishes the client's first connection to the cluster, and queues the calls that are made before it is ready.
 //!
-//! A call that finds the client without a layout waits at the [`Gate`] and starts an attempt, unless one is in flight.
-//! If the attempt succeeds, the waiting operations are submitted in order and the gate stays open for good. If it fails,
-//! so do the waiting calls, and the next call starts another attempt. Later reconnections are the engine's job.
+//! Until the client has fetched the cluster layout, a call waits at the [`Gate`] and starts a connection attempt,
+//! unless one is in flight. If the attempt succeeds, the waiting operations are submitted in order and the gate stays
+//! open permanently. If it fails, so do the waiting calls, and the next call starts another attempt. The engine handles
+//! later reconnections.
 
 use std::{
     collections::BTreeMap,
@@ -60,7 +61,8 @@ enum Call {
     Callback(Box<dyn FnOnce(Result<(), Error>) + Send>),
 }
 
-/// It runs while the gate is locked, so it must neither call the application nor own a handle of the client.
+/// Submits a queued operation. It runs while the gate is locked, so it must neither call the application nor own a
+/// handle of the client.
 type Submit = Box<dyn FnOnce() -> Result<OpId, Error> + Send>;
 
 impl Shared {

@@ -1,5 +1,6 @@
-//! The engine together with the channels on which it sends: all that an operation needs when nothing goes wrong. It is
-//! behind a lock, because an I/O thread shares it with the holder of a [lease](super::lease).
+//! The fast path for sending operations and handling replies. The dispatcher bundles the engine (the routing and retry
+//! state machine) with the RPC channels to the nodes. It is behind a lock, because the I/O thread shares it with an
+//! application thread that temporarily does its own I/O under a [lease](super::lease).
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +21,7 @@ use crate::{
     transport::Channel,
 };
 
-/// The room that a request reserves for its header and for each operation: enough for short keys and values.
+/// The words that a request preallocates for its header and for each operation: enough for short keys and values.
 const OPERATION_WORDS: u32 = 32;
 
 pub(super) struct Dispatcher {
@@ -30,7 +31,7 @@ pub(super) struct Dispatcher {
     layouts_seen: u64,
     /// When the I/O thread takes the sockets back, if a lease may have borrowed some.
     pub(super) leased_until: Option<Instant>,
-    /// Kept for its capacity.
+    /// Reused to avoid allocations.
     pub(super) deferred: Contents,
 }
 

@@ -1,7 +1,8 @@
-//! Finds the cluster by the addresses that the application gives. The first layout that a node sends decides which
-//! cluster the client belongs to, unless it fails over. So the other addresses are checked, too: one may have been
-//! given to another cluster, and a client that followed whichever answers first would write to one cluster today and to
-//! another tomorrow.
+//! Discovers the cluster from the seed addresses (endpoints) that the application supplies.
+//!
+//! The first layout received binds the client to that cluster, unless it fails over to another region. The other
+//! endpoints are therefore checked too. One of them may have been reassigned to another cluster, and a client that
+//! trusted whichever responds first would write to one cluster today and to another tomorrow.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use crate::{
     transport::{self, Connection},
 };
 
-/// An endpoint is tried alone for at most this part of the connect timeout.
+/// The next endpoint is tried in parallel after at most the connect timeout divided by this.
 const STAGGERS_MIN: u32 = 4;
 
 /// The pause before an endpoint that did not answer in time is asked again; doubled each time.
@@ -142,7 +143,7 @@ async fn first_told(config: &Config, followed: Option<&Layout>) -> Result<Endpoi
                 return Ok(answer);
             }
             Ok(Some(Ok(answer))) => problems.push(format!("{}: it belongs to another cluster", answer.endpoint)),
-            // Another node may have heard of a new token already.
+            // Another node may already have received a new token.
             Ok(Some(Err(problem @ Error::Unauthenticated(_)))) => refused = Some(problem),
             Ok(Some(Err(problem))) => problems.push(problem.message().to_owned()),
             Ok(None) => break,
@@ -203,7 +204,7 @@ async fn fetch_from(config: &Config, endpoint: String, until: Instant) -> Result
     while matches!(answer, Err(Error::Timeout(_))) && !config.fail_fast && Instant::now() + pause < until {
         sleep(pause).await;
         (pause, timeouts) = (pause * 2, timeouts + 1);
-        // An attempt that is cut short says nothing new.
+        // An attempt that is cut short provides no new information.
         let Ok(again) = timeout_at(until, ask(timeouts)).await else { break };
         answer = again;
     }

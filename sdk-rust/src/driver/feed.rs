@@ -1,4 +1,5 @@
-//! The calls of a change feed. They bypass the engine's routing and retries, because each must reach one given node.
+//! Makes the RPCs of a change feed. They bypass the client's usual routing and retries, because each must reach one
+//! specific node.
 
 use std::{rc::Rc, time::Duration};
 

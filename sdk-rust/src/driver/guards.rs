@@ -1,4 +1,5 @@
-//! Guards for calls that take several steps, which must neither be overtaken nor cut off between two of them.
+//! RAII guards for calls that take several steps. Between two steps, they keep later calls on the same key from
+//! overtaking the call, and keep a closing client from stopping its I/O thread.
 
 use std::sync::{Arc, atomic::Ordering};
 

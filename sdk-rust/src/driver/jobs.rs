@@ -1,4 +1,5 @@
-//! Work on an I/O thread apart from operations: scans, lists of groups, status, pings, and the state of the engine.
+//! Implements the jobs that an I/O thread runs besides key operations: fetching pages of scans and group listings,
+//! requesting node status, pinging, and collecting client statistics.
 
 use std::{
     rc::Rc,
@@ -40,7 +41,7 @@ const CONNECTION_POLL: Duration = Duration::from_millis(2);
 pub struct NodeStats {
     /// The node's index in the layout.
     pub node: NodeIndex,
-    /// Returns the bucket's name.
+    /// The node's name.
     pub name: String,
     /// Whether the client is connected to the node.
     pub connected: bool,
@@ -200,8 +201,8 @@ impl Driver {
         }
     }
 
-    /// The latest changes of a node, for a watch.
-    /// The flag says that its region is closed, and that the client has no other.
+    /// Fetches a node's latest changes, for a watch.
+    /// The flag is set if its region is closed and the client has no other.
     pub(crate) async fn changes(
         self: Rc<Self>,
         node: NodeId,

@@ -1,8 +1,9 @@
-//! Lets a caller send its operations and read the replies on its own thread, instead of handing both to the I/O thread.
+//! A latency optimization that lends the client's connections to an application thread. While it holds this *lease*,
+//! the thread sends its operations and reads the replies itself, instead of handing both to the I/O thread.
 //!
-//! The I/O thread keeps all timers, and takes the sockets back as soon as it has other work or the caller stops polling.
-//! So a lease changes only who does the work. It is granted only while polling pays: replies are quick and follow each
-//! other closely, and no other thread uses the client (`docs/design/clients.md`).
+//! The I/O thread keeps all timers, and takes the sockets back as soon as it has other work or the caller stops
+//! polling. So a lease changes only which thread does the work. It is granted only while polling pays off: replies are
+//! fast and closely spaced, and no other thread uses the client (`docs/design/clients.md`).
 
 use std::{
     sync::{
@@ -20,7 +21,7 @@ use crate::engine::Effect;
 /// How long after the last poll the I/O thread takes over. It wakes this often during a lease.
 const TERM: Duration = Duration::from_millis(2);
 
-/// How long a caller polls without a reply: a few times what a nearby node takes.
+/// How long a caller polls without a reply: a few times the latency of a nearby node.
 const WAIT_MAX: Duration = Duration::from_micros(250);
 
 /// A lease is granted only this soon after a reply, so that a client with occasional calls never polls.
@@ -61,7 +62,7 @@ pub(super) struct Leases {
     /// Results are waiting behind the one that is being delivered. The caller that it wakes may take the I/O thread's CPU,
     /// and with a lease it would keep that for a whole time slice.
     pub(super) is_delivering: AtomicBool,
-    /// The last holder has left operations in flight, and woken one of their futures to go on.
+    /// The last lease holder has left operations in flight, and has woken one of their futures to take over.
     is_offered: AtomicBool,
 }
 

@@ -1,5 +1,6 @@
-//! The queue of an I/O thread. A submission takes its lock for a moment, and wakes the thread only if it was not woken
-//! yet. Submissions by the holder of a [lease](super::lease) are deferred: they wake nobody.
+//! The submission queue of an I/O thread. Submitting takes its lock briefly, and wakes the thread unless a wakeup is
+//! already pending. A thread that does its own I/O under a [lease](super::lease) defers its submissions instead, which
+//! causes no wakeup.
 
 use std::{
     cell::Cell,
@@ -38,7 +39,7 @@ pub(crate) type Job = Box<dyn FnOnce(Rc<Driver>) + Send>;
 #[derive(Default)]
 pub(crate) struct Queue {
     contents: Mutex<Contents>,
-    /// Whether the thread was woken and has not looked at the queue yet.
+    /// Whether the thread was woken and has not checked the queue yet.
     woken: AtomicBool,
     /// Whether something was added since the thread emptied the queue, apart from deferred submissions.
     filled: AtomicBool,
@@ -59,7 +60,7 @@ pub(crate) struct Contents {
 }
 
 impl Queue {
-    /// Returns false if the queue is closed: then nothing will carry out the submission.
+    /// Returns false if the queue is closed, in which case the submission will never be executed.
     pub(crate) fn push(&self, submission: Submission) -> bool {
         self.add_or_defer(|contents| contents.submissions.push(submission))
     }
@@ -90,7 +91,7 @@ impl Queue {
         }
     }
 
-    /// The I/O thread is about to look at the queue: whatever is added from here on wakes it again.
+    /// The I/O thread is about to check the queue, so anything added from now on wakes it again.
     pub(crate) fn listen(&self, waker: &std::task::Waker) {
         self.waker.register(waker);
         self.woken.store(false, Ordering::Release);

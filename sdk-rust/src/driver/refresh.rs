@@ -1,5 +1,6 @@
-//! Keeps the layout up to date: fetches it when a node shows a newer epoch, and at intervals. One refresh at a time for
-//! the whole client, a little later than its cause, and never back to an older layout.
+//! Keeps the client's copy of the cluster layout up to date. It is fetched periodically, and when a node reports a
+//! newer layout version (epoch). The client runs one refresh at a time, after a short random delay, and never reverts
+//! to an older layout.
 
 use std::{
     rc::Rc,
@@ -21,18 +22,19 @@ use tokio::{task::spawn_local, time::timeout};
 use super::{Driver, dispatcher::milliseconds, endpoints::find_cluster};
 use crate::{Error, engine::link::LinkId, random::Random};
 
-/// A refresh starts with a random delay up to this: clients that learn of a new epoch together must not ask together.
-/// No request fails meanwhile: a node that has lost a partition forwards.
+/// The maximum random delay before a refresh, so that clients which learn of a new epoch together do not all fetch it
+/// at once. No request fails meanwhile, because a node forwards requests for a partition that it no longer owns.
 const JITTER: Duration = Duration::from_millis(500);
 
 /// Pause between two refreshes.
 const SPACING: Duration = Duration::from_millis(100);
 
-/// How often the pause doubles at most while refreshes bring no newer layout: a node that shows an epoch and can't or
-/// won't send its layout must not be asked ten times a second by every client.
+/// The most times the pause doubles while refreshes return no newer layout. A node that reports an epoch but doesn't
+/// send its layout must not be queried ten times a second by every client.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// How often the timeout doubles with it: each refresh starts over, so on a slow link none would finish otherwise.
+/// The most times the fetch timeout doubles along with the pause. Each refresh starts over, so on a slow link none
+/// would finish otherwise.
 const TIMEOUT_DOUBLINGS_MAX: u32 = 3;
 
 impl Driver {

@@ -1,7 +1,8 @@
-//! The region that a client uses, and failover to others.
+//! Tracks which region (datacenter) the client uses, and fails over to other regions and back.
 //!
-//! A region is a ring of its own, so moving there is publishing its layout: the engines route to the new nodes, and
-//! operations keep their ids. Which operations may follow is decided in [`crate::engine::region`].
+//! Each region is a separate ring, so a failover just publishes the new region's layout to the I/O threads. They then
+//! route to the new nodes, and operations keep their IDs. [`crate::engine::region`] decides which operations may be
+//! sent to the new region.
 
 use std::{
     iter,
@@ -33,10 +34,10 @@ use super::{
 };
 use crate::{Error, engine::region::RegionRules, random::Random};
 
-/// Longer than a node's restart or a route's convergence, which are no reason to leave.
+/// The default delay before a failover. It outlasts a node restart or route convergence, which should not cause one.
 const FAILOVER_AFTER: Duration = Duration::from_secs(5);
 
-/// Keeps clients from following a flapping link.
+/// The default delay before a failback, which keeps clients from following a flapping link.
 const FAILBACK_AFTER: Duration = Duration::from_secs(60);
 
 /// How often a region is checked during either of those periods.
@@ -61,7 +62,7 @@ pub(crate) struct Failover {
     pub(crate) back_after: Duration,
 }
 
-/// What a node says about its region. The default stands for a ring that is linked to no other.
+/// A node's description of its region. The default represents a ring that is linked to no other.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Region {
     name: Option<Arc<str>>,
@@ -217,8 +218,8 @@ impl Shared {
 
     pub(super) fn enter_region(&self, position: usize, found: DiscoveredCluster) {
         self.record_addresses(found.observed_addresses);
-        // Before the first operation: a value larger than any frame would break the connection, and the client could not
-        // tell whether it was stored.
+        // Set before the first operation: a value larger than any frame would break the connection, and the client
+        // could not determine whether it was stored.
         self.saw_value_limit(found.value_bytes_max);
         let (mut state, former) = (self.regions.lock(), self.layout().cluster);
         if self.is_connected() && !state.former_rings.contains(&former) {

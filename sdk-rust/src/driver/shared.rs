@@ -1,6 +1,8 @@
-//! What the handles of a client share with its I/O threads: submit an operation, cancel it, follow the layout, close.
-//! Operations enter the queue of an I/O thread; the thread is woken once for all that have gathered, and results leave
-//! it in batches, too.
+//! The state that a client's handles share with its I/O threads, with the methods to submit and cancel operations,
+//! update the cluster layout, and close the client.
+//!
+//! Operations are added to an I/O thread's queue. The thread is woken once for all that have accumulated, and delivers
+//! results in batches too.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -44,7 +46,7 @@ use crate::{
 /// Most bytes of replies that a client reads at a time. A larger frame is read alone.
 pub(crate) const REPLY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// How often the client tries whether an older cluster has been upgraded to apply increments.
+/// How often the client checks whether an older cluster has been upgraded to support increments.
 const UPGRADE_POLL: Duration = Duration::from_secs(30);
 
 /// What all handles and all I/O threads of a client share.
@@ -114,7 +116,7 @@ pub(crate) struct Config {
     pub(crate) random_node: bool,
     pub(crate) credentials: Credentials,
     pub(crate) clock: ClusterClock,
-    /// Where the client's own parts of traces go.
+    /// The exporter of the client's own spans.
     #[cfg(feature = "traces")]
     pub(crate) traces_endpoint: Option<String>,
     /// Sends them, once it is loaded.
@@ -141,7 +143,7 @@ impl Config {
 /// Allows one refresh of the layout at a time, with pauses between them.
 #[derive(Default)]
 pub(crate) struct RefreshState {
-    /// A refresh is under way or scheduled.
+    /// A refresh is in progress or scheduled.
     pub(crate) running: bool,
     /// When the next refresh may start.
     pub(crate) not_before: Option<Instant>,
@@ -286,7 +288,7 @@ impl Shared {
         OpId { client: *self.client, sequence: self.sequence.fetch_add(1, Ordering::Relaxed) }
     }
 
-    /// The I/O thread that carries out the operations on a key: always the same one.
+    /// The I/O thread that executes the operations on a key: always the same one.
     pub(crate) fn thread_of_key(&self, store_key: &StoreKey) -> usize {
         usize::from(store_key.0[15]) % self.queues.len()
     }
@@ -365,7 +367,7 @@ impl Shared {
         self.layouts.fetch_add(1, Ordering::Release);
     }
 
-    /// Tells the I/O threads and subscribers that the layout or its region has changed.
+    /// Notifies the I/O threads and subscribers that the layout or its region has changed.
     pub(super) fn announce_layout(&self) {
         let layout = self.layout();
         let event = Event::Topology { epoch: layout.epoch, generation: layout.generation };

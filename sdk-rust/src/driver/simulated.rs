@@ -1,4 +1,5 @@
-//! The clocks and the I/O of sessions, scans and tours, which a simulator can replace.
+//! Wraps the clock, sleeps and scan RPCs that sessions, scans and bucket-wide jobs use, so that a simulator can replace
+//! them.
 
 use std::{
     sync::{MutexGuard, PoisonError},
@@ -35,7 +36,8 @@ impl Shared {
         self.simulated().map_or_else(Instant::now, |it| it.start + it.elapsed)
     }
 
-    /// The time since 1970. A simulated client starts then, so its sessions never give up a version for its age.
+    /// The time since 1970. A simulated client's clock starts at 0, so its sessions never discard a version for its
+    /// age.
     pub(crate) fn wall(&self) -> Duration {
         self.simulated().map_or_else(|| self.config.clock.now(), |it| it.elapsed)
     }

@@ -1,5 +1,8 @@
-//! The client's part in keeping writes in order: it gives each attempt a limit ([`dynamo::command`]), and tells a
-//! key's first owner when that has missed a write.
+//! The client's side of keeping retried and rerouted writes in order.
+//!
+//! Each attempt of a write carries a *limit*, the highest timestamp that its version may get, so that nodes can reject
+//! an attempt that arrives late ([`dynamo::command`]). The client also tracks when a key's first owner (its usual
+//! coordinator) has missed a write, and flags later writes so that this node catches up.
 
 use std::{
     collections::HashMap,
@@ -21,10 +24,12 @@ use super::{
 };
 use crate::{retry::ATTEMPTS_AT_ONCE, routing::Kind};
 
-/// How long a first owner that is back is told to catch up. By then its peers have reconnected and told it too.
+/// How long writes ask a first owner to catch up after it has returned. By then its peers have reconnected and notified
+/// it too.
 const CATCH_UP_FOR: Duration = Duration::from_secs(10);
 
-/// An owner that was bypassed for less time, and for fewer keys, has only paused. Busy nodes do that every few seconds.
+/// An owner that was bypassed for less than this time, and for fewer than `PAUSE_KEYS_MAX` keys, has only stalled
+/// briefly. Busy nodes do that every few seconds.
 const PAUSE_MAX: Duration = Duration::from_millis(300);
 const PAUSE_KEYS_MAX: usize = 4_096;
 
@@ -32,7 +37,7 @@ const PAUSE_KEYS_MAX: usize = 4_096;
 #[derive(Debug)]
 pub(super) struct Bypass {
     began: Instant,
-    /// Once it is back: until when it is told to catch up.
+    /// Set once the owner has returned: the time until which writes ask it to catch up.
     until: Option<Instant>,
     /// After a longer absence, it catches up on all keys, to cover the writes of other clients.
     is_long: bool,
@@ -104,7 +109,8 @@ impl Engine {
         }
     }
 
-    /// Pauses a retry that must wait for its fence, even if it times out meanwhile.
+    /// Pauses a retry that must wait for its write fence (the threshold that rejects its earlier attempts), even if it
+    /// times out meanwhile.
     pub(super) fn waits_for_fence(&mut self, now: Instant, ticket: OperationTicket, link: LinkId) -> bool {
         let Some(entry) = self.table.get(ticket).filter(|entry| entry.maybe_applied) else {
             return false;
@@ -129,8 +135,9 @@ impl Engine {
         }
     }
 
-    /// An attempt has timed out. A retry with a fence starts over and costs more, so with the same timeout on a slow disk,
-    /// none would ever finish. Other writes, such as strong ones, start over too, but first try to get past a frozen node.
+    /// Extends the timeout after an attempt has timed out. A retry with a write fence starts over and costs more, so
+    /// with the same timeout on a slow disk, none would ever finish. Other writes, such as strong ones, start over too,
+    /// but first try to get past a frozen node.
     pub(super) fn allow_more_time(&mut self, ticket: OperationTicket, timeout: Duration) {
         let Some(entry) = self.table.get_mut(ticket) else { return };
         let keeps_failing = entry.sent >= ATTEMPTS_AT_ONCE && entry.submission.operation.action.is_write();
@@ -192,8 +199,8 @@ impl Entry {
         !self.submission.operation.action.is_conditional()
     }
 
-    /// Whether an attempt with a limit was sent after this one. Only the last attempt fences off all others, so only its
-    /// acknowledgement counts.
+    /// Whether an attempt with a limit was sent after this one. Only the last attempt's write fence rejects all the
+    /// others, so only its acknowledgement counts.
     pub(super) fn has_superseded(&self, ticket: OperationTicket) -> bool {
         self.limits.has_limit() && ticket.attempt < self.limited && !bug::is_on(Bug::EarlierAttemptAcknowledged)
     }

@@ -1,14 +1,15 @@
-//! The client's limit on operations in flight, and the operations that wait for a place.
+//! Enforces the client's limit on operations in flight, and queues the excess.
 //!
-//! They start in their order of arrival, except that writes never take the last places. Otherwise a read would wait for
-//! the flushes of a large batch of puts.
+//! Queued operations start in FIFO order, except that some in-flight slots are reserved for reads. Otherwise a read
+//! would wait for the disk flushes of a large batch of puts.
 
 use std::collections::VecDeque;
 
 use super::table::OperationTicket;
 use crate::routing::Kind;
 
-/// One of so many places is kept for reads: by default 64, enough for full batches at little cost to bulk writes.
+/// One in this many in-flight slots is reserved for reads. By default that is 64 slots, enough for full batches at
+/// little cost to bulk writes.
 const PLACES_PER_RESERVED: usize = 16;
 
 #[derive(Default)]

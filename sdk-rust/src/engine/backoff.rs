@@ -1,6 +1,6 @@
-//! Operations between two attempts: how long they pause, and whether another attempt is allowed. An operation is
-//! retried after growing pauses until its deadline, as long as its error may be transient; a retry budget for the whole
-//! client keeps an outage from causing a storm of retries.
+//! Decides whether a failed operation may be retried, and schedules its backoff. An operation is retried with growing
+//! delays until its deadline, as long as its error may be transient. A client-wide retry budget keeps an outage from
+//! causing a retry storm.
 
 use std::time::Instant;
 

@@ -1,4 +1,5 @@
-//! What happens to an operation when its call ends: its result is delivered, it is retried, or it fails.
+//! Handles the reply to, or failure of, an RPC to a node. Each operation in the RPC either completes, is retried, or
+//! fails.
 
 use std::time::{Duration, Instant};
 
@@ -24,13 +25,13 @@ use crate::{
     retry::{self, AttemptError, NextStep},
 };
 
-/// The longest pause that a node is given when it asks for one.
+/// The longest that the client avoids a node which asks it to back off.
 const AVOID_MAX: Duration = Duration::from_secs(1);
 
 /// The most nodes that an error names.
 const ASKED_MAX: usize = 5;
 
-/// After so many attempts, a write whose stamp was refused pauses before the next.
+/// After this many attempts, a write whose stamp (the timestamp in its ID) was rejected backs off before the next.
 const RESTAMPS_AT_ONCE: u32 = 8;
 
 /// How long a draining node is avoided.
@@ -86,7 +87,8 @@ impl Engine {
         }
     }
 
-    /// An attempt failed. An error of an earlier attempt only says whether that one may have stored something.
+    /// An attempt failed. An error from an earlier attempt only indicates whether that attempt may have stored
+    /// something.
     pub(super) fn attempt_failed(&mut self, now: Instant, ticket: OperationTicket, error: AttemptError) {
         let Some(entry) = self.table.get_mut(ticket) else { return };
         entry.note_doubt(&error);
@@ -114,8 +116,7 @@ impl Engine {
         entry
             .asked
             .extend(failed_at.filter(|link| was_sent && !entry.asked.contains(link) && entry.asked.len() < ASKED_MAX));
-        // An attempt that a draining node rejected without looking at it is not counted, like one that no connection
-        // carried.
+        // An attempt that a draining node rejected without processing it is not counted, like one that was never sent.
         if next == (NextStep::Other { cost: 0 }) && was_sent {
             entry.sent = entry.sent.saturating_sub(1);
         }
@@ -158,7 +159,8 @@ impl Engine {
         }
     }
 
-    /// Sends a write again whose stamp or limit was refused, which gives it a new one. That is no retry: the node is well.
+    /// Resends a write whose stamp or limit was rejected, with a new one. This does not count as a retry, because the
+    /// node is healthy.
     fn restamp(&mut self, now: Instant, ticket: OperationTicket, error: AttemptError) {
         self.leave_link(ticket);
         let Some(entry) = self.table.get_mut(ticket) else { return };
@@ -173,7 +175,7 @@ impl Engine {
         if out_of_time {
             self.missed_deadline = Some(now);
         }
-        // A rider's attempts are those of its carrier, which may go on without it.
+        // A rider's attempts are those of its carrier, which may continue without it.
         let carrier = if let Turn::Rider { carrier, .. } = own.turn { self.table.get(carrier) } else { None };
         let entry = carrier.unwrap_or(own);
         let sent_and_open = matches!(entry.stage, Stage::Sent { .. });

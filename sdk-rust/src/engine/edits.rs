@@ -1,6 +1,9 @@
-//! Decides whether consecutive edits of a counter, set or map have the same effect as one update ([`super::updates`]).
-//! A node applies only the net change, which differs in two cases: a key that is emptied in between loses its TTL, and
-//! an increment of a field that is no integer must fail even if the field is replaced afterward.
+//! Decides whether consecutive edits of a CRDT (counter, set or map) can be combined into one update
+//! ([`super::updates`]) without changing their effect.
+//!
+//! A node applies only the net change of an update. That differs from applying the edits one by one in two cases: a key
+//! that becomes empty in between loses its TTL, and an increment of a non-integer field must fail even if a later edit
+//! replaces the field.
 
 use std::collections::HashSet;
 
@@ -10,7 +13,7 @@ use dynamo::crdt::{
     update::{Change, Update},
 };
 
-/// What the edits so far are known to leave.
+/// The known effects of the edits that have been combined so far.
 #[derive(Default)]
 pub(super) struct Edits {
     present: HashSet<Bytes>,

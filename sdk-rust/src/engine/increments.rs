@@ -1,9 +1,11 @@
-//! The arithmetic of combining consecutive increments of a strong key into one ([`super::updates`]).
+//! Combines consecutive increments of a counter in a strong (linearizable) bucket into one increment, and derives each
+//! one's result from the combined reply. [`super::updates`] decides when to combine them.
 
 use bytes::Bytes;
 use dynamo::operation::{Increment, Outcome, Reply, value_hash};
 
-/// If bounds refuse a combined increment, its parts take one round each. This many fit well within a timeout.
+/// The most increments with bounds that are combined. If the combined one violates its bounds, each part takes a
+/// separate round, and this many fit well within a timeout.
 pub(super) const BOUNDED_MAX: usize = 32;
 
 /// An increment that succeeds only if `first` and then `second` would, with the same effect.

@@ -1,5 +1,6 @@
-//! Flow control for large operations: they take turns on a connection, and their attempts get more time. Otherwise the
-//! last of them would time out behind the others, only to be sent again for nothing. Small operations are not counted.
+//! Flow control for operations with large values. It limits their bytes in flight on a connection, and extends their
+//! attempt timeouts. Otherwise the last of them would time out behind the others and be resent needlessly. Small
+//! operations do not count toward the limit.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ const LARGE_BYTES: usize = 64 * 1024;
 /// overhead. That keeps a connection within a data centre busy, and no attempt has to wait for more.
 pub(super) const IN_FLIGHT_MAX: usize = 2 * 1024 * 1024 + LARGE_BYTES;
 
-/// The lowest throughput to expect, in bytes per millisecond: 2 MiB a second, what a busy disk still takes.
+/// The lowest throughput to expect, in bytes per millisecond: 2 MiB per second, which even a busy disk sustains.
 const BYTES_PER_MS: usize = 2 * 1024;
 
 /// The assumed reply size of a read that is sent alone because its reply did not fit into a batch: a value of the
@@ -50,12 +51,12 @@ pub(super) fn average_answer(mut average: f32, replies: &[Reply]) -> f32 {
     average
 }
 
-/// Whether `more` bytes of large operations may join those under way. One operation may always go alone.
+/// Whether `more` bytes of large operations may join those in flight. A single operation may always be sent alone.
 pub(super) fn has_room(under_way: usize, more: usize) -> bool {
     under_way == 0 || more == 0 || under_way + more <= IN_FLIGHT_MAX
 }
 
-/// The time that attempts get beyond their timeout while so many bytes of large operations are under way.
+/// The extra time that attempts get while this many bytes of large operations are in flight.
 pub(super) fn time_to_carry(bytes: usize) -> Duration {
     Duration::from_millis((bytes / BYTES_PER_MS) as u64)
 }

@@ -1,8 +1,9 @@
-//! The link to one node: the state of its connection, the operations that wait for it, and its circuit breaker.
+//! The client's state for one node, called a *link*: the connection's state, the operations queued for the node, and
+//! its circuit breaker.
 //!
-//! Breaker and connection are one thing. A link that fails is down: routing avoids it, and it is reconnected in the
-//! background after a pause that doubles. Only a connection with a completed handshake makes it usable again, so no
-//! operation is spent on probing.
+//! The breaker is tied to the connection. A link that fails is marked down, so routing avoids it, and it reconnects in
+//! the background with exponential backoff. Only a completed handshake makes it usable again, so no application
+//! operation is used as a probe.
 
 use std::time::{Duration, Instant};
 
@@ -33,7 +34,7 @@ pub(crate) struct LinkId(pub(crate) usize);
 /// The state of a link's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LinkState {
-    /// No connection was needed yet, or lately.
+    /// No connection was needed yet, or recently.
     Idle,
     /// Being opened. `down`: the link was down before, so routing does not use it yet.
     Connecting { down: bool },
@@ -71,7 +72,7 @@ pub(crate) struct Link {
     pub(super) clock: (Instant, u64),
     pub(super) silence: Silence,
     pub(super) dirty: bool,
-    /// The connection leads to an address that the node has given up: it is replaced as soon as no call is under way on
+    /// The connection leads to an address that the node has given up: it is replaced as soon as no call is in flight on
     /// it.
     pub(super) is_outdated: bool,
     breaker: Breaker,
@@ -156,7 +157,7 @@ impl Link {
         }
     }
 
-    /// Whether its connection can be closed: the node has left or moved, and no call is under way.
+    /// Whether its connection can be closed: the node has left or moved, and no call is in flight.
     pub(super) fn is_to_be_closed(&self) -> bool {
         self.is_up() && !self.queues.has_calls() && (self.is_outdated || self.member.is_none())
     }

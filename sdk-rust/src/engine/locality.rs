@@ -1,8 +1,8 @@
-//! Shortcuts that take precedence over [`crate::routing`] on an operation's first attempt.
+//! Routing optimizations that override [`crate::routing`] for an operation's first attempt.
 //!
-//! Reads that are submitted together go to the same owner, because a call costs far more than a read. Between distant
-//! zones, a write goes to the owner in the client's zone, which forwards it to the usual coordinator and saves a round
-//! trip (`docs/concepts/protocol.md`, "Distant zones").
+//! Reads that are submitted together go to the same owner, because an RPC costs far more than one more read in it. If
+//! zones are far apart, a write goes to the owner in the client's zone, which forwards it to the usual coordinator.
+//! That saves a cross-zone round trip (`docs/concepts/protocol.md`, "Distant zones").
 
 use std::time::{Duration, Instant};
 

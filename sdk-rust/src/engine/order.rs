@@ -1,7 +1,7 @@
 //! Makes a client's operations on one key take effect in the order of their submission (`docs/design/clients.md`).
 //!
-//! Each key with operations has a queue. Consecutive operations that commute run concurrently, consecutive puts form a
-//! [`super::pipeline`], and any other operation waits until its predecessors have ended.
+//! Each key with pending operations has a queue. Consecutive operations that commute run concurrently, consecutive puts
+//! are sent together as a [`super::pipeline`], and any other operation waits until its predecessors have completed.
 
 use std::{
     collections::{HashMap, VecDeque, hash_map},

@@ -1,7 +1,8 @@
-//! Keeps throughput up when more is offered than the nodes can do (`docs/concepts/protocol.md`, "Overload").
+//! Client-side congestion control, which maintains throughput when the offered load exceeds the nodes' capacity
+//! (`docs/concepts/protocol.md`, "Overload").
 //!
-//! Nodes waste their work on attempts that time out. So the excess waits here instead, behind a congestion window for
-//! each queue, and operations that have waited too long fail without being sent.
+//! Work that nodes spend on attempts that time out is wasted. So excess operations wait in the client instead, behind a
+//! congestion window for each send queue, and those that have waited too long fail without being sent.
 
 use std::time::Instant;
 
@@ -13,10 +14,11 @@ use super::{
 };
 use crate::routing::Kind;
 
-/// Still enough for full use of batches and group commits.
+/// The smallest window, which still allows full use of batches and group commits.
 const WINDOW_MIN: usize = 64;
 
-/// All that a client with default settings has in flight. Beyond this, a window grows only while it is used.
+/// The initial window: a client's default limit on operations in flight. Beyond this, a window grows only while it is
+/// used.
 const WINDOW_FIRST: usize = 1_024;
 
 /// Limits the operations in a queue's unanswered calls.
@@ -40,7 +42,7 @@ impl Window {
 }
 
 impl Engine {
-    /// A call has timed out, or has been answered with so many results.
+    /// Adjusts the window after a call has timed out, or has returned the given number of results.
     pub(super) fn adjust_window(
         &mut self,
         now: Instant,

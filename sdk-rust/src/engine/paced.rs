@@ -1,22 +1,23 @@
-//! Writes for a node that holds them back, because they are background work or wait for memory. They get more time, and
-//! share a call only with writes that have about as much.
+//! Adjusts timeouts and batching for a node that is throttling (*pacing*) writes, because they are background work or
+//! are waiting for memory. Such writes get a longer attempt timeout, and are batched only with writes that have a
+//! similar one.
 
 use std::time::{Duration, Instant};
 
 use super::{link::Link, send_queue::Traffic, table::Entry};
 use crate::routing::Kind;
 
-/// A write gets so many times the last pauses in addition: they may grow with every call.
+/// A write's timeout is extended by this multiple of the node's last reported delay, which may grow with every call.
 const PAUSES_TIMES: u32 = 2;
 
-/// This share of a write's time stays for a retry.
+/// The fraction of a write's remaining time that is reserved for a retry.
 const RESERVE_SHARE: f64 = 0.25;
 
-/// For how long it counts that a node has held writes back.
+/// How long a node's report that it has delayed writes stays in effect.
 pub(super) const PACED_FOR: Duration = Duration::from_secs(2);
 
-/// The timeout of an attempt at a node that held back the last writes for so long. Operations that wait in the client are sent in so
-/// many rounds, and need their share of the time.
+/// The timeout of an attempt at a node that delayed the last writes by `paced`. The operations waiting in the client
+/// need `rounds` rounds to be sent, so each round gets only its share of the remaining time.
 pub(super) fn attempt_timeout(usual: Duration, paced: Duration, rounds: f64, entry: &Entry, now: Instant) -> Duration {
     if paced.is_zero() {
         return usual;
@@ -32,7 +33,7 @@ pub(super) fn may_share(time: Duration, first_time: Duration) -> bool {
 }
 
 impl Link {
-    /// For how long the node has lately held back such operations.
+    /// How long the node has recently delayed this kind of traffic.
     pub(super) fn paced_for(&self, traffic: Traffic) -> Duration {
         if traffic.kind() == Kind::Write { self.paced } else { Duration::ZERO }
     }

@@ -1,10 +1,11 @@
-//! Sends a key's waiting puts together, so that they share a flush (`docs/design/clients.md`).
+//! Pipelines the queued puts of one key, so that they share one disk flush (`docs/design/clients.md`).
 //!
-//! The puts go to one coordinator in one call. A refusal or an older node can still reorder them, so their results are
-//! withheld until all have ended, and the last put is written again unless it has replaced the others.
+//! The puts go to one coordinator in one RPC. A rejection, or a node that runs an older release, can still reorder
+//! them. So their results are withheld until all have completed, and the last put is written again unless it has
+//! replaced the others.
 //!
-//! A get between two puts would split the pipeline. It is answered from the put before it instead: both were submitted
-//! before that put was sent, so the get can take effect immediately after it.
+//! A get between two puts would split the pipeline, so the client answers it with the value of the preceding put. That
+//! is valid because both were submitted before that put was sent, so the get can take effect immediately after it.
 
 use std::time::{Duration, Instant};
 
@@ -26,13 +27,14 @@ use super::{
 };
 use crate::{Error, submission::Order};
 
-/// A record remembers this many overwritten operations, so it recognizes a retry of any put of a pipeline.
+/// The most puts in a pipeline. A record remembers this many overwritten operations, so it recognizes a retry of any of
+/// them.
 const PUTS_MAX: usize = SPENT_RECENT_MAX;
 
 /// Beyond this size, the transfer costs more than a flush, and the first put would wait too long for the last.
 const BYTES_MAX: usize = 1 << 20;
 
-/// How often a put that has missed the call of the one before it checks whether that has ended.
+/// How often a put that was not sent in the same call as its predecessor checks whether that call has completed.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Engine {

@@ -1,7 +1,8 @@
-//! The engine's rules for regions: which operations may follow a failover, and which wait for another region.
+//! The client's multi-region rules. They decide which operations may be sent to another region after a failover, and
+//! identify the operations whose reply depends on a remote region.
 //!
-//! A call is answered as a whole. So operations that wait for another region get calls of their own, which neither delay
-//! local operations nor count toward the node's latency.
+//! A node replies to a batch only as a whole. So operations that wait for a remote region are sent in separate batches,
+//! which neither delay local operations nor count toward the node's measured latency.
 
 use std::{sync::Arc, time::Instant};
 

@@ -1,8 +1,9 @@
-//! The queues in which a link gathers operations into calls (`docs/design/clients.md`, "Reads and writes travel
+//! The per-node queues in which operations are batched into RPCs (`docs/design/clients.md`, "Reads and writes travel
 //! separately").
 //!
-//! A call is answered as a whole. So each kind of traffic has its own calls, and its own limits on those in flight. The
-//! queues keep no order among each other: [`super::order`] holds an operation back until its predecessors have ended.
+//! A node replies to a batch only as a whole. So each kind of traffic, such as reads or writes, has its own queue and
+//! its own limit on RPCs in flight. The queues are not ordered relative to each other: [`super::order`] holds an
+//! operation back until earlier ones on its key have completed.
 
 use std::{
     collections::VecDeque,
@@ -49,7 +50,7 @@ pub(super) struct SendQueue {
     /// Its calls in flight, and the bytes of large operations in them.
     pub(super) calls: u32,
     pub(super) large_bytes: usize,
-    /// Remote calls do not count toward it: their duration says nothing about the node's load.
+    /// Remote calls do not count toward it, because their duration does not reflect the node's load.
     pub(super) window: Window,
     pub(super) last_sent: Instant,
     /// When one of its calls was last answered, or the connection opened.

@@ -1,7 +1,8 @@
-//! Routes operations around a node that has stopped responding (`docs/concepts/protocol.md`, "Silent nodes").
+//! Routes operations around a *silent* node: one whose response is overdue, but that is not yet considered down
+//! (`docs/concepts/protocol.md`, "Silent nodes").
 //!
-//! A hedge is a new attempt, and the earlier one's answer still counts. Writes are never hedged: those that have been sent
-//! time out early, and are retried as usual.
+//! Reads are hedged, like Cassandra's speculative retry: another attempt is sent, and a reply to the earlier one is
+//! still accepted. Writes are never hedged. Those already sent time out early, and are retried as usual.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +19,7 @@ use crate::{
     routing::{self, Kind, Route},
 };
 
-/// The first hedge may go to the very node that the original one is waiting for.
+/// The most hedges of one read. One is not enough: it may go to the very node that the original attempt is waiting for.
 const HEDGES_MAX: u32 = 2;
 
 /// Writes and handshakes wait for at least this fraction of the attempt timeout.

@@ -1,5 +1,9 @@
-//! The ids of writes in strong buckets: a lane that is free for the key, and a stamp from this client's estimate of the cluster's
-//! clock (`docs/concepts/protocol.md`, "Retries in strong buckets"). A wrong clock costs a round trip, never safety.
+//! Generates the IDs by which nodes recognize retried writes in strong (linearizable) buckets
+//! (`docs/concepts/protocol.md`, "Retries in strong buckets").
+//!
+//! An ID has two parts. The *lane* is a sequence of this client's writes, with at most one in flight per key. The
+//! *stamp* is a timestamp that identifies the write within its lane, taken from the client's estimate of the cluster's
+//! clock. A wrong clock costs an extra round trip, but never affects correctness.
 
 use std::{
     collections::HashMap,
@@ -14,8 +18,8 @@ use dynamo::{
 
 use crate::random::Random;
 
-/// After a refusal, stamps aim at the time when a write arrives, so that a distant client keeps up with near ones on a busy key:
-/// at most so far ahead, which nodes accept, and for so long.
+/// After a rejection, stamps are set ahead to the write's expected arrival time, so that a distant client can compete
+/// with nearby ones on a hot key. They lead by at most `LEAD_MAX`, which nodes accept, for a period of `LEAD_FOR`.
 const LEAD_MAX: Duration = Duration::from_millis(hlc::AHEAD_MS_MAX * 4 / 5);
 const LEAD_FOR: Duration = Duration::from_secs(1);
 

@@ -1,7 +1,8 @@
-//! Routing for a client that uses only a few nodes, which forward what they don't own.
+//! Connection subsetting: routing for a client that connects to only a few nodes, which forward requests for keys that
+//! they don't own.
 //!
-//! Each client ranks the members in a random order of its own, and uses the first that are usable. So clients spread
-//! evenly, a failed node is replaced by the next, and a ring change moves few connections.
+//! Each client ranks the nodes in its own random order, and uses the first usable ones. So clients spread evenly, a
+//! failed node is replaced by the next in the order, and a ring change moves few connections.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 

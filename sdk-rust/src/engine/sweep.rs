@@ -1,4 +1,5 @@
-//! Timers and connections: deadlines, attempts that timed out, links that go up and down, and new layouts.
+//! Handles the client engine's timer and connection events: expired deadlines, attempts that time out, connections that
+//! open or fail, and new cluster layouts.
 
 use std::{
     collections::HashMap,
@@ -18,10 +19,12 @@ use super::{
 };
 use crate::{retry::AttemptError, routing::Health};
 
-/// How often the latency of a node without traffic is halved, so that one slow moment does not exclude it for ever.
+/// How often the latency estimate of a node without traffic is halved, so that one slow moment does not exclude it
+/// forever.
 const FORGET_LATENCY: Duration = Duration::from_secs(1);
 
-/// Beyond so many operations, a sweep delays the next in proportion, so sweeps take a small share of the thread's time.
+/// Beyond this many operations, each sweep delays the next in proportion, so that sweeps take a small share of the
+/// thread's time.
 const SWEPT_FREELY: usize = 2_048;
 const SWEPT_PER_MS: usize = 512;
 
@@ -88,7 +91,7 @@ impl Engine {
         self.close_if_unwanted(now, link);
     }
 
-    /// Replaces all connections, each as soon as no call is under way on it.
+    /// Replaces all connections, each as soon as no call is in flight on it.
     pub(crate) fn renew_connections(&mut self, now: Instant) {
         for at in 0..self.links.len() {
             if self.links[at].is_up() {
@@ -252,7 +255,7 @@ impl Engine {
         }
     }
 
-    /// Closes the connection of a node that has left or moved, once no call is under way on it. A node that has moved
+    /// Closes the connection of a node that has left or moved, once no call is in flight on it. A node that has moved
     /// gets a new one.
     pub(super) fn close_if_unwanted(&mut self, now: Instant, link: LinkId) {
         let target = &mut self.links[link.0];

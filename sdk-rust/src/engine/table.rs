@@ -1,5 +1,6 @@
-//! The operations that have not ended, in slots that are reused. A ticket identifies an operation and one attempt of
-//! it, so that a reply to an operation that has ended, or to an earlier attempt, is recognised.
+//! The table of the client's pending operations, stored in reusable slots. An `OperationTicket` identifies both an
+//! operation and one of its attempts, so that a late reply to a completed operation or to an earlier attempt is
+//! recognized.
 
 use std::{
     sync::Arc,
@@ -164,8 +165,8 @@ impl Entry {
     /// Notes whether an attempt that has failed may have stored something.
     pub(super) fn note_doubt(&mut self, error: &AttemptError) {
         match error {
-            // A strong bucket remembers what it has carried out, and says if it may have forgotten it. Another attempt can only
-            // come later where no value is expected: the value may be gone by then.
+            // A strong bucket remembers what it has executed, and reports if it may have forgotten it. Another attempt
+            // can only be applied later if it expects no value, because the value may be gone by then.
             AttemptError::Refused(failure) if failure.code == ErrorCode::Conflict => {
                 self.maybe_applied &= failure.maybe_applied || self.submission.operation.action.expects_no_version();
             }

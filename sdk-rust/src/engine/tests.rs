@@ -1,5 +1,5 @@
-//! The engine under simulated time: batching, late answers, breakers; and random histories, in which every operation
-//! must end exactly once and by its deadline.
+//! Tests for the client engine in simulated time: batching, late replies and circuit breakers. Randomized tests check
+//! that every operation completes exactly once and by its deadline.
 
 use std::{
     collections::BTreeMap,
@@ -66,7 +66,7 @@ struct Bench {
     sent: Vec<(LinkId, Vec<Operation>)>,
     /// The time of each of them.
     budgets_ms: Vec<u128>,
-    /// For how long nodes say that they held writes back.
+    /// The throttling delay that nodes report for writes.
     paced_ms: u32,
     /// The time that nodes report.
     wall_ms: u64,

@@ -1,10 +1,14 @@
-//! Updates of counters, sets and maps: the client's part of counting each increment once ([`dynamo::crdt::update`]).
+//! Sends updates of CRDTs (counters, sets and maps). This is the client's side of applying each increment exactly once,
+//! despite retries ([`dynamo::crdt::update`]).
 //!
-//! A key has one update in flight. Those that wait for it are then sent as one, which a *carrier* entry retries for its
-//! *riders*: each rider keeps its own deadline and can be cancelled, and all get the carrier's result. All updates share one
-//! lane, until an attempt ends with an unknown outcome.
+//! A key has at most one update in flight. Updates queued behind it are then combined into one operation, the
+//! *carrier*, which is sent and retried on behalf of the original updates, its *riders*. Each rider keeps its own
+//! deadline and can be cancelled, and all receive the carrier's result.
 //!
-//! Ordered [`increments`] of strong keys are combined in the same way.
+//! Nodes deduplicate retries by *lane*, an ID for a sequence of one client's updates. All updates use the same lane,
+//! until an attempt ends with an unknown outcome.
+//!
+//! Ordered [`increments`] of keys in strong buckets are combined in the same way.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -31,7 +35,8 @@ use crate::{
     submission::{NoCompleter, Order, Submission},
 };
 
-/// Updates are combined up to this size: some thousand increments, and little beside the state that they are applied to.
+/// Updates are combined up to this size: a few thousand increments, but small compared with the state that they are
+/// applied to.
 pub(super) const COMBINED_BYTES_MAX: usize = 32 * 1024;
 
 #[derive(Default)]
@@ -45,13 +50,13 @@ pub(super) struct Updates {
     free: Vec<StoreKey>,
 }
 
-/// The part of an entry in the updates of its key.
+/// An operation's role among the updates of its key.
 #[derive(Debug, Default)]
 pub(super) enum Turn {
-    /// It is no update, or waits for its turn.
+    /// It is not an update, or is still waiting for its turn.
     #[default]
     None,
-    /// It waits, and must not be combined: an update that it rode in was refused.
+    /// It is waiting, and must be sent separately, because a combined update that included it was rejected.
     Apart,
     /// It is the key's update in flight.
     Own,
@@ -82,7 +87,7 @@ impl Updates {
 }
 
 impl Entry {
-    /// Tells nodes that an earlier attempt of this update may have been applied.
+    /// Flags to the nodes that an earlier attempt of this update may have been applied.
     pub(super) fn flag_retry(&mut self) {
         if let (Turn::Own | Turn::Carrier { .. }, Action::Update { is_retry, .. }) =
             (&self.turn, &mut self.submission.operation.action)

@@ -1,4 +1,5 @@
-//! Drives a [`dynamo::feed::Feed`] on an I/O thread, and hands its events to the application on demand.
+//! The background task of a change feed. It runs the [`dynamo::feed::Feed`] state machine on an I/O thread, and passes
+//! batches of events to the application on demand.
 
 use std::{
     collections::HashMap,
@@ -29,7 +30,7 @@ use tokio::{
 use super::{FeedChange, FeedEvent};
 use crate::{Bucket, Error, Lookup, driver::Driver, found::Origin};
 
-/// Events that share a token, and that a consumer may therefore see again after a crash.
+/// The most events in a batch. They share one resume token, so a consumer may see them all again after a crash.
 const BATCH_EVENTS_MAX: usize = 256;
 
 /// A batch ends when its values have this size, because bindings and HTTP copy it as a whole.
@@ -41,10 +42,10 @@ const REFUSED_MAX: Duration = Duration::from_secs(2);
 /// How often an empty batch renews the token while its [`Token::waited_ms`] grows.
 const WAIT_REPORT_MS: u64 = 100;
 
-/// How often an idle feed looks at the client's layout.
+/// How often an idle feed checks the client's layout.
 const LAYOUT_POLL: Duration = Duration::from_secs(1);
 
-/// The range of the timeout of one call. A node that hangs holds up the keys that it reads for so long.
+/// The bounds on the timeout of one call. A node that hangs delays the keys that it reads for this long.
 const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 

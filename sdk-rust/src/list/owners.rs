@@ -1,8 +1,8 @@
-//! Collects the lists of a group's owners. As many as the level needs are asked concurrently, and another one for each
-//! that fails, is slow or has unreadable records.
+//! Fetches and merges the owners' listings for one page of a group. It queries as many owners concurrently as the
+//! consistency level requires, and one more for each that fails, is slow or has unreadable records.
 //!
-//! During a rebalance, owners that are still receiving the partition refuse, and so do nodes with other owners in their
-//! layout. If too few remain, all start again after a pause, with the newest layout.
+//! During a rebalance, owners that are still receiving the partition reject the request, as do nodes whose layout names
+//! different owners. If too few remain, the listing restarts after a pause, with the newest layout.
 
 use std::{
     cell::Cell,
@@ -29,7 +29,7 @@ use crate::{
     scan::reading::Reading,
 };
 
-/// After so long without a reply, one more owner is asked. The longest page takes a fraction of this.
+/// After this long without a reply, one more owner is queried. The largest page takes a fraction of this.
 const HEDGE_AFTER: Duration = Duration::from_millis(50);
 
 /// The first and the longest pause between two rounds.

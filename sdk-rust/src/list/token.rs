@@ -1,7 +1,7 @@
-//! The token that continues a list: the last sort key of a page.
+//! Encodes and parses the pagination token of a group listing, which holds the last sort key of a page.
 //!
-//! Format, as base64url: `sort key | the last 4 bytes of the item's store key`. These bytes tell a token from a bare sort
-//! key, and from the token of another group.
+//! Format, as base64url: `sort key | the last 4 bytes of the item's store key`. These 4 bytes act as a checksum, which
+//! distinguishes a token from a bare sort key and from another group's token.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! The writes that take and renew a lock, and the wait for one that is held.
+//! Implements the writes that acquire and renew a distributed lock, including waiting while another client holds it.
 
 use std::{
     cell::Cell,
@@ -9,13 +9,14 @@ use dynamo::operation::{ErrorCode, Failure};
 
 use crate::{Bucket, Error, PutEntry, Stored, deadline, random::Random};
 
-/// How often a lock is renewed within its time to live: a renewal then has two thirds of it to succeed.
+/// How many times a lock is renewed per TTL. A renewal then has two thirds of the TTL to succeed.
 pub(super) const RENEWALS_PER_TTL: u32 = 3;
 
 /// The shortest time to live of a lock: that of any value.
 const TTL_MIN: Duration = Duration::from_millis(1);
 
-/// The pause between attempts when the node names none, because it is an older one or unavailable. It doubles each time.
+/// The delay between attempts if the node suggests none, because it runs an older release or is unavailable. It doubles
+/// each time.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 

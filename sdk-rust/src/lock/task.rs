@@ -1,4 +1,5 @@
-//! The task that owns one lock: it takes it, then carries out commands and automatic renewals one at a time.
+//! The background task of one distributed lock. It acquires the lock, then executes renew and release commands and
+//! automatic renewals, one at a time.
 
 use std::{
     cell::Cell,

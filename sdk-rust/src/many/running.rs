@@ -1,5 +1,5 @@
-//! A batch in flight, for Rust and for the bindings: it submits a window of its entries, refills that as they end, and
-//! delivers all results together.
+//! Executes a batch of operations, for both the Rust API and the language bindings. It keeps a sliding window of
+//! entries in flight, refills the window as they complete, and delivers all results together.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, atomic::Ordering},

@@ -1,4 +1,4 @@
-//! Reads a ranking in order: its best members, a member's rank, and its neighbors.
+//! Reads a ranking (a sorted set) in score order: its top members, a member's rank, and the members around it.
 
 use std::time::Instant;
 

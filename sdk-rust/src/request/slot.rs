@@ -1,4 +1,4 @@
-//! Passes one result to a Rust future.
+//! A one-shot slot that passes an operation's result from an I/O thread to the future that awaits it.
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},

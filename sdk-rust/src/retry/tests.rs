@@ -1,4 +1,4 @@
-//! The rules for retries, one by one.
+//! Tests for each rule of the client's retry policy.
 
 use std::time::{Duration, Instant};
 

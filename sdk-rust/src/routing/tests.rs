@@ -1,4 +1,4 @@
-//! Routing: single rules, and a comparison with a simple model of all rules.
+//! Tests for the choice of a coordinator: each routing rule separately, and a comparison with a simple reference model.
 
 use dynamo::{
     custody::Custody,

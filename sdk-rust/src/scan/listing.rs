@@ -1,11 +1,11 @@
-//! The keys of one partition, merged page by page from the lists of several owners.
+//! Lists the keys of one partition for a scan, by merging pages from several owners.
 //!
-//! All owners list keys in the same order, so any of them can continue where another one stopped. That is needed when
-//! an owner fails, and also where an owner has records that fail their checksums: such a gap may hide a key that no
-//! other owner has, so an owner counts only for pages without gaps.
+//! All owners list keys in the same order, so any of them can continue where another stopped. That is needed when an
+//! owner fails, and when it has records that fail their checksums. Such a *gap* may hide a key that no other owner has,
+//! so an owner counts toward the consistency level only for pages without gaps.
 //!
-//! Pages may be requested long before they are needed. If such a request fails, that only changes which owners are
-//! preferred: the owner may have recovered by the time the scan gets there.
+//! Pages may be prefetched long before they are needed. A failed prefetch only changes which owners are preferred,
+//! because the owner may have recovered by the time the scan needs the page.
 
 use std::{collections::VecDeque, future::ready, iter, mem};
 

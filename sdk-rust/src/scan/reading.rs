@@ -1,4 +1,5 @@
-//! What scans and lists of groups have in common: how many owners must list their keys, and how those keys are read.
+//! Consistency logic shared by scans and group listings: how many owners must list their keys, and how the listed keys
+//! are then read.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! The partitions that a scan has open. Keys and errors come from the first one only; the others are read ahead, so
-//! that a scan does not pay a round trip for each partition.
+//! The read-ahead window of a scan: the partitions that it is listing concurrently. Keys and errors are returned only
+//! from the first one. The others are prefetched, so that the scan does not wait a round trip for each partition.
 //!
 //! The window starts with one partition and grows as partitions are finished, but only to as many as are expected to
 //! hold the keys that the scan needs next.

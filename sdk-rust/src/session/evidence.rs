@@ -1,15 +1,18 @@
-//! What a session knows about the versions it has seen of a key, which lets it tell a reaped key from a stale reply.
+//! Records which nodes are known to have stored the versions that a session has seen of a key. This lets the session
+//! distinguish a stale reply from a key that was deleted or expired and then *reaped* (purged with its tombstones).
 //!
-//! An owner drops a version only if another covers it, or by reaping. So if a read must have reached an owner that had a
-//! version, and its context does not cover that version, the key was reaped. No clock is involved.
+//! An owner drops a version only if another version supersedes it, or by reaping. So if a read must have reached an
+//! owner that had a version, and the reply's causal context does not include that version, the key was reaped. This
+//! reasoning does not depend on clocks.
 
 use dynamo::operation::Receipt;
 
-/// The default claims nothing. That is what the tokens of clients that record no evidence get.
+/// Where a key's versions are known to be stored. The default asserts nothing, and applies to tokens from clients that
+/// record no evidence.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Evidence {
     pub(super) holders: Holders,
-    /// The holders may be in another region, so only a read of all regions must reach one.
+    /// The nodes that stored the versions may be in another region, so only a read of all regions is sure to reach one.
     pub(super) is_remote: bool,
     /// None of the versions is live.
     pub(super) is_absent: bool,

@@ -1,5 +1,5 @@
-//! Carries out the operations of a session: looks at each answer on its way to the application, and reads again if it
-//! shows too little.
+//! Executes the operations of a read-your-writes session. It checks each reply before the application receives it, and
+//! repeats a read on more owners if the reply is older than what the session has already seen.
 
 use std::{
     sync::{Arc, MutexGuard},
@@ -27,7 +27,7 @@ use crate::{
     trace::Trace,
 };
 
-/// An operation of a session that is under way.
+/// A session's operation that is in flight.
 #[derive(Clone)]
 struct SessionOperation {
     session: Session,
@@ -39,7 +39,8 @@ struct SessionOperation {
     reach: Reach,
     /// The client's region generation when the operation was submitted. `None` if a cached reply may be older than that.
     generation: Option<u64>,
-    /// For a read of a majority or all: the key's entry when it was sent. Only of that can the answer prove a reap.
+    /// For a read of a majority or all owners: the key's entry when the read was sent. The reply can prove a reap only
+    /// of those versions.
     before: Option<SeenKey>,
     order: Order,
     /// Keeps later writes from overtaking a read that has to be repeated.

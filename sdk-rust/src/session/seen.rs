@@ -1,4 +1,5 @@
-//! What a session has seen of each key, and whether an answer shows at least that.
+//! The state of a read-your-writes session: the versions that it has seen of each key. Checks whether a reply is at
+//! least that recent.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +8,11 @@ use dynamo::{group::short_id, hlc, operation::Address, version::CausalContext};
 use super::evidence::{Evidence, Holders};
 use crate::Error;
 
-/// How much is remembered of what was read. The token of a session stays short enough for a cookie.
+/// The size limit for remembering reads, which keeps a session's token short enough for a cookie.
 const SIZE_MAX: usize = 400;
 
-/// How much is remembered in all, because what was written at `one` or `available` can't be forgotten: the token then has
-/// nearly the 4,096 characters that browsers allow a cookie.
+/// The total size limit. It is higher because writes at `one` or `available` can't be forgotten. At this size, the
+/// token has nearly the 4,096 characters that browsers allow in a cookie.
 const SIZE_OF_WRITES_MAX: usize = 488;
 
 /// How long the session waits for versions that no owner has and that it cannot prove were reaped: they may be hints.
@@ -82,7 +83,7 @@ pub(super) enum Asked {
 pub(super) enum Verdict {
     /// The answer shows at least what was seen.
     Shown,
-    /// There is no room to remember the answer: a majority must have it.
+    /// The session is too full to remember the reply, so a majority must have it.
     Unsettled,
     /// It is older than what was seen.
     Behind,
@@ -133,7 +134,7 @@ impl Seen {
         self.keys.get(&key).map_or(self.has_forgotten, |known| known.is_partial)
     }
 
-    /// Whether there is no room to remember a write: a majority must have it, so that it can be forgotten.
+    /// Whether the session is too full to remember a write. A majority must then have it, so that it can be forgotten.
     pub(super) fn is_full(&self) -> bool {
         self.size >= SIZE_OF_WRITES_MAX
     }
@@ -175,8 +176,8 @@ impl Seen {
             if known.evidence.is_absent && context.is_empty() {
                 return Verdict::Shown;
             }
-            // All owners have nothing, or only later writes. What was seen may be a hint, lost, or reaped: after a while
-            // the session gives it up, and says so once.
+            // All owners have nothing, or only later writes. What was seen may be a hint, lost, or reaped. After a
+            // while the session forgets it, and reports that once.
             let is_settled = known.newest_s + IN_FLIGHT_S < now_s;
             let is_last = asked == Asked::All && !(reach == Reach::Local && known.evidence.has_remote_holders());
             if is_settled && is_last && clocks.iter().all(|clock| seconds(*clock) >= known.newest_s) {
@@ -184,7 +185,7 @@ impl Seen {
             }
             return Verdict::Behind;
         }
-        // A local holder is cheaper to reach than any remote ones.
+        // A local node that has the versions is cheaper to reach than any remote ones.
         let is_useful = !known.evidence.is_remote || evidence.holders == Holders::Unknown;
         if context == known.context && is_useful && known.evidence.holders > evidence.holders {
             (evidence.holders, evidence.is_remote) = (known.evidence.holders, known.evidence.is_remote);

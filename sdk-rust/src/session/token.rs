@@ -1,14 +1,15 @@
-//! The text of a session. It names actors once, because the keys of a session have few of them in common.
+//! Encodes and parses a session token, the text form of the key versions that a session has seen. The keys' vector
+//! clocks mostly share a few actors (writer IDs), so the token lists each actor once and refers to it by index.
 //!
-//! Format, as base64url, integers little-endian: `version u8 = 1 | forgotten u8 | cluster u64 | n | n × actor u64 | keys`,
-//! each key as `id u48 | seconds since 2024 of the newest version | c | c × clock u64 | m | m × { number of the actor,
-//! counter }`, then the first half of an xxh3-64 over all before it. Integers without a size have 7 bits in each byte, the
-//! lowest first; `c` is doubled, and one more for a key that is remembered in part.
+//! Format, as base64url, integers little-endian: `version u8 = 1 | forgotten u8 | cluster u64 | n | n × actor u64 |
+//! keys`, each key as `id u48 | seconds since 2024 of the newest version | c | c × clock u64 | m | m × { index of the
+//! actor, counter }`, then the first half of an xxh3-64 over all preceding bytes. Integers without a size are varints
+//! (7 bits per byte, lowest first). `c` is stored doubled, plus one if the key's history is only partly remembered.
 //!
-//! The keys' [`Evidence`] follows the last actor and counts toward `n`: four bits a key, in the keys' order, lowest bits
-//! first. No key refers to these entries, so a client that does not know them accepts the token and drops them when it
-//! writes the next. Evidence therefore never outlives a change that such a client makes. Each key's fifth bit follows in
-//! further entries, without trailing zeros.
+//! The keys' [`Evidence`] (which nodes stored their versions) is packed into extra entries of the actor list, which
+//! count toward `n`: four bits per key, in key order, lowest bits first. Each key's fifth bit follows in further
+//! entries, without trailing zeros. No key refers to these entries, so an older client accepts the token and drops them
+//! when it writes the next one. Evidence therefore never outlives a change that such a client makes.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The process `quorate testkit`: commands to it and answers from it, as lines of JSON.
+//! Runs the `quorate testkit` child process, which manages a local test cluster, and exchanges commands and replies
+//! with it as JSON lines.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -16,13 +17,13 @@ use super::LocalClusterError;
 /// How long one command may take: longer than the server's own limit for a node that starts on a busy disk.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How long the end may take: nodes with a directory of their own drain first, which has a lower limit.
+/// How long shutdown may take. Nodes with their own directory drain first, which has a shorter timeout.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Interval of the checks whether the process has ended.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// A running testkit. Dropping it ends it.
+/// A running testkit process. Dropping it stops the process.
 #[derive(Debug)]
 pub(super) struct Testkit {
     process: Child,

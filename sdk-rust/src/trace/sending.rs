@@ -1,4 +1,5 @@
-//! Sends the client's parts of traces to a collector for OpenTelemetry, with the attributes that its conventions have for databases.
+//! Exports the client's spans to an OpenTelemetry collector, with the attributes of OpenTelemetry's semantic
+//! conventions for databases.
 
 use std::{
     env, fmt,
@@ -11,13 +12,13 @@ use schema::convert::TraceContext;
 use super::{Part, Tracer, Work};
 use crate::Error;
 
-/// Sends to one collector, until the client has ended.
+/// Exports spans to one collector, until the client is closed.
 pub(crate) struct Sender(Mutex<Option<Exporter>>);
 
 struct Sent(Mutex<TraceSpan>);
 
 impl Sender {
-    /// Begins to send. `name` is the client's, for applications that have not set theirs (`OTEL_SERVICE_NAME`).
+    /// Starts exporting. `name` is the client's name, used as the service name unless `OTEL_SERVICE_NAME` is set.
     pub(crate) fn new(endpoint: &str, name: &str) -> Result<Self, Error> {
         let service = env::var("OTEL_SERVICE_NAME").ok().filter(|name| !name.trim().is_empty());
         let service = service.unwrap_or_else(|| name.to_owned());

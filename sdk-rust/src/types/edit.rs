@@ -1,4 +1,5 @@
-//! The changes that an application asks for, and the operation that carries them.
+//! Defines the edits that an application can make to a CRDT (counter, set or map), and encodes them into an update
+//! operation.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The readable form of a counter, set or map, for reads, watches, dumps and inspection.
+//! Decodes the stored state of a CRDT (counter, set or map) into its plain value, for reads, watches, dumps and
+//! inspection.
 
 use std::collections::{BTreeMap, BTreeSet};
 

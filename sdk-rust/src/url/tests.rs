@@ -1,4 +1,4 @@
-//! URLs in their usual and unusual spellings, and what errors may say about them.
+//! Tests for parsing connection URLs, in common and unusual forms, and for keeping secrets out of the error messages.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! Reads the logs of the nodes for one watch, and sends what [`Merger`] makes of them to the application. A task on an
-//! I/O thread, for as long as the application keeps the watch.
+//! The background task of a watch. It long-polls the nodes' logs of recent writes, combines them with [`Merger`], and
+//! sends the resulting changes to the application. It runs on an I/O thread until the application drops the watch.
 //!
-//! Nodes hold a request until there is something to tell. As soon as one has told something, the others are asked at once
-//! what they have; a watch that receives changes all the time asks each node a few dozen times a second.
+//! A node holds a poll until it has something to report. As soon as one node reports a change, the others are polled
+//! immediately. A watch that receives changes continuously polls each node a few dozen times per second.
 
 use std::{
     collections::HashMap,
@@ -57,7 +57,7 @@ pub(super) struct Plan {
     pub(super) segment: Segment,
     pub(super) since: Option<Token>,
     pub(super) resync: bool,
-    /// The time to begin in, and for each request.
+    /// The timeout for starting the watch, and for each request.
     pub(super) timeout: Duration,
 }
 
@@ -71,7 +71,7 @@ pub(super) struct Batch {
 
 /// The requests to one node.
 struct Pace {
-    /// Ends the request that is under way, so that another can be made at once.
+    /// Cancels the request in flight, so that another can be made immediately.
     nudge: Option<Rc<Notify>>,
     /// Whether the node may hold that request.
     is_held: bool,
@@ -85,7 +85,7 @@ struct Pace {
 struct Ended {
     node: NodeId,
     turn: u64,
-    /// `None` if it was ended for another. The flag says that the region is closed.
+    /// `None` if the request was canceled in favor of another. The flag is set if the region is closed.
     result: Option<(Result<ChangesPage, Error>, bool)>,
 }
 
@@ -281,7 +281,7 @@ impl WatchState {
         }
     }
 
-    /// Makes the requests that are due. Returns when to look again.
+    /// Makes the requests that are due. Returns when to check again.
     fn ask_all(&mut self) -> Instant {
         let now = Instant::now();
         let mut next = now + if self.merger.is_idle() { TOKEN_EVERY } else { RETRY_MIN };
@@ -376,7 +376,7 @@ impl WatchState {
     }
 }
 
-/// Carries out a probe.
+/// Executes a probe: a read of one key on behalf of the merger.
 async fn read(bucket: Bucket, probe: Probe) -> Probed {
     let get = |consistency: Consistency| {
         let address = Address::new(probe.bucket.clone(), probe.key.clone());

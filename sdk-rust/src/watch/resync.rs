@@ -1,7 +1,8 @@
-//! Brings a consumer up to date after a gap: a new watch has begun, and a scan lists what exists.
+//! Resynchronizes a watch's consumer after a gap, a point at which writes may have been missed. A new watch is started,
+//! and a scan then delivers all current values.
 //!
-//! The scan may show a value that is newer than changes which the logs still hold. So of the changes that were logged
-//! before it ended, only the last of each key is delivered.
+//! The scan may return a value that is newer than changes still waiting in the nodes' logs. So, of the changes logged
+//! before the scan ended, only the last one for each key is delivered.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,7 @@ const BATCH_KEYS: usize = 256;
 
 /// The changes that were logged during the scan.
 pub(super) struct Backlog {
-    /// The turn in which the scan ended.
+    /// The polling turn in which the scan ended.
     scanned: u64,
     /// The turn in which all logs had been read after that.
     read: Option<u64>,

@@ -1,4 +1,5 @@
-//! The text form of a watch's [`Token`].
+//! Encodes and parses a watch's resume [`Token`], which holds the watch's position in each node's log of recent writes.
+//! That type documents the fields. A *gap* is a part of a log in which the watch may have missed writes.
 //!
 //! Format, integers little-endian, as base64url: `version u8 = 1 | time u64 | nodes u16 | nodes × { node u64, log u64,
 //! position u64 } | extension | gaps × { node u64, from u64, to u64 } | xxh3-64 over all before it`.
@@ -8,11 +9,13 @@
 //! is a checksum of all before it. Release 0.1.0 does not write the extension, and reads it as gaps of nodes that are
 //! not in the ring, so tokens pass between releases.
 //!
-//! After the gaps comes `2^64 - 3 | node | 0` for each log that is needed, and `2^64 - 4 | node | position` for each
-//! with an open announcement. Earlier releases read either kind as one more gap.
+//! After the gaps comes `2^64 - 3 | node | 0` for each log that the watch can't continue without, and
+//! `2^64 - 4 | node | position` for each log with an open announcement (a write that was announced to the node but is
+//! not logged yet). Earlier releases read either kind as one more gap.
 //!
-//! The token of a segment begins with `version u8 = 2 | index u32 | total u32`, so that earlier releases reject it.
-//! After its gaps, it has `2^64 - 2 | node | 0` for each newcomer.
+//! If the watch covers only one segment (hash range), the token begins with `version u8 = 2 | index u32 | total u32`,
+//! so that earlier releases reject it. After its gaps, it has `2^64 - 2 | node | 0` for each newcomer: a node that the
+//! segment is moving to, and that owned none of it before.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Buf;

@@ -1,5 +1,5 @@
-//! Operations that are made while a call is under way are batched; one that is made while none is under way is sent at
-//! once.
+//! Tests for automatic batching. Operations submitted while an RPC is in flight are batched, and one submitted while
+//! none is in flight is sent immediately.
 
 use std::{
     collections::BTreeMap,
@@ -49,7 +49,7 @@ fn a_batch_has_at_most_256_operations_and_4_mib() {
         let db = cluster.builder().in_flight(20_000).connect().await.unwrap();
         let keys: Vec<String> = (0..5000).map(|at| format!("key-{at}")).collect();
         assert!(at_once(&db, db.get_many(&keys)).await.iter().all(Result::is_ok));
-        // Large operations share a call too, up to the limit of bytes under way.
+        // Large operations share a call too, up to the limit of bytes in flight.
         let value = Bytes::from(vec![7; 600_000]);
         let entries = (0..40).map(|at| (format!("large-{at}"), value.clone()));
         assert!(at_once(&db, db.put_many(entries)).await.iter().all(Result::is_ok));

@@ -1,4 +1,5 @@
-//! The bridge for other languages: every call gets one answer in time, and one wake announces many.
+//! Tests for `bridge`, the interface for language bindings: every call receives exactly one result by its deadline, and
+//! one wakeup covers many results.
 
 mod batches;
 mod other_calls;
@@ -69,7 +70,7 @@ fn outbox() -> (Arc<Outbox>, Arc<AtomicUsize>) {
     (Outbox::new(move || _ = counted.fetch_add(1, Ordering::SeqCst)), wakes)
 }
 
-/// Drains until so many answers have arrived.
+/// Drains until this many answers have arrived.
 fn drain(outbox: &Outbox, count: usize) -> Vec<Ended> {
     let (mut ended, mut piece, until) = (Vec::new(), Vec::new(), far());
     while ended.len() < count {
@@ -316,12 +317,12 @@ fn a_call_that_was_withdrawn_is_not_told_and_not_sent_again() {
         })
         .collect();
     tickets.into_iter().for_each(|ticket| client.withdraw(ticket));
-    // The I/O thread has handled the withdrawals when it reports its statistics.
+    // The I/O thread has handled the cancellations when it reports its statistics.
     run(client.stats()).unwrap();
     drop(gate);
     woken_at_least(&wakes, 1);
     let ended = drain(&outbox, 1);
-    // The node answers this after the calls that were withdrawn.
+    // The node answers this after the calls that were canceled.
     read(&client, "k");
     run(wait_until_idle(&client));
     let mut more = Vec::new();

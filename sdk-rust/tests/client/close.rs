@@ -1,4 +1,4 @@
-//! What closing a client does to operations under way and to later ones.
+//! Tests for how closing a client affects operations in flight and later ones.
 
 use std::time::{Duration, Instant};
 
@@ -40,7 +40,7 @@ fn closing_does_not_wait_longer_than_the_timeouts() {
     run(async {
         let db = cluster.client().await;
         cluster.node(0).script(|_| Act::Hang);
-        // Only the timeout of the operation under way lets it end: all other limits are above half a minute.
+        // Only the timeout of the operation in flight lets it end: all other limits are above half a minute.
         let put = db.put("k", "v").timeout(Duration::from_millis(100));
         let began = Instant::now();
         // The put is polled first, and so submitted before the client closes.

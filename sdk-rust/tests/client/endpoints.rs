@@ -1,5 +1,5 @@
-//! The cluster that a client belongs to: that of its first layout, for as long as it lives. Here addresses are given to
-//! other clusters, and nodes answer at other addresses than their layout has.
+//! Tests for cluster discovery from seed addresses. A client must stay with the cluster that it first connected to,
+//! even if addresses are reassigned to another cluster, or nodes respond at addresses other than those in the layout.
 
 use std::{
     net::TcpListener,

@@ -1,4 +1,5 @@
-//! Groups and rankings whose owners list deleted items, or refuse.
+//! Tests for listing groups (items in sort key order) and rankings (sorted sets) when their owners list deleted items
+//! or reject the request.
 
 use std::time::Duration;
 

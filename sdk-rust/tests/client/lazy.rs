@@ -1,4 +1,5 @@
-//! Lazy clients while they connect: timeouts, order, cancellation, failed attempts and closing.
+//! Tests for calls made while a lazy client (one that connects on first use) is still connecting: timeouts, ordering,
+//! cancellation, failed connection attempts and closing.
 
 use std::{
     io::{self, ErrorKind},

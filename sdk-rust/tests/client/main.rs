@@ -1,5 +1,5 @@
-//! The client against nodes with injected faults: real connections, real frames, and a map in memory in the place of
-//! the store.
+//! Integration tests of the client against fake nodes with fault injection. The connections and the wire protocol are
+//! real, and an in-memory map replaces the store.
 
 mod batching;
 mod bridge;

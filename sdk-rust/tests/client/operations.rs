@@ -1,4 +1,5 @@
-//! What an application sees without faults, beyond the scenarios of `tests/clients/scenarios`.
+//! Tests for basic client behavior without faults, beyond the shared scenarios in `tests/clients/scenarios`: value size
+//! limits, `explain`, and extremely long durations.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! What is particular to Rust in the order of calls: a future takes its place when it is first polled.
+//! Tests for the Rust-specific part of per-key call ordering: a future's position in the order is fixed when it is
+//! first polled.
 
 use std::{pin::pin, time::Duration};
 

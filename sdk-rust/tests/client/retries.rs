@@ -1,4 +1,5 @@
-//! Retries over real connections, beyond the scenarios of `tests/clients/scenarios`: how many there are, and where scans go on.
+//! Tests for retries over real connections, beyond the shared scenarios in `tests/clients/scenarios`: the retry budget,
+//! and resuming a scan on another owner.
 
 use std::collections::BTreeSet;
 

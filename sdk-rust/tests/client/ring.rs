@@ -1,5 +1,5 @@
-//! Following the layout: fetched from any node, refreshed once for the whole client when a node shows a newer epoch,
-//! and never replaced by an older one.
+//! Tests for how the client tracks the cluster layout. It fetches the layout from any node, refreshes it only once when
+//! replies show a newer version (epoch), and never reverts to an older one.
 
 use std::time::{Duration, Instant};
 

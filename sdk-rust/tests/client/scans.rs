@@ -1,4 +1,5 @@
-//! Scans: read-ahead, segments, and owners whose lists are incomplete or misleading.
+//! Tests for scans: read-ahead, scans of one segment (hash range), and owners whose key lists are incomplete or
+//! misleading.
 
 use std::time::{Duration, Instant};
 

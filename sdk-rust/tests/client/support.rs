@@ -1,4 +1,4 @@
-//! A cluster of fake nodes ([`stage`]) inside the test, clients of it, and an executor.
+//! Test helpers: an in-process cluster of fake nodes ([`stage`]), clients that connect to it, and an executor.
 
 #[path = "../../../tests/support/src/ports.rs"]
 #[allow(dead_code, unreachable_pub)]

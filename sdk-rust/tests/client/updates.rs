@@ -1,5 +1,5 @@
-//! Updates of one key by one client run one after the other, however many there are, and none waits for one that does
-//! not end.
+//! Tests that one client's read-modify-write updates of a key run sequentially, however many there are, and that a
+//! stuck update does not block the others forever.
 
 use std::{sync::Arc, thread, time::Duration};
 

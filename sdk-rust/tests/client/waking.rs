@@ -1,4 +1,5 @@
-//! No wake is lost, whether a caller sleeps or polls, and in whatever order it and the I/O thread run.
+//! Tests that no wakeup is lost between an I/O thread and a caller, whether the caller sleeps or polls and however the
+//! two threads interleave.
 
 use std::{
     sync::{
@@ -19,7 +20,7 @@ use crate::support::{Cluster, run};
 /// A wake that takes longer was lost, even on a busy machine.
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Pauses for up to so many microseconds, without falling asleep.
+/// Spins for up to `longest_micros` microseconds, without sleeping.
 fn pause(round: u64, longest_micros: u64) {
     let until =
         Instant::now() + Duration::from_micros(round.wrapping_mul(0x9E37_79B9_7F4A_7C15) % (longest_micros + 1));

@@ -1,4 +1,5 @@
-//! The limits of plain writes.
+//! Tests for the ordering of retried writes: the timestamp limit that each attempt carries so that nodes can reject
+//! late ones, the timing of retries, and the flag that makes an owner catch up on writes that it missed.
 
 use dynamo::{
     command::Attempt,

@@ -1,4 +1,5 @@
-//! Writes through a node that forwards them: one of a subset, or one in the client's zone.
+//! Tests for writes sent through a node that forwards them, either because the client connects to only a subset of the
+//! nodes or because that node is in the client's zone.
 
 use super::{Address, Arc, Bench, Duration, LinkId, layout, stored};
 

@@ -1,4 +1,5 @@
-//! The order of a key's operations, against a node that executes each call in a random order.
+//! Tests that operations on one key take effect in submission order, even against a node that executes each batch in
+//! random order.
 
 use dynamo::operation::{Increment, Sibling, value_hash};
 
@@ -34,7 +35,7 @@ fn found(value: &Bytes) -> Outcome {
     Outcome::Found { siblings: vec![sibling], context: Bytes::new() }
 }
 
-/// What a caller can tell from a result.
+/// The part of a result that a caller can observe.
 fn shown(result: Result<Reply, Error>) -> Result<Option<Bytes>, &'static str> {
     match result.map_err(|error| error.code())?.outcome {
         Outcome::Found { siblings, .. } => Ok(Some(siblings[0].value.clone())),

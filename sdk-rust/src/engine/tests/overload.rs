@@ -1,4 +1,4 @@
-//! More operations than a node can serve.
+//! Tests for the client's congestion control when it is offered more operations than a node can serve.
 
 use super::*;
 

@@ -1,8 +1,8 @@
-//! A node that holds writes back: they get more time, and nothing else waits for that.
+//! Tests for writes to a node that throttles them: they get longer timeouts, and do not delay other operations.
 
 use super::*;
 
-/// A client whose node has held back its last write for so long.
+/// A client whose node has delayed its last write by `paced_ms`.
 fn paced(nodes: u16, paced_ms: u32) -> Bench {
     let mut bench = Bench { paced_ms, ..Bench::new(nodes, 1024) };
     bench.put("k", 2_000);

@@ -1,4 +1,5 @@
-//! Operations that wait for another region, and those that must not follow a failover.
+//! Tests for the client's multi-region rules: operations that wait for a remote region must not delay local ones, and
+//! some operations must not be sent to another region after a failover.
 
 use super::{Action, Address, Arc, Basis, Bench, Bytes, Consistency, Duration, Layout, Operation, Submission, layout};
 use crate::{Level, engine::region::RegionRules};

@@ -1,5 +1,5 @@
-//! The engine while the ring changes: members that leave, drain or move to other addresses, and answers from nodes with
-//! a newer layout.
+//! Tests for the client engine during ring changes: nodes that leave, drain or change their addresses, and replies from
+//! nodes with a newer layout.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -12,7 +12,7 @@ use schema::convert::ReplyHeader;
 use super::{Bench, LinkId, failed, layout, stored};
 
 impl Bench {
-    /// Follows a layout of so many nodes; `changed` chooses one that has moved and one that may be leaving.
+    /// Switches to a layout with this many nodes; `changed` selects one that has moved and one that may be leaving.
     pub(super) fn change_ring(&mut self, nodes: u16, changed: u8) {
         let mut layout = Layout { epoch: self.engine.layout().epoch + 1, ..layout(nodes) };
         let count = layout.members.len();

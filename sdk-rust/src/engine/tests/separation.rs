@@ -1,4 +1,5 @@
-//! Reads and writes travel separately: stalled writes delay no read, and prompt reads hide no stalled write.
+//! Tests that reads and writes are batched separately: stalled writes must not delay reads, and fast reads must not
+//! mask a stalled write.
 
 use super::*;
 use crate::{ConflictRule, engine::region::RegionRules};

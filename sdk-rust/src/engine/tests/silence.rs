@@ -1,4 +1,4 @@
-//! Operations go around a node that sends nothing.
+//! Tests that the client hedges reads and reroutes writes when a node stops responding but its connection stays open.
 
 use super::*;
 

@@ -1,4 +1,6 @@
-//! Updates of counters: one in flight for a key, combined while they wait, and in a new lane after any doubt.
+//! Tests for updates of CRDT counters. A key has one update in flight, and those queued behind it are combined. After
+//! an attempt with an unknown outcome, the client switches to a new lane (the ID under which nodes deduplicate its
+//! retries).
 
 use dynamo::{
     crdt::update::{Change, Update},

@@ -1,5 +1,5 @@
-//! Owners that are away for a moment: operations wait for them, with growing pauses and within a retry budget, or fail
-//! at once.
+//! Tests for operations whose owners are briefly unavailable. They either retry with growing backoff and within the
+//! retry budget, or fail immediately.
 
 use super::*;
 

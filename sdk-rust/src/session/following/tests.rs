@@ -1,4 +1,4 @@
-//! Operations of a session, answered by hand.
+//! Tests for the reads and writes of a read-your-writes session, with scripted replies instead of real nodes.
 
 use std::{
     sync::{Arc, Mutex},
@@ -78,7 +78,7 @@ impl Bench {
     }
 }
 
-/// The context of an answer that shows so many writes.
+/// The context of a reply that reflects this many writes.
 fn context(writes: u64) -> bytes::Bytes {
     let context = [Dot { actor: Actor(9), seq: writes }].into_iter().collect();
     seal(&TokenKey([1; 32]), &StoreKey::of(b"b", b"k"), &ReadContext { context, spent: Vec::new(), guard: None })
@@ -105,7 +105,7 @@ fn an_answer_that_is_behind_is_read_again_from_more_owners() {
     assert_eq!(bench.answer(Ok(found(6))).consistency.level, Some(Level::All));
     assert_eq!(bench.ended().unwrap().unwrap().outcome, found(6));
 
-    // What was read is not taken back either, also by who goes on with the token.
+    // Reads are monotonic too, even for a session that is resumed from the token.
     let other = Session::from_token(&bench.session.token()).unwrap();
     let bench = Bench { bucket: bench.bucket.session(&other), ..bench };
     bench.begin(GET);

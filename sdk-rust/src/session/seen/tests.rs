@@ -1,4 +1,4 @@
-//! Random histories of one session on keys with three owners.
+//! Randomized tests of a session's read-your-writes and monotonic-read guarantees, on simulated keys with three owners.
 
 use std::collections::BTreeMap;
 
@@ -97,7 +97,7 @@ fn no_answer_that_is_shown_lacks_anything_that_was_seen() {
         let mut random = Random::new(seed);
         let mut owners = Owners { records: BTreeMap::new(), clock: 0 };
         let (mut session, mut truth) = (Seen::default(), BTreeMap::<u64, CausalContext>::new());
-        // Writes whose dots the session was not told, by key.
+        // Writes whose dots the session did not receive, by key.
         let mut unnamed = BTreeMap::<u64, Vec<(Dot, u64)>>::new();
         for _ in 0..3_000 {
             let key = random.below(KEYS);

@@ -1,4 +1,5 @@
-//! Batches that end on several I/O threads at the same time: one answer, with a result for each entry.
+//! Tests that a language binding's batch delivers one answer, with a result for each entry, even if its entries
+//! complete on several I/O threads at the same time.
 
 use bytes::Bytes;
 use quorate::{

@@ -1,4 +1,5 @@
-//! The bridge's calls that are not single operations: connecting, scans, pings, and events for subscribers.
+//! Tests for the language binding calls other than single key operations: connecting, scans, pings and event
+//! subscriptions.
 
 use std::{
     sync::Arc,

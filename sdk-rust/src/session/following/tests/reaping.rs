@@ -1,4 +1,5 @@
-//! Reads of a key that was reaped, and stale replies that look the same. The key has three owners.
+//! Tests that a session distinguishes a key that was reaped (purged with its tombstones) from a stale reply, although
+//! the two can look the same. The key has three owners.
 
 use dynamo::{
     layout::{Layout, NodeIndex},
@@ -132,7 +133,7 @@ fn a_write_that_may_be_only_on_fallbacks_is_not_taken_for_reaped() {
         assert_eq!(bench.owners_asked(&found(&[(1, 5)])), Some(1));
         assert_eq!(bench.owners_asked(&not_found(&[])), Some(3));
     }
-    // An earlier write on a majority says nothing about a later one.
+    // An earlier write on a majority proves nothing about a later one.
     for later in
         [stored(&[(1, 5), (2, 1)]), stored(&[(2, 1)]), Outcome::Stored { context: None, siblings: 2, clock: 7 }]
     {
