@@ -1,5 +1,6 @@
-//! The driver of [`dynamo::autopilot`]: on the leading node it collects reports, and carries out each decision.
-//! Operators' requests are in [`requests`].
+//! Runs the autopilot ([`dynamo::autopilot`]), the optional service that commits routine ring changes without an
+//! operator. On the leading node, each round collects the members' reports and executes the autopilot's decision.
+//! Operators' requests are handled in [`requests`].
 
 pub mod requests;
 

@@ -1,4 +1,4 @@
-//! Everything that the procedures need from their node.
+//! The [`Host`] trait, through which the control plane uses its node: clocks, randomness, storage and calls to peers.
 
 #![expect(async_fn_in_trait, reason = "the futures stay on one thread")]
 
@@ -88,7 +88,8 @@ pub trait Host: Deref<Target: ClusterState> + Peers + Replica + Sized + 'static 
 
 /// What the simulator changes, because its runs are short and its rings small.
 pub struct Tuning {
-    /// The pause before the fence. A write that takes longer from one node to another is refused once, like a lost one.
+    /// An audit's pause before it sets the audit fence. A write that takes longer from one node to another is refused
+    /// once, like a lost one.
     pub settle_ms: u64,
     /// Lowers the number of records that a node lists in one audit.
     pub listed_max: usize,

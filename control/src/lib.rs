@@ -1,5 +1,5 @@
-//! The control plane: the procedures that change the ring, upgrade the cluster, remove dead records and replicate
-//! between regions.
+//! The control plane: the procedures that change the ring, upgrade the cluster, purge tombstones and expired values,
+//! and replicate between regions.
 //!
 //! They are `async` functions over a [`Host`], which supplies time, randomness, storage and the network. Given a
 //! deterministic host, they are deterministic. The rules that they apply are in [`dynamo`].

@@ -1,5 +1,5 @@
-//! An owner's side of scanning and emptying a bucket: when it may answer for a partition, and what it lists or deletes.
-//! The caller reads the records and checks permissions.
+//! The replica-side logic of scanning and emptying a bucket. It checks that this node may answer for a partition, and
+//! selects the keys to list or delete. The caller reads the records and checks permissions.
 
 use bytes::Bytes;
 use dynamo::{
@@ -15,11 +15,11 @@ use schema::{
 
 use crate::members::Members;
 
-/// Replaces whatever a read at the operation's level finds. The operation gets its id when it begins.
+/// A delete of whatever a read at the operation's consistency level finds. The operation gets its id when it begins.
 const DELETE: Action = Action::Delete { basis: Basis::Local, op_id: OpId::NONE, seen_clock: 0 };
 
-/// Fails unless this node owns a partition and has received all of it, and the caller's `epoch` has no earlier owners: a
-/// majority of those can miss a write. Epoch 0 means that the caller does not say.
+/// Fails unless this node owns a partition and has received all of it, and the owners have not changed since the
+/// caller's `epoch`: a majority of the earlier owners can miss a write. Epoch 0 means that the caller sent none.
 pub fn check_complete(
     known: &Members,
     epoch: u64,

@@ -1,8 +1,11 @@
-//! Locks replaced nodes out while other nodes are absent (`docs/design/reaping.md`). The rule is in
-//! [`dynamo::departures::lock_out`].
+//! Locks out replaced nodes, even while other nodes are down. A *lock-out* rejects a node's data permanently, so that
+//! tombstones can be purged without waiting for it. The rule is in [`dynamo::departures::lock_out`], and the design in
+//! `docs/design/reaping.md`.
 //!
-//! An audit stores its lock-outs on the custodians and on a majority of the acceptors. A node that missed it may become a
-//! custodian in a later layout, so it *refreshes* its departures from the acceptors before it trusts a leaving node.
+//! Lock-outs are decided during an *audit*, the cluster-wide check that precedes purging. They are stored on the
+//! partition's *custodians* (its owners and first fallbacks) and on a majority of the Paxos acceptors. A node that
+//! missed the audit may become a custodian in a later layout, so it *refreshes* its table of departed nodes from the
+//! acceptors before it trusts a leaving node.
 
 mod replacements;
 
@@ -40,10 +43,11 @@ pub(crate) use self::replacements::check_replacements;
 
 const LOG: &str = "server::reaper::leading";
 
-/// Present once an audit has had custodians. A node stores it before it is cleared, so before audits can do without it.
+/// A setting that is present once any audit has relied on custodians. A node stores it before it is cleared, that is,
+/// before audits may proceed without that node.
 const SETTING_HAD_CUSTODIANS: &str = "audit.custodians";
 
-/// What the leader remembers between audits.
+/// The lock-out state that the audit leader keeps between audits.
 #[derive(Default)]
 pub(crate) struct LockOuts {
     /// Since when each replaced node has missed every audit.
@@ -51,8 +55,8 @@ pub(crate) struct LockOuts {
 }
 
 impl LockOuts {
-    /// Follows an audit that has ended. Only scheduled ones, which have a `policy`, start the time or lock out.
-    /// The next audit tells the other nodes.
+    /// Processes a finished audit. Only scheduled ones, which have a `policy`, start a node's timer or lock it out. The
+    /// next audit informs the other nodes.
     pub(crate) async fn follow(&mut self, host: &impl Host, layout: &Layout, audit: &Audit, policy: Option<Policy>) {
         let id = |node: &NodeIndex| layout.members[usize::from(node.0)].id;
         let absent = audit.absent();
@@ -207,7 +211,7 @@ pub fn admits(
     is_informed && !state.departures.get().locks_out_key(id, store_key)
 }
 
-/// Whether this may be a new node that can't tell yet if its ring has had custodians.
+/// Whether this may be a new node that does not know yet if its ring has had custodians.
 fn lacks_settings(node: &impl ClusterState) -> bool {
     node.own_versions().prepared >= Feature::Custodians.since()
         && node.state().settings.get().under("").next().is_none()

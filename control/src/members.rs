@@ -1,4 +1,4 @@
-//! An immutable view of the ring from one node.
+//! An immutable snapshot of the ring as one node sees it, with lookups of members by id.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,5 +1,8 @@
-//! Drives [`dynamo::reap`]: runs this node's jobs in audits, leads audits if it is the leader, strips expired
-//! values while audits can't complete, and evicts from cache buckets.
+//! The background tasks that purge tombstones and expired values, by the rules in [`dynamo::reap`].
+//!
+//! A record is purged only after an *audit*, a cluster-wide check that no older copy of it is left. These tasks execute
+//! this node's steps of each audit, and start audits if it is the leader. They also free the bytes of expired values
+//! while audits can't complete, and evict entries from cache buckets.
 
 mod backlog;
 mod eviction;

@@ -1,10 +1,13 @@
-//! Regions: whole rings that replicate to each other asynchronously (`docs/concepts/protocol.md`, "Regions").
+//! Asynchronous replication between *regions*, which are separate rings, like Cassandra datacenters
+//! (`docs/concepts/protocol.md`, "Regions").
 //!
-//! Every node runs one [`Replicator`]. It streams the writes that the node coordinates to the other regions, syncs the
-//! partitions that it leads, and serves as a *gateway*: it executes the requests of other regions on the owners in its ring.
+//! Every node runs one [`Replicator`]. It streams the writes that the node coordinates to the other regions, and runs
+//! anti-entropy with them for the partitions of which it is the first live owner. It also serves as a *gateway*: it
+//! executes the requests of other regions on the owners in its ring.
 //!
-//! These protocols have many sequential steps, so they are `async` functions rather than explicit state machines. They
-//! are as pure as the rest of the crate: time, randomness, storage and the network all come from a [`Host`].
+//! These protocols have many sequential steps, so they are `async` functions rather than explicit state machines. Like
+//! the rest of the crate, they do no I/O themselves: time, randomness, storage and the network all come from a
+//! [`Host`].
 
 mod changes;
 mod codec;
@@ -61,9 +64,9 @@ use self::{
 
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// Most bytes that wait for one region. Further writes reach it by sync.
+    /// Most bytes that are queued for one region. Further writes reach it by anti-entropy.
     pub queue_bytes_max: usize,
-    /// The time between passes over a partition.
+    /// The interval between two syncs of a partition.
     pub sync_interval_ms: u64,
     /// How long a background sync waits before it compares again: the difference may be a write in flight.
     pub recheck_ms: u64,
@@ -84,7 +87,7 @@ pub struct Replicator<H> {
     in_flight: InFlight,
     /// Imports must present it. Replacing it invalidates those that are still in the network.
     token: Cell<u64>,
-    /// The lowest stamp of imports that this node accepts, and the one that it gives them.
+    /// The lowest import fence that this node accepts in an import's tag, and the one with which it tags imports.
     import_fence: Cell<u64>,
     /// By partition: views that owners have reported under the layout of this epoch.
     views: RefCell<(u64, BTreeMap<u32, View>)>,
@@ -218,7 +221,7 @@ impl<H: Host> Replicator<H> {
         Some(node) == self.host.me() || self.host.is_up(node)
     }
 
-    /// Whether this node does the work that one node per ring must do. Two that both do it cause no harm.
+    /// Whether this node does the work that one node per ring must do. It is safe for two nodes to do it at once.
     fn is_leader(&self) -> bool {
         let (ring, me) = (self.host.ring(), self.host.me());
         let mut members = (0..ring.newest().members.len() as u16).map(NodeIndex);

@@ -1,4 +1,5 @@
-//! A node's share of the cluster's state, and the local operations on it. Nothing here contacts another node.
+//! This node's copy of the cluster-wide state, such as settings, staged ring changes and departed nodes, and the local
+//! operations on it. Nothing here contacts another node.
 
 pub mod reaping;
 
@@ -36,10 +37,10 @@ use crate::{
 
 const BAR_PREFIX: &str = "barred.";
 
-/// What the threads of one process share.
+/// The control-plane state that the threads of one process share.
 pub struct State {
     pub settings: Table<Settings>,
-    /// If they are unreadable, ring changes fail, but the node still serves.
+    /// If the staged changes are unreadable, ring changes fail, but the node still serves.
     pub staged: Result<Table<StagedChanges>, Failure>,
     pub(crate) departures: Table<Departures>,
     /// The last epoch whose acceptors have sent their departures to this process.
@@ -172,11 +173,11 @@ pub trait ClusterState: TableStore + Sized {
 
     /// Stages changes in this order. Blocks until they are durable.
     fn stage_changes(&self, changes: Vec<Change>) -> Result<StagedChanges, Failure> {
-        // The autopilot commits what a node stamps for itself, so an operator's change must not carry this node's id.
+        // The autopilot commits what a node stages for itself, so an operator's change must not carry this node's id.
         self.stage_as(NodeId(!self.id().0), changes)
     }
 
-    /// The same with this id in the stamps.
+    /// Stages changes with `author` as the node id in their timestamps.
     fn stage_as(&self, author: NodeId, changes: Vec<Change>) -> Result<StagedChanges, Failure> {
         let layout = self.layout();
         edit_staged(self, "; nothing was staged", |staged| {
@@ -306,8 +307,8 @@ pub trait ClusterState: TableStore + Sized {
         Ok(())
     }
 
-    /// Fails unless this node knows that the cluster version has a feature. A prepared node only has to hear from the other members,
-    /// as just after a cluster was founded, so its error is one that clients wait out.
+    /// Fails unless this node knows that the cluster version has a feature. A prepared node is only waiting for the
+    /// other members' reports, as just after a cluster was founded, so its error is one that clients wait out.
     fn check_enabled(&self, feature: Feature) -> Result<(), Failure> {
         let (own, version) = (self.own_versions(), feature.since());
         if own.cluster >= version {

@@ -1,5 +1,5 @@
-//! Surveys the members concurrently for the inputs of a plan: staged changes, departures and rebalance progress.
-//! Members that time out are listed in the result.
+//! Queries all members concurrently for the inputs of a ring change plan: staged changes, departed nodes and rebalance
+//! progress. Members that time out are listed in the result.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -70,8 +70,8 @@ impl MemberReports {
         self.away.iter().map(|(name, _)| name.clone()).collect()
     }
 
-    /// Whether a node answered that may have records which no other node has: one that has left handed over all of them, and those of a
-    /// rejected one are refused whatever happens.
+    /// Whether a node answered that may have records which no other node has. One that has left has handed off all of
+    /// them, and those of a rejected one are refused in any case.
     pub(crate) fn may_have_sole_copies(&self, layout: &Layout, node: NodeId) -> bool {
         self.has_answered(node)
             && !matches!(self.departures_under(layout).of(node), Some(Departure::Left | Departure::Rejected))

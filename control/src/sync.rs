@@ -1,4 +1,4 @@
-//! Synchronization between threads that works on any executor.
+//! Async synchronization primitives, a notification and a fair lock, that work across threads and on any executor.
 
 use std::{
     collections::VecDeque,

@@ -1,4 +1,5 @@
-//! The tables that every node replicates. Each is a CRDT, and a change is durable before readers see it.
+//! The small cluster-wide tables that every node replicates: users, settings, staged ring changes and departed nodes.
+//! Each is a CRDT, and a change is durable before readers see it.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 

@@ -49,7 +49,7 @@ pub async fn prepare(host: &impl Host, target: ClusterVersion) -> Result<(), Fai
 /// Raises the cluster version. The members of all regions must be prepared for it.
 pub async fn raise(host: &impl Host, target: ClusterVersion) -> Result<(), Failure> {
     host.blocking(move |host| host.raise_version(target)).await?;
-    // A member that misses this hears of the version in its next handshake.
+    // A member that misses this learns of the version in its next handshake.
     exchange_with_all(host, None).await;
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Who may do what: the table of users that the cluster shares ([`dynamo::access`]), the clients that are connected here, and what each
-//! of them and each bucket may use of this node.
+//! Authentication, authorization and quotas on this node. It holds the cluster's replicated table of users
+//! ([`dynamo::access`]), tracks the connected clients, and enforces the rate and storage limits of users and buckets.
 
 mod acts;
 mod caller;
@@ -53,10 +53,11 @@ const NO_OPERATOR: &str = "concurrent changes have removed every operator; stop 
 pub struct Access {
     store: Arc<Store>,
     membership: Arc<Membership>,
-    /// Identifies this node in stamps. It includes the ring, because nodes of different regions can have the same id.
+    /// Identifies this node in the table's timestamps. It includes the ring, because nodes of different regions can
+    /// have the same id.
     me: NodeId,
     current: RwLock<Arc<Snapshot>>,
-    /// Those of `current`, readable without its lock.
+    /// Copies of the fields of `current`, readable without its lock.
     version: AtomicU64,
     is_open: AtomicBool,
     pending: Pending,
@@ -68,15 +69,15 @@ pub struct Access {
     full_buckets: FullBuckets,
 }
 
-/// The table as callers are checked by it.
+/// An immutable version of the table, against which callers are checked.
 pub struct Snapshot {
     pub table: Arc<AccessTable>,
     version: u64,
     /// Whether there are no users, so that nobody is restricted.
     is_open: bool,
-    /// Whether a user or a bucket may do only so much in a second.
+    /// Whether any user or bucket has a rate limit.
     has_rates: bool,
-    /// Whether one may store only so much.
+    /// Whether any user or bucket has a storage limit.
     limits_storage: bool,
 }
 
@@ -144,7 +145,7 @@ impl Access {
         ))
     }
 
-    /// Tells a client that can't authenticate if no operator can either.
+    /// The error for a client that can't authenticate. It adds a note if no operator can either.
     fn unauthenticated(&self, message: &str) -> Failure {
         let message = match self.snapshot().table.lacks_operator() {
             true => format!("{message}. Note: {NO_OPERATOR}"),
@@ -204,7 +205,7 @@ impl Access {
         })
     }
 
-    /// Says whether a user must show a token. Blocks until that is durable.
+    /// Sets whether a user must present a token. Blocks until that is durable.
     pub fn set_token_only(&self, change: &TokenOnly) -> Result<(), Failure> {
         if change.is_token_only && change.user == ANONYMOUS {
             let message = "`anonymous` represents clients without a token, so it can't require one; nothing was done";

@@ -333,7 +333,7 @@ impl Config {
         if self.workers > 0 { self.workers } else { cores().min(self.memory.workers_max()) }
     }
 
-    /// Whether busy threads stay awake. With a single processor, what one waits for can't happen while it polls.
+    /// Whether workers busy-poll. With a single CPU, the event that a thread waits for can't happen while it polls.
     pub fn polls(&self) -> bool {
         self.busy_poll && cores() > 1
     }

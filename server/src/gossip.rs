@@ -1,10 +1,11 @@
-//! Gossip between the nodes (paper, sections 4.8.2 and 4.8.3): the members detect by SWIM which of them are alive, over UDP on the port
-//! number of the node's TCP listener, in encrypted packets. Each packet also carries the epoch of its sender's layout and the positions of
-//! its store.
+//! Failure detection by gossip (Dynamo paper, sections 4.8.2 and 4.8.3). The members run SWIM in encrypted UDP packets,
+//! on the same port number as their TCP listener. Each packet also carries the version (epoch) of its sender's ring
+//! layout, and its *positions*: the number of durable changes in each shard of its store.
 //!
-//! Gossip is only advisory: it makes an idle worker check a peer at once instead of at its next call or attempt, starts hinted handoff, and
-//! appears in `status`. It never decides about ownership and moves no data, and without it a node learns the same later from its own calls.
-//! The result of a worker's own call always wins over gossip (the circuit breaker in [`crate::peer`]).
+//! Gossip is only advisory. It makes an idle worker check a peer at once instead of at its next call or reconnect,
+//! starts hinted handoff, and appears in `status`. It never decides ownership and moves no data, and without it a node
+//! learns the same facts later from its own calls. The result of a worker's own call always overrides gossip (see the
+//! circuit breaker in [`crate::peer`]).
 
 mod codec;
 mod envelope;
@@ -66,7 +67,7 @@ pub struct NodeParts {
     pub store: Arc<Store>,
     pub lifecycle: Arc<Lifecycle>,
     pub membership: Arc<Membership>,
-    /// What gossip says about the peers, for the rest of the node.
+    /// The peers' liveness according to gossip, for the rest of the node.
     pub view: Arc<MembershipView>,
 }
 

@@ -1,9 +1,10 @@
-//! The maintenance thread of a node: it carries out what [`dynamo::maintenance`] decides (hinted handoff, sync, rebalance, rebuild), runs the
-//! scrub, and follows changes of the ring. See "Sync" and "Rebalancing" in `docs/concepts/protocol.md`.
+//! The maintenance thread of a node, which does background repair. It executes what [`dynamo::maintenance`] schedules
+//! (hinted handoff, anti-entropy, rebalancing, and rebuilding corrupt records), runs the scrub, and follows ring
+//! changes. See "Sync" and "Rebalancing" in `docs/concepts/protocol.md`.
 //!
-//! It has its own runtime, its own connections to the other nodes and its own queues to the store, so its work never waits in front of a
-//! client's request. Its speed depends on the latency of clients' calls ([`throttle`]). Workers reach it only through its
-//! [`MaintenanceHandle`], which never blocks them.
+//! It has its own runtime, its own connections to the other nodes and its own queues to the store, so a client's
+//! request never queues behind its work. It slows down when client latency rises ([`throttle`]). Workers reach it only
+//! through its [`MaintenanceHandle`], which never blocks them.
 
 mod driver;
 mod handle;

@@ -1,5 +1,5 @@
-//! What a node knows of its ring: the layouts that it applies and votes on, its peers, and the replicated tables.
-//! This module opens no connections. The procedures that change the ring are in [`control`].
+//! This node's membership state: the ring layouts that it applies and votes on, its peers, and the cluster's replicated
+//! tables. This module opens no connections. The procedures that change the ring are in [`control`].
 
 mod acceptor;
 mod alive_peers;
@@ -97,8 +97,8 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Loads what the store remembers of the peers, and counts this start of the data directory. `ring` has the layouts of the store, and
-    /// `random` tells this process from others on copies of the directory.
+    /// Loads what the store remembers of the peers, and counts this start of the data directory. `ring` has the layouts
+    /// of the store, and `random` distinguishes this process from others on copies of the directory.
     pub fn open(
         config: Arc<Config>,
         store: Arc<Store>,

@@ -1,6 +1,8 @@
-//! Every connection from this node to other nodes: finding and introducing, the queues and the calls of a worker, its timeouts and circuit
-//! breakers, and the rare requests about the ring. What is asked, and what an answer means, other modules decide: the coordinator and the
-//! maintenance scheduler of `dynamo`, and [`crate::membership`].
+//! Outgoing connections to other nodes: address lookup and handshakes, each worker's queues and calls, timeouts and
+//! circuit breakers, and the infrequent requests about the ring.
+//!
+//! This is only the transport. The coordinator and the maintenance scheduler in `dynamo`, and [`crate::membership`],
+//! decide what to send and interpret the replies.
 
 mod budgets;
 mod calls;
@@ -35,7 +37,7 @@ pub(crate) use self::{
     relay::{Mailbox, Notice},
 };
 
-/// What it takes to connect to other nodes in the name of this one.
+/// Everything that is needed to connect to other nodes on behalf of this one.
 pub struct Connector {
     pub config: Arc<Config>,
     pub membership: Arc<Membership>,

@@ -1,5 +1,6 @@
-//! Reads ranges of the store on the runtime's blocking threads, so that a worker does not wait for the disk. These are
-//! not the threads of the store's read pool: long reads must not delay cold gets.
+//! Runs range reads of the store (scans, lists and repair) on the runtime's blocking threads, so that a worker does not
+//! wait for the disk. They do not use the store's read pool, because long reads must not delay gets that miss the page
+//! cache.
 
 use std::sync::Arc;
 
@@ -10,11 +11,12 @@ use tokio::{sync::Semaphore, task::spawn_blocking};
 /// Each thread holds a chunk of up to 4 MiB.
 const THREADS_MAX: usize = 8;
 
-/// A cold chunk takes tens of milliseconds, so reads behind this many would only time out.
+/// A chunk that is not in the page cache takes tens of milliseconds, so reads queued behind this many would only time
+/// out.
 const IN_FLIGHT_MAX: usize = 1_024;
 
-/// Ranges are warm after this many reads in a row without a wait. Handing a chunk to another thread costs little beside
-/// reading it.
+/// Ranges count as *warm* (cached) after this many reads in a row without a disk wait. Passing a chunk to another
+/// thread costs little compared with reading it.
 const WARM_AFTER_READS: u32 = 64;
 
 /// Scans, lists and feeds.

@@ -1,5 +1,6 @@
-//! The `Kv` and `Peer` interfaces. A handler decodes a request, admits it, passes it to its worker's driver, waits, and encodes the
-//! reply; it makes no decisions. If the caller goes away, the handler is dropped, but the operations that it has started still finish.
+//! The RPC handlers of the `Kv` (client) and `Peer` (node-to-node) interfaces. A handler decodes a request, applies
+//! admission control, passes it to its worker's event loop, waits, and encodes the reply; it has no protocol logic. If
+//! the caller disconnects, the handler is dropped, but the operations that it has started still finish.
 
 mod changes;
 mod feed;

@@ -1,6 +1,6 @@
-//! One worker: a thread with a single-threaded runtime, its own listener on the shared port, its own coordinator, and its own connections
-//! to the other nodes. A connection stays on its worker, so nothing here needs a lock; only long calls of reads may be
-//! handed to another one (`sharing`).
+//! A worker thread, which serves requests. Each has a single-threaded runtime, its own listener on the shared port, its
+//! own coordinator, and its own connections to the other nodes. A connection stays on its worker, so nothing here needs
+//! a lock; only large batches of reads may be offloaded to another worker (`sharing`).
 
 mod admission;
 mod backlog;
@@ -55,7 +55,8 @@ pub use self::{
     writes_in_flight::WriteCall,
 };
 
-/// Starts the task that accepts connections at a worker's listener and serves them, for ever. What they may ask is up to the modules above.
+/// Starts the task that accepts and serves connections on a worker's listener, forever. Higher layers define the
+/// interfaces that it serves.
 pub(crate) type Accept = fn(Rc<Driver>, TcpListener) -> JoinHandle<()>;
 
 #[derive(Debug)]
@@ -88,7 +89,7 @@ impl Worker {
         }
     }
 
-    /// Waits until the worker has ended; an error says that it panicked.
+    /// Waits until the worker has ended. An error means that it panicked.
     pub fn join(self) -> thread::Result<()> {
         self.thread.join()
     }
@@ -156,7 +157,7 @@ fn start_tasks(driver: &Rc<Driver>) -> Vec<JoinHandle<()>> {
     tasks
 }
 
-/// Follows changes of the ring, for ever: the coordinator routes by it, and a connection is kept to each member.
+/// Follows changes of the ring, forever: the coordinator routes by it, and a connection is kept to each member.
 async fn follow_ring(driver: Rc<Driver>) {
     let mut changes = driver.node.membership.changes();
     let mut connections = PeerConnections::default();
@@ -173,7 +174,7 @@ async fn follow_ring(driver: Rc<Driver>) {
     }
 }
 
-/// Passes the views of this node's partitions to the coordinator, for ever.
+/// Passes the views of this node's partitions to the coordinator, forever.
 async fn follow_views(driver: Rc<Driver>) {
     let (feed, mut views) = (driver.node.store.view_feed(), Vec::new());
     loop {
@@ -183,7 +184,7 @@ async fn follow_views(driver: Rc<Driver>) {
     }
 }
 
-/// Makes durable what peers have reported about their stores, for ever, on another thread because it waits for the disk.
+/// Makes durable what peers have reported about their stores, forever, on another thread because it waits for the disk.
 async fn save_known_peers(driver: Rc<Driver>) {
     /// The interval, which is roughly what a crash may lose: short enough that an old copy of a peer's data, put back at that very moment,
     /// is unlikely; long enough that these flushes cost little beside those of the writes.

@@ -1,4 +1,5 @@
-//! Operators' requests to the autopilot. Any node takes them, and stores them in the cluster settings.
+//! Handles operators' requests to the autopilot, the service that commits routine ring changes. Any node accepts them,
+//! and stores them in the replicated cluster settings.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +24,7 @@ use crate::{
     upgrade,
 };
 
-/// Carries out an action, and passes it to the other members.
+/// Executes an operator's action, and propagates it to the other members.
 pub async fn apply(host: &impl Host, action: AutopilotAction) -> Result<AutopilotReport, Failure> {
     action.check()?;
     upgrade::require(host, Feature::Autopilot, false).await?;

@@ -1,7 +1,10 @@
-//! Records that the other nodes outlived a replacement, so that they can be replaced next without blocking its lock-out.
+//! Records, for each partition of a replaced node, that it has finished moving and that all other nodes which may hold
+//! it were still up. That is a precondition for *locking out* the replaced node (rejecting its data permanently). Once
+//! it is recorded, those other nodes can be replaced in turn without blocking the lock-out.
 //!
-//! Audits [check](dynamo::departures::lock_out) partitions too, but an operator may stop the next node, which may be their
-//! leader, as soon as the data has moved. So every acceptor surveys the ring while it moves. Nothing is locked out here.
+//! Audits, the periodic checks that precede purging tombstones, [record this](dynamo::departures::lock_out) too. But an
+//! operator may stop the next node, possibly the audit leader, as soon as the data has moved. So every Paxos acceptor
+//! polls the members during the rebalance. Nothing is locked out here.
 
 use std::{collections::BTreeSet, mem};
 
@@ -17,7 +20,7 @@ use dynamo::{
 use super::LOG;
 use crate::{ClusterState, Host, survey::collect_reports_from};
 
-/// The pause between surveys is one poll interval for this many members, which bounds the rate of their calls.
+/// The pause between surveys grows by one poll interval per this many members, which bounds the rate of calls.
 const MEMBERS_PER_POLL: usize = 8;
 
 /// The pause is this many times as long once the data has moved, and only an absent node is left to wait for.

@@ -1,4 +1,5 @@
-//! Tracks the tombstones of cache buckets on this node: whether the store has room for more, and for how long.
+//! Tracks how much disk space the tombstones of cache buckets take on this node, and estimates when the store will have
+//! no space for more.
 
 use std::time::Duration;
 
@@ -6,12 +7,13 @@ use dynamo::reap::overflows;
 
 use crate::{Cache, Host, state::reaping::TombstoneBacklog};
 
-/// Growth is averaged over one to two such periods: longer than a burst of writes, and shorter than a day's cycle.
+/// Growth is averaged over one to two periods of this length: longer than a burst of writes, and shorter than a daily
+/// cycle.
 const RATE_PERIOD: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
 pub(super) struct Backlog {
-    /// When the previous and the current period began, and what the tombstones took then.
+    /// When the previous and the current period began, and the size of the tombstones at those times.
     periods: Option<[(Duration, u64); 2]>,
 }
 

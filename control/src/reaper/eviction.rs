@@ -1,4 +1,5 @@
-//! Keeps cache buckets below their quotas on this node ([`dynamo::reap::Sample`]).
+//! Evicts entries from cache buckets to keep them below their quotas on this node. The entries are chosen by sampling
+//! ([`dynamo::reap::Sample`]).
 //!
 //! An eviction is a read and a delete at `quorum`, like those of any client. Removing a record locally would let repair
 //! bring it back, or an older value from another replica.
@@ -25,8 +26,8 @@ use super::{
 };
 use crate::{Cache, ClusterState, Host};
 
-/// How long clients retry at an overflowing cache before it is full. Less than their default timeout, so that cache
-/// adapters get the error on which they skip a write.
+/// How long clients are asked to retry writes to an overflowing cache before it is reported as full. Less than their
+/// default timeout, so that cache adapters get the error on which they skip a write.
 const OVERFLOW_WAIT: Duration = Duration::from_secs(3);
 
 /// A node that is warming up leaves an overflowing cache to the other owners for this long.
@@ -93,7 +94,7 @@ pub(super) async fn evict(host: &impl Host) {
 }
 
 impl Evictor {
-    /// Lowers the limit of a cache whose quota is more than the store has room for.
+    /// Lowers the limit of a cache whose quota exceeds the store's disk space.
     fn resize(&mut self, host: &impl Host, cache: &Cache, is_crowded: bool) {
         let (now, mut progress) = (host.uptime(), host.reaping().progress());
         let limit = &mut progress.cache(&cache.name).limit;

@@ -1,7 +1,8 @@
-//! Strips the expired values in this node's hints, which pile up for as long as their owner is down.
+//! Frees the space of expired values in this node's hints, which accumulate for as long as their target node is down.
 //!
-//! It merges a stripped copy into each hint. If the hint was delivered meanwhile, that leaves a new one without a value,
-//! which can bring nothing back, so audits need not wait for this work.
+//! It merges a *stripped* copy, which has tombstones in place of the expired values, into each hint. If the hint was
+//! delivered meanwhile, that leaves a new hint without a value. Such a hint can't resurrect anything, so the purging of
+//! tombstones need not wait for this work.
 
 use bytes::Bytes;
 use dynamo::{

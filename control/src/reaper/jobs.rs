@@ -1,4 +1,6 @@
-//! The work of every node: its jobs in audits, and stripping expired values.
+//! The tombstone-purging work that every node does. It executes this node's steps of each *audit*, the cluster-wide
+//! check that precedes purging. While audits can't complete, it *strips* expired values, which replaces them with
+//! tombstones to free their space.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +15,8 @@ use reports::reap::ReapStatus;
 use super::{hints::strip_hints, registers, requests::with_state, tasks};
 use crate::{ClusterState, Host, state::reaping::FULL_STRIP_INTERVAL_MS};
 
-/// The pause after a pass of stripping is at least this many times its duration. A pass reads the tombstones too.
+/// The pause after a scan that strips values is at least this many times its duration. The scan reads the tombstones
+/// too.
 const STRIP_PAUSE_FACTOR: u32 = 4;
 
 /// Does this node's jobs in audits, forever.

@@ -1,5 +1,6 @@
-//! Starts audits on the node that leads them: periodically, under space pressure, and when an operator asks. On every
-//! node, it also follows the reaping settings and which nodes audits have to wait for.
+//! Schedules *audits*, the cluster-wide checks that allow tombstones to be purged. The leading node starts one
+//! periodically, when disk space is low, and when an operator asks. On every node, this task also tracks the reaping
+//! settings and the nodes that audits are waiting for.
 
 use std::{cell::RefCell, collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -32,10 +33,10 @@ use crate::{
 const LOG: &str = "server::reaper::leading";
 
 /// A failed audit is repeated sooner than usual: most failures are a restart or a ring change. So is one whose
-/// [`membership`] has changed, to clear new nodes and to report absent ones.
+/// [`membership`] has changed, to include new nodes and to report absent ones.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The shortest pause between audits under pressure. It doubles, up to the longest, while they remove nothing.
+/// The shortest pause between audits when disk space is low. It doubles, up to the maximum, while they remove nothing.
 const PRESSURE_PAUSE_MIN: Duration = Duration::from_millis(250);
 const PRESSURE_PAUSE_MAX: Duration = Duration::from_secs(2);
 
@@ -45,7 +46,8 @@ const FRUITLESS_PAUSE_FACTOR: u32 = 4;
 /// Most requests for an audit that reach the leader in one poll interval, however large the ring is.
 const REQUESTS_PER_POLL: usize = 16;
 
-/// The next leaders, with which the leader exchanges clearances. Other nodes get them with the settings' anti-entropy.
+/// The number of next leaders with which the leader exchanges clearances (the entries that let audits proceed without a
+/// node). Other nodes get them through the anti-entropy of the settings.
 const DEPUTIES: usize = 3;
 
 /// Time for the result of an audit's votes to reach the last owners and the other regions.
@@ -233,7 +235,7 @@ impl Leader<'_> {
         self.silent = self.silent.or(self.may_lock_out.map(|id| (id, host.uptime())));
         let (Some((id, since)), Some(after_ms)) = (self.silent, policy.lock_out_after_ms) else { return };
         if host.elapsed(since) >= Duration::from_millis(after_ms) || bug::is_on(Bug::EarlyLockOut) {
-            // The next audit tells the other nodes, and proceeds only when all have stored it.
+            // The next audit informs the other nodes, and proceeds only when all have stored it.
             let name = host.members().name_of(id).to_owned();
             match lock_out::reject(host, layout.epoch, id).await {
                 Ok(()) => {

@@ -1,6 +1,9 @@
-//! Finds dead records that audits have passed over, syncs their partitions, and has their values stripped. The first owner
-//! may lack such a record, because a sync copied it to another owner just as it was removed. Or a full owner has refused
-//! it, and accepts it only without its value.
+//! Finds tombstones and expired values that should have been purged by now, and repairs their partitions so that they
+//! can be.
+//!
+//! Purging needs the record to be identical on all owners. The first owner may lack it, because anti-entropy copied it
+//! to another owner just as it was purged. Or an owner with a full disk has refused it, and accepts it only without its
+//! value. So this task also requests that the expired values be replaced with tombstones.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,7 +20,7 @@ use super::{
 };
 use crate::{ClusterState, Host};
 
-/// A record counts as passed over when this many audits have completed since it was due.
+/// A record is overdue when this many audits (rounds of purging) have completed since it could first have been purged.
 const AUDITS: u64 = 3;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

@@ -1,5 +1,6 @@
-//! Frees strong keys through consensus, which needs only a majority: strips their expired values, and outbids the
-//! abandoned promises that keep audits from removing them.
+//! Cleans up strong (linearizable) keys by running Paxos rounds on them, which need only a majority. A round replaces
+//! an expired value with a tombstone, or supersedes an abandoned Paxos promise that would keep the key from being
+//! purged.
 
 use std::{mem, time::Duration};
 
@@ -40,7 +41,7 @@ pub(super) async fn strip(host: &impl Host, horizon: Horizon) {
     free(host, Filter::new(Scope::All, horizon, Purpose::StripStrong), horizon.expired).await;
 }
 
-/// Runs a round for each record, and says which were decided.
+/// Runs a Paxos round for each record, and reports which were decided.
 pub(super) async fn settle(host: &impl Host, view: View, records: &[Candidate]) -> Result<Reply, Failure> {
     let mut verdicts = Vec::with_capacity(records.len());
     let largest = records.iter().map(|record| record.bytes).fold(1, u64::max);

@@ -1,5 +1,5 @@
-//! Answers requests about reaping, from nodes and from operators. They run on the caller's thread, and leave long work to
-//! the reaper thread.
+//! Handles requests about *reaping* (purging tombstones and expired values) from peers and from operators. The handlers
+//! run on the caller's thread, and leave long work to the reaper thread.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,7 +17,7 @@ use reports::reap::ReapRun;
 
 use crate::{ClusterState, Host, upgrade};
 
-/// Records that are confirmed before the thread's other work has its turn: about a tenth of a millisecond.
+/// Yield to the thread's other work after confirming this many records: about a tenth of a millisecond.
 const RECORDS_PER_TURN: usize = 32;
 
 /// Answers a node, which may be this one.
@@ -102,7 +102,7 @@ pub(super) fn with_state<T>(host: &impl Host, read: impl FnOnce(&NodeState<'_>, 
     read(&NodeState { me: known.me, layout, departures: &departures, rows: &rows, wall_ms: host.wall_ms() }, layout)
 }
 
-/// Carries out local writes, and says which were done.
+/// Executes local writes, and reports which were applied.
 pub(super) async fn write_all(host: &impl Host, operations: Vec<WriteOperation>) -> Reply {
     let outcomes = host.write_all(operations).await;
     Reply::Records(outcomes.into_iter().map(|outcome| outcome == Ok(ReplicaReply::Stored)).collect())

@@ -1,4 +1,5 @@
-//! Runs a [`Task`] of reaping: its requests go to the store, to this node's own handler, or to peers.
+//! Performs the I/O for a [`Task`], one of the state machines that purge tombstones. It sends the task's requests to
+//! the store, to this node's own handler or to peers, and feeds the answers back.
 
 use std::time::Duration;
 
@@ -32,8 +33,9 @@ pub(super) const BATCH_BYTES_MAX: u64 = 2 << 20;
 /// Timers have this resolution, so shorter pauses are added up.
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(2);
 
-/// Runs a task that was created under `layout`, unless `is_wanted` says that its audit was abandoned. After scans and
-/// writes it pauses for as long as they took, which leaves the CPU and the store's writers to clients half of the time.
+/// Runs a task that was created under `layout`, unless `is_wanted` reports that its audit was abandoned. After scans
+/// and writes it pauses for as long as they took, which leaves the CPU and the store's writers to clients half of the
+/// time.
 pub(super) async fn run<T: Task>(
     host: &impl Host,
     layout: &Layout,

@@ -1,5 +1,6 @@
-//! Keeps a node that has just started from evicting while other owners do. It has seen no reads yet, and still counts the
-//! entries that they evicted while it was down, so it would evict hot entries from a cache that is not even full.
+//! Delays cache eviction on a node that has just started, for as long as other owners are evicting. The node has seen
+//! no reads yet, and still counts the entries that the others evicted while it was down. It would therefore evict hot
+//! entries from a cache that is not even full.
 
 use std::time::Duration;
 

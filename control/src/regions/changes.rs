@@ -1,5 +1,6 @@
-//! Adding, removing and promoting regions. A command only decides a list with the first phase. The primary's leader
-//! decides each further one when the regions report that the work is done, so a change survives any restart.
+//! Adds, removes and promotes regions. Each change has several phases, which are recorded in the replicated list of
+//! regions. The operator's command commits only the first phase. The leading node of the primary region commits each
+//! further one when the regions report that the work is done, so a change survives any restart.
 
 use std::rc::Rc;
 
@@ -31,10 +32,10 @@ const EPOCH_DRIFT_MAX: u64 = 64;
 /// How many epochs a lost primary may have had beyond the one in the list.
 const LOST_EPOCHS: u64 = 1_024;
 
-/// More than the time between pings.
+/// How long a forced removal waits for the remaining regions to notice the loss. More than the time between pings.
 const NOTICE_TICKS: u64 = 3;
 
-/// After so many ticks without progress, a promotion lets the primary resume, and prepares again.
+/// After this many ticks without progress, a promotion lets the primary resume, and prepares again.
 const HANDOVER_TICKS_MAX: u64 = 30;
 
 const ENDPOINTS_MAX: usize = 64;

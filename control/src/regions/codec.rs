@@ -1,5 +1,7 @@
-//! The bytes of lists, votes and messages: fields in order, integers big-endian, a `u32` count before a sequence, and a
-//! tag before a variant. Lists and votes are stored, so tags and field orders never change; new messages get new tags.
+//! Encodes and decodes the list of regions, the Paxos votes on it, and the messages between regions.
+//!
+//! Fields are written in order, and integers big-endian. A `u32` count precedes a sequence, and a tag precedes an enum
+//! variant. Lists and votes are stored on disk, so tags and field orders never change; new messages get new tags.
 
 use std::borrow::Cow;
 

@@ -1,9 +1,9 @@
-//! Decides each version of the list by single-decree Paxos among the acceptors that the previous version names. They are
-//! nodes of the primary region, so a change needs no majority of the regions.
+//! Decides each version of the list of regions by single-decree Paxos, among the acceptors that the previous version
+//! names. They are nodes of the primary region, so a change needs no majority of the regions.
 //!
-//! A ring change can replace all of them during a proposal. They therefore also store the accepted list in the settings,
-//! which the ring hands over to its next acceptors, and refuse the ballots of a sealed epoch. Promises need no handover,
-//! because the ballots of a later epoch are higher.
+//! A ring change can replace all acceptors during a proposal. They therefore also store the accepted list in the
+//! cluster settings, which the ring copies to its next acceptors, and they refuse the ballots of an epoch that was
+//! *sealed* (closed) for that handover. Promises need no handover, because the ballots of a later epoch are higher.
 
 use std::rc::Rc;
 
@@ -20,8 +20,8 @@ use super::{
     sealed_epoch, tasks::Pending, unavailable,
 };
 
-/// From its highest bits, a version has the number of takeovers, 8 bits for the region that decided the last one, and 32
-/// for the lists since.
+/// From its highest bits, a version holds the number of takeovers (forced replacements of the primary), 8 bits for the
+/// region that decided the last one, and 32 bits for the number of lists since.
 pub(super) const TAKEOVER_SHIFT: u32 = 40;
 
 /// A round has its proposer's epoch above this many bits. Releases before 0.3.0 start at 0 there.

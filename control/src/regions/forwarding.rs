@@ -1,5 +1,6 @@
-//! The only client operations that wait for another region: those on strong keys, writes at `each_quorum`, and the reads
-//! of a session that is ahead of this region.
+//! Executes the client operations that have to wait for another region. There are only three kinds: operations on
+//! strong keys, which the primary region decides, writes at `each_quorum`, and reads by a session that has seen newer
+//! data than this region has.
 
 use std::rc::Rc;
 
@@ -54,7 +55,7 @@ impl ImportedVersion {
 }
 
 impl<H: Host> Replicator<H> {
-    /// Carries out [`dynamo::coordinator::RegionWork::Forward`].
+    /// Executes [`dynamo::coordinator::RegionWork::Forward`].
     pub async fn forward(self: &Rc<Self>, operations: Vec<Operation>, deadline: Tick) -> Vec<operation::Reply> {
         let kind = |operation: &Operation| operation.reads_all_regions().then_some(operation.consistency);
         let runs = operations.chunk_by(|one, next| kind(one) == kind(next)).map(|run| async move {

@@ -1,7 +1,9 @@
-//! Executes queries on the owners in this ring, so that another region needs neither its layout nor routes to its nodes.
+//! The *gateway* role of a node: it executes another region's queries on the owners in this ring, so that the other
+//! region needs neither this ring's layout nor routes to its nodes.
 //!
-//! Like an operation at `quorum`, a query needs a majority of every active configuration under one view, and starts again
-//! if an owner has a newer one. It uses no fallbacks, mints nothing, and is never streamed on.
+//! Like an operation at `quorum`, a query needs a majority of the owners. While a partition moves, it needs a majority
+//! of each active set of owners, and it starts again if an owner knows of newer sets. It uses no fallbacks and creates
+//! no versions, and what it writes is never streamed on to other regions.
 
 use std::{collections::BTreeMap, rc::Rc};
 

@@ -1,9 +1,10 @@
-//! Detects a region that has started from old copies of its data directories. Its nodes agree with each other, so only
-//! another region, the *witness*, can tell (`docs/design/regions.md`).
+//! Detects a region that was started from old copies of its data directories. Its nodes agree with each other, so only
+//! another region, here called the *witness*, can detect the rollback (`docs/design/regions.md`).
 //!
-//! A region counts *generations* for each witness. It stores each on its own acceptors first, and then on those of the
-//! witness. Before a process replicates with a region, it verifies that its ring has the generation which that region
-//! has stored. Only a verified process starts a generation, so an old copy can't catch up, however long it runs.
+//! A region keeps an increasing counter, its *generation*, for each witness. It stores each new generation on its own
+//! Paxos acceptors first, and then on those of the witness. Before a process replicates with a region, it verifies that
+//! its own ring has the generation which that region has stored. Only a verified process starts a generation, so an old
+//! copy can't catch up, however long it runs.
 
 use std::rc::Rc;
 
@@ -32,7 +33,7 @@ const EXIT_DELAY_TICKS: u64 = 4;
 
 const SEAL_SETTING: &str = "regions.sealed";
 
-/// Passes every seal, for reads that rely on no majority.
+/// An epoch that no acceptor refuses as sealed, for reads that rely on no majority.
 pub(super) const ANY_EPOCH: u64 = u64::MAX;
 
 /// Names the generations of one region for one witness.
@@ -117,7 +118,8 @@ impl<H: Host> Replicator<H> {
         Ok(())
     }
 
-    /// A node may just have missed a generation. Only a holder that lacks it proves that its directory is an old copy.
+    /// A node may just have missed a generation. Only a node that once stored it and now lacks it proves that its
+    /// directory is an old copy.
     async fn find_generation(self: &Rc<Self>, series: Series, witnessed: Generation) -> Result<(), Failure> {
         if self.generation(series).number >= witnessed.number {
             return Ok(());

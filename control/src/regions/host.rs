@@ -1,4 +1,5 @@
-//! Everything that a replicator needs of its node. The server and the simulator implement it.
+//! The [`Host`] trait, through which cross-region replication uses its node: clocks, storage and the network. The
+//! server and the simulator implement it.
 
 use std::{pin::Pin, sync::Arc};
 
@@ -101,7 +102,7 @@ pub enum Target<'r> {
     Region(&'r Region),
 }
 
-/// A gateway, as the owners' reaping fences see it.
+/// Identifies a gateway to the owners, which check its writes against their audit fences.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sender {
     pub id: NodeId,

@@ -1,11 +1,16 @@
-//! Lets audits do without a gateway, which may hold any record in memory (`docs/design/reaping.md`,
-//! `tests/models/audit.pml`).
+//! The *import fence*, which keeps a delayed record from another region from resurrecting data whose tombstone was
+//! purged (`docs/design/reaping.md`, `tests/models/audit.pml`).
 //!
-//! A ring with custodians raises its *import fence* before each drain that other regions rely on. A gateway stamps an
-//! import with the fence that it had when it issued the import's token, and owners refuse lower stamps than their own.
-//! So only the sender can renew an import, and audits wait for senders, which are custodians.
+//! Such a record, an *import*, enters the ring through any node, its *gateway*. The *audit* that precedes purging waits
+//! only for a partition's *custodians* (its owners and first fallbacks), so an unreachable gateway may still hold any
+//! record in memory.
 //!
-//! In a ring whose audits have always needed every node, the fence is 0 and none of this applies.
+//! The import fence is a counter. A ring with custodians raises it before each audit drain (the wait for operations in
+//! flight) that other regions rely on. A gateway tags an import with the value that it had when it issued the sender's
+//! token, and owners refuse tags below their own value. So only the sender can renew an import, and audits do wait for
+//! senders, which are custodians.
+//!
+//! In a ring whose audits have always needed every node, the counter is 0 and none of this applies.
 
 use std::rc::Rc;
 
@@ -16,11 +21,11 @@ use super::{
     unavailable,
 };
 
-/// A fence is reserved on a majority of the acceptors before any node has it, so the next one exceeds all stamps.
+/// An import fence is reserved on a majority of the acceptors before any node has it, so the next one exceeds all tags.
 const RESERVED: Series = Series::local(0);
 const PUBLISHED: Series = Series::local(1);
 
-/// The fence of a node that has drained before any was raised.
+/// The import fence of a node that has drained before any was raised.
 const FIRST: u64 = 1;
 
 /// What a gateway knew when it issued a token. With an old term, it may have admitted a removed node or region.
@@ -39,7 +44,7 @@ impl<H: Host> Replicator<H> {
         reap::custody_term(self.host.ring().newest(), &self.host.settings(), known.role()).is_some()
     }
 
-    /// A node without a fence was never cleared, so every audit waits for it.
+    /// A node without an import fence was never cleared, so every audit waits for it.
     pub(super) fn has_import_fence(&self) -> bool {
         self.import_fence.get() > 0
     }
@@ -48,7 +53,7 @@ impl<H: Host> Replicator<H> {
         self.import_fence.set(self.generation(PUBLISHED).number);
     }
 
-    /// Chooses the fence that the next drain stores. Returns whether this ring needs one.
+    /// Chooses the import fence that the next drain stores. Returns whether this ring needs one.
     pub(super) async fn raise_import_fence(self: &Rc<Self>) -> Result<bool, Failure> {
         if !self.has_import_fence() && !self.tolerates_absence() {
             return Ok(false);
@@ -86,7 +91,7 @@ impl<H: Host> Replicator<H> {
         self.token_for(self.tag(), &self.host.ring())
     }
 
-    /// It also depends on the epoch, because the owners in a later layout may lack the fence.
+    /// The token also depends on the epoch, because the owners in a later layout may lack the import fence.
     pub(super) fn token_for(&self, tag: ImportTag, ring: &Ring) -> u64 {
         match tag.fence {
             0 => self.token.get(),

@@ -1,4 +1,5 @@
-//! The list of regions. Each version is decided by consensus in the primary region, and travels with every call.
+//! The replicated list of regions: their names, addresses and roles, and any change in progress. Each version is
+//! decided by Paxos in the primary region, and spreads with the calls between nodes.
 
 use dynamo::{
     bug::{self, Bug},
@@ -21,7 +22,8 @@ const ADDRESSES_MAX: usize = 16;
 /// The cluster setting that holds a ring's [`Membership`].
 const SETTING: &str = "regions";
 
-/// One takeover in [`RegionList::ballot_base`]. The list's format has no room for another field.
+/// The amount that one takeover (a forced replacement of the primary) adds to [`RegionList::ballot_base`]. The list's
+/// format does not allow another field.
 pub(super) const TAKEOVER_UNIT: u64 = 1 << 32;
 
 /// The version of the list that added the region, so it is never reused.
@@ -30,7 +32,7 @@ pub struct RegionId(pub u64);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegionList {
-    /// Random. It tells these regions from others with the same secret, such as a restored copy.
+    /// A random id that distinguishes these regions from others with the same secret, such as a restored copy.
     pub lineage: u64,
     pub version: u64,
     /// The version that last changed the regions, their roles or their acceptors, rather than only their addresses.
@@ -82,7 +84,8 @@ pub enum Phase {
     Leaving,
     /// The region catches up with the primary, to keep `Promoting` short.
     Preparing,
-    /// No region decides strong keys. The region's pass over the primary fences the owners there.
+    /// No region decides strong keys. The region syncs from the primary, which makes the owners that it reads there
+    /// store this list first.
     Promoting,
     /// The region has replaced a lost primary, and passes over all others before it decides.
     Recovering,
@@ -222,7 +225,7 @@ impl Membership {
         self.list.region(self.me).map_or(&[], |region| &region.ring.acceptors)
     }
 
-    /// Whether this ring can have so many replicas within [`OWNERS_MAX`].
+    /// Whether this ring can have this many replicas within [`OWNERS_MAX`].
     pub fn allows_replicas(&self, replicas: u8) -> bool {
         self.others().map(|region| region.ring.replicas).chain([replicas]).map(usize::from).sum::<usize>() <= OWNERS_MAX
     }

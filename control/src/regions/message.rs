@@ -1,4 +1,5 @@
-//! The messages between replicators, in one ring or in different regions.
+//! The request and reply types of cross-region replication. Nodes exchange them both between regions and within one
+//! ring.
 
 use bytes::Bytes;
 use dynamo::{
@@ -92,7 +93,7 @@ pub enum Reply {
     NeedsList,
     /// Nothing was done; repeat the call with the token of this response.
     NeedsToken,
-    /// Nothing was done, because the stamp is too old. It has the owner's import fence.
+    /// Nothing was done, because the import's tag is too old. Contains the owner's import fence.
     Fenced(u64),
     /// The acceptor vouches, but may have missed audits.
     NeedsMajority,
@@ -190,7 +191,7 @@ variants!(Answer {
 });
 
 impl Request {
-    /// Whether it could harm a region if the other side ran on old copies of its directories.
+    /// Whether it could corrupt a region's data if the other side ran on old copies of its directories.
     pub(super) fn needs_verification(&self) -> bool {
         !matches!(self, Self::Ping | Self::Survey | Self::Witness(..))
     }
@@ -200,7 +201,7 @@ impl Request {
         matches!(self, Self::Records { queries, .. } | Self::Pinned { queries, .. } if queries.iter().any(moves))
     }
 
-    /// Each limit leaves room for the calls that the callee makes.
+    /// Each timeout allows for the calls that the callee makes.
     pub(super) fn timeout_ms(&self) -> u64 {
         match self {
             Self::Report | Self::Vouch(_) | Self::Vote { .. } | Self::Generation(..) => 2_000,

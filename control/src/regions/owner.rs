@@ -1,4 +1,5 @@
-//! Answers a gateway's queries from this node's replica.
+//! Executes another region's queries on this node's replica. They arrive through a *gateway*, the node of this ring
+//! that received them and fans them out to the owners.
 
 use std::collections::BTreeMap;
 

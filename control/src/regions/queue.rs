@@ -1,4 +1,5 @@
-//! The records that wait to be sent to one region: in memory, bounded, oldest first, and merged by key.
+//! The queue of records that wait to be sent to one region. It is in memory and bounded, sends the oldest first, and
+//! merges writes to the same key.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,12 @@
-//! The other regions' part in an audit, which the primary leads ([`dynamo::reap`]).
+//! Extends tombstone purging across regions. The primary region leads each *audit*, the check that no older copy of a
+//! record is left ([`dynamo::reap`]), and this module runs the other regions' part.
 //!
-//! Once every owner in every region has a dead record, an older copy can also be in a queue, in a sync, between two
-//! regions, or at a gateway. A [`Replicator::drain`] ends what a node sends, and then refuses what was sent to it before.
-//! So no such copy is left once every node has drained after all nodes of the *other* regions did. The secondaries
-//! therefore run a *barrier*, an audit that removes nothing, both before and after the primary's own drain.
-//! An absent gateway does not drain, so [`super::import_fence`] refuses what it holds.
+//! Even when every owner in every region has a tombstone, an older copy can still be in a send queue, in a sync, on the
+//! network, or at the node that received it from another region (the *gateway*). [`Replicator::drain`] finishes what a
+//! node is sending, and then refuses what was sent to it earlier. So no such copy is left once every node has drained
+//! after all nodes of the *other* regions did. The secondary regions therefore run a *barrier*, an audit that removes
+//! nothing, both before and after the primary's own drain. An unreachable gateway does not drain, so
+//! [`super::import_fence`] refuses what it holds.
 
 use std::rc::Rc;
 
@@ -110,7 +112,7 @@ impl<H: Host> Replicator<H> {
         if audited.count() == nodes.len() { Ok(()) } else { Err(unavailable("the ring is changing")) }
     }
 
-    /// Carries out a [`reap::Ask::Regions`] in all other regions.
+    /// Executes a [`reap::Ask::Regions`] in all other regions.
     pub async fn answer_audit(self: &Rc<Self>, ask: RegionAsk) -> Result<reap::Reply, Failure> {
         let (known, links) = (self.membership()?, self.links());
         if known.list.change.is_some() || !known.list.is_open(known.me) {

@@ -1,5 +1,5 @@
-//! The state of replication on one node, or merged over a ring. It serves operators, and tells the primary when a change
-//! can proceed.
+//! Reports the state of cross-region replication, for one node or merged over a ring. Operators read these reports, and
+//! the primary region uses them to decide when a change of the regions can proceed.
 
 use std::{collections::BTreeSet, rc::Rc};
 
@@ -15,7 +15,7 @@ use super::{
 /// Members that are asked concurrently.
 const CALLS_MAX: usize = 128;
 
-/// Follows the name of an absent node that was replaced. A report's format has no room for another list.
+/// The suffix of the name of an absent node that was replaced. A report's format does not allow another list.
 const REPLACED: &str = " (replaced)";
 
 /// The term that an unlinked ring reports while it adds its first region. Stored lists have higher ones.

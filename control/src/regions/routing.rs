@@ -1,5 +1,7 @@
-//! Sends and receives calls. Both sides of every call end up with the newer list of regions, and a callee stores the
-//! caller's list before it reads anything. That is how a pass fences the owners that it reads.
+//! Sends and receives the calls of cross-region replication, which also propagate the list of regions.
+//!
+//! Both sides of every call end up with the newer list, and a callee stores the caller's list before it reads anything.
+//! So once a sync has read from an owner, that owner no longer acts on an older list.
 
 use std::{pin::Pin, rc::Rc};
 

@@ -1,5 +1,5 @@
-//! State that all regions share besides records. Users and settings merge as they do between nodes. Bucket properties
-//! are decided in the primary, and the other rings copy them into their own layouts.
+//! Replicates users, settings and bucket properties between regions. Users and settings merge as they do between nodes.
+//! Bucket properties are decided in the primary region, and the other rings copy them into their own layouts.
 
 use std::{collections::BTreeMap, rc::Rc};
 

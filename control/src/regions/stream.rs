@@ -1,5 +1,5 @@
-//! Sends the writes that this node has coordinated to the other regions. The stream is best-effort: whatever it can't
-//! deliver marks its partition as dirty, and travels by sync.
+//! Streams the writes that this node has coordinated to the other regions. The stream is best-effort: a write that it
+//! can't deliver marks its partition as dirty, and is then delivered by anti-entropy.
 
 use std::rc::Rc;
 

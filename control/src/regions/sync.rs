@@ -1,8 +1,9 @@
-//! Merkle sync between regions. After a *pass* over a range, a majority of the sink's owners has every write that a
-//! majority of the source's owners had when it began.
+//! Anti-entropy between regions, with Merkle trees. One complete sync of a range is a *pass*. Afterward, a majority of
+//! the owners in the receiving region (the *sink*) has every write that a majority of the source's owners had when it
+//! began.
 //!
-//! The first live owner of a partition pulls it from each other region: periodically, and in every new term. A node whose
-//! stream has lost writes pushes their partitions.
+//! The first live owner of a partition pulls it from each other region: periodically, and in every new *term*, which
+//! begins when the regions or their roles change. A node whose write stream has dropped writes pushes their partitions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

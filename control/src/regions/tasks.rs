@@ -1,4 +1,5 @@
-//! Concurrency for futures on one thread. Futures are polled in a fixed order, so that a simulation can be replayed.
+//! Concurrency primitives for futures on one thread. Futures are polled in a fixed order, so that a simulation can be
+//! replayed.
 
 use std::{
     cell::{Cell, RefCell},

@@ -1,4 +1,5 @@
-//! Tests of the parts that need no host. The simulator tests the protocol.
+//! Unit tests for the parts of cross-region replication that need no node, such as the send queue. The simulator tests
+//! the protocol.
 
 use bytes::Bytes;
 use dynamo::{

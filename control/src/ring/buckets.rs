@@ -1,5 +1,6 @@
-//! Commits the properties of buckets by themselves, without the operator's staged changes. Every epoch makes every node store a whole
-//! layout, so in a large ring, requests that wait at one node share an epoch.
+//! Commits a change of bucket properties on its own, without the operator's staged ring changes. The properties are
+//! part of the ring's layout, and every node stores each new version (epoch) of it in full. So in a large ring, the
+//! requests that wait at one node are committed together, in one epoch.
 
 use std::sync::{
     Arc, MutexGuard, OnceLock, PoisonError, Weak,
@@ -26,11 +27,12 @@ use crate::{
     survey::{MemberReports, catch_up, collect_reports_from},
 };
 
-/// How often the properties of a bucket are proposed while other changes are decided first. Each time another caller has succeeded.
+/// Most attempts to propose a bucket's properties while other changes are decided first. Each lost attempt means that
+/// another caller has succeeded.
 const ATTEMPTS: usize = 16;
 
-/// Has the properties of a bucket decided; the result has no changes if it has them already. The caller announces the layout
-/// ([`super::rollout`]).
+/// Commits the properties of a bucket; the result has no changes if it has them already. The caller announces the
+/// layout ([`super::rollout`]).
 ///
 /// Staged changes stay staged, but the operator's plan is outdated.
 pub async fn set_bucket(host: &impl Host, change: SetBucket, author: &str) -> Result<CommitResult, Failure> {

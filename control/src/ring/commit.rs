@@ -1,5 +1,6 @@
-//! Committing a plan: the plan is computed again from what is staged, and must be the one that the operator saw; then the acceptors of the
-//! current layout decide it. Either this plan is decided or nothing changes; if another plan was decided first, the answer has that one.
+//! Commits a planned ring change. The plan is computed again from the staged changes, and must equal the one that the
+//! operator reviewed. The current layout's acceptors then decide it by Paxos. Either this plan is decided or nothing
+//! changes; if another plan was decided first, the reply contains that one.
 
 use std::sync::Arc;
 
@@ -197,8 +198,9 @@ async fn same_plan(
     if name(&plan) == commit.plan || bug::is_on(Bug::ChangedPlanCommitted) {
         return Ok(plan);
     }
-    // Since the plan was made, the last partition of an earlier change may have become stable. Partitions of an undone change may then go
-    // to other nodes than those they came from. The operator's plan is still valid: it moves more data than necessary and does no harm.
+    // Since the plan was made, the last partition of an earlier change may have become stable. Partitions of an undone
+    // change may then go to other nodes than those they came from. The operator's plan is still valid: it only moves
+    // more data than necessary.
     if let Ok(plan) = plan_with(host, ring, survey, |_, _| RebalanceProgress::Unknown).await
         && name(&plan) == commit.plan
     {

@@ -1,4 +1,5 @@
-//! Puts a change of `ring.fallbacks` into effect. [`dynamo::custody`] explains its two phases.
+//! Puts a change of the `ring.fallbacks` setting into effect. The setting limits how many nodes besides a partition's
+//! owners may hold its data, such as hints. [`dynamo::custody`] explains the two phases of a change.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,5 +1,5 @@
-//! The end of a decommission. Once a leaving node has handed off all its data, it stops accepting hints and reports
-//! its departure. Members no longer wait for it then, so it can be shut down.
+//! Completes the decommission of this node. Once a leaving node has handed off all its data, it stops accepting hints
+//! and reports its departure. The members then no longer wait for it, so it can be shut down.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -14,8 +14,8 @@ use crate::{ClusterState, Host, survey::collect_reports};
 
 const LOG: &str = "server::membership::decommission";
 
-/// How often a leaving node checks whether it has handed over everything: rarely enough for any number of partitions, often enough for an
-/// operator who waits.
+/// How often a leaving node checks whether it has handed off all its data: rarely enough for any number of partitions,
+/// often enough for an operator who is waiting.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether this node is leaving and must keep running until a peer confirms its departure.
@@ -54,7 +54,7 @@ pub async fn run(host: &impl Host) {
     }
 }
 
-/// What a node tells its operator once its departure is confirmed.
+/// The message for a node's operator once its departure is confirmed.
 pub fn describe_departure(node: NodeId, departures: &Departures) -> String {
     let data = match departures.is_locked_out(node) {
         true => "it did not hand over the partitions that it was locked out of",

@@ -1,9 +1,11 @@
-//! Gives a region's generations to its next acceptors before the layout that names them is proposed
-//! (`docs/design/regions.md`). Votes on the list of regions, and lock-outs that absent nodes may have missed, are
-//! handed over in the same way.
+//! Copies the state of a ring's Paxos acceptors to their successors, before the layout that names those is proposed
+//! (`docs/design/regions.md`). That state is the region's *generations* (counters that detect a restore from old
+//! disks), the votes on the list of regions, and the *lock-outs* (permanent rejections of replaced nodes) that absent
+//! nodes may have missed.
 //!
-//! The proposer *seals* the epoch on a majority of its acceptors, so no generation is stored under it afterward. Their
-//! replies have all earlier ones. Only the next layout ends a seal, because a failed proposal may still be decided.
+//! The proposer first *seals* the current epoch on a majority of its acceptors, so that no generation is stored under
+//! that epoch afterward. Their replies contain all earlier generations. Only the next layout ends a seal, because a
+//! failed proposal may still be decided.
 
 use std::time::Duration;
 
@@ -58,8 +60,9 @@ pub async fn run(host: &impl Host) {
     }
 }
 
-/// Must succeed before `new` is proposed. Every ring seals, because only sealed acceptors can tell that there is nothing to
-/// hand over: this node may not have heard of the regions yet, and the first ones may be linked during the proposal.
+/// Must succeed before `new` is proposed. Every ring seals, because only sealed acceptors can confirm that there is
+/// nothing to hand over: this node may not know of the regions yet, and the first ones may be linked during the
+/// proposal.
 pub(super) async fn hand_over(host: &impl Host, old: &Layout, new: &Layout) -> Result<(), Failure> {
     let is_prepared = host.own_versions().prepared >= Feature::Fences.since();
     if !is_prepared || old.electors == new.electors || bug::is_on(Bug::LeavesWithGeneration) {

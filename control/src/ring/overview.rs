@@ -1,5 +1,5 @@
-//! An overview of the cluster, made by asking all nodes: which of them answer, which are not needed any more, how their clocks differ, and
-//! how many owners of each partition remain while given nodes are away.
+//! Builds an overview of the cluster by querying all nodes: which of them respond, which are no longer needed, their
+//! clock offsets, and how many owners of each partition would remain if given nodes were down.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use crate::{
     survey::{MemberReports, collect_reports},
 };
 
-/// Makes the overview; `absent` has sets of nodes, and the answer says for each of them which partitions fail without it.
+/// Builds the overview. For each set of nodes in `absent`, it reports which partitions would fail without that set.
 pub async fn overview(host: &impl Host, absent: Vec<Vec<NodeId>>) -> Result<ClusterOverview, Failure> {
     let survey = collect_reports(host).await?;
     // Counting the partitions of thousands of nodes takes a while, and this thread serves clients.
@@ -38,7 +38,7 @@ fn summarize(host: &impl Host, survey: &MemberReports, absent: Vec<Vec<NodeId>>)
             id: member.id,
             answered: answered.contains(&member.id),
             departure: departures.of(member.id),
-            // If layouts are missing that could tell, the node may be needed.
+            // If the layouts that would show this are missing, the node may be needed.
             is_needed: needed.as_ref().is_none_or(|needed| needed.contains(&index)),
             clock_ahead_ms: clock.ahead_ms,
             clock_uncertainty_ms: clock.uncertainty_ms,

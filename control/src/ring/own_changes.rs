@@ -1,4 +1,4 @@
-//! Staging the changes that a node requests for itself: its join, or a new address.
+//! Stages the ring changes that a node requests for itself: its join, or a new address.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Plans the staged changes for an operator: what the plan would do, in numbers, and warnings to read before the commit.
+//! Computes the plan for the staged ring changes, which an operator reviews before the commit: figures on what it would
+//! do, and warnings.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -322,7 +323,7 @@ mod tests {
         assert_eq!(named(&ids[..2], &[("n2", ids[2]), ("n3", ids[3])], &[]), "n1");
         // Nodes that have left are switched off: that they don't answer is no news, and they do not count as away.
         assert_eq!(named(&ids[..2], &[], &[(ids[2], Departure::Left), (ids[3], Departure::Replaced)]), "n1");
-        // Those that run on: one handed over everything, one may still have to, one is rejected.
+        // Nodes that are still running: one has handed off all its data, one may still have to, and one is rejected.
         let departed = [(ids[1], Departure::Left), (ids[2], Departure::Replaced), (ids[3], Departure::Rejected)];
         assert_eq!(named(&ids, &[], &departed), "n2");
     }

@@ -1,5 +1,5 @@
-//! Drives the [`Proposer`] of one layout until the layout is decided or the time is up: sends its requests to the acceptors, and wakes it
-//! at its deadlines.
+//! Runs the Paxos [`Proposer`] for one new ring layout, until the layout is decided or the proposal times out. It sends
+//! the proposer's requests to the acceptors, and wakes it at its deadlines.
 
 use std::{future::pending, sync::Arc, time::Duration};
 
@@ -69,7 +69,7 @@ pub(crate) async fn propose(
     }
 }
 
-/// Carries out a request of the proposer. If it has no answer, the proposer decides whether to repeat it.
+/// Executes a request of the proposer. If it has no answer, the proposer decides whether to repeat it.
 async fn ask(host: &impl Host, parent: &Layout, effect: Effect) -> Event {
     let answered = |from: NodeIndex, ballot: Ballot, answer: Result<AcceptorReply, Failure>| match answer {
         Ok(answer) => Event::Answer { from, ballot, answer },

@@ -1,8 +1,9 @@
-//! Delays the reply to a change of buckets until the members have applied its layout, because each node coordinates by the properties in
-//! its own layout.
+//! Delays the reply to a change of bucket properties until the members have applied the new layout, because each node
+//! coordinates requests by the properties in its own copy of the layout.
 //!
-//! A member that lacks a strong bucket accepts writes without a majority's decision, and can do so alone. Nothing can stop it from afar, so
-//! making a bucket strong succeeds only if every member confirms it. Other properties promise nothing that an absent member could break.
+//! A member that does not know yet that a bucket is strong (linearizable) accepts writes to it without Paxos, even when
+//! it is alone. Other nodes can't prevent that, so making a bucket strong succeeds only if every member confirms it.
+//! Other properties give no guarantee that an unreachable member could break.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 

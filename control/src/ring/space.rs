@@ -1,5 +1,6 @@
-//! Estimates whether the data that a plan moves fits into the nodes it goes to. Keys spread evenly over partitions, so all copies are about
-//! equally large; how large, the nodes report that have some.
+//! Estimates whether the nodes that receive data in a planned ring change have enough disk space for it. Keys spread
+//! evenly over partitions, so all partition replicas are about the same size. That size is derived from the reports of
+//! the nodes that store data.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +58,7 @@ impl SpaceEstimate {
         }
     }
 
-    /// Estimates the bytes of records in so many copies.
+    /// Estimates the bytes of records in this many copies.
     pub(super) fn records(&self, copies: u64) -> u64 {
         share(self.bytes, copies, self.copies)
     }
@@ -94,7 +95,7 @@ impl NodeSpace {
     }
 }
 
-/// The warning for a node whose store can't take so many bytes, or takes no values from clients afterwards.
+/// The warning for a node whose store can't take the `incoming` bytes, or would refuse clients' values afterward.
 fn space_warning(name: &str, incoming: u64, used: u64, capacity: u64) -> Option<String> {
     let left = |percent: u64| share(capacity, percent, 100).saturating_sub(used);
     let begin = format!("{name} would get about {}, but its store has space for only", units::bytes(incoming));

@@ -1,5 +1,5 @@
-//! The state of reaping that a node's threads share: its side of audits, the queues of the reaper thread, and its
-//! progress.
+//! The state of *reaping* (purging tombstones and expired values) that a node's threads share: the node's part in the
+//! current *audit* (the cluster-wide check that precedes purging), the reaper thread's queues, and its progress.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -23,7 +23,7 @@ use crate::sync::{Notify, lock};
 /// Operators' audits that are remembered, queued ones included. A command reads its result within a second.
 const RUNS_MAX: usize = 64;
 
-/// How often a node that is short of space looks for expired values while it finds none.
+/// How often a node that is short of disk space scans for expired values while it finds none.
 pub(crate) const FULL_STRIP_INTERVAL_MS: u64 = 1_000;
 
 pub struct ReapState {
@@ -61,22 +61,22 @@ pub struct Progress {
     /// Operators' audits, the oldest first.
     pub(crate) runs: VecDeque<(ReapRun, Scope)>,
     pub(crate) barrier: Option<BarrierRequest>,
-    /// What the last audit has looked for.
+    /// The filter of the last audit's scan.
     pub(crate) swept: Option<Filter>,
     /// A request for an audit with [`Scope::Pressure`], as its full buckets.
     pub(crate) pressure: Option<BTreeSet<String>>,
     pub caches: BTreeMap<String, CacheProgress>,
-    /// The store has no room for tombstones beyond the caches' quotas.
+    /// The store has no space for tombstones beyond the caches' quotas.
     pub(crate) lacks_room_for_tombstones: bool,
     pub tombstone_backlog: Option<TombstoneBacklog>,
 }
 
-/// The tombstones that keep caches above their quotas on this node, or that it has no room for.
+/// The tombstones that keep caches above their quotas on this node, or that it has no space for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TombstoneBacklog {
     pub caches: Vec<String>,
     pub bytes: u64,
-    /// Until the store has no room for more, at their recent rate. `None` if they are not growing.
+    /// Until the store has no space for more, at their recent rate. `None` if they are not growing.
     pub time_left: Option<Duration>,
 }
 
@@ -85,13 +85,13 @@ pub struct CacheProgress {
     /// The live entries that this node has evicted, and the size of one copy of each.
     pub evicted: u64,
     pub evicted_bytes: u64,
-    /// Neither eviction nor an audit is about to make room.
+    /// Neither eviction nor an audit is about to free space.
     pub is_exhausted: bool,
-    /// Its tombstones can't be reaped, and the store has no room for more.
+    /// Its tombstones can't be reaped, and the store has no space for more.
     pub(crate) refuses_new_keys: bool,
     /// The node has just started, and leaves eviction to the other owners.
     pub(crate) is_warming_up: bool,
-    /// What the store has room for, if that is less than the quota.
+    /// What the store has space for, if that is less than the quota.
     pub(crate) limit: Option<u64>,
 }
 
@@ -211,7 +211,7 @@ impl ReapState {
         self.progress().caches.get(bucket).is_some_and(|cache| cache.is_warming_up)
     }
 
-    /// Wakes the evictor, and returns whether it can make room in this cache.
+    /// Wakes the evictor, and returns whether it can free space in this cache.
     pub fn request_eviction(&self, bucket: &str) -> bool {
         self.cache_filled.notify_one();
         self.progress().caches.get(bucket).is_none_or(|cache| !cache.is_exhausted)
@@ -232,7 +232,7 @@ impl ReapState {
         }
     }
 
-    /// Says in a `storage_full` error when space comes back.
+    /// The part of a `storage_full` error that explains when space will be freed.
     pub fn outlook(&self) -> String {
         let progress = self.progress();
         let Some(policy) = progress.policy else {

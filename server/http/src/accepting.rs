@@ -1,5 +1,5 @@
-//! Accepts connections for HTTP and gives them to the workers of the node. Each is served there, with TLS if the node has it, until it ends or
-//! the node stops.
+//! Accepts HTTP connections and distributes them to the node's worker threads. A worker serves its connection, with TLS
+//! if the node has it, until the connection closes or the node stops.
 
 use std::{cell::Cell, convert::Infallible, io, net::SocketAddr, rc::Rc, sync::Arc, time::Duration};
 
@@ -30,7 +30,7 @@ use super::{
 use server::WorkerHandle;
 use wire::{Certificate, Socket, Tls};
 
-/// The released name, which log filters use.
+/// The log target of earlier releases, on which operators' log filters rely.
 const LOG_TARGET: &str = "cli::http::accepting";
 
 /// How long a caller may take to begin TLS.
@@ -40,7 +40,7 @@ const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// they send a request into a closed one.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How long to pause after an error of the system, most likely because no file descriptors are left.
+/// How long to pause after `accept` fails, most likely because no file descriptors are left.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(50);
 
 /// The read and write buffers of an HTTP/1.1 connection, and so the longest request head: more than the longest URL, which gets a 414.

@@ -1,7 +1,9 @@
-//! Estimates when a request reached this machine. After a stall, that can be long before it is read.
+//! Estimates when an HTTP request reached this machine. If the process has stalled, that can be long before the request
+//! is read.
 //!
-//! The kernel reports only when a connection's newest input arrived. That dates a request that waited alone. Requests
-//! that waited together, by pipelining or HTTP/2, are assumed to have waited for the whole stall.
+//! The kernel reports only when a connection's newest input arrived. That gives the arrival time of a request that
+//! waited alone. Requests that waited together, by pipelining or HTTP/2, are assumed to have waited for the whole
+//! stall.
 
 use std::{
     io::ErrorKind,

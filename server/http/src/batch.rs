@@ -1,5 +1,5 @@
-//! `/v1/batch`: many operations in one request, a JSON object on each line, and their results on as many lines in the same order. An error of
-//! one does not affect the others.
+//! The `/v1/batch` route, which executes many operations in one request. The body has one JSON object per line, and the
+//! response has one result per line, in the same order. A failed operation does not affect the others.
 
 use std::{collections::HashMap, mem, pin::pin, rc::Rc, sync::Arc};
 
@@ -37,7 +37,7 @@ use admin::{
 /// Most operations of one request.
 const OPERATIONS_MAX: usize = 10_000;
 
-/// Most bytes of one request, if the longest value is no longer, as for a batch over RPC.
+/// Most bytes of one request, as for a batch over RPC, unless twice the value size limit is higher.
 const BODY_BYTES: usize = 4 << 20;
 
 /// Most lines of a round: what admission control lets every connection have in flight.

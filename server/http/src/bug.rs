@@ -1,4 +1,5 @@
-//! The bug bank of late writes: failpoints that only this crate's tests turn on, to show that they find each mistake.
+//! Deliberate bugs in the rules that reject HTTP writes whose client has probably given up. Only this crate's tests
+//! turn these failpoints on, to show that they detect each bug.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Bug {

@@ -1,5 +1,6 @@
-//! `/v1/buckets/BUCKET/changes`: the changes of a bucket, or the same for a group, as JSON lines, as they happen. The last line
-//! says where to continue; a list without it was cut off. `/v1/buckets/BUCKET/feed` is the same for the change feed.
+//! The routes that stream the changes of a bucket or group as JSON lines. `/v1/buckets/BUCKET/changes` serves a watch,
+//! which reports writes as they happen, and `/v1/buckets/BUCKET/feed` serves the durable change feed. The last line
+//! gives the position to resume from; a response without it was truncated.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -29,7 +30,7 @@ use admin::{
     kv::{FeedEvent, change_as_json, feed_lines},
 };
 
-/// How long a request waits for changes, unless it says so. Proxies break connections that are silent for longer.
+/// How long a request waits for changes by default. Proxies close connections that are idle for longer.
 const WAIT: Duration = Duration::from_secs(30);
 const WAIT_MAX: Duration = Duration::from_secs(3_600);
 
@@ -37,7 +38,7 @@ const WAIT_MAX: Duration = Duration::from_secs(3_600);
 const TOKEN_BYTES_MAX: usize = 60 << 10;
 const HTTP2_TOKEN_BYTES_MAX: usize = 12 << 10;
 
-/// What is left to do for a request.
+/// The state of a watch request in progress.
 struct WatchState {
     watch: Watch,
     until: Instant,

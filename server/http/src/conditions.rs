@@ -1,7 +1,7 @@
 //! Entity tags, conditional requests (RFC 9110, section 13) and content negotiation (section 12.5.1).
 //!
-//! An entity tag is the key's context. Expiry changes the values but not the context, so while values can expire the tag ends with their
-//! number: `"CONTEXT.1"`.
+//! An entity tag is the key's context (its version token). Expiry changes the values but not the context, so while some
+//! values can expire, the tag ends with their count: `"CONTEXT.1"`.
 
 use std::fmt::Write;
 
@@ -15,7 +15,7 @@ use admin::client::Context;
 /// Most entity tags of a write: each one costs an attempt.
 const TAGS_MAX: usize = 16;
 
-/// What a write in a strong bucket has to find.
+/// The state that a conditional write in a strong bucket requires.
 pub(super) enum Precondition {
     NoValue,
     /// One of these states. The list may be empty: then nothing matches.
@@ -28,7 +28,7 @@ pub(super) struct Tag {
     pub(super) can_expire: bool,
 }
 
-/// The `ETag` of a key with so many values that can expire, and its `Quorate-Context`.
+/// The `ETag` and `Quorate-Context` headers of a key with `expiring` values that can expire.
 pub(super) fn tags(context: &Context, expiring: usize) -> (HeaderValue, HeaderValue) {
     let mut tag = String::with_capacity(context.as_bytes().len() * 4 / 3 + 8);
     let _ = write!(tag, "\"{context}");

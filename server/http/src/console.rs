@@ -1,5 +1,5 @@
-//! The console: a page for browsers with the state of the cluster, its keys and its ring. Its files are in the program; it uses the same
-//! addresses as every other program, and loads nothing from elsewhere.
+//! Serves the web console, which shows the cluster's state, keys and ring. Its files are embedded in the binary. It
+//! uses the same HTTP API as any other client, and loads nothing from other sites.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use axum::{
 
 use super::Gateway;
 
-/// Scripts and styles only from this node, and no page around it that could steer its buttons.
+/// The Content Security Policy: scripts and styles only from this node, and no framing, which prevents clickjacking.
 const POLICY: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action 'none'; \
      frame-ancestors 'none'",

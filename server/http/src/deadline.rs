@@ -1,7 +1,8 @@
-//! Applies the rules of [`lateness`](super::lateness) to a request. A client that has given up on a write has probably
-//! written again through another node, and the late write would undo that.
+//! Rejects HTTP writes that are too late to apply, by the rules in [`lateness`](super::lateness). A client that has
+//! given up on a write has probably written again through another node, and the late write would undo that.
 //!
-//! A late write gets 408, or 504 if it may have been applied. Proxies repeat a request after a 503 or a closed connection.
+//! A late write gets status 408, or 504 if it may have been applied. It does not get a 503 or a closed connection,
+//! because proxies retry the request after those.
 
 use std::{
     cell::Cell,

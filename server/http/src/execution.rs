@@ -1,5 +1,8 @@
-//! Executes reads and writes. They enter this node directly. A client takes over only where this node can't help (it is drained, overloaded
-//! or lacks a quorum) and nothing may have been applied, and for sessions and a batch's repeated keys, whose rules are the client's.
+//! Executes the reads and writes of HTTP requests. They normally go directly to this node's coordinator.
+//!
+//! An embedded cluster client takes over if this node can't serve them (it is drained, overloaded or lacks a quorum)
+//! and nothing can have been applied yet. The client also executes requests with a session token and the repeated keys
+//! of a batch, because it implements the rules for those.
 
 use std::{
     collections::HashMap,

@@ -1,5 +1,8 @@
-//! `/v1/buckets/BUCKET/keys/KEY`, and the same in a group: one key, with its value as it is. Siblings come as a list, for the caller to
-//! merge. Also `touch/KEY`, `expire/KEY` and `increment/KEY`, which change such a value without sending it.
+//! The HTTP handlers for a single key, `/v1/buckets/BUCKET/keys/KEY`, and for a key in a group. The body is the raw
+//! value. Siblings (concurrent values) are returned as a list, for the caller to merge.
+//!
+//! Also handles `touch/KEY`, `expire/KEY` and `increment/KEY`, which change a value or its TTL without sending the
+//! value.
 
 use std::{
     fmt::Write,
@@ -43,7 +46,8 @@ const EXPIRES: HeaderName = HeaderName::from_static("quorate-expires");
 /// How many headers the answer to a read has.
 const HEADERS: usize = 11;
 
-/// How long a read waits for its renewal, as in clients. A renewal needs a majority of the owners, and must not stall reads that need fewer.
+/// How long a read waits for the renewal of its TTL, as in clients. A renewal needs a majority of the owners, and must
+/// not stall reads that need fewer.
 const RENEWAL_WAIT: Duration = Duration::from_millis(250);
 
 pub(super) async fn get(
@@ -333,7 +337,8 @@ async fn write(
     };
     let mut refusal = not_matched();
     for Tag { context, can_expire } in candidates {
-        // The context of an expired value still matches. Only a caller that may read can be told the difference.
+        // The context of an expired value still matches. Only a caller that may read is allowed to learn the
+        // difference.
         if can_expire && execution.connection.caller.may(execution.token.as_bytes(), Role::Read, &path.bucket) {
             let found = execution.read(operation(Action::Get { without_values: true })).await?;
             if found.siblings().is_empty() {

@@ -1,4 +1,5 @@
-//! The rules for when a write is too late to apply (`docs/reference/http.md`, "Late writes"). They read no clock or socket.
+//! The rules that decide when an HTTP write is too late to apply, because its client has probably given up
+//! (`docs/reference/http.md`, "Late writes"). They read no clock or socket.
 
 use std::time::Duration;
 
@@ -51,7 +52,7 @@ impl Timing {
         }
     }
 
-    /// Whether `Date` says that the timeout has passed. A client's slow clock looks the same.
+    /// Whether `Date` indicates that the timeout has passed. A client's slow clock looks the same.
     pub(super) fn is_past_date(&self) -> bool {
         let timeout = self.timeout.or(Bug::DateWithoutTimeout.is_on().then_some(HTTP_TIMEOUT));
         let resolution = if Bug::DateIgnoresResolution.is_on() { Duration::ZERO } else { DATE_RESOLUTION };

@@ -1,7 +1,9 @@
-//! A node's HTTP interface: keys for programs in any language, metrics, health checks, and the console.
+//! A node's HTTP interface: the key-value API for programs in any language, metrics, health checks, and the web
+//! console.
 //!
-//! The node's workers serve the connections, and reads, writes and batches enter the node there with the caller's identity. Lists, watches,
-//! sessions, operators' requests and failover to other nodes use a client. Requests that may take long have threads of their own.
+//! The node's worker threads serve the connections, and pass reads, writes and batches directly to their coordinators,
+//! with the caller's identity. Lists, watches, session tokens, operators' requests and failover to other nodes go
+//! through an embedded cluster client. Requests that may take long run on separate threads.
 
 mod accepting;
 mod arrival;
@@ -51,7 +53,7 @@ use self::{memory::Memory, sessions::Sessions};
 /// How long requests in flight may take when the node has stopped. Most have ended by then, because it drains first.
 const SHUTDOWN: Duration = Duration::from_secs(5);
 
-/// What all requests share.
+/// The state that all requests share.
 struct Gateway {
     node: NodeView,
     sessions: Sessions,
@@ -61,7 +63,7 @@ struct Gateway {
     late_writes: AtomicU64,
     /// For requests that may take long: a worker has other connections to serve.
     runtime: Handle,
-    /// Whether the interface ends, which watches would hold up.
+    /// Whether the interface is shutting down. Watches would otherwise delay that.
     stopped: watch::Receiver<bool>,
 }
 

@@ -1,5 +1,6 @@
-//! `/v1/buckets/BUCKET/keys` and `/v1/buckets/BUCKET/groups/GROUP/keys`: the keys of a bucket, or a page of a group, as JSON lines. The last
-//! line says where to continue, or that there are no more: a list without it was cut off.
+//! The routes that list keys as JSON lines: `/v1/buckets/BUCKET/keys` for a bucket, and
+//! `/v1/buckets/BUCKET/groups/GROUP/keys` for a page of a group. The last line gives the position to resume from, or
+//! marks the end; a response without it was truncated.
 
 use std::{convert::Infallible, future::ready, sync::Arc};
 
@@ -25,7 +26,7 @@ use admin::{
     kv::{item_as_json, scanned_as_json},
 };
 
-/// Lines that are sent together while they come fast.
+/// Most lines that are sent in one chunk, if they are ready together.
 const LINES_AT_ONCE: usize = 64;
 
 /// Bytes of values that are read together, unless one item has more. A whole page may have a gigabyte, and its reader may be slow.

@@ -1,4 +1,4 @@
-//! `/metrics`: what the node measures of itself, in the text format of Prometheus.
+//! The `/metrics` route, which exports the node's metrics in the Prometheus text format.
 
 use std::{fmt, sync::atomic::Ordering};
 

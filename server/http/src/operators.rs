@@ -1,5 +1,5 @@
-//! The cluster itself over HTTP: what the commands `status`, `ring`, `repair`, `clients`, `bucket` and `node` show and do, with the same JSON
-//! and the same checks.
+//! The HTTP routes for cluster administration. They mirror the commands `status`, `ring`, `repair`, `clients`, `bucket`
+//! and `node`, with the same JSON output and the same checks.
 
 pub(super) mod autopilot;
 pub(super) mod backups;
@@ -56,8 +56,8 @@ type Answer = Result<Response<Body>, Problem>;
 type Node = State<Arc<Gateway>>;
 type Caller = Extension<Arc<Origin>>;
 
-/// Does something that concerns several nodes, in the name of the caller. It runs to its end even if the caller goes away: a drain that
-/// takes too many nodes is undone there.
+/// Runs an action that involves several nodes, on behalf of the caller. It runs to completion even if the caller
+/// disconnects, because a drain that takes out too many nodes is undone at its end.
 async fn ask<F: Future<Output = Result<Value, AdminError>>>(
     gateway: &Gateway,
     origin: &Origin,
@@ -73,7 +73,7 @@ async fn ask<F: Future<Output = Result<Value, AdminError>>>(
     done.map(|value| answer(&value)).map_err(|error| Problem::of_admin(&error))
 }
 
-/// The same for what changes nothing, and ends when the caller goes away.
+/// Like `ask`, for a read-only request, which is canceled when the caller disconnects.
 async fn query<F: Future<Output = Result<Value, AdminError>>>(
     gateway: &Gateway,
     origin: &Origin,
@@ -109,7 +109,7 @@ fn answer(value: &Value) -> Response<Body> {
     response
 }
 
-/// The head and the body of a request, after a look at who sends it.
+/// Reads the head and the body of a request, after authenticating its sender.
 async fn read<T: DeserializeOwned>(
     gateway: &Gateway,
     origin: &Origin,

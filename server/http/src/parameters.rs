@@ -1,5 +1,5 @@
-//! What a request says besides its body: the key in its path, and the parameters behind the question mark. Unknown parameters are refused:
-//! one that is misspelt would change nothing, and nobody would notice.
+//! Parses the URL of a request: the key in its path, and its query parameters. Unknown parameters are rejected, because
+//! a misspelled one would otherwise be silently ignored.
 
 use std::{
     collections::BTreeMap,
@@ -33,7 +33,7 @@ pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempote
 /// The trace that a request belongs to (W3C Trace Context).
 pub(super) const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 
-/// The parameters of a request, of which each route knows some.
+/// The query parameters of a request. Each route accepts a subset.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Parameters {
     pub(super) consistency: Consistency,

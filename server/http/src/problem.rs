@@ -1,4 +1,4 @@
-//! Errors over HTTP: problem documents (RFC 9457) with the fields that errors have in every client.
+//! HTTP error responses: problem documents (RFC 9457) with the same fields that errors have in every client library.
 
 use axum::{
     body::Body,
@@ -13,7 +13,7 @@ use dynamo::operation::Failure;
 /// How long a refused caller should wait at least, in seconds: HTTP has no smaller unit.
 const RETRY_AFTER: HeaderValue = HeaderValue::from_static("1");
 
-/// Messages quote requests, and no budget counts them.
+/// Error messages are truncated to this length, because they quote requests and no memory budget counts them.
 const MESSAGE_BYTES_MAX: usize = 1 << 10;
 
 /// An error as the caller gets it.
@@ -82,7 +82,7 @@ impl Problem {
         Self { maybe_applied: true, ..self }
     }
 
-    /// Of a request that changes nothing, whatever the nodes say of their part.
+    /// Adapts the error to a read-only request, which can't have been applied, whatever the nodes reported.
     #[must_use]
     pub(super) fn of_read(self) -> Self {
         Self { is_retryable: self.is_retryable || self.maybe_applied, maybe_applied: false, ..self }
@@ -193,7 +193,7 @@ impl IntoResponse for Problem {
     }
 }
 
-/// Leaves out the middle of a long message: its end says what was done.
+/// Leaves out the middle of a long message, because its end states what was done.
 fn shortened(message: String) -> String {
     if message.len() <= MESSAGE_BYTES_MAX {
         return message;

@@ -1,5 +1,5 @@
-//! The body of a request. What nobody reads, because the request was refused, is still taken in: many callers send all of it before they look at
-//! the answer, and see only a broken connection if the node hangs up meanwhile.
+//! Reads request bodies. The unread body of a rejected request is still consumed and discarded: many clients send all
+//! of it before they read the response, and would see only a broken connection if the node closed it meanwhile.
 
 use std::{
     pin::Pin,
@@ -21,16 +21,17 @@ use super::{
     problem::Problem,
 };
 
-/// How long a caller may take to send a body: the longest value over a slow line.
+/// How long a caller may take to send a body: enough for the largest value over a slow link.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Shorter bodies are not counted: they are small beside the state of their request.
+/// Shorter bodies do not count toward the memory budget: they are small compared with the state of their request.
 const UNCOUNTED_BYTES: usize = 1 << 10;
 
-/// The most that is taken in of a refused body: a caller with more learns why only if it looks early.
+/// Most bytes of a rejected body that are discarded. A client that sends more sees the error only if it reads the
+/// response early.
 const REST_BYTES: usize = 32 << 20;
 
-/// The longest time for that.
+/// The time limit for discarding them.
 const REST_TIME: Duration = Duration::from_secs(5);
 
 /// What has not been read of a body, once it was dropped.
@@ -41,12 +42,12 @@ struct Received {
     rest: Arc<Mutex<Option<Incoming>>>,
 }
 
-/// The body for whoever answers the request, and what that leaves of it.
+/// Returns the body for the handler, and a handle to whatever the handler leaves unread.
 pub(super) fn received(headers: &HeaderMap, body: Incoming) -> (Body, Option<Rest>) {
     if body.is_end_stream() {
         return (Body::empty(), None);
     }
-    // This caller waits for a word before it sends anything, and an answer is one.
+    // This client waits for `100 Continue` or a final response before it sends the body.
     if headers.contains_key(header::EXPECT) {
         return (Body::new(body), None);
     }

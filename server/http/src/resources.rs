@@ -1,4 +1,4 @@
-//! The routes for a single key, in a bucket or a group: which handler a path and a method select.
+//! Routes the requests for a single key, in a bucket or a group, to a handler by URL path and method.
 
 use axum::{
     body::Body,
@@ -14,7 +14,7 @@ use super::{
     types,
 };
 
-/// What a path makes of the key at its end.
+/// The kind of resource that a URL path names for the key at its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Resource {
     Key,

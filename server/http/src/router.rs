@@ -1,5 +1,5 @@
-//! All addresses of the HTTP interface, and what holds for each of them: no other site may change anything through a browser, and nothing that
-//! users have stored is taken for a page.
+//! The routing table of the HTTP interface, and the browser protections that apply to every route: cross-site requests
+//! can't change anything (CSRF), and stored values are never rendered as web pages (XSS).
 
 use std::{cell::Cell, rc::Rc, sync::Arc, time::Duration};
 
@@ -39,18 +39,18 @@ use super::{
 };
 use server::{LocalCaller, TraceSpan, WorkerHandle};
 
-/// The description of the interface for programs.
+/// The OpenAPI description of the interface.
 const OPENAPI: &str = include_str!("openapi.json");
 
 const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// Whoever opens a value in a browser must see bytes, not a page of this site.
+/// The Content Security Policy, which keeps a browser from running a stored value as a page of this site.
 const POLICY: HeaderValue = HeaderValue::from_static("default-src 'none'; frame-ancestors 'none'; sandbox");
 
 /// Sent by scripts that handle a 401 themselves, such as the console. A `Basic` challenge would open the browser's dialog over them.
 const REQUESTED_WITH: HeaderName = HeaderName::from_static("x-requested-with");
 
-/// Room for the `{}` or `null`, with white space, that some HTTP libraries send in place of no body.
+/// Allows for the `{}` or `null`, with white space, that some HTTP libraries send in place of no body.
 const EMPTY_BODY_BYTES_MAX: usize = 16;
 
 const BATCH: &str = "/v1/batch";
@@ -58,7 +58,7 @@ const METRICS: &str = "/metrics";
 const WHOAMI: &str = "/v1/whoami";
 const DESCRIPTION: &str = "/v1/openapi.json";
 
-/// A method with its address.
+/// An HTTP method, a URL path and their handler.
 type Route = (&'static str, &'static str, MethodRouter<Arc<Gateway>>);
 
 /// Everything that is described in `openapi.json`, except what is served on the workers: single keys, batches, metrics and `whoami`.
@@ -129,7 +129,7 @@ pub(super) fn router(gateway: Arc<Gateway>) -> Router {
         .merge(console::routes())
         .fallback(unknown)
         .method_not_allowed_fallback(wrong_method)
-        // Each handler has its own limit, and says it.
+        // Each handler has its own limit, and reports it.
         .layer(DefaultBodyLimit::disable())
         .with_state(gateway)
 }
@@ -393,7 +393,7 @@ async fn route(connection: &Connection, head: &Parts, body: Body) -> Response<Bo
     }
 }
 
-/// The part of a trace that a request for keys is. What it causes becomes part of the trace by the request's own header.
+/// Starts the span of a request for keys. The work that it causes joins the trace through the request's own header.
 fn trace(gateway: &Gateway, head: &mut Parts) -> Option<TraceSpan> {
     let given = head.headers.get(TRACEPARENT).and_then(|given| given.to_str().ok())?;
     let route = match head.uri.path() {
@@ -419,7 +419,8 @@ fn check(gateway: &Gateway, origin: &Origin, head: &Parts) -> Result<(), Problem
             ));
         }
     }
-    // A site can have its name lead here, and then ask as if it were this one. With users it has no token; without, only the name tells.
+    // DNS rebinding: a site can point its name at this address, and then send same-origin requests. If the cluster has
+    // users, the site lacks a token; otherwise only the `Host` header reveals it.
     let is_own = || host(&head.uri, &head.headers).as_deref().is_none_or(is_own_name);
     let shown = head.headers.get(header::HOST).filter(|_| head.uri.authority().is_none());
     if origin.address.ip().is_loopback() && gateway.node.is_open() && !origin.judged_host(shown, is_own) {

@@ -1,5 +1,7 @@
-//! The credentials of a request, and clients for what can't enter the node directly: lists, watches, sessions, operators' requests, and
-//! failover to other nodes. Requests with the same token share a client. It is closed when it is idle or its token is no longer valid.
+//! Extracts a request's credentials, and pools the cluster clients for requests that this node's coordinator can't
+//! serve directly: lists, watches, session tokens, operators' requests, and failover to other nodes.
+//!
+//! Requests with the same access token share a client. It is closed when it is idle or the token is no longer valid.
 
 use std::{
     collections::HashMap,
@@ -17,19 +19,19 @@ use tokio::{sync::OnceCell, time::sleep};
 
 use super::{Gateway, problem::Problem};
 
-/// Clients at the same time. Each has a thread and connections to the nodes.
+/// Most clients that are open at once. Each has a thread and connections to the nodes.
 const CLIENTS_MAX: usize = 256;
 
 /// An unused client is closed after this time, which is longer than the console's polling interval.
 const IDLE_MAX: Duration = Duration::from_secs(15);
 
-/// How often a client's token is checked: more often than the client would show it again.
+/// How often a client's token is checked: more often than the client would present it again.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A connection over HTTP.
+/// The remote end of an HTTP connection.
 pub(super) struct Origin {
     pub(super) address: SocketAddr,
-    /// The user of the certificate that it has shown.
+    /// The user named by its client certificate.
     user: Option<String>,
     /// The node demands TLS, and the connection has none.
     pub(super) lacks_tls: bool,
@@ -44,7 +46,8 @@ impl Origin {
         Self { address, user, lacks_tls, host: Mutex::default(), receipt: Mutex::default() }
     }
 
-    /// What `judge` says of a `Host`. As a rule it is the last request's, and was judged then.
+    /// Returns `judge`'s verdict on a `Host` header. It is cached, because the header usually equals that of the
+    /// previous request.
     pub(super) fn judged_host(&self, shown: Option<&HeaderValue>, judge: impl FnOnce() -> bool) -> bool {
         let Some(shown) = shown else { return judge() };
         let mut last = lock(&self.host);

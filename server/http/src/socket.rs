@@ -31,7 +31,7 @@ pub(super) struct LingeringSocket {
     linger: Option<(Pin<Box<Sleep>>, Instant)>,
 }
 
-/// Looks at a socket without keeping it open.
+/// Inspects a socket without keeping it open.
 pub(super) struct SocketState {
     socket: Weak<RefCell<Socket>>,
     pub(super) arrivals: Rc<RefCell<Arrivals>>,

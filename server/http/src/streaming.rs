@@ -1,4 +1,5 @@
-//! Responses of JSON lines that are produced while they are sent. The producer runs on the connection's worker, and waits for the reader.
+//! Streams responses of JSON lines as they are produced. The producer runs on the connection's worker thread, and waits
+//! for a slow reader.
 
 use std::{pin::pin, rc::Rc, task::Poll, time::Duration};
 
@@ -21,13 +22,13 @@ const CHUNKS_AHEAD: usize = 8;
 /// How often an idle watch checks that its caller is still there and still has the right.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After waiting so long for its reader, a watch or list counts as stalled.
+/// A watch or list counts as stalled after it has waited this long for its reader.
 const STALLED_AFTER: Duration = Duration::from_millis(250);
 
 /// A longer chunk counts as stalled as soon as it has to wait for memory: every watch of a bucket holds its own copy of a change.
 const LARGE_BYTES: usize = 64 << 10;
 
-/// Tells nginx to pass each line on at once.
+/// Instructs nginx to pass each line on at once.
 const PROXY_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
 /// Where a producer sends its chunks. `None` marks the end.
@@ -79,7 +80,7 @@ pub(super) fn produce<F: Future<Output = ()> + 'static>(producer: impl FnOnce(Ch
     }))
 }
 
-/// Passes on the lines of a watch or a list for as long as the holder of the token may read the bucket.
+/// Passes on the lines of a watch or a list for as long as the user of the token may read the bucket.
 pub(super) fn relay(connection: &Rc<Connection>, token: String, bucket: String, source: Body) -> Body {
     let connection = Rc::clone(connection);
     produce(move |chunks| async move {

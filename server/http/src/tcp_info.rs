@@ -1,4 +1,5 @@
-//! What the kernel knows about the timing of a TCP connection. It keeps receiving while this process is stalled.
+//! Reads from the kernel (`TCP_INFO`) when a TCP connection last sent and received data. These times are accurate even
+//! after this process has stalled, because the kernel keeps receiving.
 
 use std::time::Instant;
 

@@ -1,4 +1,5 @@
-//! `/v1/buckets/BUCKET/counters/KEY`, `sets/KEY` and `maps/KEY`: values that merge by themselves, as JSON.
+//! The HTTP handlers for counters, sets and maps (CRDTs), which are read and updated as JSON:
+//! `/v1/buckets/BUCKET/counters/KEY`, `sets/KEY` and `maps/KEY`.
 
 use std::collections::BTreeMap;
 

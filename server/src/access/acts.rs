@@ -1,9 +1,9 @@
-//! Changes of users and limits in words, for the audit log.
+//! Describes changes to users and limits as text, for the audit log.
 
 use dynamo::access::{Limits, Right, UserChange};
 use schema::convert::UsersRequest;
 
-/// What a request changes; `None` if it only looks.
+/// Describes the change that a request makes; `None` if it is read-only.
 pub fn describe(request: &UsersRequest) -> Option<String> {
     match request {
         UsersRequest::List => None,

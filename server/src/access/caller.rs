@@ -1,4 +1,4 @@
-//! The caller of one connection: who it is, and what it may do at this moment.
+//! Authenticates the caller of one connection, and authorizes each of its requests against the current table of users.
 
 use std::{
     cell::{Cell, RefCell},
@@ -26,7 +26,7 @@ use super::{
 };
 use crate::process::clock::wall_ms;
 
-/// Refusals of one connection that are in the audit log: a client that is refused a million times is one line a hundred thousand times.
+/// The audit log gets the first denied request of a connection, and then one in this many.
 const REFUSALS_LOGGED_EACH: u64 = 100_000;
 
 /// Where a connection comes from.
@@ -34,20 +34,20 @@ const REFUSALS_LOGGED_EACH: u64 = 100_000;
 pub struct Origin {
     pub address: SocketAddr,
     pub is_encrypted: bool,
-    /// The certificate that the caller has shown; it comes from an authority that this node trusts.
+    /// The caller's client certificate, which was issued by a CA that this node trusts.
     pub certificate: Option<Certificate>,
 }
 
 pub struct Caller {
     access: Arc<Access>,
     origin: Origin,
-    /// The name that its token or certificate has, whether there is such a user or not: it may be added later. Empty for one
-    /// that showed neither.
+    /// The user name in its token or certificate, even if there is no such user: it may be added later. Empty if the
+    /// caller presented neither.
     user: String,
-    /// The hash of the token that it showed.
+    /// The hash of the token that it presented.
     token: Option<[u8; 32]>,
     snapshot: RefCell<Arc<Snapshot>>,
-    /// The last answer: the operations of a batch usually are of one kind and bucket.
+    /// The last authorization result: the operations of a batch usually have the same kind and bucket.
     last: RefCell<Option<(Role, Bytes, bool)>>,
     refusals: Cell<u64>,
     registration: Registration,
@@ -355,7 +355,8 @@ impl Caller {
     }
 }
 
-/// Notes an administrative act in the audit log. Its lines say what they are, because a log in text shows no targets.
+/// Writes an administrative action to the audit log. The line has a prefix, because the text log format shows no
+/// targets.
 pub fn audit(caller: &Caller, act: &str) {
     tracing::info!(target: "audit", user = shown(&caller.user), from = %caller.origin.address, "audit: {act}");
 }

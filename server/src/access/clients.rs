@@ -1,4 +1,4 @@
-//! The clients that are connected to this node: who they are, and how much they do.
+//! Tracks the clients that are connected to this node, with their identities and request rates.
 //!
 //! Rates cover the current period and the one before it. They include connections that have closed in that time, or a
 //! client that connects for each request would never be seen.
@@ -26,7 +26,7 @@ const PERIOD: Duration = Duration::from_secs(5);
 /// Otherwise the first request of a new connection would be a high rate.
 const RATE_TIME_MIN: Duration = Duration::from_secs(1);
 
-/// Most clients whose closed connections are counted apart. Further ones are added up as [`OTHERS`].
+/// Most clients whose closed connections are counted separately. Further ones are added up as [`OTHERS`].
 const CLOSED_MAX: usize = 1_024;
 
 const OTHERS: &str = "(other clients)";

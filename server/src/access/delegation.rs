@@ -1,6 +1,6 @@
-//! Tokens with which one node vouches for a user to all others: a client that has shown a certificate over HTTP is known only to the node
-//! that has verified it, and its operations go to the owners of their keys. Such a token is proven by the cluster's secret, and never leaves
-//! the nodes.
+//! Delegation tokens, with which a node acts for a user on other nodes. An HTTP client that authenticates with a
+//! certificate is known only to the node that verified it, but its operations go to the owners of their keys. The token
+//! is a MAC under the cluster's secret, and is never given to clients.
 
 use std::net::IpAddr;
 
@@ -10,7 +10,7 @@ use dynamo::ident::is_bucket_name;
 use super::Access;
 use crate::config::Secret;
 
-/// No character of the secrets that users have.
+/// Marks a delegation token. The secrets in users' tokens never contain this character.
 const MARK: char = '~';
 
 const FORWARDED: &str = " for ";

@@ -1,5 +1,5 @@
-//! Limits of what a bucket may store on this node, and all buckets of one owner. They hold for the writes that it coordinates, as an
-//! owner of their keys, whichever user makes them.
+//! Enforces storage quotas on this node, for each bucket and for all buckets that one user owns. They apply to the
+//! writes that this node coordinates for keys that it stores, whichever user makes them.
 
 use std::{
     collections::HashMap,
@@ -22,17 +22,18 @@ use dynamo::{
 use super::Access;
 use crate::membership::RingSnapshot;
 
-/// For how long a result counts. That of a bucket rests on those of its owners, so what is written within twice this may exceed a limit.
+/// How long a quota check is cached. A bucket's result builds on the cached usage of the users who own it, so writes
+/// may exceed a limit for twice this time.
 const KNOWN_FOR: Duration = Duration::from_millis(50);
 
-/// It counts for at least so many times as long as it took: a user may own very many buckets.
+/// A result is cached for at least this many times as long as it took to compute: a user may own very many buckets.
 const KNOWN_TIMES: u32 = 20;
 
 #[derive(Default)]
 pub(super) struct FullBuckets {
-    /// Why buckets take no values, if they don't.
+    /// For each bucket, why it refuses new values, if it does.
     refusals: Recent<Option<Refusal>>,
-    /// What the buckets of users store.
+    /// For each user, the bytes stored in that user's buckets.
     owned_bytes: Recent<Option<u64>>,
 }
 
@@ -43,7 +44,7 @@ struct Refusal {
     only_new_keys: bool,
 }
 
-/// Results by name, with the time until when they count.
+/// Cached results by name, each with its expiry time.
 #[derive(Default)]
 struct Recent<T>(Mutex<HashMap<String, (Instant, T)>>);
 
@@ -57,7 +58,7 @@ pub struct Stored {
 }
 
 impl Access {
-    /// Whether any of these writes would grow a full cache in which eviction is making room.
+    /// Whether any of these writes would grow a full cache in which eviction is freeing space.
     pub(crate) fn awaits_eviction(&self, operations: &[Result<Command, Failure>], reaping: &ReapState) -> bool {
         let (snapshot, mut previous) = (self.snapshot(), None);
         let growing = operations.iter().flatten().filter(|it| it.action.is_write() && !adds_nothing(&it.action));
@@ -187,7 +188,7 @@ impl Access {
         })
     }
 
-    /// The buckets that may store only so much.
+    /// The buckets that have a storage limit.
     pub fn stored_by_buckets(&self) -> Vec<Stored> {
         let snapshot = self.snapshot();
         let limited = snapshot.table.limited_buckets().filter(|(_, limits)| limits.stored_bytes > 0);
@@ -200,7 +201,7 @@ impl Access {
         limited.map(|(name, limits)| stored(name, limits.stored_bytes)).collect()
     }
 
-    /// The users whose buckets may store only so much.
+    /// The users whose buckets have a combined storage limit.
     pub fn stored_by_users(&self) -> Vec<Stored> {
         let snapshot = self.snapshot();
         let limited = snapshot.table.users().filter(|(_, user)| user.limits.stored_bytes > 0);

@@ -1,5 +1,6 @@
-//! Whether this node knows if its cluster has users. The empty table of a new data directory says nothing: the cluster may be
-//! new, or the disk. Until the node knows, its table is *pending*, and it serves no client (`docs/design/security.md`).
+//! Keeps a node with a new data directory from serving clients until it knows whether the cluster has users. Its empty
+//! table of users is ambiguous: the cluster may be new, or only this disk. Until the node has found out from its peers,
+//! the table is *pending* (`docs/design/security.md`).
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -22,7 +23,8 @@ pub(super) struct Pending {
 }
 
 impl Pending {
-    /// The state at startup, made durable: a restart must not turn an empty table into knowledge.
+    /// Determines the state at startup and makes it durable, so that a restart does not make an empty table
+    /// authoritative.
     pub(super) fn open(
         store: &Store,
         membership: &Membership,
@@ -82,8 +84,9 @@ impl Access {
     }
 }
 
-/// Whether one round of comparisons with all other members settles a pending table. Each answer says whether that member's table
-/// is pending too; `None` stands for no answer. It is settled by a member that knows, or by a majority of new members.
+/// Whether one round of comparisons with all other members settles a pending table. Each answer is whether that
+/// member's table is pending too; `None` stands for no answer. It is settled by a member that knows, or by a majority
+/// of new members.
 pub fn ends_pending(answers: &[Option<bool>], is_member: bool) -> bool {
     let (members, new) = (answers.len() + 1, answers.iter().flatten().count() + 1);
     answers.contains(&Some(false)) || is_member && new > members / 2

@@ -1,4 +1,4 @@
-//! How much users and buckets have used of this node in the last second.
+//! Token-bucket rate limits on the operations and bytes per second of each user and each bucket on this node.
 
 use std::{
     collections::HashMap,
@@ -14,7 +14,7 @@ use dynamo::{
 };
 use schema::convert::operation_bytes;
 
-/// What was read is paid for by waiting, but not for longer than this.
+/// Bytes that were read are charged afterward, and delay later calls by at most this many seconds.
 const DEBT_SECONDS_MAX: f64 = 10.0;
 
 #[derive(Default)]
@@ -26,8 +26,8 @@ enum Subject {
     Bucket(String),
 }
 
-/// What is left of the limits: it grows with the time, up to what a second allows. A call may overdraw it, so that a batch that is larger than
-/// the limit is possible; the next ones wait until it is balanced.
+/// The remaining tokens, which refill over time up to one second's allowance. A call may overdraw them, so that a batch
+/// can be larger than the limit; later calls wait until the debt is repaid.
 #[derive(Clone, Copy, Debug)]
 struct Balance {
     at: Instant,
@@ -75,7 +75,7 @@ impl Rates {
                 let mut balances = self.0.lock().unwrap_or_else(PoisonError::into_inner);
                 let balance = balances.entry(subject).or_insert_with(|| Balance::full(&limits, now));
                 balance.grow(&limits, now);
-                // Others, who also use the bucket, do not wait for ever.
+                // Cap the debt, so that other users of the bucket do not wait indefinitely.
                 let least = balance.bytes.min(-DEBT_SECONDS_MAX * limits.bytes as f64);
                 balance.bytes = (balance.bytes - bytes as f64).max(least);
             }

@@ -1,4 +1,5 @@
-//! The storage options of buckets on this node. Eviction and compression themselves happen elsewhere.
+//! Sets the storage options of buckets (eviction, compression and change feeds), and applies them to this node's store.
+//! Eviction and compression themselves are implemented elsewhere.
 
 use dynamo::{
     access::{AccessTable, StorageChange},
@@ -22,7 +23,7 @@ impl Access {
     }
 }
 
-/// Tells the store which buckets to compress and to log, and whose reads to remember.
+/// Sets which buckets the store compresses and logs, and whose reads it remembers.
 pub(super) fn configure(store: &Store, table: &AccessTable) {
     let compressed = table.bucket_storages().filter(|(_, storage)| storage.compresses);
     store.set_compressed_buckets(compressed.map(|(name, _)| name.to_owned()).collect());

@@ -1,4 +1,4 @@
-//! Checks the settings of a node, and reports all errors at once, so that a file has to be edited only once.
+//! Validates a node's configuration. It reports all errors at once, so that the file has to be edited only once.
 
 use std::{collections::BTreeSet, net::SocketAddr};
 
@@ -14,7 +14,7 @@ use store::BUDGET_BYTES_MIN;
 /// The highest limit for values; longer ones would need disproportionate frames, disk pages and repairs.
 const VALUE_BYTES_CEILING: u32 = 16 << 20;
 
-/// The shortest secret that can't be guessed by trying.
+/// The shortest secret that resists brute force.
 pub const SECRET_BYTES_MIN: usize = 16;
 
 /// Most shards: each has a thread and two memory maps.

@@ -1,7 +1,8 @@
-//! The encoding of gossip messages: big-endian numbers, and a tag in front of each variant. The packets were decrypted already
-//! ([`super::seal`]), so their sender knows the cluster's secret; still, no length is trusted.
+//! Encodes and decodes gossip messages, with big-endian numbers and a tag before each variant. Received packets have
+//! already been decrypted ([`super::seal`]), so their sender knows the cluster's secret; still, every length is
+//! validated.
 //!
-//! The envelope has the sender ([`super::envelope`]), so the header leaves it out.
+//! The packet's envelope ([`super::envelope`]) identifies the sender, so the message header omits it.
 
 use std::{
     cell::{Cell, RefCell},
@@ -15,7 +16,7 @@ use foca::{Header, Member, Message, State};
 
 use super::{identity::Identity, swim::MemberAddresses};
 
-/// The bytes are no gossip message.
+/// The bytes are not a gossip message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a gossip message")]
 pub(super) struct Malformed;

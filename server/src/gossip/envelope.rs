@@ -1,5 +1,6 @@
-//! The envelope of every gossip packet: its sender, its sequence number, and the sender's report: the epoch of its layout and the positions
-//! of its store. The report is part of the packets that SWIM sends anyway.
+//! The envelope that precedes every gossip message: the sender, a sequence number, and the sender's status report. The
+//! report has the version (epoch) of the sender's ring layout, and its *positions*, the number of durable changes in
+//! each shard of its store. It is piggybacked on the packets that SWIM sends anyway.
 
 use bytes::{Buf, BufMut};
 

@@ -1,4 +1,5 @@
-//! The results of gossip for the rest of the node: written by the gossip thread, read for `status`.
+//! Publishes gossip's results, such as which peers are alive, to the rest of the node. The gossip thread writes them,
+//! and `status` reads them.
 
 use std::{
     collections::BTreeMap,

@@ -1,5 +1,6 @@
-//! Protection against replayed packets: for each sender, the highest sequence number of its latest incarnation and a window behind it, as
-//! in IPsec (RFC 4303, section 3.4.3). A packet that is older than the window or arrived before is a copy.
+//! Rejects replayed gossip packets with a sliding window, as in IPsec (RFC 4303, section 3.4.3). For each sender, it
+//! keeps the highest sequence number of the latest incarnation, and a bitmap of the numbers just below it. A packet
+//! that is older than the window, or was already received, is a replay.
 
 use std::collections::BTreeMap;
 

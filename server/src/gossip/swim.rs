@@ -1,8 +1,9 @@
-//! SWIM for one node, without socket and clock: packets and the time go in, packets and events come out. `foca` implements the protocol;
-//! this adds encryption, replay protection, the reports in the packets, and Lifeguard's local health, which extends `foca`'s timeouts.
+//! One node's SWIM state machine, without I/O: it takes packets and the time, and returns packets and events. The
+//! `foca` crate implements the protocol. This wrapper adds encryption, replay protection, a status report in each
+//! packet, and Lifeguard's local health multiplier, which extends `foca`'s timeouts.
 //!
-//! Its clock pauses while its thread does (a stopped process, a starved machine): timers that were due in the pause fire that much later,
-//! so that answers which lie unread in the socket are read before a member becomes suspect.
+//! Its clock stops while its thread is paused (a stopped process, a machine starved of CPU). Timers that were due
+//! during the pause fire that much later, so that replies waiting in the socket are read before a member is suspected.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -362,7 +363,7 @@ impl Swim {
         }
     }
 
-    /// Carries out the requests of `foca`.
+    /// Executes the requests of `foca`.
     fn settle(&mut self, now: Duration) {
         while let Some(notification) = self.runtime.to_notify() {
             self.notice(notification);
@@ -437,7 +438,7 @@ fn nodes(me: &Identity, roster: &MemberAddresses) -> usize {
     roster.len() + usize::from(!roster.contains_key(&me.node))
 }
 
-/// The configuration of `foca` for a cluster of so many nodes.
+/// The configuration of `foca` for a cluster of this many nodes.
 fn configure(rhythm: &ProbeConfig, nodes: usize) -> foca::Config {
     let size = u32::try_from(nodes).ok().and_then(NonZeroU32::new).unwrap_or(NonZeroU32::MIN);
     // A suspect member needs time to receive the news and to refute it, which takes longer the more members there are: as in memberlist's

@@ -1,4 +1,5 @@
-//! A simulated cluster's gossip in one thread: what the members detect, how soon, and which packets they reject.
+//! Tests of gossip in a simulated, single-threaded cluster: which failures the members detect, how soon, and which
+//! packets they reject.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -14,7 +15,7 @@ use super::{
 
 const MS: Duration = Duration::from_millis(1);
 
-/// Nodes whose packets arrive after a millisecond.
+/// A simulated cluster whose packets arrive after a millisecond.
 struct Village {
     nodes: Vec<Swim>,
     now: Duration,

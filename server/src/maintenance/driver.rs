@@ -1,5 +1,6 @@
-//! The driver of the maintenance scheduler: it passes events to the scheduler and carries out its effects. The scheduler decides; the
-//! driver reads the clock, the store and the network. No borrow of the state is held across an await.
+//! The event loop of the maintenance thread. It passes events to the scheduler, a state machine that decides on repair
+//! work, and executes the effects that the scheduler returns. Only this driver accesses the clock, the store and the
+//! network. No borrow of the state is held across an await.
 
 use std::{
     cell::{Cell, RefCell},
@@ -95,7 +96,7 @@ impl Driver {
         driver
     }
 
-    /// Follows changes of the ring, for ever, and keeps a connection to each member.
+    /// Follows changes of the ring, forever, and keeps a connection to each member.
     pub(super) async fn follow_ring(self: Rc<Self>) {
         let mut changes = self.node.membership.changes();
         let mut connections = PeerConnections::default();
@@ -128,7 +129,7 @@ impl Driver {
         })
     }
 
-    /// Passes the views of this node's partitions to the scheduler, for ever.
+    /// Passes the views of this node's partitions to the scheduler, forever.
     pub(super) async fn follow_views(self: Rc<Self>) {
         let (feed, mut views) = (self.node.store.view_feed(), Vec::new());
         loop {
@@ -173,7 +174,7 @@ impl Driver {
         self.node.maintenance.show(|seen| count(&mut seen.traffic));
     }
 
-    /// Receives the results of local writes and of changes to hints, for ever.
+    /// Receives the results of local writes and of changes to hints, forever.
     pub(super) async fn complete_writes(self: Rc<Self>) {
         let mut completions = Vec::new();
         loop {
@@ -183,7 +184,7 @@ impl Driver {
         }
     }
 
-    /// Receives the requests of the node's other threads, for ever.
+    /// Receives the requests of the node's other threads, forever.
     pub(super) async fn listen(self: Rc<Self>) {
         loop {
             self.node.maintenance.notified().await;
@@ -225,7 +226,7 @@ impl Driver {
         let _ = done.send(());
     }
 
-    /// Connects at once to peers that are alive again, for ever.
+    /// Connects at once to peers that are alive again, forever.
     pub(super) async fn reconnect_to_alive_peers(self: Rc<Self>) {
         loop {
             let alive = self.node.membership.alive_peers.next().await;
@@ -233,7 +234,7 @@ impl Driver {
         }
     }
 
-    /// Wakes the scheduler at its deadlines, for ever.
+    /// Wakes the scheduler at its deadlines, forever.
     pub(super) async fn watch_deadlines(self: Rc<Self>) {
         loop {
             let next = {
@@ -254,7 +255,7 @@ impl Driver {
         }
     }
 
-    /// Passes events to the scheduler and carries out all effects that follow.
+    /// Passes events to the scheduler and executes all effects that follow.
     fn advance(self: &Rc<Self>, inputs: Vec<Input>, mut effects: Vec<Effect>) {
         let now = self.node.clock.now();
         let mut departures = Vec::new();

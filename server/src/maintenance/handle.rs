@@ -1,5 +1,5 @@
-//! The interface of the maintenance thread to the node's other threads, which never blocks them. Repeated requests are kept once, so the
-//! queue does not grow with the number of reads of a damaged key.
+//! The non-blocking interface through which a node's other threads send requests to the maintenance (background repair)
+//! thread. Requests are deduplicated, so the queue does not grow with the number of reads of a corrupt key.
 
 use std::{
     collections::BTreeSet,

@@ -1,7 +1,9 @@
-//! The maintenance thread's own connections to the other nodes, so that bulk data never delays clients' requests. Requests for one node are
-//! sent in few large calls: tree questions of all tasks together, operations of one round together. Nothing is queued for an unreachable node.
+//! The maintenance (background repair) thread's own connections to the other nodes, so that bulk data never delays
+//! clients' requests. Requests for one node are batched into a few large calls: the Merkle tree queries of all tasks
+//! together, and the operations of one scheduler round together. Nothing is queued for an unreachable node.
 //!
-//! In a large ring, connections are opened on demand and closed when idle. Meanwhile the workers' link says whether a node is reachable.
+//! In a large ring, connections are opened on demand and closed when idle. While one is closed, the workers' connection
+//! determines whether the node is reachable.
 
 use std::{
     collections::VecDeque,
@@ -38,7 +40,7 @@ use crate::{
     process::clock::jitter,
 };
 
-/// Most questions or operations of one call: what a peer's worker can answer between two calls of its clients.
+/// Most tree queries or operations in one call: what a peer's worker can answer between two calls of its clients.
 const CALL_ITEMS_MAX: usize = 128;
 
 /// Most keys that one call lists. The peer may have to read each of their records from disk before the call times out.
@@ -216,7 +218,7 @@ impl Links {
         self.unsent.extend(unsent);
     }
 
-    /// A call has ended; `is_timeout` says that no answer came.
+    /// A call has ended; `is_timeout` means that no answer came.
     fn arrived(&mut self, node: NodeIndex, is_timeout: bool) {
         if let Some(link) = self.link(node) {
             link.in_flight = link.in_flight.saturating_sub(1);
@@ -364,7 +366,7 @@ async fn ask_to_move(
         });
         driver.backpressure(&calls, Backpressure::decode(reply.get_header()?.get_paced_ms()));
         note_reported_positions(&driver, to, capabilities, reply.get_positions());
-        // A new owner must not complete without the list of regions that has fenced the old ones.
+        // A new owner must not complete without the list of regions that the old owners already obey.
         if driver.node.membership.regions.note_term(to, reply.get_header()?.get_region_term()) {
             let message = "this node does not have the latest list of regions yet";
             return Ok(Err(Failure::new(dynamo::operation::ErrorCode::Unavailable, message)));
@@ -421,7 +423,7 @@ async fn conclude<T>(
     driver.answered(answers);
 }
 
-/// Keeps the link to a node connected as needed, for ever. `is_reached` follows the workers' link to it.
+/// Keeps the link to a node connected as needed, forever. `is_reached` follows the workers' link to it.
 pub(super) async fn keep(driver: Rc<Driver>, to: NodeIndex, mut is_reached: watch::Receiver<bool>) {
     let (alive, broken) = driver.change_links(|links| {
         let link = &links.links[usize::from(to.0)];

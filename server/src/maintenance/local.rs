@@ -1,5 +1,5 @@
-//! Requests of maintenance to this node itself: its Merkle trees, its store, its hints. Reads run on the maintenance thread, one round at a
-//! time; writes go through the store's writers like all others.
+//! Executes the requests of background repair on this node's own Merkle trees, store and hints. Reads run on the
+//! maintenance thread, one batch at a time; writes go through the store's writer threads like all others.
 
 use std::{mem, sync::Arc};
 
@@ -15,7 +15,7 @@ use store::{CompletionQueue, HintSubmission, Store, Submission};
 
 use super::{MaintenanceHandle, read_all};
 
-/// Requests that have not been carried out yet.
+/// Requests that have not been executed yet.
 #[derive(Default)]
 pub(crate) struct Local {
     reads: Vec<(CallId, ReplicaRequest)>,
@@ -46,8 +46,8 @@ impl Local {
         self.hints.push(HintSubmission { token: Some(call.0), operation });
     }
 
-    /// Carries out the queued requests. Reads are answered at once; the results of writes arrive in the completion queues, unless the
-    /// writes are refused.
+    /// Executes the queued requests. Reads are answered at once; the results of writes arrive in the completion queues,
+    /// unless the writes are refused.
     pub(super) fn execute(
         &mut self,
         (store, handle): (&Store, &MaintenanceHandle),

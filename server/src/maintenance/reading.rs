@@ -1,5 +1,6 @@
-//! Reads a batch from the store, up to a limit of bytes: a thousand keys may have a thousand times the longest value, and one batch must
-//! not take a node's memory. Reads beyond the limit fail, with the request to repeat them in a smaller batch.
+//! Reads a batch of records from the store, up to a byte limit. A thousand keys may each have a value of the maximum
+//! size, and one batch must not exhaust a node's memory. Reads beyond the limit fail with an error that asks the caller
+//! to retry them in a smaller batch.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The status of maintenance as the `Admin` interface reports it.
+//! Builds the status of background repair (anti-entropy, hints, scrub and rebuild) that the `Admin` interface reports.
 
 use dynamo::{
     maintenance::{TaskProgress, TaskState},

@@ -1,6 +1,7 @@
-//! The scrub: it reads and verifies all records regularly, because damage to records that are never read would go unnoticed (the paper,
-//! section 4.7, covers only replicas that differ). Damaged records are rebuilt. Where records are missing, the store has taken that shard
-//! out of service, and the others go on.
+//! The scrub, which periodically reads and verifies all records, like `nodetool verify`. Corruption of records that are
+//! never read would otherwise go unnoticed (anti-entropy, in section 4.7 of the Dynamo paper, finds only replicas that
+//! differ). Corrupt records are rebuilt from other owners. If records are missing, the store has taken that shard out
+//! of service, and the scrub continues with the others.
 //!
 //! A regular scrub is spread over its whole period, in small steps; a requested one runs as fast as the throttle allows. Both
 //! resume after a restart ([`store::ScrubProgress`]).
@@ -50,7 +51,7 @@ enum Speed {
     Full,
 }
 
-/// Scrubs regularly and on request, for ever.
+/// Scrubs regularly and on request, forever.
 pub(super) async fn keep(driver: Rc<Driver>) {
     let hours = u64::from(driver.node.config.background.scrub_every_hours);
     let period = (hours > 0).then(|| Duration::from_secs(3_600 * hours));

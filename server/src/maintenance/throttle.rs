@@ -1,7 +1,8 @@
-//! Adjusts the speed of maintenance to the latency of foreground requests (paper, section 6.5).
+//! Throttles background work according to the latency of client requests (Dynamo paper, section 6.5).
 //!
-//! Repair and moves follow a [`RateController`] and the operator's ceiling. The scrub, which nothing waits for, gets a share of the
-//! time instead: it is halved while latency exceeds the target, and raised step by step otherwise.
+//! Repair and rebalancing follow a [`RateController`] and the operator's rate limit. The scrub, which nothing waits
+//! for, gets a share of the time instead. That share is halved while latency exceeds the target, and raised step by
+//! step otherwise.
 
 use std::{
     collections::VecDeque,

@@ -1,5 +1,5 @@
-//! Peers that called or that gossip reports as alive, for the maintenance thread: it connects to them at once instead of at its next
-//! attempt. Any thread adds to them without waiting.
+//! A set of peers that were just seen alive, because they called or gossip reported them. The maintenance thread
+//! reconnects to them at once instead of waiting for its next attempt. Any thread can add to the set without waiting.
 
 use std::{
     collections::BTreeSet,

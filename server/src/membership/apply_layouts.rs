@@ -1,6 +1,6 @@
-//! Applying a decided layout on this node: it is made durable, the store takes in the partitions that it assigns to this node, and all
-//! threads that route by the ring receive it. How acceptors decide a layout is not part of this file; the caller vouches that it was
-//! decided.
+//! Applies a newly decided ring layout on this node: makes it durable, prepares the store for the partitions that it
+//! assigns to this node, and publishes it to all threads that route requests. The Paxos decision itself happens
+//! elsewhere; the caller guarantees that the layout was decided.
 
 use std::{
     cell::LazyCell,
@@ -23,12 +23,12 @@ use store::{OpenError, Store};
 use super::{Membership, PeerRejection, RingSnapshot, record_bytes_max};
 use crate::process::clock::wall_ms;
 
-/// Layouts that are kept although no partition here needs them, so that a node that was away during as many changes of the ring can still
-/// follow them one by one.
+/// This many layouts are kept even if no partition here needs them, so that a node that missed as many ring changes can
+/// still apply them one by one.
 const LAYOUTS_KEPT: u64 = 32;
 
-/// An audit needs the layouts since the previous one to tell what an absent node may hold. After more changes than this,
-/// such a node blocks all partitions.
+/// An audit (the check that precedes purging tombstones) needs the layouts since the previous one to determine what an
+/// absent node may hold. After more changes than this, such a node blocks all partitions.
 const AUDIT_LAYOUTS_MAX: u64 = 256;
 
 /// Within a feed's retention, layouts name the former owners that its consumers must read. They are kept up to this encoded

@@ -1,6 +1,9 @@
-//! Catching up with the view of a request: if its sender has a newer ring, the missing layouts are fetched, and the partition's stored
-//! status takes in the view durably before anything is answered under it (see "Views and configurations" and "Rebalancing" in
-//! `docs/concepts/protocol.md`). This is rare: it happens once for each partition that moves, at the first request under the new view.
+//! Brings this node up to date when a request comes from a node with a newer ring. Each request carries a *view*, which
+//! identifies the sets of owners that its sender assumes for the partition. If it is newer than this node's, the
+//! missing layouts are fetched and the view is stored durably before the request is answered.
+//!
+//! This is rare: it happens once for each partition that moves, at the first request under the new view. See "Views and
+//! configurations" and "Rebalancing" in `docs/concepts/protocol.md`.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,5 +1,6 @@
-//! Drives [`dynamo::cluster_time`]: collects samples from all threads, sets the process's wall clock, and holds requests
-//! back while the time is in doubt.
+//! Keeps this process on *cluster time*: its system clock, or the median of the nodes' clocks if the two differ too
+//! much ([`dynamo::cluster_time`]). It collects samples of peers' clocks from all threads, sets the process's wall
+//! clock, and delays requests while the time is uncertain.
 
 use std::{
     sync::{

@@ -1,4 +1,5 @@
-//! The node's [`ClusterState`], backed by its store.
+//! Implements the control plane's [`ClusterState`] trait for this node, and loads and saves the cluster's replicated
+//! tables in its store.
 
 use std::sync::{Arc, atomic::Ordering};
 

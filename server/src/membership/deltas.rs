@@ -1,5 +1,5 @@
-//! Differences between earlier layouts and the newest one, for clients that have an earlier one. Each is computed once, not once for every
-//! client, and dropped when the ring changes.
+//! A cache of the deltas from earlier ring layouts to the newest one, for clients that have an earlier one. Each delta
+//! is computed once for all clients, and dropped when the ring changes.
 
 use std::{
     collections::BTreeMap,

@@ -1,5 +1,6 @@
-//! A cache of encoded layouts for the nodes that fetch them: each is encoded once, not once for every piece. After a change of the ring all
-//! nodes fetch the same layout within seconds, and then none for a long time.
+//! A cache of encoded ring layouts, which other nodes fetch in chunks. Each layout is encoded once rather than for
+//! every chunk. Entries are short-lived: after a ring change, all nodes fetch the same layout within seconds, and then
+//! none for a long time.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -18,7 +19,8 @@ use schema::convert::{LayoutPiece, LayoutRequest, write_delta};
 /// nodes still fetch. At 10,000 nodes they have 5 MB together, and 40 MB in the largest possible ring.
 const KEPT_MAX: usize = 4;
 
-/// An encoding that was not requested for so long is dropped: a node that is fetching one requests the next piece much sooner.
+/// An encoding that was not requested for this long is dropped: a node that is fetching one requests the next piece
+/// much sooner.
 const KEPT_FOR: Duration = Duration::from_secs(30);
 
 /// The encodings that were requested last.

@@ -1,6 +1,8 @@
-//! Fetches one layout from one other node, piece by piece: as a difference to the layout here if the other node has that one, and as a
-//! whole otherwise. Nothing that arrives is trusted: a difference must lead from the layout here to one that follows it by its hash and has
-//! the hash that the difference names; otherwise the whole layout is fetched instead.
+//! Fetches one ring layout from a peer, in chunks: as a delta from this node's layout if the peer has that one too, and
+//! in full otherwise.
+//!
+//! Deltas are verified. The result must name this node's layout as its parent, by hash, and must itself have the hash
+//! that the delta states. Otherwise the full layout is fetched instead.
 
 use dynamo::{
     layout::Layout,

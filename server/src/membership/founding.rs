@@ -1,5 +1,5 @@
-//! Founding a ring: derives the first layout and the keys from the configuration. The derivations are pure, so that nodes with the same
-//! `[cluster]` in their files get the same results without talking to each other.
+//! Bootstraps a new ring: derives its first layout and its cryptographic keys from the configuration. The derivations
+//! are deterministic, so nodes with the same `[cluster]` section get the same results without contacting each other.
 
 use std::{collections::BTreeMap, io};
 
@@ -28,9 +28,10 @@ pub fn is_of_name(ring: u128, name: &str) -> bool {
     ring >> 64 == cluster_id(name) >> 64
 }
 
-/// The identity of the ring that these members found. The upper half is that of the cluster's name. The lower half tells the ring from
-/// every other ring of that name: a single founder has a random identity, and nodes that found a ring together have their addresses. In
-/// rings that were founded before the lower half had this meaning, it comes from the name as well.
+/// The identity of the ring that these members found. The upper half is that of the cluster's name. The lower half
+/// distinguishes the ring from every other ring of that name: a single founder has a random identity, and nodes that
+/// found a ring together have their addresses. In rings that were founded before the lower half had this meaning, it
+/// comes from the name as well.
 fn ring_id(name: &str, founders: &[Member]) -> u128 {
     let mut said = Vec::new();
     for founder in founders {

@@ -1,4 +1,5 @@
-//! The health of the other nodes as each worker sees it, for `status`: written by the worker's own traffic, read by any thread.
+//! Gauges for the health of each peer as each worker thread sees it, for `status`. The worker updates them from its own
+//! traffic, and any thread can read them.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering},

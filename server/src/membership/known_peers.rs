@@ -1,11 +1,14 @@
-//! What a node remembers of its peers, so that it notices when one of them has lost data: the data directory that each ran on, the process
-//! that connected last, and how many changes its store had made durable. If a node that lost data went on as the same owner, a quorum that
-//! counts it could miss acknowledged writes. Three cases are told apart from a normal restart, which keeps everything that was
-//! acknowledged:
+//! Detects peers that have lost data. If such a node continued as the same owner, a quorum that counts it could miss
+//! acknowledged writes.
 //!
-//! * an empty directory: it has another identity.
-//! * an old copy of the directory, put back: the positions of its store, or the number of its start, are behind.
-//! * a copy that runs beside the original: two processes have the same start number of one directory, or a start comes after a later one.
+//! For each peer, this node stores the id of its data directory, the process that connected last, and its *positions*
+//! (the number of durable changes in each shard of its store). That distinguishes three cases from a normal restart,
+//! which keeps everything that was acknowledged:
+//!
+//! * An empty directory has a different id.
+//! * A restored old copy of the directory has lower positions, or a lower start number (its count of process starts).
+//! * A copy that runs beside the original shows up as two processes with the same start number, or as start numbers
+//!   that arrive out of order.
 //!
 //! A node does not check itself: its peers do, and reject it.
 
@@ -406,7 +409,7 @@ mod tests {
             let refused = judge(Some(&known), &claim(start, random, &[100])).unwrap_err();
             assert!(matches!(refused, PeerRejection::Superseded { known: 4, .. }), "{refused:?}");
         }
-        // A copy that can't be told from a restart; then the original is still there.
+        // A copy that is indistinguishable from a restart; then the original is still there.
         let known = met(&known, &claim(5, 7, &[100]));
         assert!(matches!(
             judge(Some(&known), &claim(4, 9, &[100])),

@@ -1,5 +1,6 @@
-//! Layouts that peers have reported and this node lacks. Any thread adds to them without waiting; one task fetches them. However often an
-//! epoch is reported, it is one request.
+//! A queue of the ring layouts that peers have reported and this node still has to fetch. Any thread can add to it
+//! without waiting, and one task does the fetching. Repeated reports of an epoch (layout version) cause only one
+//! request.
 
 use std::{
     collections::BTreeSet,
@@ -10,7 +11,7 @@ use std::{
 use dynamo::ident::NodeId;
 use tokio::sync::Notify;
 
-/// Most nodes that are remembered as sources: one of them is asked, the others are for when it does not answer.
+/// Most nodes that are remembered as sources. One of them is asked, and the others only if it does not answer.
 const SOURCES_MAX: usize = 16;
 
 #[derive(Debug, Default)]

@@ -1,6 +1,6 @@
-//! Addresses at which peers were found. The ring has addresses of each member; a node that has moved is at another one until the change is
-//! committed, and a host name may have several addresses, at one of which the node listens. Kept in memory only: after a restart the
-//! addresses are found again.
+//! An in-memory cache of the addresses at which peers were actually reached. The ring lists each member's addresses,
+//! but a node that has moved is elsewhere until the change is committed, and a host name may resolve to several
+//! addresses of which only one works. After a restart, the addresses are discovered again.
 
 use std::{
     collections::BTreeMap,

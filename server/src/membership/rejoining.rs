@@ -1,6 +1,6 @@
-//! How a node that has left the ring joins it again. A restart is no request to do so: a supervisor may restart the node
-//! just before it is switched off. `quorate node join` stores an invitation in the cluster settings, with the current
-//! epoch, so that it does not outlast the node's next membership.
+//! Lets a node that has left the ring join it again, but only by invitation. A restart is not enough, because a
+//! supervisor may restart the node just before it is switched off. `quorate node join` stores the invitation in the
+//! cluster settings, with the current epoch (layout version), so that it does not outlast the node's next membership.
 
 use std::{
     sync::{Arc, atomic::Ordering},

@@ -1,5 +1,6 @@
-//! A snapshot of the ring, with everything that is indexed by the layout's nodes. It is immutable, so that node indexes, owners and gauges
-//! always belong together. A change of the ring makes a new snapshot; each worker keeps the latest one and takes no lock to read it.
+//! An immutable snapshot of the ring, with all the state that is looked up by node index. Node indexes, owners and peer
+//! health gauges are therefore always consistent with each other. A ring change creates a new snapshot; each worker
+//! keeps the latest one and reads it without a lock.
 
 use std::{collections::BTreeSet, ops::Deref, sync::Arc};
 
@@ -34,7 +35,7 @@ pub struct RingSnapshot {
 }
 
 impl RingSnapshot {
-    /// The first snapshot, for a node that starts with so many workers.
+    /// The first snapshot, for a node that starts with this many workers.
     pub(super) fn first(ring: Arc<Ring>, id: NodeId, workers: usize) -> Self {
         Self::new(ring, id, workers, None)
     }

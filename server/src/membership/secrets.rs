@@ -1,5 +1,6 @@
-//! The cluster's secret, which may change while the node serves. Its files are read again when they change. For a while the old and the new
-//! secret are both accepted, so that the nodes need not change over at the same moment.
+//! Holds the cluster's shared secret, which can be rotated while the node is serving. Its files are reloaded when they
+//! change. For a while, both the old and the new secret are accepted, so that the nodes need not switch at the same
+//! moment.
 
 use std::sync::{
     Arc, PoisonError, RwLock,

@@ -1,5 +1,5 @@
-//! This node's part in rolling upgrades ([`dynamo::upgrade`]): its cluster settings, the version that its directory is prepared for, and
-//! what it has heard of the other members' programs.
+//! This node's state for rolling upgrades ([`dynamo::upgrade`]): its cluster settings, the version that its data
+//! directory is prepared for, and the releases that the other members have reported.
 
 use std::{
     collections::BTreeMap,
@@ -30,7 +30,7 @@ use super::Membership;
 pub(super) struct Versions {
     /// Durable before they are published.
     pub(super) own: watch::Sender<NodeVersions>,
-    /// What the settings say, readable without their lock.
+    /// A copy of the setting, readable without the settings' lock.
     pub(super) is_restoring: AtomicBool,
     /// Likewise: the fallbacks of [`Custody::of`], with `u8::MAX` for off, and [`Custody::changed_at`].
     custody: (AtomicU8, AtomicU64),
@@ -141,7 +141,7 @@ impl Membership {
         }
     }
 
-    /// The version that this node may adopt on its own. It can't tell whether other regions are prepared.
+    /// The version that this node may adopt on its own. It does not know whether other regions are prepared.
     fn automatic_version(&self) -> ClusterVersion {
         if self.regions.role().is_linked { self.own_versions().cluster } else { self.agreed_version() }
     }

@@ -1,4 +1,4 @@
-//! How much memory received messages may take, by the role of their sender.
+//! Memory budgets for received RPC messages, by the role of their sender: client, peer, or not yet identified.
 
 use crate::config::Config;
 

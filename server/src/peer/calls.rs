@@ -1,9 +1,9 @@
-//! Calls to other nodes, from sending to the result. If a call has no answer, its operations are lost: they may or may not have been
-//! carried out.
+//! Sends RPC calls to other nodes and delivers their results. If a call gets no reply, its operations are reported as
+//! lost: they may or may not have been executed.
 //!
-//! A call passes three time limits. If nothing at all has arrived from the node for the timeout of a ping, a ping is sent. If the call
-//! takes longer than such calls usually do, the breaker counts it as overdue, but an answer still counts. After [`CALL_TIMEOUT`] it is
-//! lost.
+//! A call has three timeouts. If nothing at all has arrived from the node within the ping timeout, a ping is sent. If
+//! the call takes longer than usual for its kind, the circuit breaker counts it as overdue, but a reply is still
+//! accepted. After [`CALL_TIMEOUT`], it is lost.
 
 use std::{pin::pin, rc::Rc, sync::Arc, time::Instant};
 
@@ -144,7 +144,7 @@ async fn forward(
     driver.forwarded(calls.into_iter().map(|call| (call, next())));
 }
 
-/// The part of a trace that a call is.
+/// Starts the span of a call.
 fn call_span(driver: &impl LinkOwner, to: NodeIndex, kind: CallKind, trace: TraceContext) -> Option<TraceSpan> {
     let name = match kind {
         CallKind::Read => "ask a replica to read",
@@ -157,7 +157,7 @@ fn call_span(driver: &impl LinkOwner, to: NodeIndex, kind: CallKind, trace: Trac
     Some(span)
 }
 
-/// Ends the part of a trace that a call was.
+/// Ends the span of a call.
 fn end<T>(span: Option<TraceSpan>, result: &Result<Result<T, Failure>, NoReply>) {
     let Some(mut span) = span else { return };
     match result {
@@ -231,7 +231,7 @@ async fn wait<R>(
             CallKind::Read | CallKind::Write | CallKind::SingleWrite => {
                 answer_within(call_timeout.saturating_sub(ping_timeout), reply.as_mut()).await
             }
-            // A slow answer of a coordinator says nothing about its node, because it waits for other nodes itself.
+            // A slow answer of a coordinator indicates nothing about its node, because it waits for other nodes itself.
             CallKind::ForwardedRead | CallKind::ForwardedWrite => {
                 let left_ms = deadline.since(driver.now()) + FORWARD_SLACK_MS;
                 tokio::select! {

@@ -1,8 +1,10 @@
-//! Keeps one worker's connection to another node: connects, introduces this node, monitors the connection, and reconnects. While there is
-//! no connection, operations for the node are not sent ([`super::links`]); a successful introduction closes the breaker.
+//! Maintains one worker's connection to another node: connects, performs the handshake, monitors the connection, and
+//! reconnects. While there is no connection, operations for the node are not sent ([`super::links`]). A successful
+//! handshake closes the circuit breaker.
 //!
-//! In a large ring, the connection to a peer that is not a partner is closed when idle, provided that gossip monitors the peer. It is
-//! reopened for the next operation, or when gossip reports the peer as down. So only a failed connection ever marks a peer as down.
+//! In a large ring, the connection to a peer that is not a *partner* (it shares no partition with this node) is closed
+//! when idle, provided that gossip monitors the peer. It is reopened for the next operation, or when gossip reports the
+//! peer as down. So only a failed connection ever marks a peer as down.
 
 use std::{io, pin::pin, rc::Rc, time::Duration};
 

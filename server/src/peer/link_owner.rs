@@ -1,5 +1,6 @@
-//! What a worker offers to the tasks that keep its connections and send its calls. The worker owns the [`Links`], because its coordinator
-//! changes them in the same step in which it decides.
+//! The [`LinkOwner`] trait, through which the tasks that maintain peer connections and send calls access their worker.
+//! The worker owns the [`Links`] (per-peer queues and circuit breakers), because its coordinator changes them in the
+//! same step in which it makes a decision.
 
 use std::{cell::Ref, rc::Rc, sync::Arc};
 

@@ -1,8 +1,8 @@
-//! One worker's links to the other nodes: queues and a circuit breaker for each. An operation that never left its queue was certainly not
-//! sent, and is reported so.
+//! One worker's *links* to the other nodes, each of which has send queues and a circuit breaker. An operation that
+//! never left its queue is reported as definitely not sent.
 //!
-//! [`super::connecting`] makes and keeps the connections, [`super::calls`] sends the calls. In a large ring a worker has links to its
-//! share of the peers only, and reaches the others through the [`super::relay`].
+//! [`super::connecting`] maintains the connections, and [`super::calls`] sends the calls. In a large ring, a worker has
+//! links to only its share of the peers, and reaches the rest through other workers ([`super::relay`]).
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -149,7 +149,7 @@ pub(super) enum CallProgress {
         /// Whether it waited for the node's disk.
         is_write: bool,
     },
-    /// It was answered, but its duration says nothing about the peer.
+    /// It was answered, but its duration indicates nothing about the peer.
     MessageReceived,
 }
 

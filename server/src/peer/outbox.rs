@@ -1,5 +1,6 @@
-//! A queue of operations for one peer. Operations gather here while calls are in flight and are sent together, so that a batch that arrived
-//! together is sent together, and a busy link carries few, large calls. Limited by count and by bytes.
+//! A send queue of operations for one peer, bounded by count and by bytes. Operations accumulate here while earlier
+//! calls are in flight, and are then sent together. So a client's batch stays together, and a busy connection carries a
+//! few large calls.
 
 use std::collections::VecDeque;
 

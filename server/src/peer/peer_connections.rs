@@ -1,5 +1,5 @@
-//! The tasks that keep connections to the other nodes: one for each member, started when it joins and ended when it leaves. Each worker has
-//! such tasks, and so has the maintenance thread.
+//! Manages the tasks that maintain connections to the other nodes: one per member, started when it joins and canceled
+//! when it leaves. Each worker has such a set of tasks, and so does the maintenance thread.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},

@@ -1,5 +1,6 @@
-//! Timeouts for a peer: a smoothed round trip and its usual deviation, as TCP estimates its retransmission timeout (RFC 6298), between
-//! fixed limits. And the waiting itself, which does not blame the peer for pauses of this thread.
+//! Adaptive timeouts for a peer. They are computed from the smoothed round-trip time and its deviation, like TCP's
+//! retransmission timeout (RFC 6298), and clamped to fixed limits. Waiting for a timeout does not count pauses of this
+//! thread against the peer.
 
 use std::{future::Future, pin::Pin, time::Duration};
 
@@ -18,7 +19,7 @@ const PING_MAX: Duration = Duration::from_millis(1_000);
 /// Deviations above the mean that are still usual.
 const DEVIATIONS: u32 = 4;
 
-/// How late this thread may wake before a missing answer says more about the thread than about the peer.
+/// If this thread wakes up later than this, a missing reply is blamed on the thread rather than on the peer.
 const LAG_MAX: Duration = Duration::from_millis(40);
 
 /// A peer with a shorter round trip is close: saving one would gain less than the extra hop and flush cost.

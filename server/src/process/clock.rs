@@ -1,5 +1,5 @@
-//! The clocks of a node: a monotonic one for timers, and the wall clock, which keeps cluster time. Also the jitter that keeps nodes from
-//! acting in the same instant.
+//! The clocks of a node: a monotonic one for timers, and the wall clock, which follows the other nodes' clocks if the
+//! system's is too far off. Also provides random jitter, so that nodes do not all act at the same instant.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! The counters of a node. Each worker has its own set, so counting never makes two cores share a cache line; `status` adds them up. They
-//! only grow, except those that show a current number.
+//! The event counters of a node. Each worker has its own set, so counting never makes two cores share a cache line;
+//! `status` adds them up. They only increase, except for those that serve as gauges.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

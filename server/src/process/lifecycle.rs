@@ -1,8 +1,9 @@
-//! The phases of a node's life, which all its threads follow: it serves, it drains, it has stopped. A thread that can't go on stops the
-//! whole node here.
+//! The lifecycle phases that all threads of a node follow: serving, draining and stopped. A thread that hits a fatal
+//! error stops the whole node through this module.
 //!
-//! An operator can drain a node without stopping it: new operations of clients are refused, so that they turn to other nodes, and requests
-//! of other nodes go on. A drained node can be stopped without a failed request; if it is not stopped, the operator can undo the drain.
+//! An operator can also drain a node without stopping it. It then refuses new client operations, so that clients switch
+//! to other nodes, but still serves its peers. A drained node can be stopped without failing any request, or the
+//! operator can undo the drain.
 
 use std::sync::{
     OnceLock,

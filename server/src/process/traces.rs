@@ -1,5 +1,6 @@
-//! Traces for OpenTelemetry: what a request waited for, through the coordinator, its calls to replicas, and their disks. Applications pass on
-//! a trace of their own (`traceparent`); of other requests this node traces a share. Without a collector nothing of this costs anything.
+//! OpenTelemetry tracing. Spans show where a request spent its time: in the coordinator, in calls to replicas, and on
+//! their disks. Requests that carry an application's trace (`traceparent`) join it, and this node samples the others.
+//! Tracing costs nothing unless a collector is configured.
 
 use std::{
     sync::atomic::{AtomicU32, Ordering},
@@ -19,7 +20,7 @@ pub struct Traces(Option<Sampled>);
 
 struct Sampled {
     collector: Exporter,
-    /// One request in so many begins a trace; 0 for none.
+    /// One request in this many starts a trace; 0 for none.
     one_in: u32,
     /// Requests that belonged to no trace.
     untraced: AtomicU32,
@@ -62,7 +63,7 @@ impl Traces {
         collector.begin(name, Kind::Server, traceparent)
     }
 
-    /// A part of a trace that another part waits for: a call to another node, or this node's disk.
+    /// A child span: a call to another node, or a wait for this node's disk.
     pub(crate) fn within(&self, parent: TraceContext, kind: Kind, name: &'static str) -> Option<TraceSpan> {
         self.0.as_ref()?.collector.begin(name, kind, Some(parent))
     }

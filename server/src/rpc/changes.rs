@@ -1,5 +1,5 @@
-//! `Kv.changes`: the latest writes of this node that match a request. A reader that has seen all of them waits here for
-//! the next one.
+//! Handles `Kv.changes`, the long poll behind watches. It returns this node's recent writes that match the request. If
+//! the client has seen all of them, it waits for the next one.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,7 +26,8 @@ use tokio::{
 use super::listing::needs_groups;
 use crate::{membership::RingSnapshot, process::clock::wall_ms, worker::NodeParts};
 
-/// The longest that a leaving node holds a request. Its readers have to see it fenced before it is gone, or it leaves a gap.
+/// The longest that a leaving node holds a request. Its readers must see its view fence before it is gone, or they get
+/// a gap.
 const LEAVING_WAIT_MS: u32 = 50;
 
 /// The next changes for a reader, at least one unless it has waited for as long as it wants or the ring changes.

@@ -1,5 +1,5 @@
-//! `Kv.feed`: the keys in this node's durable change log, or in its records for a consumer that starts over. The
-//! consumer reads their values itself.
+//! Handles `Kv.feed`, the RPC behind change feeds. It returns changed keys from this node's durable change log, or
+//! scans the stored records for a consumer that starts from scratch. The consumer reads the values itself.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,6 @@
-//! `Kv.list`: this node's first items of a group or a ranking. Other calls are served between the chunks of a list.
+//! Handles `Kv.list`, which returns a page of a *group* (keys stored together in order, like a Cassandra partition) or
+//! a *ranking* (a group ordered by score) from this node's replica. It reads in chunks, and lets other calls run in
+//! between.
 
 use std::{
     cell::Cell,
@@ -23,7 +25,8 @@ use tokio::{task::yield_now, time::sleep};
 use super::listing::{check_owner_of, corrupt};
 use crate::{maintenance::prefetch, process::clock::wall_ms, range_reads::FOR_CLIENTS, worker::Driver};
 
-/// The records whose values a list includes. The client gets the others, for which a round trip is a small cost.
+/// Most bytes of records whose values a list includes. The client fetches the other values separately, where a round
+/// trip adds little.
 const VALUES_BYTES_MAX: usize = 256 << 10;
 
 /// The bytes of records that are read without a pause.

@@ -1,4 +1,4 @@
-//! `Kv`: operations of applications, and those that other nodes forward.
+//! The RPC handlers of the `Kv` interface, which serves clients' operations and those that other nodes forward.
 
 use std::{rc::Rc, sync::Arc};
 

@@ -1,4 +1,5 @@
-//! `Kv.scan`: the keys that this node stores of a partition. Clients merge the replies of several owners.
+//! Handles `Kv.scan`, which lists the keys that this node stores in one partition. Clients merge the replies of several
+//! owners.
 
 use control::listing;
 pub(super) use control::listing::needs_groups;
@@ -33,7 +34,7 @@ pub(super) fn corrupt(error: ScanError) -> Failure {
 }
 
 /// Fails unless this node has all of a key's partition, and the caller counts its quorum among the same owners as this
-/// node. Epoch 0 means that the caller does not say.
+/// node. Epoch 0 means that the caller sent none.
 pub fn check_owner_of(driver: &Driver, epoch: u64, key: &StoreKey) -> Result<(), Failure> {
     let known = driver.ring_snapshot();
     let (layout, partition) = (known.layout(), known.layout().partition(&key.id()));

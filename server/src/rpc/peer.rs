@@ -1,5 +1,5 @@
-//! `Peer`: requests of other nodes: of their coordinators to this node's replica, of their maintenance to its Merkle trees, and about the
-//! ring.
+//! The RPC handlers of the `Peer` interface, which serves other nodes: their coordinators' reads and writes of this
+//! node's replica, their Merkle tree queries, and requests about the ring.
 
 use std::{
     cell::Cell,
@@ -44,7 +44,7 @@ use crate::{
     worker::{Admitted, ConnectionQuota, Driver, NodeParts, ReplicaRequests, Results, Sender},
 };
 
-/// How long questions about Merkle trees may run before the worker's other tasks have their turn.
+/// How long Merkle tree queries may run before they yield to the worker's other tasks.
 const STRETCH: Duration = Duration::from_millis(1);
 
 /// The `Peer` interface of one connection.

@@ -1,5 +1,5 @@
-//! What a caller needs for each method. The gate in front of an interface checks it, so a method without a rule here can't be called by
-//! anybody.
+//! The permission that each RPC method requires. It is checked before the call is dispatched, so nobody can call a
+//! method that has no rule here.
 
 use std::rc::Rc;
 
@@ -16,7 +16,7 @@ use crate::{
     worker::Driver,
 };
 
-/// What a method needs.
+/// The permission that a method requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
     /// To be a user, if the cluster has any.

@@ -1,9 +1,9 @@
-//! Admission: limits the work that clients and other nodes may have in flight, in operations and bytes, for the node and for each
-//! connection. A request beyond a limit is refused before anything is done, so an overloaded node answers quickly instead of slowing down
-//! for all.
+//! Admission control: limits the operations and bytes that clients and peers may have in flight, per node and per
+//! connection. A request beyond a limit is refused before any work is done, so an overloaded node responds quickly
+//! instead of slowing down for everyone.
 //!
-//! Clients and peers have separate limits: a node that is full of its clients' requests must still answer the other nodes, or all of them
-//! would wait for each other.
+//! Clients and peers have separate limits. A node that is saturated by its clients must still answer the other nodes,
+//! or they would all wait for each other.
 
 use std::{
     cell::Cell,
@@ -25,7 +25,8 @@ const RETRY_AFTER_MS: u32 = 20;
 /// For how long replies report that writes were held back.
 const PACED_FOR: Duration = Duration::from_secs(2);
 
-/// With each call a connection's peak falls by one of so many parts: after a thousand at once, thirty single calls make it forgotten.
+/// Each call lowers a connection's peak by `1 / PEAK_DECAY`, so a burst of a thousand writes is forgotten after thirty
+/// single calls.
 const PEAK_DECAY: usize = 8;
 
 /// The limit for clients or for peers on this node; shared by all workers, and updated once per call.
@@ -44,7 +45,7 @@ pub struct ConnectionQuota {
     counters: Arc<Counters>,
     operations: Cell<usize>,
     bytes: Cell<usize>,
-    /// For how many short writes its operations count, and the most that there were lately.
+    /// Its operations in flight, weighted as a number of short writes, and the recent peak of that number.
     writes: Cell<usize>,
     peak: Cell<usize>,
     /// For how long its latest writes were held back, and when.
@@ -99,8 +100,9 @@ impl ConnectionQuota {
         recent.map_or(0, |(paced, _)| u32::try_from(paced.as_millis()).unwrap_or(u32::MAX))
     }
 
-    /// Admits a call of so many operations before it is decoded. Its bytes are known only after that ([`Admitted::grow`]), so this compares
-    /// the bytes of earlier calls with the limit, which one batch at most exceeds.
+    /// Admits a call of this many operations before it is decoded. Its bytes are known only after that
+    /// ([`Admitted::grow`]), so this compares the bytes of earlier calls with the limit, which one batch at most
+    /// exceeds.
     pub fn admit(self: &Rc<Self>, operations: usize) -> Result<Admitted, Failure> {
         let limit = &self.limit;
         let taken = limit.operations.fetch_add(operations, Ordering::Relaxed) + operations;
@@ -127,7 +129,7 @@ impl Admitted {
         self
     }
 
-    /// Counts the decoded call as so many short writes.
+    /// Counts the decoded call as `count` short writes.
     pub(crate) fn note_writes(&mut self, count: usize) {
         let ConnectionQuota { writes, peak, .. } = &*self.share;
         self.writes += count;
@@ -135,7 +137,7 @@ impl Admitted {
         peak.set(writes.get().max(peak.get() - peak.get().div_ceil(PEAK_DECAY)));
     }
 
-    /// Its last operations begin, after pauses of so long.
+    /// Records the total time that the call has paused, when its last operations begin.
     pub(crate) fn note_paced(&self, pauses: Duration) {
         if self.writes > 0 {
             self.share.paced.set((!pauses.is_zero()).then(|| (pauses, Instant::now())));

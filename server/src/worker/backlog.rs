@@ -1,5 +1,6 @@
-//! Limits the memory of large replies that wait for slow callers. The transport limits each connection; this is the limit for all of them
-//! together, because a thousand callers that request a lot and read nothing would otherwise take all of a node's memory.
+//! Limits the memory of large replies that wait to be read by slow clients. The transport limits each connection, and
+//! this limits their total: a thousand clients that request a lot and read nothing would otherwise exhaust the node's
+//! memory.
 
 use std::sync::{
     Arc,

@@ -1,6 +1,6 @@
-//! Keeps a worker awake while its next event usually comes within moments: the next request of a client that makes one after another,
-//! or the end of a flush. It follows the rules by which the store's writers poll. Only one worker of a node polls at a time, and none on
-//! an idle node.
+//! Busy-polls instead of sleeping while a worker's events arrive in quick succession, such as the requests of a
+//! sequential client or the completions of disk flushes. It uses the same heuristic as the store's writer threads. At
+//! most one worker of a node polls at a time, and none on an idle node.
 
 use std::{
     cell::Cell,
@@ -24,7 +24,7 @@ impl BusyPoll {
         Self { event_at, usual_gap, is_wanted: Cell::new(false), wanted: Notify::new() }
     }
 
-    /// The worker has something to do.
+    /// Records that the worker has an event to handle.
     pub(super) fn note_event(&self, now: Instant) {
         self.usual_gap.set(self.usual_gap.get().after(now.saturating_duration_since(self.event_at.replace(now))));
         if self.usual_gap.get().is_worth_polling() && !self.is_wanted.replace(true) {
@@ -32,7 +32,7 @@ impl BusyPoll {
         }
     }
 
-    /// Polls whenever it is wanted, for ever. `is_taken` says whether any worker of the node does.
+    /// Polls whenever that is requested, forever. `is_taken` is set while any worker of the node is polling.
     pub(super) async fn run(&self, is_taken: &AtomicBool) {
         loop {
             self.wanted.notified().await;
@@ -51,7 +51,7 @@ impl BusyPoll {
     async fn poll(&self) -> Option<Duration> {
         loop {
             let event_at = self.event_at.get();
-            // The runtime looks at its sockets at each. Answers leave a turn after they were made.
+            // The runtime polls its sockets at each yield. Replies are sent one turn after they were produced.
             yield_now().await;
             yield_now().await;
             if self.event_at.get() != event_at {

@@ -1,9 +1,10 @@
-//! The driver of one worker: it passes events to the coordinator and carries out its effects. The coordinator decides; the driver reads the
-//! clock, the store and the network.
+//! The event loop of one worker. It passes events to the coordinator, a state machine that makes all protocol
+//! decisions, and executes the effects that the coordinator returns. Only this driver accesses the clock, the store and
+//! the network.
 //!
-//! Operations that arrive together are carried out together: the warm reads of a batch share one snapshot, all its
-//! writes reach a shard as one submission, all its operations for a peer are sent in one call. Nothing is done per
-//! operation that can be done per batch, and no borrow of the state is held across an await.
+//! Operations that arrive together are executed together: a batch's cached reads share one snapshot, its writes reach
+//! each shard as one submission, and its operations for a peer are sent in one call. Nothing is done per operation that
+//! can be done per batch, and no borrow of the state is held across an await.
 
 mod caches;
 mod clocks;
@@ -93,7 +94,7 @@ struct Client {
     forwards: Vec<(usize, NodeIndex)>,
     /// Another node forwards it, and counts it as its client's.
     is_forwarded: bool,
-    /// Its part of a trace, if it belongs to one.
+    /// Its span, if it is traced.
     span: Option<TraceSpan>,
     traced_writes: TracedWrites,
     /// Counts the batch in admission until this is dropped. `None` for reads that another worker has admitted.
@@ -143,7 +144,7 @@ pub struct Driver {
     sharing: Sharing,
 }
 
-/// The state that changes while effects are carried out.
+/// The state that changes while effects are executed.
 struct State {
     coordinator: Coordinator,
     /// The cluster version that the coordinator was last given.
@@ -254,7 +255,7 @@ impl Driver {
         driver
     }
 
-    /// Follows the cluster's secrets, with which contexts are sealed, for ever.
+    /// Follows the cluster's secrets, with which contexts are sealed, forever.
     pub(super) async fn follow_secrets(self: Rc<Self>) {
         /// A node that has not noticed yet refuses no context: both secrets are accepted for longer than that.
         const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -269,7 +270,7 @@ impl Driver {
         }
     }
 
-    /// Has the store tell of new versions before they are durable, if there are other replicas to send them to.
+    /// Makes the store report new versions before they are durable, if there are other replicas to send them to.
     fn expect_versions(&self, known: &RingSnapshot) {
         self.writes.wait_for_commits(known.layout().owners(0).count() == 1);
     }
@@ -303,7 +304,7 @@ impl Driver {
         self.node.clock.now()
     }
 
-    /// The deadline of a request that arrives now and may take so many milliseconds; 0 for the node's usual time.
+    /// The deadline of a request that arrives now and may take this many milliseconds; 0 for the node's usual time.
     pub(crate) fn deadline(&self, budget_ms: u32) -> Tick {
         let deadlines = &self.node.config.deadlines;
         let budget_ms = match budget_ms {
@@ -409,7 +410,7 @@ impl Driver {
         self.send_to_proposers(for_others, terms);
     }
 
-    /// Receives the results of local writes, for ever.
+    /// Receives the results of local writes, forever.
     pub(crate) async fn complete_writes(self: Rc<Self>) {
         let mut completions = Vec::new();
         loop {
@@ -437,7 +438,7 @@ impl Driver {
         }
     }
 
-    /// Wakes the coordinator at its deadlines, for ever.
+    /// Wakes the coordinator at its deadlines, forever.
     pub(crate) async fn watch_deadlines(self: Rc<Self>) {
         loop {
             let next = {
@@ -461,7 +462,7 @@ impl Driver {
         }
     }
 
-    /// Keeps the worker awake while events follow each other closely, for ever.
+    /// Keeps the worker awake while events follow each other closely, forever.
     pub(super) async fn poll_while_busy(self: Rc<Self>) {
         self.busy_poll.run(&self.node.is_polling).await;
     }
@@ -471,7 +472,7 @@ impl Driver {
         self.links(|links| links.probe(node).notify_one());
     }
 
-    /// Passes an event to the coordinator and carries out all effects that follow.
+    /// Passes an event to the coordinator and executes all effects that follow.
     fn advance(self: &Rc<Self>, happen: impl FnOnce(Tick, &mut State, &mut Vec<Effect>)) {
         let instant = Instant::now();
         self.busy_poll.note_event(instant);
@@ -510,7 +511,7 @@ impl Driver {
         }
     }
 
-    /// Carries out effects, or collects them for the end of this round.
+    /// Executes effects, or collects them for the end of this round.
     fn execute_effects(&self, now: Tick, state: &mut State, effects: &mut Vec<Effect>) {
         for effect in effects.drain(..) {
             match effect {

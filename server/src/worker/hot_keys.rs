@@ -1,4 +1,5 @@
-//! The keys, groups and buckets with most operations of clients, counted on request: while nobody asks, an operation costs a look at one number.
+//! Finds hot keys, groups and buckets by counting client operations. Counting runs only for a while after it was
+//! requested; at other times, it costs one atomic load per operation.
 
 use std::{
     borrow::Borrow,
@@ -20,10 +21,11 @@ use super::{
     request::{Request, Target},
 };
 
-/// How long a node counts after somebody has asked.
+/// How long a node keeps counting after a request.
 const COUNT_MS: u64 = 60_000;
 
-/// Most keys that a worker counts, and most groups and buckets. Beyond it, it forgets those with fewest operations, at least half.
+/// Most keys that a worker counts, and most groups and buckets. Beyond this, it drops at least the half with the fewest
+/// operations.
 const KEYS_MAX: usize = 8192;
 
 /// The counts of all workers.

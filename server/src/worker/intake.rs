@@ -1,4 +1,5 @@
-//! How the operations of a caller begin: they are admitted, checked by the caller's rights, and started by the driver, which counts them.
+//! The entry point for a connection's operations on a worker. It applies admission control, checks the caller's rights,
+//! and passes the operations to the worker's event loop, which starts and counts them.
 
 use std::{rc::Rc, sync::Arc};
 
@@ -12,11 +13,11 @@ use schema::convert::{found_bytes, operation_bytes};
 use super::{ConnectionQuota, Driver, Kind, RangeRead, Results, Target, Terms};
 use crate::access::Caller;
 
-/// For the operations of one connection.
+/// The entry point for the operations of one connection.
 pub struct Intake {
     pub driver: Rc<Driver>,
     pub quota: Rc<ConnectionQuota>,
-    /// `None` for another node, which has checked whom it forwards for.
+    /// `None` for another node, which has already authorized the client that it forwards for.
     pub caller: Option<Rc<Caller>>,
     /// False for work that continues on a drained node, such as eviction.
     pub is_for_clients: bool,

@@ -1,4 +1,5 @@
-//! Feeds the node's load history and the rates of its clients from their counters, so requests pay nothing for either.
+//! Periodically samples existing counters into the node's load history and its clients' request rates, so that neither
+//! adds any cost to a request.
 
 use std::{sync::Arc, time::Instant};
 

@@ -1,5 +1,6 @@
-//! Callers of another interface than RPC, whose connections the workers serve. Their operations enter the node directly, with the caller's
-//! identity and address, and pass the same admission control, rights and metrics as those of RPC.
+//! The entry point for callers that use another protocol than RPC, such as HTTP, on connections that the workers serve.
+//! Their operations go directly to this node's coordinator, with the caller's identity and address. They pass the same
+//! admission control, authorization and metrics as RPC requests.
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
@@ -29,7 +30,7 @@ use crate::{
     process::clock::wall_ms,
 };
 
-/// The timeout of the first attempts, as in clients: it leaves time to go around a frozen node.
+/// The timeout of the first attempts, as in clients: it leaves time to fail over from a frozen node.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The first and the longest pause before a retry.
@@ -43,7 +44,7 @@ const FORWARDED_ATTEMPTS_MAX: u32 = 2;
 /// the cancellation and drop the request, which could otherwise undo the caller's later writes.
 const HANG_UP_WAIT: Duration = Duration::from_millis(50);
 
-/// A worker, for what it serves besides RPC.
+/// A handle to a worker, for the protocols that it serves besides RPC.
 #[derive(Clone)]
 pub struct WorkerHandle(Rc<Driver>);
 
@@ -66,7 +67,7 @@ pub struct LocalCaller {
 /// Whom the last request was made for. As a rule the next one has the same token.
 struct Known {
     token: Vec<u8>,
-    /// Without users a token means nothing, and is not looked at.
+    /// If the cluster has no users, tokens are ignored.
     was_open: bool,
     intake: Rc<Intake>,
     watch: AbortHandle,
@@ -122,7 +123,7 @@ impl WorkerHandle {
         start.map_or_else(Instant::now, |start| node.clock.instant_of(start))
     }
 
-    /// The caller of a connection that was accepted. A certificate comes from an authority that this node trusts.
+    /// The caller of an accepted connection. Its certificate, if any, was issued by a CA that this node trusts.
     pub fn caller(
         &self,
         interface: &'static str,
@@ -182,12 +183,12 @@ impl LocalCaller {
         })
     }
 
-    /// Fails unless the cluster serves the holder of this token.
+    /// Fails unless the cluster serves the user of this token.
     pub fn authenticate(&self, token: &[u8]) -> Result<(), Failure> {
         self.with_caller(token, Caller::check_known)
     }
 
-    /// Fails unless the holder of this token has a role in a bucket, or in all if that is `*`.
+    /// Fails unless the user of this token has a role in a bucket, or in all if that is `*`.
     pub fn check(&self, token: &[u8], role: Role, bucket: &str) -> Result<(), Failure> {
         self.with_caller(token, |caller| caller.check(role, bucket))
     }

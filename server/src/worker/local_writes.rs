@@ -1,8 +1,10 @@
-//! Operation ids and retry rules for writes that begin on this node, where no client library provides them (`docs/concepts/protocol.md`, "Retries
-//! in strong buckets"). A write that may have been applied keeps its id, so that a retry can't apply it twice.
+//! Assigns operation ids and applies the retry rules for writes that originate on this node, where no client library
+//! does so (`docs/concepts/protocol.md`, "Retries in strong buckets"). A write that may have been applied keeps its id,
+//! so that a retry can't apply it twice.
 //!
-//! Updates of counters, sets and maps are the exception: the node's shared id is no lane, because it has many updates of a key in flight.
-//! They keep the id that their caller gave them, and without one they are never sent twice.
+//! Updates of counters, sets and maps are the exception. Their retries are recognized only within a *lane*, a sequence
+//! of ids with at most one write in flight per key, and the node's shared id has many. So they keep the id that their
+//! caller gave them, and without one they are never retried.
 
 use std::{
     sync::{
@@ -19,7 +21,7 @@ use dynamo::{
     operation::{ErrorCode, Failure, Operation, Outcome, Reply},
 };
 
-/// Attempts of a write in doubt whose error is unlikely to pass before its deadline.
+/// Most attempts for a write that may have been applied, if its error is unlikely to clear before its deadline.
 const ATTEMPTS_MAX: u32 = 3;
 
 /// The source of ids for all local callers of a node.
@@ -61,7 +63,7 @@ impl WriteIds {
         Tracked { operation, is_in_doubt: false, lane, limits, attempts: 0, position: 0 }
     }
 
-    /// Returns the reply for the caller, which says whether any attempt may have been applied.
+    /// Returns the reply for the caller, which reports whether any attempt may have been applied.
     pub(super) fn finish(&self, tracked: &Tracked, reply: Reply) -> Reply {
         if let Some(lane) = tracked.lane {
             self.free_lanes.lock().unwrap_or_else(PoisonError::into_inner).push(lane);

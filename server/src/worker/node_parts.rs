@@ -1,4 +1,5 @@
-//! The parts of the node that its workers use, and the limits that all workers share: of operations and bytes in flight, and of connections.
+//! The components of a node that all its workers share, including the node-wide limits on connections and on operations
+//! and bytes in flight.
 
 use std::sync::{
     Arc, Mutex,
@@ -44,7 +45,7 @@ pub struct NodeParts {
     pub clock: Clock,
     pub lifecycle: Arc<Lifecycle>,
     pub membership: Arc<Membership>,
-    /// What gossip says about the peers.
+    /// The peers' liveness according to gossip.
     pub gossip: Arc<MembershipView>,
     pub connector: Arc<Connector>,
     pub access: Arc<Access>,

@@ -1,5 +1,5 @@
-//! The operations of clients on one worker, counted by what they asked for and how they ended, with their durations. For metrics: the
-//! counters of `status` have only the sums.
+//! One worker's metrics of client operations: counts by type of request and by outcome, and latencies. The counters of
+//! `status` have only the totals.
 
 use std::{array, time::Duration};
 
@@ -178,7 +178,7 @@ impl Ending {
         }
     }
 
-    /// For a range read that returned so many items.
+    /// For a range read that returned this many items.
     pub(crate) fn of_range(items: Result<usize, &Failure>) -> Self {
         match items {
             Ok(0) => Self::NOT_FOUND,

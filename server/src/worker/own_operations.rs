@@ -1,5 +1,5 @@
-//! Operations that the node issues itself, for a caller whose rights and rate limits it has already checked. They pass
-//! admission control and pacing like those of any client.
+//! Executes operations that the node issues itself, on behalf of a caller whose rights and rate limits it has already
+//! checked. They pass admission control and write throttling like those of any client.
 
 use std::{
     rc::Rc,
@@ -21,7 +21,7 @@ use crate::process::clock::wall_ms;
 /// The timeout of one attempt. Pacing may delay a batch by a part of it.
 const ATTEMPT_TIMEOUT_MS: u32 = 2_000;
 
-/// No attempt begins later than this, so that the caller hears of a failure before its own timeout.
+/// No attempt begins later than this, so that the caller receives a failure before its own timeout.
 const RETRY_FOR: Duration = Duration::from_secs(5);
 
 const RETRY_PAUSE: Duration = Duration::from_millis(20);

@@ -1,7 +1,8 @@
-//! Limits background writes to a share of the node's time while it has other clients
+//! Throttles background writes (those of bulk jobs) to a share of the node's time while it has other clients
 //! (`docs/design/requests.md`).
 //!
-//! They run in rounds, and pause after each in proportion to its length. No latency of another client feeds into this.
+//! They run in rounds, and pause after each in proportion to its length. The pause does not depend on other clients'
+//! latency.
 
 use std::{
     sync::{
@@ -13,11 +14,11 @@ use std::{
 
 use dynamo::tick::Tick;
 
-/// The length of a pause, in rounds. Rounds cannot overlap their flushes, so they need more than a quarter of the time to
-/// keep a quarter of the throughput.
+/// The length of a pause, as a multiple of the round's. Rounds cannot overlap their flushes, so they need more than a
+/// quarter of the time to keep a quarter of the throughput.
 const PAUSE_RATIO: f64 = 1.5;
 
-/// A round that met a stall must not cause another one.
+/// The longest pause, so that a round that was prolonged by a stall does not cause another stall.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Timers are no more exact than this. Calls can join a round for this long, and a shorter pause is skipped.

@@ -1,5 +1,5 @@
-//! Calls whose operations finish one by one: each waits here for its last result, and is answered then. If the caller goes away, its
-//! operations still finish, and their results are dropped.
+//! Collects the results of batch calls whose operations finish one by one, and replies when the last result is in. If
+//! the caller disconnects, its operations still finish, and their results are dropped.
 
 use slab::Slab;
 use tokio::sync::oneshot;

@@ -1,8 +1,9 @@
-//! Limits the memory of stored records that short requests read and replicate, such as an add to a large set. Admission
-//! counts only the requests. Operations beyond this limit wait for their turn instead of failing.
+//! Limits the memory for large stored records that small requests have to read and replicate, as when adding one
+//! element to a large set. Admission control counts only the size of the requests. Operations beyond this limit wait
+//! instead of failing.
 //!
-//! The limit is also a congestion window. Nodes that are short of CPU would otherwise share it among so many large
-//! records that every operation timed out, and every retry too.
+//! The limit also acts as a congestion window. A node that is short of CPU would otherwise work on so many large
+//! records at once that every operation timed out, and every retry too.
 
 use std::{
     sync::{
@@ -33,7 +34,7 @@ const WINDOW_BYTES_MIN: u32 = 1 << 20;
 /// What a success adds to the window: a thousand of them restore the default.
 const WINDOW_STEP_BYTES: u32 = 16 << 10;
 
-/// An operation that is unavailable sooner has found its owners down, which says nothing about load.
+/// An operation that is unavailable sooner has found its owners down, which indicates nothing about load.
 const CONGESTION_DELAY_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -64,7 +65,7 @@ impl RecordMemory {
         (window.min(bytes as u64) * limit / window) as u32
     }
 
-    /// Adjusts the window to the outcome of an operation that had a reservation. A lost update does no harm.
+    /// Adjusts the window to the outcome of an operation that had a reservation. A lost update is acceptable.
     pub(super) fn observe(&self, outcome: &Outcome, took: Duration) {
         let window = self.window_bytes.load(Relaxed);
         let next = match outcome {

@@ -1,5 +1,5 @@
-//! Rate limits the audit lines for refused local callers. Over HTTP each request shows its token, so one connection could otherwise fill
-//! the log.
+//! Rate-limits the audit log lines for denied requests on non-RPC interfaces. Over HTTP, each request presents its
+//! token, so one connection could otherwise fill the log.
 
 use std::{
     collections::HashMap,

@@ -1,4 +1,5 @@
-//! How the other threads of a node reach its regions thread. Messages are handled in order, which a drain relies on.
+//! The channel through which a node's other threads send messages to its cross-region replication thread. Messages are
+//! handled in order, so a request to drain covers all work that was sent before it.
 
 use std::sync::{
     Mutex, PoisonError,

@@ -1,6 +1,6 @@
-//! Requests of other nodes' coordinators to this node's replica, and read repairs of this node's own records. Reads are answered from a
-//! snapshot at once, or after a prefetch if they are cold; merges and hints go to the store's writers and are answered
-//! when they are durable.
+//! Executes the requests of other nodes' coordinators on this node's replica, and read repairs of this node's own
+//! records. Reads are answered from a snapshot at once, or after a prefetch if they need the disk. Merges and hints go
+//! to the store's writer threads, and are answered when they are durable.
 //!
 //! This node's coordinator takes no part: the one that sent the request counts the answers.
 
@@ -92,7 +92,7 @@ impl ReplicaRequests {
     ) {
         let (merges, ring) = (&driver.replica_requests, Arc::clone(&driver.ring_snapshot().ring));
         let needs_layout = |operation: &ReplicaRequest| {
-            // Only the newer layout tells a new node from a removed one, whose records could undo a delete.
+            // Only the newer layout distinguishes a new node from a removed one, whose records could undo a delete.
             if sender.index.is_none() && matches!(operation.action, ReplicaAction::Merge { .. }) {
                 return true;
             }
@@ -290,7 +290,7 @@ impl ReplicaRequests {
         }
     }
 
-    /// Receives the results of the store, for ever.
+    /// Receives the results of the store, forever.
     pub(crate) async fn complete(driver: Rc<Driver>) {
         let merges = &driver.replica_requests;
         let mut completions = Vec::new();

@@ -1,4 +1,4 @@
-//! What a client asks for, in the terms in which it is counted.
+//! Describes a client request for metrics and reports: its kind, and the key, group or key range that it targets.
 
 use dynamo::{
     feed::log::ALL_BUCKETS,

@@ -1,8 +1,9 @@
-//! Decides when a worker has others carry out its long calls of reads, and which. A connection stays on its worker, so one client would
-//! otherwise get no more reads than one processor can answer. Writes need none of this: they wait for the writers of the shards.
+//! Decides when a worker offloads large batches of reads, and to which other worker. A connection stays on its worker,
+//! so one client's read throughput would otherwise be limited to one CPU. Writes need no offloading, because they wait
+//! for the shards' writer threads.
 //!
-//! Handing a call over costs two wake-ups and moves its memory to another processor. So a worker does it only while reads take much of
-//! its time, and only to workers that have no calls of their own.
+//! Offloading a batch costs two wake-ups and moves its memory to another CPU. So a worker does it only while reads take
+//! much of its time, and only to workers that have no calls of their own.
 
 use std::{
     cell::Cell,
@@ -12,24 +13,26 @@ use std::{
 
 use dynamo::tick::Tick;
 
-/// The reads of a shorter call take less time than handing them over.
+/// The reads of a smaller batch take less time than offloading them.
 pub(super) const SHARED_READS_MIN: usize = 64;
 
-/// With fewer workers, there is no processor to spare beside the kernel's work for the connection.
+/// With fewer workers, there is no CPU to spare beside the kernel's work for the connection.
 const WORKERS_MIN: usize = 3;
 
-/// A worker is busy if coordinating reads has taken one of so many parts of such a time. Decoding, encoding and the socket take about
-/// twice as long besides.
+/// A worker is busy if coordinating reads took `1 / BUSY_PARTS` of the last `MEASURED_FOR`. Decoding, encoding and the
+/// socket take about twice as long again.
 const BUSY_PARTS: u32 = 5;
 const MEASURED_FOR: Duration = Duration::from_millis(10);
 
-/// It hands calls over for so long then, and measures again.
+/// A busy worker offloads calls for this long, and then measures again.
 const SHARED_FOR: Duration = Duration::from_millis(500);
 
-/// As many others can do what is left of the reads that one worker decodes and encodes. More would only be colder.
+/// This many helpers can keep up with the reads that one worker decodes and encodes. More would only have colder
+/// caches.
 const HELPERS_MAX: usize = 2;
 
-/// Calls that others have at a time. Their replies count for no limit yet, and a worker that is busy with something else gets no more.
+/// Most offloaded calls at a time. Their replies count toward no limit yet, and a helper that is busy with something
+/// else gets no more.
 const IN_FLIGHT_MAX: usize = 2 * HELPERS_MAX;
 
 /// A worker is idle after so long without a call of its own.
@@ -38,7 +41,7 @@ const IDLE_MS: u64 = 20;
 /// When each worker of a node last had a call of its own.
 pub(super) struct LastCalls(Vec<LastCall>);
 
-/// Alone in its line of the processor's cache.
+/// Aligned to a cache line of its own.
 #[derive(Default)]
 #[repr(align(128))]
 struct LastCall(AtomicU64);
@@ -69,7 +72,7 @@ impl Sharing {
         Self { worker, measured, shares_until, handed_over: Cell::new(0), under_way: Cell::new(0) }
     }
 
-    /// This worker has carried out a long call of reads itself.
+    /// This worker has executed a long call of reads itself.
     pub(super) fn note_reads(&self, began: Instant, now: Instant) {
         let (since, before) = self.measured.get();
         let (measured, reading) = (now - since, before + (now - began));
@@ -79,7 +82,8 @@ impl Sharing {
         }
     }
 
-    /// The worker that is to carry out the next long call of reads, if it is another one. Then [`Sharing::ended`] must follow.
+    /// The worker that is to execute the next long call of reads, if it is another one. Then [`Sharing::ended`] must
+    /// follow.
     pub(super) fn helper(&self, calls: &LastCalls, now: Instant, tick: Tick) -> Option<usize> {
         let workers = calls.0.len();
         if workers < WORKERS_MIN || now >= self.shares_until.get() || self.under_way.get() == IN_FLIGHT_MAX {
@@ -105,7 +109,7 @@ mod tests {
 
     use super::{LastCalls, SHARED_FOR, Sharing};
 
-    /// Worker 1 after calls at each millisecond that have taken so long, and the time then.
+    /// Worker 1 after one call per millisecond, each of which took `took_us`, and the time at the end.
     fn after_reads(took_us: u64) -> (Sharing, Instant) {
         let mut now = Instant::now();
         let sharing = Sharing::new(1, now);

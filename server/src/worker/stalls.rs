@@ -1,7 +1,8 @@
-//! Notices stalls that are long enough for clients to send their writes to other owners.
+//! Detects stalls of worker threads that are long enough for clients to send their writes to other owners.
 //!
-//! While the node coordinates writes, every worker ticks often. An idle node saves those wake-ups, so it cannot rule out
-//! a stall, and its first puts catch up. Stalls that certainly happened are logged, to tell how long a request has waited.
+//! While the node coordinates writes, every worker records a frequent timer tick. An idle node saves those wake-ups, so
+//! it cannot rule out a stall, and its first puts read from a majority in case it has missed writes. Stalls that
+//! certainly happened are recorded, to estimate how long a request has waited.
 
 use std::sync::{
     Mutex, MutexGuard, PoisonError,
@@ -10,7 +11,8 @@ use std::sync::{
 
 use dynamo::{coordinator::HEARTBEAT_MS, hedging::WRITE_SILENCE_MS, tick::Tick};
 
-/// Leaves room for the network and for rounding.
+/// The shortest stall that matters: the time after which writes avoid a node, less a margin for the network and for
+/// rounding.
 const STALL_MS: u64 = WRITE_SILENCE_MS - 5;
 
 /// A busy worker can be twice as late without counting as stalled.

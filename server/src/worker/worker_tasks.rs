@@ -1,4 +1,5 @@
-//! Tasks that other threads give to the workers: what runs at a worker uses its coordinator without a lock.
+//! Queues through which other threads run closures on a worker thread. There, a closure can use the worker's
+//! coordinator without a lock.
 
 use std::{
     rc::Rc,
@@ -24,7 +25,7 @@ struct Queue {
 }
 
 impl WorkerTasks {
-    /// Makes the queues of so many workers.
+    /// Creates a queue for each worker.
     pub fn new(workers: usize) -> Self {
         let queue = || {
             let (sender, receiver) = mpsc::channel(WAITING_MAX);
@@ -33,7 +34,8 @@ impl WorkerTasks {
         Self((0..workers).map(|_| queue()).collect())
     }
 
-    /// Has a worker carry out a task, which must not take long; waits until there is room for it. If the worker has ended, the task is dropped.
+    /// Runs a task, which must be short, on a worker. Waits while the worker's queue is full. If the worker has ended,
+    /// the task is dropped.
     pub async fn give(&self, worker: usize, task: impl FnOnce(&Rc<Driver>) + Send + 'static) {
         let _ = self.0[worker].sender.send(Box::new(task)).await;
     }
@@ -55,7 +57,7 @@ impl WorkerTasks {
     }
 }
 
-/// Carries out the tasks that are given to a worker, for ever.
+/// Executes the tasks that are given to a worker, forever.
 pub(super) async fn execute(driver: Rc<Driver>) {
     let queue = &driver.node.worker_tasks.0[driver.number];
     let receiver = queue.receiver.lock().unwrap_or_else(PoisonError::into_inner).take();

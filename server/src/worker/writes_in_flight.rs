@@ -1,4 +1,5 @@
-//! Numbers the calls with writes that this node coordinates, so that a watch can wait until those that had begun have ended.
+//! Assigns sequence numbers to the write calls that this node coordinates, so that a watch (a client's stream of
+//! changes) can wait until all calls that began before some point have finished.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! Frozen bytes of forwarded operations, which regions on earlier releases send and expect.
+//! Tests that operations forwarded between regions keep the exact encoding that earlier releases send and expect.
 
 use std::fmt::Debug;
 

@@ -1,4 +1,5 @@
-//! The state and the policy of the autopilot: `quorate autopilot`.
+//! The HTTP routes for the status and policy of the autopilot, which commits routine ring changes. They mirror
+//! `quorate autopilot`.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! The backups that the cluster has recorded. Nodes hold no storage credentials, so no route creates or restores one.
+//! The HTTP route that lists the backups which the cluster has recorded. Nodes hold no storage credentials, so no route
+//! creates or restores a backup.
 
 use admin::backup;
 use axum::{

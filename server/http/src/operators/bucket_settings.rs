@@ -1,4 +1,4 @@
-//! The properties and limits of buckets: `quorate bucket create`, `set` and `limit`.
+//! The HTTP routes for the properties and limits of buckets. They mirror `quorate bucket create`, `set` and `limit`.
 
 use admin::{
     AdminError,

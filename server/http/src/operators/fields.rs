@@ -1,4 +1,5 @@
-//! Fields that several request bodies share. Sizes and durations are written as on the command line.
+//! Parses the JSON fields that several administrative requests share. Sizes and durations are written as on the command
+//! line.
 
 use std::{fmt::Display, time::Duration};
 

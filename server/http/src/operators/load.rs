@@ -1,4 +1,4 @@
-//! The load on the cluster: its recent history, and what `quorate top`, `slow` and `disk` show.
+//! The HTTP routes for the cluster's load: its recent history, and the reports of `quorate top`, `slow` and `disk`.
 
 use std::{num::NonZeroUsize, time::Duration};
 

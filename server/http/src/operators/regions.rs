@@ -1,4 +1,4 @@
-//! The regions and their replication lag. Changes are made with `quorate region`.
+//! The HTTP route that lists the regions and their replication lag. Changes are made with `quorate region`.
 
 use admin::regions;
 use axum::{

@@ -1,4 +1,5 @@
-//! The releases that the nodes run, and the last step of a rolling upgrade: `quorate upgrade`.
+//! The HTTP routes that show which release each node runs, and finalize a rolling upgrade. They mirror
+//! `quorate upgrade`.
 
 use admin::upgrade;
 use axum::{

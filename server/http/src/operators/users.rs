@@ -1,4 +1,5 @@
-//! Users, their rights, tokens and limits: `quorate auth`. The nodes decide who may see and change what.
+//! The HTTP routes for users and their rights, tokens and limits. They mirror `quorate auth`. Authorization is left to
+//! the nodes that execute each request.
 
 use std::sync::Arc;
 
@@ -53,7 +54,8 @@ struct NewToken {
     expires: Option<String>,
 }
 
-/// Who the caller is. It depends on no other node, so the console also uses it to tell whether this one responds.
+/// Reports who the caller is. It depends on no other node, so the console also uses it to check whether this one
+/// responds.
 pub(crate) fn whoami(Connection { gateway, caller, .. }: &Connection, token: &[u8], uri: &Uri) -> Answer {
     Parameters::of(uri, &[])?;
     let right = |right: &Right| json!({"role": users::word(right.role), "buckets": right.buckets});

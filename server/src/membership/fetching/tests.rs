@@ -1,4 +1,4 @@
-//! Fetching the next layout from honest nodes and from nodes that send wrong bytes.
+//! Tests for fetching the next ring layout, from correct peers and from peers that send wrong bytes.
 
 use std::cell::Cell;
 
@@ -20,7 +20,7 @@ use crate::membership::EncodedLayoutCache;
 /// How many nodes the layouts have.
 const NODES: u16 = 6;
 
-/// The first layout of a ring with so many partition bits.
+/// The first layout of a ring with this many partition bits.
 pub(in crate::membership) fn founded(partition_bits: u8) -> Layout {
     let member = |number: u16| Member {
         id: NodeId(u128::from(number) + 1),

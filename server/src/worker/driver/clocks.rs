@@ -1,4 +1,4 @@
-//! Holds operations back while this node compares its clock with those of its peers.
+//! Delays operations while this node is unsure of the time, and is comparing its clock with those of its peers.
 
 use std::rc::Rc;
 

@@ -1,4 +1,5 @@
-//! Counts every operation of a client, for `top`, the metrics and `slow`, and publishes the coordinator's counters.
+//! Records every client operation for `quorate top`, `quorate slow` and the metrics, and publishes the coordinator's
+//! counters.
 //!
 //! Operations on keys reach the driver through `Intake::begin`, and range reads through `Intake::read_range`. A new
 //! operation is counted by using one of the two.

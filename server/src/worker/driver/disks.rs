@@ -1,5 +1,5 @@
-//! How long writes wait for disks, this node's and those that other nodes report: the coordinator avoids a slow one for writes, and
-//! `status` warns of it.
+//! Passes the disk write latencies of this node and its peers to the coordinator, which avoids a slow disk for writes.
+//! `status` also warns about such a disk.
 
 use dynamo::{coordinator::Input, layout::NodeIndex};
 

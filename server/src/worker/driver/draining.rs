@@ -1,4 +1,5 @@
-//! A worker's part in the drain of a reaping audit.
+//! Waits for a worker's operations in flight to finish. This is one step of an *audit*, the cluster-wide check that no
+//! older copy of a record is left before its tombstone is purged.
 
 use std::{rc::Rc, time::Duration};
 

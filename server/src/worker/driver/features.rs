@@ -1,4 +1,5 @@
-//! Refuses the operations that the cluster version does not have yet, before any other node hears of them.
+//! Refuses operations that need a newer *cluster version* (the feature level that all members support), before they are
+//! sent to any other node.
 
 use control::ClusterState;
 use dynamo::{

@@ -1,4 +1,6 @@
-//! The coordinator's heartbeat, by which it notices stalls, and the work that lets a node catch up after an absence.
+//! Sends the coordinator a periodic heartbeat, by which it detects that this process has stalled. After each one, it
+//! starts a sync with the peers whose writes this node may have missed, and notifies the peers that have missed this
+//! node's writes.
 
 use std::{rc::Rc, sync::Arc, time::Duration};
 
@@ -16,7 +18,8 @@ use tokio::{
 use super::Driver;
 use crate::peer::LinkOwner;
 
-/// The least time between two warnings about pins. A key stays overflowed until an audit, and the metric counts on.
+/// The minimum interval between warnings that a key has too many *pins* (entries that remember retried writes). The key
+/// stays in that state until an audit, and the metric keeps counting.
 const WARNING_INTERVAL_MS: u64 = 10_000;
 
 impl Driver {
@@ -69,7 +72,7 @@ impl Driver {
         }
     }
 
-    /// Tells a peer that it has missed a write. If that fails, a later heartbeat repeats it.
+    /// Notifies a peer that it has missed a write. If that fails, a later heartbeat repeats it.
     fn report_bypass(self: &Rc<Self>, peer: NodeIndex) {
         let Some(id) = self.ring_snapshot().layout().member(peer).map(|member| member.id) else { return };
         let sent = self.links(|links| links.connection(id)).map(|connection| {

@@ -1,4 +1,5 @@
-//! Answers a batch at once if it consists of gets that need only this node's replica, and not its disk.
+//! A fast path that answers a batch immediately if it consists of gets that need only this node's replica, and no disk
+//! read.
 
 use std::time::Instant;
 

@@ -1,6 +1,6 @@
-//! Starts a long call a part at a time, so that other clients take their turns in between. A part can also wait for
-//! [memory](crate::worker::record_memory) and for the disk that tells how much it needs, and a background call for its
-//! [round](crate::worker::pacing).
+//! Splits a large batch into parts and starts them one at a time, so that other clients get a turn in between. A part
+//! may also wait for [memory](crate::worker::record_memory), and for the disk read that determines how much it needs. A
+//! batch of background writes waits for its [pacing round](crate::worker::pacing).
 
 use std::{
     rc::Rc,
@@ -23,19 +23,21 @@ use crate::{
     worker::record_memory::{RecordMemory, uses_record},
 };
 
-/// Writes of a call that begin together. Those of the largest call would hold up the operations of all other clients for milliseconds.
+/// Most writes of a call that start together. Starting all those of the largest call would delay all other clients by
+/// milliseconds.
 const WRITES_AT_ONCE: usize = 64;
 
-/// The share of its time that a call may pause; the rest is for the writes themselves. Clients that are told of the pauses give more time.
+/// The fraction of its timeout that a call may spend paused; the rest is for the writes themselves. Clients extend
+/// their timeouts when replies report pauses.
 const PAUSES_SHARE: f64 = 0.4;
 
-/// The longest that it pauses, however much time it has.
+/// The longest that a call pauses, whatever its timeout.
 const PAUSES_MAX: Duration = Duration::from_secs(1);
 
 /// The share of its time that a call may wait for memory. The results of its earlier parts must reach the client in time.
 const MEMORY_WAIT_SHARE: f64 = 0.7;
 
-/// A write counts once more for so many bytes of its value: they cost at least as much as a short one.
+/// A write counts as one more for every this many bytes of its value, which cost at least as much as a short write.
 const WRITE_BYTES: usize = 16 << 10;
 
 type Decoded = Result<Command, Failure>;
@@ -164,8 +166,8 @@ fn not_started() -> Failure {
     Failure::new(ErrorCode::QuorumTimeout, message)
 }
 
-/// How many of a call's next operations begin together: up to the write with which so many are reached. Reads are quick, and quicker
-/// together.
+/// How many of a call's next operations start together: up to the write that reaches `writes_max`. Reads are fast, and
+/// faster together.
 fn first_part(operations: &[Decoded], writes_max: usize) -> usize {
     let mut writes = 0;
     let is_beyond = |weight: usize| {

@@ -1,4 +1,5 @@
-//! The links of a worker to other nodes, which its driver owns: whatever happens to them, the coordinator learns in the same step.
+//! Connects a worker's coordinator to its links to other nodes (send queues and circuit breakers). The worker's event
+//! loop owns the links, so the coordinator learns of any change to them in the same step.
 
 use std::{cell::Ref, rc::Rc, sync::Arc};
 
@@ -27,7 +28,7 @@ impl Driver {
         Box::new(move |node| driver.links(|links| links.connection(node)))
     }
 
-    /// Receives what other workers relay, for ever.
+    /// Receives what other workers relay, forever.
     pub(crate) async fn serve_relay(self: Rc<Self>) {
         loop {
             self.node.connector.mailboxes[self.number].arrived.notified().await;
@@ -67,7 +68,7 @@ impl Driver {
         });
     }
 
-    /// Tells the coordinator what another worker has measured of a peer.
+    /// Passes another worker's measurements of a peer to the coordinator.
     fn pass_gauge(&self, state: &mut State, node: NodeIndex) {
         if let Some(gauge) = self.ring_snapshot.borrow().gauges(node).next() {
             self.pass_disk_wait(state, node, gauge.disk_wait_ms());

@@ -1,5 +1,6 @@
-//! Each key of a strong bucket has one worker that proposes its writes, whichever connection they come on. Two workers would refuse each
-//! other's ballots like two nodes, and could not share a round or a lock's queue. A write is admitted, counted and answered where it arrived.
+//! Routes all writes to a strong (linearizable) key to one worker, its Paxos proposer, whichever connection they arrive
+//! on. Two workers would preempt each other's ballots like two nodes, and could not share a Paxos round or a lock's
+//! wait queue. A write is still admitted, counted and answered by the worker that received it.
 
 use std::{collections::BTreeMap, rc::Rc, time::Instant};
 
@@ -25,14 +26,14 @@ impl Driver {
         self.node.membership.own_versions().cluster >= Feature::Stamps.since()
     }
 
-    /// The worker that has to carry out an operation, if it is another one.
+    /// The worker that has to execute an operation, if it is another one.
     pub(super) fn other_proposer(&self, operation: &Operation, layout: &Layout) -> Option<usize> {
         let (workers, key) = (self.node.counters.len(), &operation.address.store_key.0);
         let worker = usize::from(u16::from_le_bytes([key[30], key[31]])) % workers;
         (worker != self.number && is_strong_write(operation, layout)).then_some(worker)
     }
 
-    /// Has other workers carry out writes, and passes their replies on.
+    /// Has other workers execute writes, and passes their replies on.
     pub(super) fn send_to_proposers(self: &Rc<Self>, writes: ForOthers, terms: Terms) {
         for (worker, (tickets, operations)) in writes {
             let driver = Rc::clone(self);

@@ -1,6 +1,6 @@
-//! The coordinator's reads of this node's replica. Those that would wait for the disk are repeated after a prefetch.
-//! Either way, the worker reads a record and passes it to the coordinator in one step, so no result is held while
-//! writes or views change.
+//! Executes the coordinator's reads of this node's replica. A read that would block on the disk is retried after a
+//! prefetch. In both cases, the worker reads the record and passes it to the coordinator in one step, so a result can't
+//! become outdated in between through a write or a change of owners.
 
 use std::{
     rc::Rc,
@@ -24,7 +24,7 @@ use crate::{
 type Reads = Vec<(CallId, ReplicaRequest)>;
 
 impl Driver {
-    /// Carries out the reads of this round, all warm records from one snapshot.
+    /// Executes the reads of this round, all warm records from one snapshot.
     pub(super) fn read(self: &Rc<Self>, now: Tick, state: &mut State, following: &mut Vec<Effect>) {
         let State { coordinator, reads: (_, operations), hint_reads, results, .. } = state;
         for (call, ReplicaRequest { view, store_key, .. }) in hint_reads.drain(..) {
@@ -67,7 +67,8 @@ impl Driver {
         }
     }
 
-    /// Carries out reads whose views are newer than this node's partitions, after these have taken in the views.
+    /// Executes reads whose views are newer than those of this node's partitions, after the partitions have adopted
+    /// them.
     async fn read_after_catch_up(self: Rc<Self>, behind: Reads) {
         for (_, operation) in &behind {
             if let Err(Refusal::Behind(_)) = self.node.store.check(&operation.view, &operation.store_key)

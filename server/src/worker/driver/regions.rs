@@ -1,4 +1,5 @@
-//! Keeps a worker's coordinator informed of the regions, and passes its [`RegionWork`] to the regions thread.
+//! Connects a worker's coordinator to cross-region replication. It updates the coordinator when this region's role
+//! changes, and passes its [`RegionWork`], such as writes to replicate, to the regions thread.
 
 use std::{collections::BTreeMap, rc::Rc};
 
@@ -16,8 +17,8 @@ use crate::worker::region_handle::Message;
 type Batches<T> = BTreeMap<Tick, Vec<(Ticket, T)>>;
 
 impl Driver {
-    /// Runs after the events of a step have happened and before the coordinator hears of them, so a local commit counts
-    /// under no earlier term than the one in which it ended.
+    /// Runs after the events of a step have happened and before the coordinator receives them, so a local commit is
+    /// never attributed to an earlier term (phase of the list of regions) than the one in which it finished.
     pub(super) fn follow_regions(&self, state: &mut State) {
         let regions = &self.node.membership.regions;
         state.coordinator.note_region_term(regions.reported_term());

@@ -1,5 +1,5 @@
-//! Hands long calls of reads to idle workers while this one is busy ([`crate::worker::sharing`]). They were admitted and checked here, and
-//! their replies leave from here.
+//! Offloads large batches of reads to idle workers while this one is busy ([`crate::worker::sharing`]). This worker
+//! still admits and authorizes them, and sends their replies.
 
 use std::{rc::Rc, sync::Arc, time::Instant};
 

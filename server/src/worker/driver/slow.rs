@@ -1,7 +1,8 @@
-//! Describes slow requests for the log and for `quorate slow`: what was asked and by whom, when each owner of the key answered, and how
-//! long its disk and its connection take at this moment. Most slow operations are explained by one disk or one connection.
+//! Describes slow requests for the log and for `quorate slow`: the request and its client, when each owner of the key
+//! responded, and the current latency of that owner's disk and connection. Most slow operations are explained by one
+//! disk or one connection.
 //!
-//! The log has no keys, because it has other readers than the cluster's operators.
+//! The log omits keys, because people other than the cluster's operators may read it.
 
 use std::{
     cell::Cell,
@@ -29,13 +30,13 @@ use crate::{
     },
 };
 
-/// Lines of one worker in a second: when everything is slow, a few operations say why.
+/// Most log lines per worker and second. When everything is slow, a few operations are enough to show why.
 const LINES_PER_SECOND: u32 = 5;
 
-/// Reads of this node that take longer can make an operation slow.
+/// Local reads that take longer than this are recorded, because they can make an operation slow.
 pub(super) const NOTED_FROM: Duration = Duration::from_millis(1);
 
-/// An answer that came when half of the time was over after which an operation is slow.
+/// An owner's reply that arrived after at least half of the slow-request threshold.
 #[derive(Debug)]
 pub(super) struct LateAnswer {
     /// The number of the operation in its call.
@@ -45,7 +46,7 @@ pub(super) struct LateAnswer {
     pub(super) after: Duration,
 }
 
-/// The lines of this second, and the operations that got none.
+/// The rate limiter of the log: counts this second's lines, and the operations that were not logged.
 #[derive(Debug)]
 pub(super) struct SlowLog {
     since: Cell<Instant>,
@@ -74,7 +75,7 @@ impl SlowLog {
 }
 
 impl Driver {
-    /// An owner has answered; `None` for this node. If that was late, the log will say so.
+    /// Records an owner's reply if it was late; `None` stands for this node.
     pub(super) fn note_answer(&self, state: &mut State, call: CallId, node: Option<NodeIndex>) {
         let Some(slow) = self.slow_from() else { return };
         let Some(ticket) = state.coordinator.request(call).map(|request| Ticket(request.0)) else { return };

@@ -1,5 +1,5 @@
-//! The parts of traces that a worker makes: a client's call, and the reads and the writes to this node's disk that it waits for. Calls to other
-//! nodes make their own.
+//! Creates a worker's tracing spans: one for a client's call, and child spans for the local reads and disk writes that
+//! it waits for. Calls to other nodes create their own spans.
 
 use std::time::SystemTime;
 
@@ -24,8 +24,8 @@ pub(super) struct TracedWrites {
 }
 
 impl Driver {
-    /// The part of a trace that a client's call is, if it belongs to a trace or begins one. What other nodes forward begins none: the node
-    /// that took it from the client has decided that.
+    /// Starts the span of a client's call, if the call belongs to a trace or starts one. A forwarded call never starts
+    /// one: the node that received it from the client has made that decision.
     pub(super) fn span(&self, operations: &[Result<Command, Failure>], terms: Terms) -> Option<TraceSpan> {
         let traces = &self.connector().traces;
         if !traces.is_on() || terms.trace.is_none() && terms.hops > 0 {
