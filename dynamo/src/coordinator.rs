@@ -1,16 +1,23 @@
-//! The coordinator (Dynamo paper, sections 4.5 and 5): carries out the client operations of one RPC worker, from
-//! arrival to reply. It decides which replicas to ask, when enough of them have answered, what the reply is, and which
-//! replicas need read repair.
+//! The coordinator (Dynamo paper, sections 4.5 and 5): executes the client operations of one RPC worker, from arrival
+//! to reply. It decides which replicas to ask, when enough of them have answered, what the reply is, and which replicas
+//! need read repair.
 //!
-//! A state machine: [`Coordinator::step`] takes one input and appends effects, [`Coordinator::next_deadline`] says when
-//! it must be stepped again. It stores nothing, does no input or output, and never blocks. It learns that a write is on
-//! this node's disk only from [`Input::LocalWrite`], so no driver can acknowledge too early. Operations are
-//! independent: there is no order between them, and a late, duplicated or forged answer matches no operation
-//! ([`CallId`]). When a client disconnects, its operation runs to its end all the same.
+//! It is a state machine that stores nothing, does no I/O and never blocks. Its *driver* (the server or the simulator)
+//! passes each input to [`Coordinator::step`], executes the resulting effects, and steps it again at
+//! [`Coordinator::next_deadline`]. It learns that a write is on this node's disk only from [`Input::LocalWrite`], so no
+//! driver can acknowledge too early. Operations are independent and unordered, and a late, duplicated or forged
+//! response matches no operation ([`CallId`]). An operation runs to completion even if its client disconnects.
 //!
-//! `start.rs` shows how an operation begins, `stage.rs` what it can be doing after that: reading, catching up, writing,
-//! having a strong bucket's owners decide, waiting for another node or for a layout. `context.rs` has what all stages share, the stages do not know each other, and
-//! this file has the inputs and effects and keeps the operations and their timers.
+//! This file defines the inputs and effects, and holds the operations and their timers. An operation begins in
+//! `start.rs` and then passes through the stages listed in `stage.rs`. Stages share the state in `context.rs`, and are
+//! grouped by kind of operation:
+//!
+//! * `reads/`: quorum reads, hedged requests and read repair.
+//! * `writes/`: puts and deletes, sloppy quorums and hints, and the read that precedes some writes.
+//! * `strong/`: Paxos rounds for keys in strong (linearizable) buckets, and the queue for locks.
+//!
+//! The remaining files serve all three, for example by choosing replicas (`route.rs`) or by forwarding an operation to
+//! an owner of its key (`forward.rs`).
 
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use core::mem;
@@ -73,38 +80,40 @@ pub struct CoordinatorConfig {
     /// The newest layout, and the older ones whose configurations may still be active.
     pub ring: Arc<Ring>,
     pub token_key: TokenKey,
-    /// The keys of contexts that are accepted besides: that of the secret before, for example.
+    /// Additional keys with which context tokens are accepted, such as the one derived from the previous cluster
+    /// secret.
     pub accepted_token_keys: Vec<TokenKey>,
-    /// From this number the proposals in strong buckets get their names: a random one, drawn for every process start of
-    /// every worker.
+    /// The seed of this worker's Paxos proposer IDs in strong buckets. It is random, and drawn anew for every worker at
+    /// every process start.
     pub proposer: u64,
-    /// Whether the cluster has [`Feature::Stamps`].
+    /// Whether the cluster version has [`Feature::Stamps`]: strong writes are identified by client timestamps.
     pub has_stamps: bool,
-    /// Whether the cluster has [`Feature::Fences`].
+    /// Whether the cluster version has [`Feature::Fences`]: records can hold write fences, which reject late attempts.
     pub has_fences: bool,
     pub custody: Custody,
-    /// Lanes that a register remembers; at most [`LANES_MAX`].
+    /// How many lanes (sequences of one client's writes) a strong key remembers to recognize retries; at most
+    /// [`LANES_MAX`].
     pub lanes_max: usize,
     /// What counters, sets and maps remember of retries and removals.
     pub update_bounds: Bounds,
     /// Longest value of a put, in bytes. The same as the replica's limit.
     pub value_bytes_max: u64,
-    /// Most operations whose clients wait for a reply. Above it, new ones are refused with `Overloaded` before anything
-    /// is done.
+    /// The maximum number of operations whose clients wait for a reply. Above it, new ones are refused with
+    /// `Overloaded` before anything is done.
     pub operations_max: usize,
-    /// Most operations that have replied and still wait for late answers: reads for read repair, writes to leave hints
-    /// for owners that fail. Above it, operations end with their reply, and replicas that are behind are repaired by a
-    /// later read or by sync.
+    /// The maximum number of operations that have replied and still wait for late answers: reads for read repair,
+    /// writes to leave hints for owners that fail. Above it, operations end with their reply, and replicas that are
+    /// behind are repaired by a later read or by sync.
     pub late_replies_max: usize,
     /// The same limit in bytes of the records that these operations hold.
     pub late_replies_bytes_max: usize,
     /// Longest duration of an operation in milliseconds, even if its client allows more. It bounds how long its state
     /// is kept.
     pub timeout_max_ms: u64,
-    /// After so many milliseconds, a read that has no reply yet asks one more owner for its record, and an operation at
-    /// consistency `available` replaces owners that have not answered by fallbacks; then again after twice, four times
-    /// as many, and so on. 0 for never. Choose it above the usual p95 of a replica's answer, or too many operations
-    /// send additional requests. The round trip to distant owners is added to it.
+    /// After this many milliseconds, a read that has no reply yet asks one more owner for its record, and an operation
+    /// at consistency `available` replaces owners that have not answered by fallbacks; then again after twice, four
+    /// times as many, and so on. 0 for never. Choose it above the usual p95 of a replica's answer, or too many
+    /// operations send additional requests. The round trip to distant owners is added to it.
     pub hedge_after_ms: u64,
     /// Whether reads are hedged sooner when a peer sends nothing at all, and avoid it meanwhile.
     pub avoids_silence: bool,
@@ -183,11 +192,11 @@ pub enum Input {
     /// opens.
     PeerState { node: NodeIndex, reachable: bool },
     /// About how long a write waits for a node's disk: measured for this node, reported by the others. A disk is
-    /// regarded as fast until this input says otherwise.
+    /// regarded as fast until this input reports otherwise.
     Disk { node: NodeIndex, wait_ms: u32 },
     /// The network's round-trip time to a peer; 0 if it is too short to matter.
     Distance { node: NodeIndex, round_trip_ms: u32 },
-    /// The view of one of this node's partitions, as its row in the store durably says.
+    /// The view of one of this node's partitions, as durably stored in its metadata row.
     View { view: View },
     /// [`Coordinator::next_deadline`] has been reached.
     Deadline,

@@ -1,9 +1,11 @@
-//! Counters, sets and maps that merge by themselves: one state-based CRDT, stored as an ordinary value
-//! (`docs/concepts/protocol.md`, "Counters, sets and maps"). The paper leaves such merging to applications.
+//! Counters, sets and maps, implemented as one state-based CRDT that is stored as an ordinary value
+//! (`docs/concepts/protocol.md`, "Counters, sets and maps"). The Dynamo paper leaves such merging to applications.
 //!
-//! A [`State`] is a version vector and entries that each carry a dot. Its join is that of an object's versions, one level
-//! down, so removing an entry needs no tombstone. [`update`] changes a state, [`siblings`] finds the state of a key among
-//! its versions, and [`codec`] defines the bytes. Records, hints, sync and rebalancing know nothing of this module.
+//! A [`State`] consists of a version vector and entries, each tagged with a *dot* (a writer ID and a counter). A merge
+//! (*join*) keeps an entry if both sides have it, or if the other side's vector does not cover it. This is the same
+//! rule as for a key's versions, and it means that removing an entry needs no tombstone. [`update`] changes a state,
+//! [`siblings`] combines the states in a key's concurrent versions, and [`codec`] defines the encoding. Records, hints,
+//! anti-entropy and rebalancing do not depend on this module.
 
 use alloc::{collections::BTreeMap, format, string::ToString, vec::Vec};
 use core::{
@@ -50,12 +52,13 @@ pub struct State {
     seen: BTreeMap<Writer, u64>,
     entries: Vec<Entry>,
     marks: Vec<Mark>,
-    /// The [`time`] of the latest update, which dates marks and notes. Releases up to 0.3.0 count updates instead.
+    /// The [`time`] of the latest update, which dates the entries that deduplicate retries (marks and notes). Releases
+    /// up to 0.3.0 count updates instead.
     tick: u64,
     /// The clock of the latest update that found the key without a live value.
     born: u64,
-    /// The longest TTL that an update has set. A version's clock does not tell it, because one wall clock that is ahead
-    /// raises the clocks of all later versions.
+    /// The longest TTL that an update has set. A version's clock does not reveal it, because one wall clock that is
+    /// ahead raises the clocks of all later versions.
     ttl: u64,
     /// Writers with a birth up to this one must start over. Their latest updates may be in an expired version that this
     /// state does not include, and another dot would cover them.
@@ -113,8 +116,8 @@ enum Item {
         operation: OpId,
         amount: i128,
     },
-    /// Another writer's share, as it was removed at the dot `share`. That writer may go on counting before it hears of the
-    /// removal, and the removed total must not return with its share.
+    /// Another writer's share, as it was removed at the dot `share`. That writer may go on counting before it learns of
+    /// the removal, and the removed total must not return with its share.
     Reset {
         share: Dot,
         since: u64,

@@ -1,6 +1,7 @@
-//! The change feed. Owners durably log which keys have changed ([`log`]), and a consumer ([`Feed`]) delivers the current
-//! state of each. Atomic reads never go back, so the order of a key's events needs neither clocks nor a merge of the
-//! logs. Intermediate values can be skipped. `docs/design/watches.md` explains the rules.
+//! The change feed, which streams the current state of every changed key. Owners durably log which keys have changed
+//! ([`log`]), and a consumer ([`Feed`]) reads each of those keys at consistency `atomic` and delivers the result. Such
+//! reads never return an older state than an earlier one did, so ordering a key's events needs neither clocks nor a
+//! merge of the logs. Intermediate values can be skipped. `docs/design/watches.md` explains the rules.
 
 mod cache;
 mod calls;
@@ -31,7 +32,8 @@ use log::{Configuration, Request};
 use source::Source;
 pub use token::{Cursor, Token, TokenError};
 
-/// The least time between passes, and between requests at the end of a log. It lets steady writes form batches.
+/// The minimum time between passes (rounds of reading the logs to their ends), and between requests at the end of a
+/// log. It lets a steady stream of writes form batches.
 const PAUSE_MS: u64 = 20;
 
 #[derive(Clone, Debug)]
@@ -45,7 +47,7 @@ pub struct Options {
 
 #[derive(Clone, Debug)]
 pub enum Start {
-    /// With a reset.
+    /// Start with a reset, which delivers all existing values first.
     Existing,
     Now,
     Token(Token),

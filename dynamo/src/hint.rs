@@ -1,10 +1,13 @@
-//! Hints (paper, section 4.6): objects that a fallback keeps for an owner that does not answer, until the owner has
-//! them on its own disk.
+//! Hint storage for hinted handoff (Dynamo paper, section 4.6). A fallback node keeps a hint for an unresponsive owner,
+//! the hint's *target*, until that owner has the data on its own disk.
 //!
-//! A hint is the object itself, stored under (target, partition, store key) and merged with an earlier hint of the same
-//! key. So the number of hints is bounded by the number of keys, and a fallback can also read and coordinate the key.
-//! Hints never expire: they may be the only copies. The [`HintTable`] runs in the one thread that writes hints, within that
-//! thread's open transaction ([`HintRows`]), as the replica does. [`crate::handoff`] delivers hints.
+//! A hint is a key's whole object (all of its versions) rather than a single mutation. It is stored under (target,
+//! partition, store key) and merged with any earlier hint for the same key. The number of hints is therefore bounded by
+//! the number of keys, and a fallback can also serve reads and coordinate writes for the key. Hints never expire,
+//! because they may be the only copies of a write.
+//!
+//! Like the replica, the [`HintTable`] runs in a single writer thread, inside that thread's open transaction
+//! ([`HintRows`]). [`crate::handoff`] delivers the hints.
 
 use alloc::vec::Vec;
 

@@ -1,5 +1,6 @@
-//! The operations of clients and their results: outcomes, receipts and errors (paper, sections 4.3 and 4.5). The
-//! schema's `Kv` in the protocol's own types, shared by the coordinator and the client.
+//! Types for client operations and their results: outcomes, receipts (which nodes responded) and errors (Dynamo paper,
+//! sections 4.3 and 4.5). They are the native Rust counterparts of the RPC schema's `Kv` interface, shared by the
+//! coordinator and the client.
 
 mod action;
 mod consistency;
@@ -68,7 +69,7 @@ impl From<NameError> for Failure {
     }
 }
 
-/// What a write replaces. `C` is the form of a context: the token that clients have, unless something else is said.
+/// What a write replaces. `C` is the form of a context: the token that clients have, unless specified otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Basis<C = Bytes> {
     /// Whatever the coordinator's replica holds when it mints the version.
@@ -91,7 +92,7 @@ impl<C> Basis<C> {
 }
 
 /// From this value on, a put's time to live is the clock at which the value expires, as reads return it
-/// ([`Sibling::expires`]). So a value can be written again without living longer, whatever the writer's own clock says.
+/// ([`Sibling::expires`]). So a value can be written again without living longer, regardless of the writer's own clock.
 /// As a duration this would be two million years; as a clock it is in 2004.
 pub const TTL_IS_CLOCK_FROM: u64 = 1 << 56;
 
@@ -173,7 +174,7 @@ pub struct Receipt {
     pub replicas: u8,
 }
 
-/// Why an operation failed; the schema's `ErrorCode` says what each means to a caller.
+/// Why an operation failed; the schema's `ErrorCode` documents what each means to a caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ErrorCode {
     /// A bug, or an unexpected condition.
@@ -257,7 +258,7 @@ impl Failure {
         Self::new(code, Cow::Owned(message))
     }
 
-    /// The same failure for a write of which another attempt may be stored. The flag says so, and the message no longer
+    /// The same failure for a write of which another attempt may be stored. The flag is set, and the message no longer
     /// says that nothing was written.
     #[must_use]
     pub fn after_another(self) -> Self {

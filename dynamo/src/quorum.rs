@@ -1,13 +1,14 @@
-//! Quorums (paper, section 4.5): whether enough replicas have answered, whether enough still can, and which replicas
-//! are behind. Pure arithmetic on sets of positions in an operation's preference list, without nodes, messages or
-//! clocks.
+//! Quorum arithmetic (Dynamo paper, section 4.5): decides whether enough replicas have responded, whether enough still
+//! can, and which replicas are stale. It works on sets of positions in an operation's preference list, and knows
+//! nothing of nodes, messages or clocks.
 //!
-//! [`get::Get`] and [`put::Put`] have the same interface: `new`, `on_reply`, `verdict`, `repairs`. While a partition
-//! moves, several configurations are active, and an operation needs its quorum in each of them, counting only answers
-//! given under exactly its view.
+//! [`get::ReadTally`] and [`put::WriteTally`] have the same basic methods: `new`, `on_reply`, `verdict` and `repairs`.
+//! While a partition moves, several configurations (sets of owners) are active, and an operation needs a quorum in
+//! each. A response counts only if it was given under exactly the operation's *view*, which identifies those
+//! configurations.
 //!
-//! A quorum is sloppy (section 4.6) when [`Quorums::admit`] has made a fallback count like an owner. Each position is a
-//! different node, so W answers always come from W distinct nodes.
+//! A quorum is sloppy (section 4.6) once [`Quorums::admit`] has let a fallback count like an owner. Each position is a
+//! different node, so W responses always come from W distinct nodes.
 
 pub mod get;
 pub mod put;
@@ -18,8 +19,8 @@ use crate::{
     layout::View,
 };
 
-/// Most replicas of one operation: four configurations of seven owners each and a few fallbacks. A set of them fits
-/// into a `u32`.
+/// The maximum number of replicas of one operation: four configurations of seven owners each and a few fallbacks. A set
+/// of them fits into a `u32`.
 pub const OPERATION_REPLICAS_MAX: usize = 32;
 
 /// How long after an operation began its coordinator trusts that the copies it has counted still exist. A slower write
@@ -28,7 +29,7 @@ pub const OPERATION_REPLICAS_MAX: usize = 32;
 pub const ACK_LEASE_MS: u64 = 2_000;
 
 /// The majority of a configuration of which `present` owners remain and `lost` were force-removed: more than half of
-/// the remaining owners, and enough to meet every majority of all owners that included a remaining one. What only
+/// the remaining owners, and enough to overlap every majority of all owners that included a remaining one. What only
 /// force-removed owners had is lost; what one remaining owner had as well must be found by asking such a majority.
 pub fn majority(present: usize, lost: usize) -> usize {
     if bug::is_on(Bug::MajorityOfTheRest) {
@@ -38,7 +39,8 @@ pub fn majority(present: usize, lost: usize) -> usize {
     (present / 2 + 1).max(all - all / 2).min(present)
 }
 
-/// The position of a replica in an operation's preference list, below [`OPERATION_REPLICAS_MAX`]. Smaller positions are preferred.
+/// The position of a replica in an operation's preference list, below [`OPERATION_REPLICAS_MAX`]. Smaller positions are
+/// preferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReplicaIndex(u8);
 

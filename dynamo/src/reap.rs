@@ -1,13 +1,15 @@
-//! Reaping: removing tombstones and expired values without letting a deleted value return (`docs/concepts/protocol.md`,
-//! "Tombstones").
+//! Tombstone garbage collection (*reaping*): purges deleted and expired records without ever letting a deleted value
+//! reappear (`docs/concepts/protocol.md`, "Tombstones").
 //!
-//! A dead record may go once no older copy of its key can reach an owner. An [`Audit`] of the whole ring proves that,
-//! without relying on clocks or on a bound for delays: its leader takes every node's [`Participant`] through the same
-//! [`Step`]s. Clocks only decide which values have expired, and no single clock does ([`Horizon`]). While audits can't
-//! complete, each node [`Strip`]s expired values of their bytes, which needs no proof because their dots remain.
+//! Waiting out a grace period is not enough: a dead record may be purged only once no older copy of its key can reach
+//! an owner. An [`Audit`] is a cluster-wide protocol that proves this without relying on clocks or bounded delays. Its
+//! leader takes every node's [`Participant`] through the same [`Step`]s. Clocks only decide which values have expired,
+//! and no single clock does ([`Horizon`]). While audits cannot complete, each node frees the bytes of expired values
+//! and leaves tombstones in their place ([`Strip`]), which needs no such proof.
 //!
-//! A node that restarts, gets a new layout or misses a step is *absent* from the audit, which then keeps the partitions
-//! that the node may hold ([`Clearances`]). Without custodians, that is all of them.
+//! A node that restarts, receives a new layout or misses a step is *absent* from the audit. The audit then skips the
+//! partitions that the node may hold data for ([`Clearances`]). If the ring does not restrict which nodes may hold a
+//! partition's hints, that means all partitions.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -46,23 +48,26 @@ pub use policy::{AFTER_MS_DEFAULT, LOCK_OUT_AFTER_MS_DEFAULT, Policy, SETTING_AF
 pub use strip::Strip;
 pub use sweep::{PAGE_RECORDS_MAX, Release, Sweep, Swept};
 
-/// Orders a node's calls to its peers: everything that it sent before a drain has a lower mark than what follows.
+/// A sequence number that a node sends with its calls to peers. The node raises it after draining its in-flight work
+/// for an audit, so everything sent before the drain has a lower mark than what follows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mark {
     /// Higher for each start of the node.
     pub process: u64,
-    /// The drains of this process. From cluster version 4 on, an audit's number, which no restart lowers.
+    /// The number of drains in this process. From cluster version 4 on, it is an audit's number instead, which no
+    /// restart lowers.
     pub count: u64,
 }
 
-/// Names one node's part in one audit. It is never reused, so a late or repeated request can't advance another audit.
+/// Identifies one node's part in one audit. It is never reused, so a late or repeated request can't advance another
+/// audit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket {
     pub process: u64,
     pub number: u64,
 }
 
-/// The terms of a numbered audit, as all are from cluster version 4 on.
+/// The parameters of a numbered audit. From cluster version 4 on, all audits are numbered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rules {
     /// The leader's [`custody_term`]. If it has one, a node takes part only while it has the same.
@@ -97,13 +102,13 @@ pub enum Step {
     /// List dead records of which all owners have the same copy: [`Reply::Counted`]. From then on, an older copy can
     /// only be in a hint, at a former owner, in running work or in a message. Skips `blocked` partitions.
     Sweep { scope: Scope, horizon: Horizon, salt: u64, blocked: BTreeSet<u32> },
-    /// Note the hints and the partitions of former owners, now and until the fence: [`Reply::Begun`].
+    /// Note the hints and the partitions of former owners, now and until the audit fence: [`Reply::Begun`].
     Begin { salt: u64 },
     /// Wait for the work that is running, then raise the mark: [`Reply::Drained`].
     Drain,
     /// The same in a numbered audit. The driver stores [`reserve_mark`] first.
     DrainTo { number: u64 },
-    /// Refuse calls below their sender's mark, and commit the others: [`Reply::Fenced`].
+    /// Set the audit fence: refuse calls below their sender's mark, and commit the others: [`Reply::Fenced`].
     Fence { marks: Arc<BTreeMap<NodeId, Mark>> },
     /// The same in a numbered audit. The number is every node's mark, except for the absent ones: they have not
     /// drained, so they are only held to their clearances, and can write as soon as they return.

@@ -1,11 +1,12 @@
-//! Records: an object with its bucket and key, encoded as bytes. The format is the same in memory and between nodes; a
-//! store keeps short records in a denser form ([`pack`]).
+//! The record format: the binary encoding of a key's versions (its *object*), together with its bucket and key. The
+//! format is the same in memory and on the network. On disk, short records use a denser form ([`pack`]).
 //!
-//! A record is canonical: equal objects of one key have equal bytes, so the checksum serves as the object's digest. It
-//! is verified on every read. A record that fails is *unreadable*: not absent, not empty, and never merged. The caller
-//! decides what to do then ([`crate::replica`]).
+//! The encoding is canonical: equal objects of one key have equal bytes, so the checksum doubles as the object's
+//! digest. It is verified on every read. A record that fails verification is *unreadable*. It is never merged or
+//! treated as absent or empty, and the caller decides how to handle it ([`crate::replica`]).
 //!
-//! Format, integers little-endian, in this order:
+//! The fields are listed below in order, with integers in little-endian. The *guard* holds the write fence and pins
+//! that protect against late retries ([`crate::version::guard`]), and a *register* is the Paxos state of a strong key.
 //!
 //! ```text
 //! head        format u8 = 1 | flags u8 | checksum u128, over the rest and seeded by the store key
@@ -50,13 +51,13 @@ pub const FORMAT: u8 = 1;
 /// The second byte: what kind of object it is.
 const FLAGS: u8 = 0;
 const FLAGS_REGISTER: u8 = 1;
-/// Since cluster version 4.
+/// A record with a guard, which exists since cluster version 4.
 const FLAGS_GUARD: u8 = 2;
 const GUARD_HEAD_BYTES: usize = 26;
 const PIN_BYTES: usize = 17;
 /// A flag in the number of pins.
 const HAS_REVISIONS: u16 = 1 << 15;
-/// In place of this many pins or more. Their number follows.
+/// Stored in place of the number of pins if there are this many or more. The real number follows.
 const MANY_PINS: u16 = !HAS_REVISIONS;
 const REVISION_BYTES: usize = 40;
 const CHECKSUM_AT: usize = 2;
@@ -86,7 +87,7 @@ pub struct Record {
 pub struct Summary<'r> {
     pub bucket: &'r [u8],
     pub key: &'r [u8],
-    /// How many versions have a value, including twins and expired ones.
+    /// How many versions have a value, including duplicates and expired ones.
     pub live: u32,
     pub value_bytes: u64,
     /// The clock at which the last of them expires; 0 if one never expires, or if there are none.
@@ -95,7 +96,7 @@ pub struct Summary<'r> {
 }
 
 impl Summary<'_> {
-    /// How many versions have a value, including twins and expired ones; 0 if all have expired at the clock `now`.
+    /// How many versions have a value, including duplicates and expired ones; 0 if all have expired at the clock `now`.
     pub fn live_at(&self, now: u64) -> u32 {
         if self.expires != 0 && self.expires <= now { 0 } else { self.live }
     }

@@ -1,10 +1,12 @@
-//! The replica: the authoritative state of this node's partitions (paper, sections 4.3 and 4.4). It checks the view of
-//! every write, merges versions, and mints dots. It runs in the writer thread of one store shard, within that thread's
-//! open transaction ([`Rows`]), so that check and write are atomic.
+//! The replica: the authoritative state of this node's partitions (Dynamo paper, sections 4.3 and 4.4). It rejects
+//! writes whose *view* (the sets of owners that the coordinator assumes) is outdated, merges incoming versions, and
+//! creates (*mints*) new ones. It runs in the writer thread of one store shard, inside that thread's open transaction
+//! ([`Rows`]), so the check and the write are atomic.
 //!
-//! It neither commits nor answers: a [`Batch`] holds back its outcomes until the transaction is known to be committed.
-//! A minted version may be sent to peers before that, because a dot is never reused: every process start takes new
-//! actors, an aborted batch retires the actors it minted under, and so does any sign that this replica has lost data.
+//! The replica neither commits nor responds: a [`WriteBatch`] withholds the results until the transaction is known to
+//! have committed. A new version may be sent to peers before then, because its unique ID, the *dot*, is never reused. A
+//! dot is an *actor* ID and a counter, and the replica switches to new actors at every process start, after an aborted
+//! batch that used them, and at any sign that it has lost data.
 
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 
@@ -157,12 +159,12 @@ impl WriteOperation {
 /// stores only facts that remain true, so an interrupted move can continue from any step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MoveOperation {
-    /// Store at least this view of a partition: its `hi` is the fence, its `lo` retires older configurations. The
+    /// Store at least this view of a partition: its `hi` is the view fence, its `lo` retires older configurations. The
     /// caller guarantees that the layout of `hi` was decided and is known here, and that retiring what is before `lo`
     /// was proven safe.
     Adopt { view: View },
     /// Note that this replica is complete (FULL): it has merged a majority of every older active configuration, each
-    /// read after its fence. Done only if the row's view is still this one.
+    /// read after its view fence. Done only if the row's view is still this one.
     Fill {
         /// The view under which the other owners were read.
         view: View,
@@ -179,11 +181,11 @@ pub enum MoveOperation {
     /// Raise the clock of the partition's floor to another owner's, so that it covers the registers that were reaped there.
     RaiseFloor { view: View, clock: u64 },
     /// Delete a partition that this node has handed over and owns under no active configuration, some records at a
-    /// time. Done only if the row's view is still this one. The row remains, and says that the partition was moved.
+    /// time. Done only if the row's view is still this one. The row remains, and records that the partition was moved.
     Drop {
         /// The view under which it was handed over.
         view: View,
-        /// Most records to delete in this transaction; never more than [`DELETIONS_MAX`].
+        /// The maximum number of records to delete in this transaction; never more than [`DELETIONS_MAX`].
         records_max: u32,
     },
 }
@@ -206,7 +208,7 @@ pub struct Write {
     /// Its content. A value's hash has already been checked.
     pub content: Content,
     pub basis: MintBasis,
-    /// The bucket's rule, which says what may be pruned to make room.
+    /// The bucket's rule, which determines what may be pruned when the object is full.
     pub rule: ConflictRule,
     /// Identifies the operation across retries.
     pub op_id: OpId,
@@ -249,10 +251,10 @@ pub struct WriteFencing {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Pinning {
-    /// A first attempt, or any write in a cluster without fences.
+    /// A first attempt, or any write in a cluster without write fences.
     #[default]
     Never,
-    /// A retry, which fences off the attempts with limits up to `after`.
+    /// A retry, which sets a write fence against the attempts with limits up to `after`.
     Fenced { after: u64 },
     /// A write without a limit. It is pinned if the replica recognizes it, or if it `may_be_retry`.
     Unfenced { may_be_retry: bool },
@@ -349,8 +351,8 @@ pub enum Refusal {
     /// The replica's view is older than the operation's; this is the replica's. Only reads are refused for this reason,
     /// because a read can't store anything: its driver submits [`MoveOperation::Adopt`] of the operation's view and
     /// reads again. If the replica's view has *fewer bits*, the number of partitions has doubled without this node's
-    /// knowledge. Then its driver first fetches the newest layout and adapts the rows ([`Batch::adopt`]), whatever the
-    /// operation.
+    /// knowledge. Then its driver first fetches the newest layout and adapts the rows ([`WriteBatch::adopt`]), whatever
+    /// the operation.
     Behind(View),
     Failed(Failure),
 }
@@ -392,8 +394,8 @@ impl Replica {
         WriteBatch::new(self)
     }
 
-    /// Creates the row of a partition unless there is one, whatever any layout says. For stores without a ring; a
-    /// node's rows follow its layouts by [`Batch::adopt`]. Operations on partitions without a row are refused.
+    /// Creates the row of a partition unless there is one, regardless of any layout. For stores without a ring; a
+    /// node's rows follow its layouts by [`WriteBatch::adopt`]. Operations on partitions without a row are refused.
     pub fn adopt<R: Rows>(rows: &mut R, view: View) -> Result<(), R::Error> {
         if rows.partition(view.prefix, view.bits)?.is_none() {
             rows.put_partition(&PartitionRow { owned: view.hi, ..PartitionRow::new(view) })?;
@@ -455,7 +457,7 @@ pub enum ReplicaReply {
     Stale(View),
     /// The replica's record of the key is damaged. Nothing was done.
     Corrupt,
-    /// The request failed; nothing was stored unless `maybe_applied` says so.
+    /// The request failed; nothing was stored unless `maybe_applied` is set.
     Failed(Failure),
 }
 

@@ -1,11 +1,11 @@
-//! The versions of one key (paper, section 4.4), as a dotted version vector set: every write has a globally unique
-//! *dot*, and the object's *context* says which dots of the key it has seen, so that an overwritten version can be told
-//! from an unknown one.
+//! The versions of one key, as a dotted version vector set (Dynamo paper, section 4.4). Every write has a globally
+//! unique ID, its *dot*. The key's *context* is a version vector of all dots seen, which distinguishes an overwritten
+//! version from one that has not arrived yet.
 //!
-//! An [`Object`] is what a replica stores under one key and what nodes send to each other, always whole: a part of it
-//! under the context of the whole would make a peer drop the siblings that were left out. [`merge`] unites objects,
-//! [`put`] applies a write, [`Object::present`] selects what a read returns. Only [`prune`] uses a clock to decide
-//! what is kept. Nothing here draws random numbers, or knows the format on disk ([`crate::record`]).
+//! An [`Object`] holds a key's versions and context. Replicas always store and exchange it whole, because a subset of
+//! the versions under the full context would make a peer drop the omitted siblings. [`merge`] combines objects, [`put`]
+//! applies a write, and [`Object::present`] selects what a read returns. Only [`prune`] uses a clock to decide what is
+//! kept. This module uses no randomness, and does not know the on-disk format ([`crate::record`]).
 
 use alloc::{boxed::Box, vec::Vec};
 
@@ -32,20 +32,21 @@ pub use context::CausalContext;
 use guard::Guard;
 use register::Register;
 
-/// Most versions that a key may have after a put: more do not come from concurrent writes but from a client that never
-/// reads. Merges may exceed it, because they must never lose anything.
+/// The maximum number of versions that a key may have after a put. More would indicate a client that never reads,
+/// rather than concurrent writes. Merges may exceed it, because they must never lose data.
 pub const SIBLINGS_MAX: usize = 128;
 
-/// How many overwritten operations an object remembers at least, once it has had so many. They let a replica recognize
-/// a prompt retry. Writes that are known to be retried are remembered for longer ([`guard`]).
+/// The minimum number of overwritten ("spent") operations that an object remembers, once it has had that many. They let
+/// a replica recognize a prompt retry. Writes that are known to be retried are remembered for longer ([`guard`]).
 pub const SPENT_MAX: usize = 8;
 
-/// Operations overwritten within so many milliseconds before the latest are remembered too. A node that hands its
-/// partition over takes no part in writes any more, and may have a twin that arrives only with the rest of its data. A
-/// key that is written all the time is overwritten dozens of times until then.
+/// Operations that were overwritten up to this many milliseconds before the latest one are remembered too. A node that
+/// is handing off its partition no longer takes part in writes, and may hold a duplicate (a second version of a retried
+/// write) that arrives only with the rest of its data. By then, a hot key has been overwritten dozens of times.
 pub const SPENT_RECENT_MS: u64 = 60_000;
 
-/// Most overwritten operations that an object remembers: 1 KiB in a record that is overwritten every second.
+/// The maximum number of overwritten operations that an object remembers: 1 KiB in a record that is overwritten every
+/// second.
 pub const SPENT_RECENT_MAX: usize = 64;
 
 /// The expiry of a counter, set or map that has become empty ([`crate::crdt::siblings`]). It has passed by every clock.
@@ -55,8 +56,8 @@ pub const EXPIRES_EMPTIED: u64 = 1;
 /// file format.
 pub const STATE_MAGICS: [[u8; 8]; 2] = [*b"\xffQCRDT\x00\x01", *b"\xffQCRDT\x00\x02"];
 
-/// The minter of dots: a random number for one process start, one node and one partition. Never reused, so a node that
-/// lost data can't mint the same dot twice.
+/// The ID under which a node creates versions: a random number for one process start, one node and one partition. It is
+/// never reused, so a node that has lost data can't create the same dot twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Actor(pub u64);
 
@@ -84,7 +85,7 @@ pub enum Content {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
     pub dot: Dot,
-    /// Identifies the client's operation. Two versions with the same operation are twins.
+    /// Identifies the client's operation. Two versions with the same operation are duplicates.
     pub op_id: OpId,
     /// Hybrid logical clock of the write ([`crate::hlc`]).
     pub clock: u64,
@@ -93,7 +94,7 @@ pub struct Version {
     pub content: Content,
 }
 
-/// An operation whose version was overwritten. It is remembered so that its twin, which a retry minted on a
+/// An operation whose version was overwritten. It is remembered so that its duplicate, which a retry minted on a
 /// disconnected node, does not bring the value back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OverwrittenOperation {
@@ -146,7 +147,7 @@ impl Object {
 }
 
 impl Version {
-    /// Identifies the operation together with its content; `None` without an operation id. Twins have the same
+    /// Identifies the operation together with its content; `None` without an operation id. Duplicates have the same
     /// fingerprint. The content is included so that a client that uses one id for two different writes loses neither.
     pub fn fingerprint(&self) -> Option<u64> {
         if self.is_stripped() { stripped_fingerprint(&self.op_id) } else { fingerprint(&self.op_id, &self.content) }
@@ -166,7 +167,7 @@ impl Version {
         !(self.op_id.is_none() && self.is_state())
     }
 
-    /// Whether it is the delete of a counter, set or map. Its bytes say what was removed.
+    /// Whether it is the delete of a counter, set or map. Its bytes record what was removed.
     pub fn is_emptied(&self) -> bool {
         self.expires == EXPIRES_EMPTIED
     }
@@ -230,10 +231,10 @@ pub fn fingerprint(op_id: &OpId, content: &Content) -> Option<u64> {
 impl Object {
     /// The versions that a read at the clock `now` returns, in the order of their dots; none if the key is not found.
     ///
-    /// Of twins only one is returned, expired values and tombstones are not, and where the last writer wins, concurrent
-    /// older versions are not. All of them are still stored and covered by the read's context. Dropping them while
-    /// merging would lose data: a version that loses to one sibling may win over another, and a single wrong clock would
-    /// expire values everywhere.
+    /// Of duplicates only one is returned, expired values and tombstones are not, and where the last writer wins,
+    /// concurrent older versions are not. All of them are still stored and covered by the read's context. Dropping them
+    /// while merging would lose data: a version that loses to one sibling may win over another, and a single wrong
+    /// clock would expire values everywhere.
     pub fn present(&self, rule: ConflictRule, now: u64) -> impl Iterator<Item = &Version> + Clone {
         let winner = match rule {
             ConflictRule::Siblings | ConflictRule::Strong => None,
@@ -277,7 +278,7 @@ impl Object {
         self.versions.iter_mut().filter(is_due).map(|version| version.expires = expires).count() > 0
     }
 
-    /// Twins may expire at different times, so expired ones do not count.
+    /// Duplicates may expire at different times, so expired ones do not count.
     fn is_first_duplicate(&self, version: &Version, now: u64) -> bool {
         if self.versions.len() < 2 {
             return true;

@@ -1,5 +1,6 @@
-//! Watches: each node logs its latest writes ([`log`]), and a client merges the logs of all nodes into one stream
-//! ([`Merger`]). `docs/concepts/protocol.md`, "Watching", explains the rules. The paper has no counterpart.
+//! Watches, which stream every write to a client. Each node keeps an in-memory log of its recent writes ([`log`]), and
+//! the client merges the logs of all nodes into one ordered stream ([`Merger`]). `docs/concepts/protocol.md`,
+//! "Watching", explains the rules. The Dynamo paper has no counterpart.
 
 mod announcement;
 mod cursor;
@@ -33,7 +34,7 @@ pub struct StoredChange {
     pub value: Option<Bytes>,
     pub clock: u64,
     pub expires: u64,
-    /// The same on every node.
+    /// Identifies the change. It is the same on every node.
     pub id: u64,
     /// Not 0 in a strong bucket: a majority must have the change with the same ballot.
     pub ballot: u64,
@@ -90,7 +91,7 @@ pub struct Page {
     pub writes_ended: u64,
     /// See [`has_view_fence`].
     pub has_view_fence: bool,
-    /// Leaving members that have handed everything over or were replaced. They may be switched off.
+    /// Leaving members that have handed off all their data or were replaced. They may be switched off.
     pub departed: Vec<NodeIndex>,
     /// See [`has_primary_moved`].
     pub has_primary_moved: bool,

@@ -1,12 +1,12 @@
-//! Ids of calls to replicas and other nodes. A call id encodes its operation, the replica in the operation's preference
-//! list, and what was asked, so that an answer finds its operation without a lookup table. It also contains a serial
-//! number that is not reused while an operation can live, so a late, duplicated or forged answer matches no operation
-//! and has no effect.
+//! IDs for the coordinator's calls to replicas and other nodes. A call ID encodes its operation, the replica's position
+//! in the operation's preference list, and the kind of request, so a response finds its operation without a lookup
+//! table. It also contains a serial number that is not reused during the lifetime of an operation, so a late,
+//! duplicated or forged response matches no operation and has no effect.
 
 use crate::quorum::ReplicaIndex;
 
-/// Most operations that one coordinator can have in flight: what fits the bits of a call id. A worker is overloaded
-/// long before.
+/// The maximum number of operations that one coordinator can have in flight, limited by the bits of a call ID. A worker
+/// is overloaded long before that.
 pub(super) const SLOTS_MAX: usize = 1 << SLOT_BITS;
 
 const ASK_BITS: u32 = 1;

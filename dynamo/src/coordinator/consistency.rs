@@ -1,5 +1,5 @@
-//! Resolves a consistency, or explicit r, w and n, to numbers: how many owners an operation uses, and how many of them
-//! must answer.
+//! Resolves a consistency level, or explicit `r`, `w` and `n`, to numbers: how many owners (replicas) an operation
+//! uses, and how many of them must respond.
 
 use alloc::format;
 
@@ -30,7 +30,7 @@ pub(super) struct ResolvedConsistency {
     pub(super) write: RequiredReplies,
     /// Whether fallbacks count like owners: consistency `available`.
     pub(super) is_sloppy: bool,
-    /// Whether the owners decide on one value: in a strong bucket.
+    /// Whether the owners agree on one value by Paxos, as they do in a strong bucket.
     pub(super) is_strong: bool,
     /// Whether what a read returns must be on a majority before the reply.
     pub(super) is_atomic: bool,
@@ -153,7 +153,7 @@ mod tests {
         operation::{Consistency, ErrorCode},
     };
 
-    /// The resolved numbers for a key with so many owners.
+    /// The resolved numbers for a key with this many owners.
     fn resolve(level: Option<Level>, [r, w, n]: [u8; 3], owners: usize) -> Result<(usize, u8, u8), ErrorCode> {
         let bucket = BucketProperties { r: 1, w: 3, ..BucketProperties::default() };
         let consistency = ResolvedConsistency::resolve(&Consistency { level, r: r.into(), w: w.into(), n }, &bucket, 3)

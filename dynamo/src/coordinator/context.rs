@@ -1,5 +1,6 @@
-//! What all stages of an operation work with: the state that the operations of a coordinator share, the part of an
-//! operation's own state that does not depend on its stage, and what an operation can do next.
+//! State and types that all stages of an operation use: the state shared by a coordinator's operations ([`Shared`]),
+//! the part of one operation's state that is the same in every stage ([`OperationState`]), and the transitions with
+//! which a stage continues or ends its operation ([`Transition`]).
 
 use alloc::{boxed::Box, collections::BTreeMap, sync::Arc, vec, vec::Vec};
 
@@ -29,11 +30,11 @@ use crate::{
     version::Dot,
 };
 
-/// Partitions whose fallbacks are cached, at a little more than 28 bytes each: all partitions of a layout of some dozen
-/// nodes.
+/// The maximum number of partitions whose fallbacks are cached, at a little over 28 bytes each. This covers all
+/// partitions of a ring with a few dozen nodes.
 const PARTITIONS_CACHED_MAX: usize = 16_384;
 
-/// A layout that has not arrived is requested again after so many milliseconds: a few round trips.
+/// A layout that has not arrived is requested again after this many milliseconds: a few round trips.
 const FETCH_AGAIN_MS: u64 = 200;
 
 #[derive(Debug)]
@@ -55,7 +56,7 @@ pub(super) struct Shared {
     /// By partition: its fallbacks while the set of unreachable nodes stays the same. Without this cache, every write
     /// to a partition without a reachable fallback would search the whole layout.
     pub(super) fallbacks: BTreeMap<u32, Vec<NodeIndex>>,
-    /// Views that are newer than what the newest layout says.
+    /// Partition views that are newer than those in the newest layout.
     pub(super) newer_views: ViewCache,
     /// The epoch of the layout that was requested last, and when.
     requested_layout: (u64, Tick),

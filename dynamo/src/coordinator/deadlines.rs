@@ -1,7 +1,7 @@
-//! The coordinator's timers: a heap of ticks whose entries are not removed when their operation ends. Nearly all
-//! operations have the same timeout, so an entry is pushed at the bottom and stays there (no sifting), and its
-//! operation ends long before its tick. Dead entries are swept out when they outnumber the living ones, so memory
-//! follows the operations in flight and not the request rate times the timeout.
+//! The coordinator's timers: a min-heap of deadlines with lazy deletion. Nearly all operations have the same timeout,
+//! so a new entry stays at the bottom of the heap (no sifting), and its operation ends long before it is due. The
+//! entries of finished operations ("dead" entries) are purged when they outnumber the others, so memory is proportional
+//! to the operations in flight rather than to the request rate times the timeout.
 
 use alloc::collections::BinaryHeap;
 use core::cmp::Reverse;
@@ -9,7 +9,7 @@ use core::cmp::Reverse;
 use super::call::Calls;
 use crate::tick::Tick;
 
-/// Fewer dead entries than this are not worth a sweep: a page of memory or two.
+/// Fewer dead entries than this are not worth purging: they take a page or two of memory.
 const DEAD_MIN: usize = 256;
 
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(super) struct Deadlines {
 }
 
 impl Deadlines {
-    /// Adds a timer for the operation of `calls`, which may have several. `alive` says which operations still exist,
+    /// Adds a timer for the operation of `calls`, which may have several. `alive` reports which operations still exist,
     /// `living` how many entries they can have together.
     pub(super) fn push(&mut self, due: Tick, calls: Calls, living: usize, alive: impl Fn(Calls) -> bool) {
         if self.heap.len() > 2 * living + DEAD_MIN {

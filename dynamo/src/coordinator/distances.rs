@@ -1,5 +1,5 @@
-//! Round-trip times to the other nodes, as the driver measures them. They affect only timers and which replicas are asked
-//! first, never which answers count.
+//! Tracks the measured round-trip times to other nodes. They affect only timers and which replicas are asked first,
+//! never which responses count toward a quorum.
 
 use alloc::{vec, vec::Vec};
 

@@ -1,4 +1,5 @@
-//! The errors of operations: each says what happened, whether anything may have been applied, and what to do.
+//! Builds the errors that the coordinator returns to clients. Each error states what happened, whether anything may
+//! have been applied, and what to do next.
 
 use alloc::{format, string::String};
 
@@ -9,15 +10,15 @@ use crate::{
     replica::ReplicaReply,
 };
 
-/// How long a client that was refused because of load should wait, in milliseconds: the time of a few batches, so that
-/// the queue is shorter when it tries again.
+/// How long a client should wait after it was rejected because of overload. This is the time of a few batches, so that
+/// the queue is shorter when it retries.
 const OVERLOAD_RETRY_AFTER_MS: u32 = 20;
 
-/// The most specific reason so far why replicas failed or refused.
+/// The most specific reason so far why replicas failed or rejected a request.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct FailureReason {
     code: Option<ErrorCode>,
-    /// The owners that have no space.
+    /// The owners that are out of disk space.
     full: ReplicaSet,
 }
 
@@ -28,7 +29,8 @@ impl FailureReason {
         }
     }
 
-    /// Full owners are the reason only if the others are no quorum. Otherwise the client should wait for those.
+    /// Records a replica's error. Full disks count as the reason only if the other owners cannot form a quorum.
+    /// Otherwise the client should wait for those owners.
     pub(super) fn add_of(&mut self, replica: ReplicaIndex, code: ErrorCode, quorums: &Quorums) {
         if code == ErrorCode::StorageFull && !quorums.fallbacks().contains(replica) {
             self.full.insert(replica);
@@ -39,7 +41,8 @@ impl FailureReason {
         self.add(code);
     }
 
-    /// Whether the pending replies decide if lack of space is the reason. A lost operation waits for them.
+    /// Whether the pending replies determine if lack of disk space is the reason. An operation that can no longer reach
+    /// its quorum waits for them.
     pub(super) fn depends_on(self, pending: ReplicaSet, quorums: &Quorums) -> bool {
         !self.full.is_empty()
             && self.code.is_none_or(|known| weight(known) < weight(ErrorCode::StorageFull))
@@ -53,7 +56,7 @@ impl FailureReason {
     }
 }
 
-/// Whether the other owners are no quorum.
+/// Whether no quorum is possible without these owners.
 fn is_needed(owners: ReplicaSet, quorums: &Quorums) -> bool {
     quorums.verdict(ReplicaSet::NONE, owners.union(quorums.fallbacks())) == Verdict::Lost
 }
@@ -123,7 +126,7 @@ pub(super) struct QuorumFailure<'r> {
 }
 
 impl QuorumFailure<'_> {
-    /// So many replicas failed that the quorum can't be reached any more.
+    /// Too many replicas have failed for the quorum to be reached.
     pub(super) fn lost(&self) -> Failure {
         self.lost_where("try again later or use a lower consistency level")
     }

@@ -1,11 +1,11 @@
-//! Forwards an operation to another node, because this one owns its key under no active configuration. An operation is
-//! forwarded at most once, so any node accepts any request and none circulates. The owners may have changed without
-//! this node's knowledge: then the node it asks does nothing and reports the current owners. At consistency
-//! `available`, when no owner can be reached, the operation goes to the first live fallback; if that is this node, it
-//! is coordinated here.
+//! Forwards an operation to another node when this node is not an owner (replica) of its key. An operation is forwarded
+//! at most once, so any node can accept any request and no request loops. If the owners have changed without this
+//! node's knowledge, the target does nothing and reports the current owners. At consistency `available`, if no owner is
+//! reachable, the operation goes to the first live fallback, which may be this node.
 //!
-//! An owner with a slow disk also forwards writes, to an owner with a faster one, and coordinates them itself if no
-//! such owner accepts them. Likewise an owner forwards unrouted writes to the owners before it in the preference list.
+//! An owner forwards writes in two cases. If its disk is slow, it forwards them to an owner with a faster one. If the
+//! client chose it without knowing the ring (an *unrouted* write), it forwards them to the owners that precede it in
+//! the preference list. In both cases it coordinates the write itself if no such owner accepts it.
 
 use alloc::boxed::Box;
 
@@ -24,10 +24,11 @@ use crate::{
     quorum::{CONFIGURATIONS_MAX, ReplicaIndex, ReplicaSet},
 };
 
-/// Most owners that are taken over from a refusal: as many as all configurations that can be active have.
+/// The maximum number of owners that are taken from a rejection: enough for all configurations that can be active at
+/// once.
 const OWNERS_FOLLOWED_MAX: usize = CONFIGURATIONS_MAX * REPLICAS_MAX as usize;
 
-/// The next node to carry out an operation.
+/// The next node to execute an operation.
 enum ForwardTarget {
     /// Another one, to which the operation was forwarded.
     Other,
@@ -197,8 +198,8 @@ impl ForwardStage {
         }
     }
 
-    /// Whether another node may carry out what one has refused. A full node's disk is idle and so looks fastest, but
-    /// an owner that has space can coordinate the write itself.
+    /// Whether another node may execute what one has refused. A full node's disk is idle and so looks fastest, but an
+    /// owner that has space can coordinate the write itself.
     fn may_go_elsewhere(&self, failure: &Failure) -> bool {
         let is_full = failure.code == ErrorCode::StorageFull && !failure.maybe_applied;
         has_done_nothing(failure) || is_full && (self.can_coordinate || !self.untried.is_empty())

@@ -1,4 +1,4 @@
-//! Coordinates reads (paper, section 4.5): quorum reads, hedged requests and read repair. Start at `get.rs`.
+//! Coordinates reads (Dynamo paper, section 4.5): quorum reads, hedged requests and read repair. Start at `get.rs`.
 
 pub(super) mod digest_sample;
 pub(super) mod get;

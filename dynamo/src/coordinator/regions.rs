@@ -1,8 +1,9 @@
-//! The coordinator's part in replication between regions ([`control::regions`]).
+//! The coordinator's part in cross-region replication ([`control::regions`]).
 //!
-//! Replicas report their term with every answer. A strong operation, or a write at `each_quorum`, succeeds only if no
-//! replica has reported a later term than the one in which it began. A pass gives its term to a majority before it reads
-//! them, so it sees every such operation that succeeds in an earlier term.
+//! Every phase of a change to the regions, such as promoting a new primary, has a number called its *term*. Replicas
+//! report their term in every response. A strong operation, or a write at `each_quorum`, succeeds only if no replica
+//! has reported a later term than the one in which it began. A cross-region sync stores its term on a majority of the
+//! owners before it reads from them, so it sees every such operation that succeeds in an earlier term.
 
 use alloc::boxed::Box;
 

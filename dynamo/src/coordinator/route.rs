@@ -1,5 +1,6 @@
-//! The route of one operation: its view, and its preference list, which holds the owners that it uses and the fallbacks
-//! for those that fail.
+//! The route of one operation: the nodes that it uses, and under which view. The nodes form its preference list, which
+//! contains the key's owners and the fallbacks for those that fail. The *view* identifies the partition's active
+//! configurations (sets of owners): normally one, and several while the partition moves.
 
 use alloc::vec::Vec;
 
@@ -87,7 +88,7 @@ impl Route {
         Ok(route)
     }
 
-    /// Whether a route has room for all configurations that are active under a view.
+    /// Whether a route can hold all configurations that are active under a view.
     pub(super) fn are_few(ring: &Ring, id: &Id, view: &View) -> Result<bool, LookupError> {
         let mut counted = in_use(ring, id, view).take(CONFIGURATIONS_MAX + 1);
         let count = counted.try_fold(0, |count, configuration| configuration.map(|_| count + 1))?;
@@ -166,7 +167,7 @@ impl Route {
         others.sort_by_key(|node| (distance(*node), me.map(|me| node.0.wrapping_sub(me.0))));
     }
 
-    /// The replica index of a node. The node is added if it has none and there is room.
+    /// The replica index of a node. The node is added if it has none and the route is not full.
     fn replica_of(&mut self, node: NodeIndex) -> Option<ReplicaIndex> {
         let known = self.nodes[..usize::from(self.count)].iter().position(|&used| used == node);
         let replica = ReplicaIndex::new(known.unwrap_or(usize::from(self.count)))?;
@@ -210,7 +211,7 @@ impl Route {
         Some(replica)
     }
 
-    /// Adds a node that a peer reported as an owner, if it is not in use yet and there is room.
+    /// Adds a node that a peer reported as an owner, if it is not in use yet and the route is not full.
     pub(super) fn add(&mut self, node: NodeIndex) -> Option<ReplicaIndex> {
         if self.uses(node) { None } else { self.replica_of(node) }
     }
@@ -290,7 +291,7 @@ impl Route {
         self.quorums(RequiredReplies::Majority, false, false)
     }
 
-    /// The quorums of an operation that needs so many answers from the owners of each active configuration, or from
+    /// The quorums of an operation that needs this many answers from the owners of each active configuration, or from
     /// this node if it coordinates as a fallback. A configuration whose owners were all force-removed is left out.
     fn quorums(&self, required: RequiredReplies, is_sloppy: bool, is_newest_only: bool) -> Result<Quorums, Failure> {
         // A sloppy quorum gives no guarantee that a majority could preserve.

@@ -1,4 +1,5 @@
-//! The stages of an operation. Each takes only the inputs that it waits for; every other one is unmatched.
+//! Lists the stages that an operation can be in, and dispatches inputs to the current one. A stage handles only the
+//! inputs that it is waiting for, and reports any other as unmatched.
 
 use super::{
     ForwardFailed, PeerCallResult,
@@ -33,20 +34,21 @@ pub(super) struct PendingOperation {
 pub(super) enum Stage {
     /// Reads: a get, or the read before a delete; after the reply, read repair.
     Read(ReadStage),
-    /// Determines what a put without a context replaces.
+    /// Reads from a majority before a write, for example to find the versions that a put without a context must
+    /// replace.
     CatchUp(CatchUpStage),
     Write(WriteStage),
     /// Writes what an atomic read has found to the owners that lack it.
     WriteBack(WriteBackStage),
-    /// Has the owners decide, in a strong bucket.
+    /// Runs Paxos among the owners, in a strong bucket.
     PaxosRound(PaxosRound),
     Forward(ForwardStage),
-    /// Waits for a layout, with the version it has minted, if any.
+    /// Waits for a missing layout, keeping the version that the operation has already created, if any.
     AwaitingLayout(Option<MintedWrite>),
 }
 
 impl PendingOperation {
-    /// A replica, here or at a peer, has answered, or will not.
+    /// Handles the response of a local or remote replica, or the failure of the call.
     pub(super) fn on_answer(&mut self, call: CallId, result: PeerCallResult, shared: &mut Shared) -> Transition {
         let (replica, ask, state) = (call.replica(), call.ask(), &mut self.state);
         match &mut self.stage {
@@ -60,7 +62,7 @@ impl PendingOperation {
         }
     }
 
-    /// This node has minted the version, and commits it now.
+    /// This node's replica has created (minted) the new version, and is now committing it.
     pub(super) fn on_minted(&mut self, minted: Minted, shared: &mut Shared) -> Transition {
         match &mut self.stage {
             Stage::Write(write) => write.on_minted(minted, &mut self.state, shared),

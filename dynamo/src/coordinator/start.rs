@@ -1,13 +1,14 @@
-//! Starts operations, in this order: check the request, resolve its consistency, determine its route, begin its first
-//! stage.
+//! Starts and restarts operations. Starting one means validating the request, resolving its consistency level, choosing
+//! its replicas and beginning its first stage.
 //!
-//! An operation starts again when its view is old (`docs/concepts/protocol.md`, "Views and configurations"). A replica with a
-//! newer view refuses it and reports that view; the operation adopts the view and starts with new call ids, because what
-//! was acknowledged under the old view no longer counts. A version that was already minted is kept: its record is sent
-//! to the owners under the new view, and no second version is minted.
+//! Every call to a replica carries a *view*, which identifies the sets of owners that the coordinator assumes
+//! (`docs/concepts/protocol.md`, "Views and configurations"). A replica with a newer view rejects the call and returns
+//! that view. The operation then adopts it and restarts with new call IDs, because acknowledgments under the old view
+//! no longer count. If the operation has already created a version, it resends that record under the new view instead
+//! of creating a second one.
 //!
-//! A view names configurations only by their epochs. Their owners are in the decided layouts, and if this node lacks one
-//! of those, the operation waits for it.
+//! A view identifies sets of owners only by the epochs of the layouts that list them. If this node lacks one of those
+//! layouts, the operation waits for it.
 
 use alloc::boxed::Box;
 
@@ -48,9 +49,8 @@ use crate::{
     version::{Content, put::ReadContext},
 };
 
-/// How often an operation may restart. Its view is newer each time. This allows for as many configurations as can be
-/// active at once to begin and to be retired one by one, which is more than an operator can commit during one
-/// operation.
+/// The maximum number of restarts of an operation, each under a newer view. This lets the maximum number of active
+/// configurations be added and then retired one by one, which is more than an operator can commit during one operation.
 const RESTARTS_MAX: u8 = 2 * CONFIGURATIONS_MAX as u8;
 
 #[derive(Debug)]
@@ -63,8 +63,8 @@ pub(super) struct Request {
     pub(super) now_wall_ms: u64,
 }
 
-/// Starts a client's operation in a free slot, while so many other clients are `waiting`. After an error nothing was
-/// done, and the slot is still free.
+/// Starts a client's operation in a free slot. `waiting` is the number of other clients that await a reply. After an
+/// error nothing was done, and the slot is still free.
 pub(super) fn begin(
     request: Request,
     slot: usize,
@@ -95,7 +95,7 @@ pub(super) fn begin(
     }
     let can_have_limit = !consistency.is_strong && Attempt::applies_to(&operation.action);
     let attempt = if can_have_limit && attempt.has_limit() { attempt } else { Attempt::default() };
-    // Its client may have given up and retried it elsewhere, and no limit would tell.
+    // Its client may have given up and retried it elsewhere, and no clock limit would reveal that.
     if can_have_limit && !attempt.has_limit() && shared.absences.backlog_ms(shared.now) >= deadline.since(shared.now) {
         return Err(failure::stalled());
     }
@@ -212,7 +212,8 @@ fn order_readers(state: &mut OperationState, shared: &Shared) {
 
 /// Coordinates the operation here, or forwards it to the node that should.
 fn first_stage(state: &mut OperationState, shared: &mut Shared) -> Result<Stage, Failure> {
-    // Only its caller may repeat a write with a limit, because only a retry can fence off the attempt in doubt.
+    // Only its caller may repeat a write with a limit, because only a retry can set a write fence against the attempt
+    // in doubt.
     if state.maybe_applied && state.attempt.has_limit() {
         return Err(failure::in_doubt());
     }
@@ -326,7 +327,7 @@ fn catch_up_and_write(mut write: Write, state: &mut OperationState, shared: &mut
     };
     write.fencing.may_catch_up_later =
         may_catch_up && state.may_mint_again(shared) && awaits_peer() && !shared.trusts_itself(state);
-    // A new sibling has no context that would bring the fence, and a late attempt here could replace it.
+    // A new sibling has no context that would bring the write fence, and a late attempt here could replace it.
     let needs_fence = write.basis == MintBasis::Beside && state.attempt.has_limit();
     if (lacks_history || needs_fence || write.basis == MintBasis::Local)
         && state.route.must_catch_up(&state.consistency, lacks_history || shared.may_have_missed_writes(state))

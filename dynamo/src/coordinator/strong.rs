@@ -1,5 +1,5 @@
 //! Coordinates operations on strong (linearizable) keys with single-key Paxos, like Cassandra's lightweight
-//! transactions. The paper has no counterpart. Start at `paxos_round.rs`.
+//! transactions. The Dynamo paper has no counterpart. Start at `paxos_round.rs`.
 
 pub(super) mod lock_queue;
 pub(super) mod paxos_round;

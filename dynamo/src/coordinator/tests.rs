@@ -1,4 +1,5 @@
-//! Transcripts of the coordinator's inputs and effects, one rule of the protocol at a time.
+//! Test harness for the coordinator. Each test in the submodules feeds it inputs and checks the resulting effects, for
+//! one rule of the protocol at a time.
 
 use alloc::{format, string::ToString, sync::Arc, vec, vec::Vec};
 

@@ -1,9 +1,10 @@
-//! Caches views of partitions that are newer than what the newest layout says: from this node's own rows, and from
-//! replicas that refused an operation because its view was old. While no partition moves the cache is empty, and
-//! nothing is looked up.
+//! A cache of partition views that are newer than those in the newest layout. A *view* identifies a partition's active
+//! sets of owners, and changes as the partition moves. Entries come from this node's own partition metadata, and from
+//! replicas that rejected an operation because its view was outdated. While no partition moves, the cache is empty and
+//! lookups are skipped.
 //!
-//! The cache is not authoritative: a missing entry costs an operation one round trip, after which the replica with the
-//! newer view has reported it. Only the replicas of a partition ever raise its view by themselves.
+//! The cache is not authoritative: a missing entry costs an operation one round trip, in which a replica reports the
+//! newer view. Only a partition's replicas ever advance its view on their own.
 
 use alloc::collections::BTreeMap;
 
@@ -12,8 +13,8 @@ use crate::{
     ring::Ring,
 };
 
-/// Most views kept: 3 MB of memory, and more moving partitions than one coordinator usually meets. Above it the first
-/// is dropped, and learned again when it is needed.
+/// The maximum number of cached views: 3 MB of memory, and more moving partitions than one coordinator usually
+/// encounters. Beyond it, the first entry is dropped, and learned again when it is needed.
 const VIEWS_MAX: usize = 65_536;
 
 #[derive(Debug, Default)]

@@ -1,5 +1,5 @@
-//! Coordinates writes (paper, sections 4.5 and 4.6): sloppy quorums, hints, and the read that precedes some puts. Start
-//! at `put.rs`.
+//! Coordinates writes (Dynamo paper, sections 4.5 and 4.6): sloppy quorums, hints, and the read that precedes some
+//! puts. Start at `put.rs`.
 
 pub(super) mod absences;
 pub(super) mod catch_up;

@@ -1,8 +1,10 @@
-//! Lets a removal cancel all attempts of an update, including one that a crashed node has not replicated yet.
+//! Lets a removal from a counter, set or map cancel all attempts of a retried update, including an attempt that a
+//! crashed node has not replicated yet.
 //!
-//! A retry leaves a [`Note`] in each field that it adds to. A removal flags the field's notes, and a flagged note cancels
-//! whatever its operation has added there. The dot of a first attempt is in its mark, and that of a retry in its note.
-//! Cancellation happens when a field is read, so the join knows nothing of it, and forgetting a note loses no update.
+//! A retry leaves a [`Note`] with its operation ID in each field that it adds to. A removal flags the field's notes,
+//! and a flagged note cancels whatever any attempt of that operation has added to the field. A retry's entries are
+//! identified by its note, and a first attempt's by its *mark* (the state's record of that client's latest operation).
+//! Cancellation is evaluated when a field is read, so merging is unaffected, and discarding a note loses no update.
 
 use alloc::{borrow::Cow, collections::BTreeSet, vec::Vec};
 

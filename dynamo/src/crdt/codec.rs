@@ -1,5 +1,6 @@
-//! The bytes of states and updates. Equal states have equal bytes.
-//! `docs/reference/data-type-format.md` defines them. Lists strictly ascend, and numbers have their shortest form.
+//! Encodes and decodes the states and updates of counters, sets and maps, in the format defined by
+//! `docs/reference/data-type-format.md`. The encoding is canonical: lists are strictly ascending and numbers use their
+//! shortest form, so equal states have equal bytes.
 
 use alloc::vec::Vec;
 
@@ -15,10 +16,10 @@ use crate::{
     version::{self, Actor, STATE_MAGICS},
 };
 
-/// Begins a state in the first format, the only one that clients get.
+/// The prefix of a state in the first format, which is the only one that clients receive.
 pub const MAGIC: [u8; 8] = STATE_MAGICS[0];
 
-/// A stored value as clients get it, if that differs.
+/// Converts a stored value to the format that clients receive; `None` if it needs no conversion.
 pub fn for_clients(value: &Bytes) -> Option<Bytes> {
     let state = value.starts_with(&STATE_MAGICS[1]).then(|| State::decode(value))??;
     Some(state.for_clients().encode().into())

@@ -1,5 +1,6 @@
-//! What a plain put or delete leaves of the states that it replaces: their join, cleared. Without it, a concurrent update
-//! would bring their content back.
+//! Handles a plain put or delete that overwrites a counter, set or map. The write keeps the merged CRDT state of the
+//! versions that it replaces, with the content cleared. Without that record of the removal, a concurrent update would
+//! resurrect the old content.
 
 use alloc::{string::ToString, vec::Vec};
 

@@ -1,11 +1,13 @@
-//! How long a state remembers attempts (`docs/design/data-types.md`, "Forgetting attempts").
+//! Decides when a counter, set or map may discard the entries with which it deduplicates retries
+//! (`docs/design/data-types.md`, "Forgetting attempts").
 //!
-//! Time alone cannot decide that: a crashed owner may hold a first attempt for days. An attempt is *settled* once all
-//! owners have it, none has another that it has not met ([`Checkpoint`]), and its client has had time to retry. Only then
-//! is it forgotten. A *watermark* records how far, so that an even later retry is refused instead of counted again.
+//! Age alone is not a safe criterion, because a crashed owner may hold an update's first attempt for days. An attempt
+//! is discarded only once it is *settled*: all owners have it, none has a concurrent attempt that is still unmerged
+//! ([`Checkpoint`]), and its client has had time to retry. A *watermark* records the time up to which attempts were
+//! discarded, so that an even later retry is rejected instead of counted twice.
 //!
-//! The stored format has no fields for this, so ticks are times ([`super::time`]), and the watermark is the mark of a
-//! reserved lane.
+//! The stored format has no dedicated fields for this. The state's update counter (`tick`) therefore holds a time
+//! ([`super::time`]), and the watermark is stored as the latest operation of a reserved client ID (a *lane*).
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +29,8 @@ use crate::{
     operation::{ErrorCode, Failure},
 };
 
-/// The sequence of every operation that is derived from an idempotency key. Clients number theirs from the next.
+/// The sequence number of every operation that is derived from an idempotency key. Clients number their own operations
+/// from the next one.
 pub const IDEMPOTENT_SEQUENCE: u64 = 1;
 
 /// An idempotency key is kept this long, unless [`Bounds::keys`] later ones arrive first.
@@ -36,13 +39,14 @@ const KEY_WINDOW_MS: u64 = 30_000;
 /// Clients up to 0.3.0 are not protected by the watermark, so the notes of their retries are kept this much longer.
 const OLD_CLIENT_WINDOW_MS: u64 = 60_000;
 
-/// A checkpoint says nothing about other regions, so their attempts are left to them for this long.
+/// A checkpoint does not cover other regions, so their attempts are left to them for this long.
 pub(super) const OTHER_REGION_WINDOW_MS: u64 = 86_400_000;
 
-/// The lane whose sequence is the watermark.
+/// The reserved lane whose sequence number stores the watermark.
 const WATERMARK_LANE: u64 = u64::from_be_bytes(*b"\0forgot\0");
 
-/// The room for the notes of retries, and again for those of idempotency keys. Only bulk updates fill it.
+/// The space for the notes (deduplication entries) of retries. Those of idempotency keys get the same amount again.
+/// Only bulk updates fill it.
 const NOTES_BYTES_MAX: usize = 512 << 10;
 
 /// The approximate size of an encoded note, without the name of its field.
@@ -59,7 +63,7 @@ pub struct Bounds {
     pub settled_notes: usize,
     /// The same for the notes of idempotency keys, and for those of retries if there are other regions.
     pub notes: usize,
-    /// Most lanes, and most retries, whether settled or not.
+    /// The maximum number of lanes, and likewise of retries, whether settled or not.
     pub attempts_max: usize,
     /// Later idempotency keys that a key outlasts.
     pub keys: usize,
@@ -83,7 +87,7 @@ pub struct Retention {
     pub poll_age_ms: u64,
     /// The ring's id, if it is one of several regions.
     pub region: Option<u64>,
-    /// The clock at which the first attempt in doubt was sent; 0 if the client does not say.
+    /// The clock at which the first attempt in doubt was sent; 0 if the client does not report it.
     pub since: u64,
     pub has_idempotency_key: bool,
 }
@@ -172,7 +176,7 @@ impl Attempt {
 
 impl State {
     /// The size that counts toward the limit: as clients get it, but with no more attempts than a quiet key has. The
-    /// others must neither be evicted to make room, nor block the updates that let them settle.
+    /// others must neither be evicted to free space, nor block the updates that let them settle.
     pub(crate) fn limited_bytes(&self, bounds: Bounds) -> u64 {
         let (mut shown, mut retries) = (self.for_clients(), 0);
         shown.marks.truncate(bounds.marks);
@@ -184,8 +188,8 @@ impl State {
         shown.encode().len() as u64
     }
 
-    /// Refuses a retry that this state does not recognize, if it may have forgotten an earlier attempt or has no room for
-    /// this one. Clients up to 0.3.0 do not say when they began, and are never refused.
+    /// Refuses a retry that this state does not recognize, if it may have forgotten an earlier attempt or has no space
+    /// for this one. Clients up to 0.3.0 do not report when they began, and are never refused.
     pub(super) fn admit_retry(&self, attempt: &Attempt, is_full: bool) -> Result<(), Failure> {
         let Retention { since, has_idempotency_key, .. } = attempt.retention;
         if since == 0 || has_idempotency_key || bug::is_on(Bug::ForgottenRetryApplied) {
@@ -201,7 +205,7 @@ impl State {
         Err(Failure { retryable: false, maybe_applied: true, ..Failure::new(ErrorCode::Unavailable, message) })
     }
 
-    /// Whether the pool of a retry has no room for it.
+    /// Whether the pool of a retry has no space for it.
     pub(super) fn is_full(&self, attempt: &Attempt) -> bool {
         let (mut retries, bounds) = (self.noted(Pool::of(attempt.operation), attempt), attempt.retention.bounds);
         let fills =

@@ -1,11 +1,12 @@
-//! The state of a key: the join of the states among its versions.
+//! Computes the current state of a counter, set or map by merging the CRDT states in all of its key's concurrent
+//! versions.
 //!
-//! A TTL is for the whole key. An expired version takes part in the join if a live one was born before it expired, or is
-//! related to it, because then a concurrent update has extended the key's life. Otherwise it belongs to an earlier life,
-//! and is ignored.
+//! A TTL applies to the whole key. An expired version is still merged if a live version's state was created before it
+//! expired, or shares a writer with it, because a concurrent update has then extended the key's TTL. Otherwise it
+//! belongs to an earlier incarnation of the key, and is ignored.
 //!
-//! A version whose state is empty is stored as expired ([`Version::is_emptied`]), so that reads and reaping treat it like a
-//! tombstone. It always takes part: it says what was removed.
+//! A version whose state is empty is stored as expired ([`Version::is_emptied`]), so that reads and garbage collection
+//! treat it like a tombstone. It is always merged, because it records what was removed.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -27,7 +28,8 @@ use crate::{
     version::{Actor, Content, Dot, EXPIRES_EMPTIED, Object, Version},
 };
 
-/// Most versions of earlier lives that an update keeps: one for each owner that may have written concurrently.
+/// The maximum number of versions of earlier incarnations that an update keeps: one for each owner that may have
+/// written concurrently.
 const EXPIRED_KEPT: usize = 3;
 
 /// The state of a key at one time.
@@ -40,9 +42,9 @@ pub struct Joined {
     pub clock: u64,
     /// The earliest birth of its live versions. A loaded state has none.
     live_since: Option<u64>,
-    /// Whether the key also has a live value that is no state.
+    /// Whether the key also has a live value that is not a CRDT state.
     has_plain: bool,
-    /// The versions of earlier lives.
+    /// The versions of earlier incarnations.
     expired: Vec<(Version, State)>,
     /// The dots of its versions, or of those that they repeat.
     origins: Vec<Dot>,
@@ -246,8 +248,8 @@ impl Joined {
         Ok(if is_new && clears { updated } else { Updated { kept: self.kept(now), ..updated } })
     }
 
-    /// The versions of earlier lives that may have expired only by this node's clock. However far ahead that is, a version
-    /// has expired for everybody once its whole TTL has passed since the new life began.
+    /// The versions of earlier incarnations that may have expired only by this node's clock. However far ahead that is,
+    /// a version has expired for everybody once its whole TTL has passed since the new incarnation began.
     fn kept(self, now: u64) -> Vec<Version> {
         let Self { state, expired, .. } = self;
         let may_live = |(version, own): &(Version, State)| {

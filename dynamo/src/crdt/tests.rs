@@ -1,4 +1,4 @@
-//! The laws of the join, and what updates, retries and removals make of a value.
+//! Tests for counters, sets and maps: the CRDT merge laws, and the effects of updates, retries and removals.
 
 use std::{format, string::String, vec, vec::Vec};
 
@@ -106,7 +106,7 @@ impl Replica {
     }
 }
 
-/// A replica makes a change in a lane, possibly as a retry, and then hears from another.
+/// A replica makes a change in a lane, possibly as a retry, and then merges another replica's state.
 fn step() -> impl Strategy<Value = (usize, Update, u64, bool, usize)> {
     let name = || (0..3u8).prop_map(|name| Bytes::from(vec![b'a' + name]));
     let of_map = prop_oneof![
@@ -145,7 +145,7 @@ proptest! {
         prop_assert_eq!(join(&a, &a), a);
     }
 
-    /// Increment `n` adds 2^n, so a total says which ones it includes.
+    /// Increment `n` adds 2^n, so a total shows which ones it includes.
     #[test]
     fn a_delete_removes_exactly_the_increments_that_it_has_seen(steps in list((0..3usize, 0..4u8, 0..3usize), 0..50)) {
         let mut all = replicas::<3>(Bounds::DEFAULT);
@@ -317,7 +317,7 @@ fn a_removal_cancels_the_attempts_that_it_has_not_seen() {
             b.change(update.kind, [Change::Clear]).unwrap();
             b.hear(&a);
             b.hear(&c);
-            // Once the attempts have met, no eviction undoes the cancellation.
+            // Once the attempts have been merged, no eviction undoes the cancellation.
             for client in 10..20 {
                 assert_eq!(b.state.kind(), None, "{update:?}");
                 b.try_apply(&of(Kind::Set, Change::Add(text("y"))), lane(client), true).unwrap();
@@ -567,7 +567,7 @@ fn an_expired_state_that_is_joined_brings_its_relatives() {
     let ([mut a, mut b, mut c], mut short, mut long) = (replicas(Bounds::DEFAULT), Object::new(), Object::new());
     increment(&mut short, &mut a, 1, 100, 200);
     increment(&mut long, &mut b, 10, 300, 900);
-    // A node whose clock is behind takes both for one life.
+    // A node whose clock is behind takes both for one incarnation.
     let mut bridge = short.clone();
     bridge.merge(&long);
     increment(&mut bridge, &mut c, 100, 150, 250);
@@ -601,7 +601,7 @@ fn keys_created_apart_share_the_later_expiry_if_their_lives_overlap() {
         long.merge(&short);
         assert_eq!(total_at(&long, 300), Some((Value::Counter(total), 900)));
         assert_eq!(total_at(&long, 900), None);
-        // A third life does not hide the overlap, and an update makes it permanent.
+        // A third incarnation does not hide the overlap, and an update makes it permanent.
         increment(&mut short, &mut a, 100, 310, 800);
         long.merge(&short);
         increment(&mut long, &mut b, 1_000, 320, 0);

@@ -1,8 +1,10 @@
-//! A state's own time, in which its *ticks* date and order the attempts that it remembers.
+//! The monotonic clock inside a counter, set or map. Its timestamps (*ticks*) date and order the write attempts that
+//! the state remembers in order to deduplicate retries.
 //!
-//! It is the replica's time, except that it never goes back: the order of ticks decides which attempt is evicted, and must
-//! not depend on any clock. If a wrong clock has left the ticks far ahead of a replica, the state records the *offset*,
-//! and its time runs on from there. Attempts thus keep aging, without waiting for the clock to catch up.
+//! It follows the replica's time, but never goes backward, because the order of ticks decides which attempt is evicted
+//! and must not depend on any node's clock. If a wrong clock has left the ticks far ahead of a replica's time, the
+//! state records the difference as an *offset*, and its time continues from there. Attempts thus keep aging without
+//! waiting for real time to catch up.
 
 use super::{Dot, State, retention::OTHER_REGION_WINDOW_MS, update::Attempt};
 use crate::{
@@ -11,7 +13,7 @@ use crate::{
     ident::OpId,
 };
 
-/// The lane whose sequence is the offset.
+/// The reserved lane (client ID) whose sequence number stores the offset.
 pub(super) const OFFSET_LANE: u64 = u64::from_be_bytes(*b"\0offset\0");
 
 /// The low bits of a tick identify its region.

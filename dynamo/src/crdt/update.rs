@@ -1,9 +1,12 @@
-//! Applies an update to a state, and counts its increments once however often it is retried.
+//! Applies an update to a counter, set or map, so that its increments count exactly once however often it is retried.
 //!
-//! A state remembers clients, not operations. A client has one update of a key in flight, and `OpId::client` is its *lane*.
-//! A first attempt goes into the writer's share and replaces the lane's mark. A retry may meet a replica that has not seen
-//! the first attempt, so its amounts are kept apart as pending entries, which that attempt's mark cancels when it arrives.
-//! A client leaves a lane after an attempt whose outcome is unknown, so the mark stays until it is forgotten
+//! To deduplicate retries, a state remembers clients rather than operations. A client sends its updates through a
+//! *lane* (`OpId::client`), with at most one update per key in flight, and the state keeps each lane's latest operation
+//! as its *mark*. A first attempt is added to the running total of the replica that applies it (its *share*), and
+//! replaces the lane's mark. A retry may reach a replica that has not seen the first attempt. Its amounts are therefore
+//! kept as separate *pending* entries, which the first attempt's mark cancels when it arrives.
+//!
+//! A client abandons a lane after an attempt whose outcome is unknown, so that mark stays until it is discarded
 //! ([`super::retention`]).
 
 use alloc::{
@@ -28,7 +31,7 @@ use crate::{
     version,
 };
 
-/// Most changes in one update: about as many short members as fit into a state.
+/// The maximum number of changes in one update: about as many short members as fit into a state.
 pub const CHANGES_MAX: usize = 65_536;
 
 /// Changes to one key, applied in order and atomically.
@@ -57,7 +60,7 @@ pub enum Change {
 pub struct Attempt {
     /// The replica's writer, with a counter above all that it has used.
     pub dot: version::Dot,
-    /// Tells the writer from its earlier ones, if the state has none of them. The dot's counter will do.
+    /// Distinguishes the writer from its earlier ones, if the state has none of them. The dot's counter will do.
     pub birth: u64,
     /// [`OpId::NONE`] if the update is never retried.
     pub operation: OpId,
@@ -244,8 +247,8 @@ impl State {
         Dot { writer, seq }
     }
 
-    /// Drops what no longer has an effect: pending retries that a mark cancels or that have a twin, and resets of shares
-    /// that this writer has given up. All writers keep the same twin, or each would drop the other's.
+    /// Drops what no longer has an effect: pending retries that a mark cancels or that have a duplicate, and resets of
+    /// shares that this writer has given up. All writers keep the same duplicate, or each would drop the other's.
     fn drop_idle(&mut self, me: Writer) {
         let is_passive = |entry: &Entry| !matches!(entry.item, Item::Pending { .. } | Item::Reset { .. });
         if self.entries.iter().all(is_passive) {

@@ -1,4 +1,5 @@
-//! What a consumer remembers of its recent reads. Forgetting only repeats a read or an event.
+//! A bounded cache with which a change feed consumer deduplicates its reads and events. Evicting an entry is safe: it
+//! only causes a repeated read or event.
 
 use alloc::collections::BTreeMap;
 use core::mem;

@@ -1,5 +1,6 @@
-//! A consumer's calls. Each node has at most one page and one batch of reads in flight. Nodes whose logs have the same
-//! keys share the reads, and one that lags catches up by skipping what the others have read.
+//! Schedules a change feed consumer's requests to the nodes, and handles their responses. Each node has at most one
+//! request for a log page and one batch of key reads in flight. Nodes whose logs contain the same keys share the reads,
+//! and a node that lags catches up by skipping the keys that were already read through the others.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
@@ -18,13 +19,14 @@ use crate::{
     tick::Tick,
 };
 
-/// How long a node may hold a request while nothing changes. The next pass replaces the request before that.
+/// How long a node may hold a long-poll request while nothing changes. The consumer's next pass over the logs replaces
+/// the request before then.
 const HOLD_MS: u32 = 15_000;
 
 /// How often a pass asks a node whether it has received its partitions.
 const RECEIVING_HOLD_MS: u32 = 250;
 
-/// The entries of one page from every node, so that memory does not grow with the ring.
+/// The maximum number of entries in one page from each node combined, so that memory does not grow with the ring.
 const ENTRIES_MAX: usize = 16_384;
 
 /// Batches of reads in flight. A reply has at most 4 MiB.
@@ -34,7 +36,7 @@ const READS_IN_FLIGHT_MAX: usize = 6;
 const READ_KEYS_MAX: usize = 512;
 const READ_BYTES: usize = 512 << 10;
 
-/// No call begins while this much waits for the application.
+/// No new call starts while this many events or bytes are waiting for the application.
 const OUTPUT_MAX: usize = 2_048;
 const OUTPUT_BYTES_MAX: usize = 2 << 20;
 

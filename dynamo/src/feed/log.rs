@@ -1,7 +1,7 @@
-//! A node's side of the change feed: its messages, which changes it logs, when a reader has missed some, and who owned
-//! a partition earlier. Storage is up to the driver.
+//! The node's side of the change feed. It defines the messages, decides which changes are logged, detects that a reader
+//! has missed entries, and reports a partition's former owners. Storage is left to the caller.
 //!
-//! Each shard of a node has one log for each bucket with a feed, and one for [`ALL_BUCKETS`] if that is enabled.
+//! Each shard of a node's store has one log per bucket with a feed, and one for [`ALL_BUCKETS`] if that is enabled.
 
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 
@@ -28,8 +28,8 @@ pub const PAGE_ENTRIES_MAX: u32 = 4_096;
 pub struct Position {
     /// Counts entries from 1.
     pub index: u64,
-    /// A random number of the process that wrote the entry. Like a term in Raft, it tells the entry from another one
-    /// with the same index, as in an old copy of the data directory.
+    /// A random number of the process that wrote the entry. Like a term in Raft, it distinguishes the entry from
+    /// another one with the same index, as in an old copy of the data directory.
     pub run: u64,
 }
 
@@ -144,7 +144,7 @@ fn is_demoted(bytes: &[u8]) -> bool {
     record::newest_clock(bytes) == Some(DEMOTED_CLOCK) && record::dead_since(bytes).is_some()
 }
 
-/// The digest to log when a record is written or removed; `None` if no read can tell the difference. An entry for a
+/// The digest to log when a record is written or removed; `None` if no read can observe the difference. An entry for a
 /// mere promise, or for reaping a tombstone, would prompt a read that could cause the same change again. A demotion
 /// counts as the removal.
 pub fn logged_digest(before: Option<&[u8]>, after: Option<&[u8]>) -> Option<u64> {

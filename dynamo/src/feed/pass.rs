@@ -1,9 +1,11 @@
-//! Passes: whose logs a consumer must read to their ends before it has caught up, and when it needs a reset instead.
+//! Decides when a change feed consumer has caught up, and when it must instead *reset* (list all keys again). It has
+//! caught up after a *pass*, in which it reads enough owners' logs to their ends.
 //!
-//! A majority of owners that [are complete](crate::peer::PartitionStatus::is_complete) has logged every acknowledged
-//! write, except those to keys that were reaped before a move. All owners of that time have logged the latter, so one
-//! owner of each earlier configuration is enough. While too few owners are complete, a majority of every configuration
-//! since the ring was last stable will do.
+//! Any majority of the owners that [have a complete copy](crate::peer::PartitionStatus::is_complete) of a partition has
+//! logged every acknowledged write, except writes to keys that were purged before the partition moved. All owners at
+//! that time logged those, so it suffices to read one owner from each earlier configuration (set of owners). While too
+//! few owners have a complete copy, the pass instead needs a majority of every configuration since the ring was last
+//! stable.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 use core::mem;
@@ -152,7 +154,7 @@ impl Feed {
 
     /// Adds to the time spent on failing nodes that could avert a reset. Returns whether the wait is over.
     fn wait(&mut self, elapsed_ms: u64) -> bool {
-        // Without room for events, no call is retried.
+        // While the event buffer is full, no call is retried.
         let counted_ms = if self.has_room() { elapsed_ms.min(WAIT_STEP_MS_MAX) } else { 0 };
         let waited_ms = self.head.waited_ms.saturating_add(counted_ms);
         self.token.iter_mut().chain([&mut self.head]).for_each(|token| token.waited_ms = waited_ms);

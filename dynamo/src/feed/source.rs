@@ -1,4 +1,5 @@
-//! One node as a consumer sees it: the entries that were fetched from it, and the calls to it that are in flight.
+//! A change feed consumer's state for one node: the log entries fetched from it, and the calls to it that are in
+//! flight.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -30,7 +31,7 @@ const FAILURES_DOWN: u32 = 8;
 /// unreadable record, or not be in the partition's view yet. Any other owner that gets the change logs it too.
 const READS_MAX: u8 = 3;
 
-/// The keys of the first read, when the size of their values is unknown.
+/// The number of keys in the first batch of reads, when the size of their values is still unknown.
 const FIRST_READ_KEYS: usize = 32;
 
 #[derive(Debug, Default)]

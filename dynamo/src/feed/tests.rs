@@ -1,4 +1,5 @@
-//! One schedule for each rule, on one partition. The simulator runs the consumer against whole clusters.
+//! Tests for the change feed consumer, with one scripted scenario per rule on a single partition. The simulator
+//! additionally tests the consumer against whole clusters.
 
 use alloc::{collections::BTreeMap, sync::Arc, vec, vec::Vec};
 

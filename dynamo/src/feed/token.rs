@@ -1,4 +1,4 @@
-//! The state from which another consumer can continue a feed.
+//! The resume token of a change feed: the state from which another consumer can continue, and its encoding.
 //!
 //! Format, integers big-endian: `"F1" | cluster u128 | generation u64 | bucket u64 | segment u32 u32 | epoch u64 |
 //! takeovers u64 | waited_ms u64 | rule u8 | is_stable u8 | is_syncing u8 | cursors | xxh3-64 of all before it`. A
@@ -26,7 +26,7 @@ pub struct Token {
     /// A hash of the name.
     bucket: u64,
     segment: Segment,
-    /// The configurations that were replaced up to this epoch have nothing more to tell.
+    /// The logs of configurations (sets of owners) that were replaced up to this epoch need not be read any more.
     pub epoch: u64,
     /// See [`Page::takeovers`](super::log::Page::takeovers).
     pub(super) takeovers: u64,

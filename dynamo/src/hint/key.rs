@@ -1,5 +1,5 @@
-//! The keys of hints in the store: target, partition, store key. In this order, so that the hints for one node are
-//! contiguous, and among them those of one partition.
+//! The storage key of a hint: target node, partition and store key. This order keeps the hints for one node contiguous,
+//! and within them the hints of one partition.
 
 use crate::{
     ident::{NodeId, StoreKey},

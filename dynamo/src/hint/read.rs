@@ -1,5 +1,5 @@
-//! Reads the hints of a key: their merge over all targets. A fallback has no other object of the key, so it also
-//! coordinates on this merge.
+//! Serves a read from the hints on a fallback node, by merging the key's hints for all target owners. A fallback has no
+//! other copy of the key, so it also uses this merged object when it coordinates a write.
 
 use alloc::vec::Vec;
 
@@ -14,7 +14,7 @@ use crate::{
     replica::{ReplicaReply, StoredRecord},
 };
 
-/// Answers a peer's `ReadHint` from one snapshot: the hints of the key for all targets. `is_aside` says that one of
+/// Answers a peer's `ReadHint` from one snapshot: the hints of the key for all targets. `is_aside` means that one of
 /// them was unreadable and set aside, so that the others are incomplete.
 pub fn answer_read(
     view: &View,

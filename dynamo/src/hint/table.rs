@@ -1,10 +1,11 @@
-//! The hints of one node: executes operations on them.
+//! Executes write operations on one node's table of hints, under these rules:
 //!
-//! Rules: a hint is merged with an earlier one, never replaced, and only if bucket and key are the same; limits are
-//! checked before anything is written, and a hint that exceeds one is refused as a whole; a hint is deleted only if it
-//! is exactly the one that was delivered; an unreadable hint is set aside, neither read nor overwritten; and an actor
-//! mints only while this node has every version that it ever minted, so it is retired with the first hint of its
-//! partition that is deleted.
+//! * A hint is merged with an earlier one, never replaced, and only if bucket and key are the same.
+//! * Limits are checked before anything is written, and a hint that exceeds one is rejected as a whole.
+//! * A hint is deleted only if it is exactly the one that was delivered.
+//! * An unreadable hint is quarantined ("set aside"), and is neither read nor overwritten.
+//! * An *actor* (the ID under which this node creates versions) is valid only while the node still has every version
+//!   created under it. It is therefore retired as soon as any hint of its partition is deleted.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},

@@ -1,8 +1,8 @@
-//! The usage of hints for one node: a row that is updated in the transaction of each change. Limits are checked against
-//! it, and it shows whether hints are *missing*, which a checksum inside a hint can't.
+//! Accounts for the hints stored for each target node, and limits their disk space. The totals are updated in the same
+//! transaction as each hint. They also reveal *missing* hints, which a checksum inside a hint cannot.
 //!
-//! A fallback must not fill its disk with the data of other nodes, nor let one dead node use up the space for all. It
-//! refuses hints above its limits, and a refused hint does not count towards a quorum.
+//! A fallback must not fill its disk with other nodes' data, nor let one dead node use up the space for all. It rejects
+//! hints beyond its limits, and a rejected hint does not count toward a quorum.
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
@@ -17,7 +17,7 @@ pub const USAGE_ROW_BYTES: usize = 17 + 8 + 8 + 8;
 
 const FORMAT: u8 = 1;
 
-/// The hints for one node, or for all together.
+/// The number and size of the hints for one target node, or for all together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HintUsage {
     /// The number of hints.
@@ -129,7 +129,7 @@ pub struct HintBounds {
 }
 
 impl HintBounds {
-    /// The limits of a node that may use so many bytes of disk.
+    /// The limits of a node that may use this many bytes of disk.
     pub fn of_disk(disk_bytes: u64) -> Self {
         let total_bytes_max = disk_bytes / 100 * DISK_PERCENT_MAX;
         Self { target_bytes_max: (total_bytes_max / TARGET_DIVISOR).max(TARGET_BYTES_MIN), total_bytes_max }

@@ -1,12 +1,13 @@
-//! What an operation does to its key.
+//! The actions that a client operation can perform on its key, such as get, put, delete and increment, and their
+//! arguments.
 
 use bytes::Bytes;
 
 use super::{Basis, ErrorCode, Failure};
 use crate::ident::OpId;
 
-/// The longest sum as text. An increment is answered like a read, but can't be repeated like one: a node never replaces a reply
-/// with so few bytes of values by a request to try again.
+/// The maximum length of an increment's result as text. An increment is answered like a read, but is not safe to
+/// repeat. A node therefore never replaces a reply whose values are this short with a request to try again.
 pub const SUM_BYTES_MAX: usize = "-9223372036854775808".len();
 
 /// Fields that several variants have:
@@ -37,7 +38,7 @@ pub struct Waiter {
     /// Random, and the same in all its attempts.
     pub id: u64,
     pub waited_ms: u32,
-    /// How much longer it will wait.
+    /// How much longer it will wait before it times out.
     pub patience_ms: u32,
 }
 

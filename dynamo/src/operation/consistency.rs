@@ -1,4 +1,5 @@
-//! The consistency that a caller asks for. The coordinator resolves it to numbers of replicas.
+//! The consistency options of a request: a level, or explicit `r`, `w` and `n`. The coordinator resolves them to
+//! numbers of replicas.
 
 use super::Operation;
 use crate::layout::{Layout, Level};
@@ -38,8 +39,8 @@ pub enum WriteQuorum {
     EachQuorum,
 }
 
-/// The highest count that a majority satisfies for every N. `atomic` and `each_quorum` leave no room for a count, so with
-/// a higher one their level is `all`: they also wait for every owner in the local region.
+/// The highest count that a majority satisfies for every N. `atomic` and `each_quorum` cannot be combined with a count,
+/// so with a higher one their level is `all`: they also wait for every owner in the local region.
 const COUNT_IN_MAJORITY_MAX: u8 = 2;
 
 impl Operation {

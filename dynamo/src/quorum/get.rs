@@ -1,9 +1,9 @@
-//! The quorum of a read (paper, section 4.5, get): which replicas are asked for their record and which only for its
-//! digest, whether R records are there, and which owners need read repair. Contents are known here only by their
-//! digests; the coordinator reads, merges and sends records.
+//! Tracks the quorum of a read (Dynamo paper, section 4.5): which replicas are asked for their record and which only
+//! for a digest, whether R records have arrived, and which owners need read repair. It sees only digests; the
+//! coordinator reads, merges and sends the records.
 //!
-//! The hints of a fallback that was added count as a record, and can show that owners are behind. The fallback itself
-//! is sent no repairs: it keeps only what owners missed.
+//! Once a fallback has been added to the quorum, its hints count as a record, and can reveal that owners are stale. The
+//! fallback itself is never repaired, because it stores only what owners have missed.
 
 use alloc::vec::Vec;
 
@@ -22,7 +22,7 @@ pub enum ReadAnswer {
     Record(Contents),
     /// A digest requested for read repair. Shows whether the replica is behind, and never counts towards R.
     Digest(Contents),
-    /// None that counts: the replica refused, was unreachable, or its record is damaged.
+    /// No usable response: the replica rejected the read, was unreachable, or has a corrupt record.
     Failed,
 }
 

@@ -1,7 +1,9 @@
-//! The quorum of a write (paper, section 4.5, put): how many distinct replicas have the version on disk, whether W can
-//! still be reached, and, if it can't, whether anything may have been stored. An acknowledgement counts once for each
-//! replica, only after that replica's commit, and only under exactly the operation's view. A fallback that was added
-//! counts like an owner once its hint is durable; a refused hint does not count.
+//! Tracks the quorum of a write (Dynamo paper, section 4.5): how many distinct replicas have the version on disk,
+//! whether W can still be reached and, if not, whether anything may have been stored.
+//!
+//! An acknowledgment counts once per replica, only after that replica's commit, and only if it was given under exactly
+//! the operation's *view* (the sets of owners that it assumes). A fallback that was added to the quorum counts like an
+//! owner once its hint is durable. A rejected hint does not count.
 
 use super::{Quorums, ReplicaIndex, ReplicaSet, Verdict};
 use crate::layout::View;

@@ -1,5 +1,5 @@
-//! Tests quorum arithmetic against deliberately simple oracles, which know nodes by name, keep every answer in a list,
-//! and count with loops; and the best cases one by one.
+//! Tests quorum arithmetic against deliberately simple reference models, which identify nodes by name, keep every
+//! response in a list and count with loops. The common cases also have individual tests.
 
 use std::{collections::BTreeMap, vec::Vec};
 

@@ -1,4 +1,6 @@
-//! The leader's side of an audit: it takes all nodes through the same steps, and keeps what the absent ones may hold.
+//! The leader's side of an *audit*, the cluster-wide check that no older copy of a deleted or expired record is left,
+//! so that the record can be purged ([`crate::reap`]). The leader takes all nodes through the same steps, and exempts
+//! the partitions that absent nodes may hold data for.
 
 use alloc::{
     boxed::Box,
@@ -36,7 +38,8 @@ const POLL_MS_MAX: u64 = 250;
 /// How long a node may take for a step that most have finished, before it counts as absent. Its disk may hang.
 const STRAGGLER_MS: u64 = 600_000;
 
-/// Every node is sent the list of absent ones. So many block three quarters of a ring of 3,000 anyway.
+/// The maximum number of absent nodes, whose list is sent to every node. This many already block reaping in three
+/// quarters of a ring of 3,000 nodes.
 const ABSENT_MAX: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,12 +47,12 @@ pub struct AuditPlan {
     pub scope: Scope,
     /// How long a record must have been dead; 0 for an operator's audit.
     pub grace_ms: u64,
-    /// Stop after the sweep, and remove nothing.
+    /// Stop after listing the dead records (the sweep), and remove nothing.
     pub is_dry_run: bool,
     /// A random number.
     pub salt: u64,
-    /// The pause between drain and fence, so that clients' writes in flight arrive before they would be refused. Safety
-    /// does not depend on it.
+    /// The pause between the drain and the audit fence, so that clients' writes in flight arrive before they would be
+    /// refused. Safety does not depend on it.
     pub settle_ms: u64,
 }
 
@@ -84,10 +87,10 @@ pub struct Audit {
     absent: BTreeMap<NodeIndex, Held>,
     /// The partitions that absent nodes may hold.
     blocked: BTreeSet<u32>,
-    /// The nodes that have finished the fence.
+    /// The nodes that have finished the audit fence.
     cleared: BTreeMap<NodeIndex, Clearance>,
     phase: Phase,
-    /// The step, until the nodes were told to start it.
+    /// The step, until the nodes were asked to start it.
     unsent: Option<Step>,
     /// The nodes that have not finished the phase.
     pending: Vec<NodeIndex>,
@@ -150,7 +153,8 @@ impl Audit {
         }
     }
 
-    /// Makes it a secondary region's part in the primary's audit: it drains and fences although it removes nothing.
+    /// Makes it a secondary region's part in the primary's audit: it drains and sets the audit fence although it
+    /// removes nothing.
     #[must_use]
     pub fn barrier(self) -> Self {
         Self { is_barrier: true, ..self }
@@ -237,7 +241,7 @@ impl Audit {
         self.custody_term.and_then(|term| self.clearances.get(term, &self.ring, node)).unwrap_or_default()
     }
 
-    /// Whether a fence would narrow what some node may hold.
+    /// Whether an audit fence would narrow what some node may hold.
     fn needs_clearing(&self) -> bool {
         let has_strays = |node: &NodeIndex| {
             let Clearance { epoch, strays, .. } = self.clearance(*node);
@@ -274,7 +278,7 @@ impl Audit {
         Next::Ask(self.pending.iter().map(|&to| Ask::Node { to, request: request(to) }).collect())
     }
 
-    /// Tells a first owner about its own partitions only.
+    /// Sends a first owner only the information about its own partitions.
     fn part(&self, mut step: Step, seat: &NodeProgress) -> Step {
         if let Step::Sweep { blocked, .. } = &mut step {
             blocked.extend(seat.partitions.iter().filter(|at| self.blocked.contains(at)));
@@ -382,7 +386,7 @@ impl Audit {
     }
 
     /// The step after the current phase. An audit that has nothing to remove or clear goes straight to the release,
-    /// which tells the nodes that reaping is not stalled.
+    /// which shows the nodes that reaping is not stalled.
     fn following(&mut self) -> Option<Step> {
         self.phase = match (self.phase, self.phase.following()?) {
             (Phase::Sweep, _) if self.plan.is_dry_run => return None,

@@ -1,7 +1,11 @@
-//! What nodes may hold, as far as earlier audits have shown. That is all an audit knows about a node that is absent.
+//! A table of the partitions that each node may hold data for, as established by earlier audits (the cluster-wide
+//! checks that precede purging tombstones). When a node is absent from an audit, this table decides which partitions
+//! must be skipped.
 //!
-//! A node that finishes a fence is *cleared*: it has only the partitions in its custody and those that it has noted,
-//! and can acquire others only by becoming their custodian. An outdated table is safe, and blocks more.
+//! A node is *cleared* when it completes an audit's fence step, which rejects writes sent before the audit. It then
+//! holds only the partitions for which it is a *custodian* (an owner or a permitted fallback) and the *strays* that it
+//! has reported, and it can acquire others only by becoming their custodian. An outdated table is safe, and merely
+//! blocks more partitions.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -22,14 +26,14 @@ use crate::{
     settings::Settings,
 };
 
-/// Not under `reap.`, because regions share those settings.
+/// The cluster setting that stores the table. It is not under `reap.`, because regions share those settings.
 const SETTING: &str = "audit.cleared";
 
-/// Most strays in the table, which keeps it below a fifth of the settings' limit. Further absent nodes keep their
-/// earlier clearances, which need the layouts since then. Other nodes are not cleared.
+/// The maximum number of strays in the table, which keeps it below a fifth of the settings' size limit. Beyond it,
+/// absent nodes keep their earlier clearances, which need the layouts since then, and other nodes are not cleared.
 pub(super) const STRAYS_MAX: usize = 16_384;
 
-/// The room that is left for what the next audit notes.
+/// The capacity that is reserved for the strays that the next audit finds.
 const STRAYS_SPARE: usize = STRAYS_MAX / 4;
 
 /// The partitions of which a node may have records; `None` for all.

@@ -1,5 +1,5 @@
-//! The bytes of reaping requests and replies between nodes: a tag, then the fields in their order, big-endian. New
-//! messages get new tags, which older nodes refuse.
+//! Encodes and decodes the messages that nodes exchange for tombstone garbage collection (reaping). A message is a tag
+//! followed by its fields in order, big-endian. New messages get new tags, which older nodes reject.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},

@@ -1,7 +1,9 @@
-//! Chooses the entries that a cache bucket evicts: of a sample, the expired ones, and then the least used.
+//! Chooses the entries that a cache bucket evicts to stay within its quota. From a sample of the bucket, it takes the
+//! expired entries first, and then the least used.
 //!
-//! Store keys are hashes, so any range of them is a fair sample. The quota applies to *entries*, the records that have a
-//! value, so tombstones displace nothing. The reaper removes the chosen entries by ordinary deletes.
+//! Store keys are hashes, so any range of them is an unbiased sample. The quota applies only to *entries*, the records
+//! that have a value, so tombstones displace nothing. The reaper (the garbage collection task) removes the chosen
+//! entries with ordinary deletes.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -16,14 +18,14 @@ use crate::{
     record::{self, Record},
 };
 
-/// Eviction starts at the first share of the quota and aims for the second, so that writes rarely wait for it.
+/// Eviction starts at the first percentage of the quota and aims for the second, so that writes rarely wait for it.
 const START_PERCENT: u64 = 90;
 const TARGET_PERCENT: u64 = 85;
 
-/// An owner that has seen no reads starts only at this share.
+/// An owner that has seen no reads starts only at this percentage.
 const LATE_START_PERCENT: u64 = 95;
 
-/// Tombstones that take this share of a full cache's quota are worth an audit.
+/// Once tombstones take this percentage of a full cache's quota, it is worth running an audit to purge them.
 const AUDIT_PERCENT: u64 = 5;
 
 /// With fewer tombstones than this, a cache that is below its quota does not contribute to a shortage of space.
@@ -102,8 +104,8 @@ pub fn needs_eviction(bytes: u64, bytes_max: u64) -> bool {
     bytes >= share(bytes_max, START_PERCENT, 100).max(1)
 }
 
-/// Whether a cache takes no more writes, although eviction or an audit is about to make room. A `limit` below the quota
-/// is all that the store has room for.
+/// Whether a cache takes no more writes, although eviction or an audit is about to free space. A `limit` below the
+/// quota is all that the store has space for.
 pub fn overflows(bytes: u64, limit: u64, quota: u64) -> bool {
     bytes >= if limit < quota { limit } else { quota.saturating_add(quota.max(OVERSHOOT_BYTES_MIN)) }
 }

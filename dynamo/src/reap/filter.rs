@@ -1,4 +1,6 @@
-//! Which records are dead, hidden or have old pins, and since when.
+//! Selects the records that garbage collection should process, and determines since when they have qualified. A record
+//! qualifies if it is *dead* (only tombstones and expired values), *hidden* (it has unexpired values, but no read
+//! returns them), or has old *pins* (entries that remember retried writes).
 
 use alloc::{string::String, sync::Arc, vec::Vec};
 
@@ -14,11 +16,12 @@ use crate::{
     version::{EXPIRES_EMPTIED, Object, Version},
 };
 
-/// Shorter values are not stripped: rewriting their records would cost more than it frees.
+/// Shorter expired values are not stripped of their bytes: rewriting their records would cost more than it frees.
 const STRIP_BYTES_MIN: u64 = 32;
 
-/// A record whose fence is further ahead stays. That fence comes from a wrong clock, and as the partition's floor it
-/// would cost every write there a resend.
+/// A record whose write fence is further in the future than this is not reaped. Such a write fence comes from a wrong
+/// clock. Reaping would make it the minimum clock (floor) of the whole partition, and every write there would need a
+/// resend.
 pub const FENCE_AHEAD_MAX: u64 = hlc::clock_of(60_000);
 
 /// The keys that an audit covers.
@@ -28,8 +31,9 @@ pub enum Scope {
     All,
     Bucket(String),
     Key(StoreKey),
-    /// What may go early for lack of space: every dead record of these cache buckets, in ascending order, and the
-    /// records of `full` buckets that have expired without a delete. There, a name that ends in `*` is a prefix.
+    /// The records that may be purged early for lack of disk space: every dead record of these cache buckets, which are
+    /// in ascending order, and the records of `full` buckets that have expired without a delete. In `full`, a name that
+    /// ends in `*` is a prefix.
     Pressure {
         caches: Vec<String>,
         full: Vec<String>,

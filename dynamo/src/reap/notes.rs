@@ -1,4 +1,5 @@
-//! The keys that an audit must keep, because a hint or a former owner may have an older copy of them.
+//! An approximate set, like a Bloom filter, of the keys that tombstone garbage collection must skip in the current
+//! audit ([`crate::reap`]), because a hint or a former owner may still have an older copy of them.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -8,8 +9,8 @@ use core::ops::Range;
 
 use crate::{ident::StoreKey, layout::PARTITION_BITS_MAX};
 
-/// Keys are noted in a bitmap of 2^23 bits, which bounds memory and messages for any number of hints. A million hints
-/// keep one in nine other keys for this audit.
+/// Keys are recorded in a bitmap of 2^23 bits, which bounds memory and message size for any number of hints. With a
+/// million hints, one in nine other keys is a false positive, and is kept for this audit.
 pub(super) const KEY_BITS: u32 = 23;
 
 /// Ordered notes use a second bitmap of that size, which follows the first. It has a byte for each partition of the

@@ -1,5 +1,7 @@
-//! A node's side of audits: its mark, its fence, and its progress in the current audit. What takes time is a [`Job`] for
-//! the driver.
+//! One node's side of an *audit*, the cluster-wide check that precedes purging tombstones ([`crate::reap`]). It tracks
+//! the node's progress in the current audit, its *mark* (a number that it sends with peer requests and raises in each
+//! audit), and its *audit fence* (which rejects peers' writes that carry an older mark). Slow work is returned to the
+//! caller as a [`Job`].
 
 use alloc::{boxed::Box, collections::BTreeMap, format, sync::Arc};
 use core::mem;
@@ -16,10 +18,11 @@ use crate::{
     settings::Settings,
 };
 
-/// Audits' numbers are above the counts of drains, which are not stored.
+/// The lowest audit number. It is above any mark that merely counts drains, since those counts are not stored.
 pub(super) const NUMBER_MIN: u64 = 1 << 32;
 
-/// The mark with which a node starts. Any number that is at least its last mark will do, so nodes share the highest.
+/// The cluster setting that holds the mark with which a node starts. Any number that is at least its last mark will do,
+/// so nodes share the highest.
 const SETTING_MARK: &str = "audit.mark";
 
 /// Marks are reserved in blocks, so that few audits write the settings.
@@ -35,7 +38,7 @@ pub struct Participant {
     custody_term: Option<u64>,
 }
 
-/// The node at the time of a request.
+/// A snapshot of the node's state at the time of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct NodeState<'n> {
     pub me: Option<NodeIndex>,
@@ -57,8 +60,8 @@ pub enum Job {
     /// Wait until the operations and maintenance tasks that are running have ended, and then until the calls that are
     /// queued at that time were sent or dropped. Then drain the replicator: [`JobResult::Drained`].
     Drain,
-    /// Wait until every write that was admitted before the fence is committed. Then stop noting hint operations, and
-    /// return their keys: [`JobResult::Noted`].
+    /// Wait until every write that was admitted before the audit fence is committed. Then stop noting hint operations,
+    /// and return their keys: [`JobResult::Noted`].
     Flush,
     /// Run it to its end: [`JobResult::Released`].
     Release(Release),
@@ -100,7 +103,7 @@ struct Run {
     swept: Swept,
     notes: Notes,
     rules: Option<Rules>,
-    /// In a numbered audit: the leader's departures, the number, and the nodes that were absent at the fence.
+    /// In a numbered audit: the leader's departures, the number, and the nodes that were absent at the audit fence.
     departures: Arc<Departures>,
     number: Option<u64>,
     absent: Arc<BTreeMap<NodeIndex, u64>>,
@@ -151,8 +154,8 @@ impl Participant {
         self.mark
     }
 
-    /// Whether a peer's write passes the fence. The driver must submit the write before a [`Job::Flush`] can start. The
-    /// fence need not be durable, because calls do not outlive their connection.
+    /// Whether a peer's write passes the audit fence. The driver must submit the write before a [`Job::Flush`] can
+    /// start. The fence need not be durable, because calls do not outlive their connection.
     pub fn admits(&self, sender: NodeId, mark: Mark, sender_epoch: u64) -> bool {
         let Some(audit_fence) = &self.audit_fence else { return true };
         match audit_fence.lowest.get(&sender) {

@@ -1,17 +1,19 @@
-//! The cluster settings of automatic reaping, and the times that follow from them.
+//! The cluster settings for automatic tombstone garbage collection (reaping), and the intervals and grace periods
+//! derived from them.
 
 use crate::{settings::Settings, upgrade::Feature};
 
 /// How long a record stays after it was deleted or has expired. Values are milliseconds in decimal, or `off`.
 pub const SETTING_AFTER: &str = "reap.after";
 
-/// How long a replaced node may be silent before the other nodes refuse its data.
+/// How long a replaced node may be unreachable before the other nodes refuse its data.
 pub const SETTING_LOCK_OUT_AFTER: &str = "reap.lock_out_after";
 
-/// Far longer than clients retry a write. A retry that arrives after the key was reaped is a new write.
+/// The default grace period, far longer than clients retry a write. A retry that arrives after the key was reaped is a
+/// new write.
 pub const AFTER_MS_DEFAULT: u64 = 3_600_000;
 
-/// Time for an operator to bring the node back, if it has hints that no other node has.
+/// By default, an operator has this long to bring the node back, in case it has hints that no other node has.
 pub const LOCK_OUT_AFTER_MS_DEFAULT: u64 = 86_400_000;
 
 /// Audits per grace period, so that dead records stay at most a sixth longer than they must.
@@ -32,7 +34,7 @@ const STRIP_GRACE_MS: u64 = 1_000;
 /// The grace period for removing its expired keys: a client's default timeout.
 const FULL_GRACE_MS: u64 = 5_000;
 
-/// The grace period of a cache's tombstones when they crowd out its entries. Fences and floors stop late attempts
+/// The grace period of a cache's tombstones when they crowd out its entries. Write fences and floors stop late attempts
 /// regardless; this lets a prompt retry be recognized.
 const CACHE_GRACE_MS: u64 = 2_000;
 

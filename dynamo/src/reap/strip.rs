@@ -1,9 +1,9 @@
-//! Frees the bytes of expired values on one node, while audits can't remove their records.
+//! Frees the disk space of expired values on one node while their records cannot be purged, for example because another
+//! node is down. *Stripping* a value turns it into a tombstone with the same version ID and clock.
 //!
-//! A stripped version keeps its dot and its clock, and wins over the full one in a merge
-//! ([`crate::version::Object::strip`]). So owners converge whichever of them strip, and all that a node needs from the
-//! others is their agreement on the time. A copy that a touch has extended wins over both, in whichever region it is
-//! (`tests/models/strip.pml`).
+//! A stripped version wins over the full one in a merge ([`crate::version::Object::strip`]). Owners therefore converge
+//! no matter which of them strip, and a node only needs the others to agree on the time. A copy whose TTL was extended
+//! wins over both, in whichever region it is (`tests/models/strip.pml`).
 
 use alloc::{collections::VecDeque, vec, vec::Vec};
 use core::mem;

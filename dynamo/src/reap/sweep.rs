@@ -1,5 +1,6 @@
-//! The work of a partition's first owner in an audit: it lists the dead records on which all owners agree, and has them
-//! removed once the audit has proven that safe.
+//! The scan for purgeable records that a partition's first owner runs during an audit ([`crate::reap`]). It lists the
+//! records that contain only tombstones and expired values and are identical on all owners. Once the audit has proved
+//! that no older copies exist, it has all owners remove them.
 
 use alloc::{
     collections::{BTreeSet, VecDeque},
@@ -21,13 +22,14 @@ use crate::{
     region_role::RegionRole,
 };
 
-/// Most records of one scan or request.
+/// The maximum number of records in one scan or request.
 pub const PAGE_RECORDS_MAX: usize = 1_024;
 
 /// Records that are removed in one commit. Clients' writes may wait behind it for about a millisecond.
 const REMOVE_RECORDS_MAX: usize = 256;
 
-/// Most records that a node lists in one audit: 16 MiB. The leader starts another audit at once for the rest.
+/// The maximum number of records that a node lists in one audit, which take 16 MiB. The leader immediately starts
+/// another audit for the rest.
 const LISTED_MAX: usize = 1 << 18;
 
 #[derive(Debug)]
@@ -347,7 +349,7 @@ impl Task for Release {
             self.is_confirming = false;
             return Next::Ask(vec![settle]);
         }
-        // A copy that was in flight during the sweep may have undone a demotion. After the fence, none is left.
+        // A copy that was in flight during the sweep may have undone a demotion. After the audit fence, none is left.
         let must_confirm = !is_confirmed && batch.records.iter().any(|record| record.demotion == Demotion::Done);
         let (view, records) = (batch.view, named(&batch.records));
         let (request, regions) = match must_confirm {

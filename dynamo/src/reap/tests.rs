@@ -1,4 +1,4 @@
-//! Tests of reaping on a ring in memory, whose nodes finish every job at once.
+//! Tests for tombstone garbage collection (reaping), on an in-memory cluster whose nodes finish every job immediately.
 
 mod absence;
 mod codec;

@@ -1,5 +1,5 @@
-//! Decodes records. Any bytes give a record or an error, memory is allocated only for what the bytes can contain, and
-//! what is accepted encodes to the same bytes again.
+//! Decodes and verifies records. Arbitrary input yields either a record or an error, allocations are bounded by the
+//! size of the input, and every accepted record encodes back to the same bytes.
 
 use alloc::{boxed::Box, vec::Vec};
 
@@ -134,7 +134,7 @@ pub fn origin(bytes: &[u8], index: Option<u16>) -> Option<(OpId, u64)> {
 /// that never expires, or if its counts exceed its length. Does not verify the record.
 pub fn dead_since(bytes: &[u8]) -> Option<u64> {
     let parts = Parts::of(bytes.get(..BODY_AT).and(Some(bytes))?)?;
-    // Without a version, the latest overwritten operation says when the key was last written.
+    // Without a version, the latest overwritten operation shows when the key was last written.
     let overwritten = parts.spent.first().filter(|_| parts.version_count == 0 && parts.acceptor.is_empty());
     let (mut since, mut rest) = (overwritten.map_or(0, |entry| pair(entry).0), parts.versions);
     for _ in 0..parts.version_count {
@@ -198,8 +198,8 @@ pub fn names(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     Parts::of(bytes.get(..BODY_AT).and(Some(bytes))?).map(|parts| (parts.bucket, parts.key))
 }
 
-/// The store key of the names in a record, without verifying it. It only helps to tell a damaged record from a sound
-/// one under a damaged key.
+/// The store key of the names in a record, without verifying it. It only helps to distinguish a damaged record from a
+/// sound one under a damaged key.
 pub fn claimed_key(bytes: &[u8]) -> Option<StoreKey> {
     let parts = Parts::of(bytes.get(..BODY_AT).and(Some(bytes))?)?;
     Some(StoreKey::of(parts.bucket, parts.key))

@@ -1,4 +1,4 @@
-//! Encodes objects as records.
+//! Encodes a key's versions (its *object*) in the record format that [`crate::record`] defines.
 
 use alloc::vec::Vec;
 
@@ -13,8 +13,8 @@ use crate::{
 
 /// The record of an object under `address`.
 ///
-/// If the object violates its invariants (a version that its context does not cover) or a name is too long: both are
-/// bugs of this program, and the record would be unreadable.
+/// Panics if the object violates its invariants (it has a version that its context does not cover) or a name is too
+/// long. Both are bugs in this program, and the record would be unreadable.
 pub fn encode(address: &Address, object: &Object) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(room(object) + address.bucket.len() + address.key.len());
     bytes.extend_from_slice(&[0; BODY_AT]);

@@ -1,5 +1,5 @@
-//! The form in which a store keeps a short record with one version, as most are: small numbers take few bytes, and what
-//! follows from the rest is left out. It is never sent to another node.
+//! A compact on-disk encoding for short records with a single version, which is the common case. It uses varints, and
+//! omits fields that can be derived from the others. It is never sent to another node.
 //!
 //! ```text
 //! PACKED + kind u8 | checksum u128 | entries, overwritten operations, bytes of the bucket and of the key, as varints
@@ -7,8 +7,8 @@
 //! index of the version's actor, varint | client u64 | sequence varint | clock u64 | expiry u64, if any | value, bucket, key
 //! ```
 //!
-//! Unpacking gives the very bytes that were packed, with their checksum. So it verifies nothing itself: damage shows in
-//! the record that it returns.
+//! Unpacking reproduces the original record byte for byte, including its checksum. It therefore verifies nothing
+//! itself: corruption is detected when the resulting record is verified.
 
 use alloc::vec::Vec;
 
@@ -20,10 +20,11 @@ use super::{
     decode::{Parts, pair, take_version},
 };
 
-/// In the first byte, where a record has its format.
+/// Marks a packed record. It is in the first byte, where an ordinary record has its format number.
 const PACKED: u8 = 0x80;
 
-/// A longer record would lose less than a tenth, and hashing its value at every read would cost more.
+/// The longest record that is packed. A longer one would shrink by less than a tenth, which is not worth hashing its
+/// value on every read.
 const RECORD_BYTES_MAX: usize = 512;
 
 /// The same limit for a record that is about to be compressed, and may then be short.

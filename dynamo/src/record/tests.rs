@@ -1,4 +1,4 @@
-//! Records are canonical and verified, and decoding handles any bytes.
+//! Tests that the record encoding is canonical, that corruption is detected, and that decoding handles arbitrary bytes.
 
 use alloc::vec::Vec;
 use std::vec;

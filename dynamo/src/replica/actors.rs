@@ -1,5 +1,6 @@
-//! The current actor of each partition and the last dot it minted. In memory only: an actor is never used after the
-//! process that created it.
+//! Allocates *dots*, the unique IDs of new versions. A dot is an *actor* (a random writer ID) and a counter, and this
+//! module keeps the current actor and last dot of each partition. The state is in memory only, because an actor is
+//! never used after the process that created it has exited.
 
 use alloc::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use crate::{
     version::{Actor, CausalContext, Dot},
 };
 
-/// Randomness drawn for one process start of one shard.
+/// A random seed, drawn for each shard at every process start.
 #[derive(Clone, Copy)]
 pub struct Nonce(pub [u8; 32]);
 
@@ -22,7 +23,7 @@ impl core::fmt::Debug for Nonce {
 #[derive(Debug)]
 pub(crate) struct Actors {
     nonce: Nonce,
-    /// How many actors were created; makes each different.
+    /// The number of actors created so far, which makes each one distinct.
     taken: u64,
     current: BTreeMap<PartitionId, Dot>,
     pub(super) writer_salt: u64,

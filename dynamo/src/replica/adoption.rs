@@ -1,10 +1,14 @@
-//! Adapts a node's partition rows to its layouts: which rows there are, and which view they have at least
-//! (`docs/concepts/protocol.md`, "Rebalancing"). A partition that a layout gives to this node gets a row, but the node counts
-//! for none of its quorums before the fence. A partition that is moved away keeps its row. When the number of
-//! partitions has doubled, rows are split.
+//! Updates a node's partition metadata to match new layouts (`docs/concepts/protocol.md`, "Rebalancing"). Each stored
+//! partition has a metadata *row*, which includes its *view*: the range of its configurations (sets of owners) that are
+//! active.
 //!
-//! Only facts that a layout proves are taken from it: which configurations this node belongs to, and that those before
-//! a span's oldest are retired. No layout proves that a newer configuration is active: that takes a fence.
+//! A partition that a layout assigns to this node gets a row, but the node counts toward none of its quorums until the
+//! *view fence* is set, that is, until the owners have stored a view that includes the new configuration. A partition
+//! that moves away keeps its row. When the number of partitions doubles, rows are split.
+//!
+//! Only facts that a layout proves are taken from it: which configurations this node belongs to, and that those older
+//! than the oldest one it lists for a partition are retired. A layout never proves that a newer configuration is
+//! active. Only a view fence does.
 
 use core::ops::RangeInclusive;
 

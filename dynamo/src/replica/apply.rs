@@ -1,9 +1,14 @@
-//! Executes one operation on one replica, from the check of its view to the stored record.
+//! Executes one write operation on a replica, from checking the request to storing the record.
 //!
-//! Rules, in this order: a view newer than the replica's is stored and then compared, in the write's own transaction,
-//! so that nothing is ever acknowledged under a view that is not the row's; an unreadable record ends the operation and
-//! retires the partition's actor; any sign that dots of the current actor were lost retires it before it mints again;
-//! only then is anything written, and record and row change together.
+//! The rules apply in this order:
+//!
+//! 1. The request's *view* (the sets of owners that it assumes) is compared with the one in the partition's metadata
+//!    row. A newer view is stored first, in the write's own transaction, so a write is only ever acknowledged under the
+//!    stored view.
+//! 2. An unreadable record ends the operation, and retires the partition's *actor* (the ID under which this replica
+//!    creates versions).
+//! 3. Any sign that versions of the current actor were lost also retires it, before it creates another.
+//! 4. Only then is anything written. The record and the metadata row change together.
 
 use alloc::collections::{BTreeSet, btree_map::Entry};
 
@@ -33,7 +38,7 @@ pub(super) struct Work<'w, R> {
     pub(super) store_key: StoreKey,
 }
 
-/// What the row needs to know of the previous record.
+/// The facts about the previous record that are needed to update the partition's row.
 #[derive(Clone, Copy)]
 pub(super) struct Before {
     pub(super) digest: u128,

@@ -1,10 +1,10 @@
-//! A batch: the operations of one transaction. Its outcomes are only available from [`StagedBatch::committed`], so no driver
-//! can acknowledge a write that is not durable. If the batch ends in any other way, the actors it minted under are
-//! retired.
+//! A batch of replica writes that share one transaction. Their results are available only from
+//! [`StagedBatch::committed`], so the caller cannot acknowledge a write that is not durable.
 //!
-//! The second rule is why a batch is a guard and not a list. A dot that was sent to peers may exist there although the
-//! transaction was aborted here. If its actor continued to count, the context of the next dot would cover the one that
-//! this replica has lost, and delete its version at the peers.
+//! If a batch ends in any other way, a drop guard retires the *actors* (version vector IDs) under which it created
+//! versions. Such a version may already have reached peers, although the transaction was aborted here. If the actor
+//! kept counting, its next version's context would cover the version that this replica has lost, and so delete it on
+//! the peers.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 use core::mem;

@@ -1,5 +1,5 @@
-//! Merges a record from another replica, or rebuilds a damaged one from the merge of what enough other owners hold
-//! ([`crate::rebuild`] chooses the owners and decides whether they are enough).
+//! Merges a record from another replica into the local one, or rebuilds a corrupt record from the merged copies of
+//! enough other owners. [`crate::rebuild`] chooses those owners and decides how many are enough.
 
 use alloc::{borrow::Cow, vec::Vec};
 
@@ -18,7 +18,7 @@ use crate::{
     version::{Actor, Dot, Object, Version},
 };
 
-/// What watches need to know of a merge.
+/// The details of a merge that the watch log needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MergeReport {
     /// The incoming versions that the replica did not hold. Only filled in for imports, rebuilds and several versions.
@@ -99,7 +99,8 @@ impl<R: Rows> Work<'_, R> {
             extends_context && overwritten.is_empty() && incoming.register.is_none() || object.versions.len() < held;
         // The incoming record has the replica's newest version too, but adds an older sibling to it.
         let adds_older = object.versions.len() > 1 && newest(&object) == clock;
-        // The key has more siblings, or a new one beside an old one. If they met in a hint, no owner has logged that.
+        // The key has more siblings, or a new one beside an old one. If they were merged in a hint, no owner has logged
+        // that.
         let adds_sibling = [held, arrived.len()].iter().any(|count| (1..object.versions.len()).contains(count));
         let is_concurrent = !is_replaced || adds_older || adds_sibling && !bug::is_on(Bug::HintedSiblingNotLogged);
         let is_conflict = newest(&object) < clock || if has_news { is_concurrent } else { has_removed };

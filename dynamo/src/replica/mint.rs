@@ -1,4 +1,6 @@
-//! Mints a new version with a new dot, at the coordinator's replica.
+//! Creates (*mints*) the new version for a client's write, on the coordinator's own replica. The version gets a clock
+//! and a new *dot* (its unique ID). A retry that the record already contains is recognized instead of being applied
+//! again.
 
 #[cfg(test)]
 mod tests;
@@ -30,7 +32,8 @@ use crate::{
     },
 };
 
-/// No clock is wrong by two centuries. A fence near the highest clock would leave no room for later writes.
+/// How far in the future a write fence may be. No clock is wrong by two centuries, and a write fence near the maximum
+/// clock would leave no clock values for later writes.
 const FENCE_AHEAD_MS_MAX: u64 = 200 * 365 * 86_400_000;
 
 impl<R: Rows> Work<'_, R> {
@@ -147,7 +150,8 @@ fn mint_plain(
         let mut clock = clock_within_limit(&object, floor, &write)?;
         let (mut basis, mut restored) = (write.basis, Vec::<Version>::new());
         if let Some((step, written)) = write.fencing.undeletes {
-            // This may be below the fence, but every twin that gave way to the replaced versions gives way to it, too.
+            // This may be below the write fence, but every duplicate that gave way to the replaced versions gives way
+            // to it, too.
             clock =
                 clock.min(undelete_clock(&object, &object.siblings(write.rule, now), &write.content, step, written)?);
             let is_plain = |it: &mut Version| it.content.bytes().is_some() && !it.is_state() && !it.is_expired(now);
@@ -203,7 +207,7 @@ fn mint_plain(
 }
 
 /// Whether a put replaces its own `version`, together with the writes of other coordinators that it had missed. Only a
-/// replica that has caught up knows the fence that stops a late attempt from doing so.
+/// replica that has caught up knows the write fence that stops a late attempt from doing so.
 fn must_mint_again(object: &Object, version: &Version, write: &Write) -> bool {
     let is_missed = |other: &Version| {
         other.dot.actor != version.dot.actor && other.op_id != version.op_id && other.content.bytes().is_some()
@@ -262,8 +266,8 @@ fn undelete_clock(
     })
 }
 
-/// Fences off the earlier attempts of a retry, and returns the new fence. The retry may be late itself: then it must
-/// not replace the pin of a later one, even if it is recognized.
+/// Raises the write fence above the earlier attempts of a retry, and returns it. The retry may be late itself: then it
+/// must not replace the pin of a later one, even if it is recognized.
 pub(super) fn apply_write_fence(object: &mut Object, after: u64, write: &Write) -> Result<u64, Failure> {
     if hlc::wall_ms_of(after) > write.wall_ms.saturating_add(FENCE_AHEAD_MS_MAX) {
         let message = "the limit of an earlier attempt is centuries in the future; nothing was done";

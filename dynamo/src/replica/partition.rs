@@ -1,5 +1,6 @@
-//! The row that a replica stores for each of its partitions: the view, the last dot it minted, and a sum over its
-//! records, all changed in the transaction of the write that changes them.
+//! The metadata row that a replica stores for each of its partitions, and its encoding. The row holds the partition's
+//! *view* (which sets of owners are active), the ID (*dot*) of the last version created here, and counts and a digest
+//! sum over the records. It is updated in the same transaction as the write that affects it.
 
 use alloc::{vec, vec::Vec};
 
@@ -9,15 +10,16 @@ use crate::{
 };
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-/// With a writer. Like the next two it is written only where it is needed, so that older releases can read other rows.
+/// The format that adds the writer ID for counters, sets and maps. Rows use the oldest of formats 3 to 5 that can hold
+/// their fields, so that older releases can read as many as possible.
 const FORMAT: u8 = 5;
 const FORMAT_BYTES: usize = FORMAT_4_BYTES + 8 + 8;
 
-/// With a floor.
+/// The format that adds the floor: the highest clock and ballot among the partition's reaped records.
 const FORMAT_4: u8 = 4;
 const FORMAT_4_BYTES: usize = FORMAT_3_BYTES + 8 + 8;
 
-/// Without a floor: the removed records of the partition have promised nothing.
+/// The format without a floor, for partitions whose reaped records have left none.
 const FORMAT_3: u8 = 3;
 const FORMAT_3_BYTES: usize = FORMAT_2_BYTES + 8 + 8 + 8 + 1;
 
@@ -31,7 +33,7 @@ const FORMAT_1_BYTES: usize = 17 + 5 + 16 + 16 + 16 + 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionRow {
-    /// The newest view that this replica knows: the fence.
+    /// The newest view that this replica knows. This is the view fence: requests with an older view are rejected.
     pub view: View,
     /// The last dot that was minted here; `None` before the first. Its actor is current only in the process that
     /// created it.
@@ -46,7 +48,8 @@ pub struct PartitionRow {
     /// this is 0, those two are unreliable; `records` is always exact.
     pub inexact: u64,
     /// The newest epoch for which this replica was complete (FULL): it had merged a majority of every active
-    /// configuration but the newest, each read after its fence. 0 for none, also for an owner that never needed it.
+    /// configuration but the newest, each read after its view fence. 0 for none, also for an owner that never needed
+    /// it.
     pub full_epoch: u64,
     /// The progress of the first copy: identifiers whose first 64 bits are below this have been copied. All bits set
     /// when it has ended.

@@ -1,4 +1,5 @@
-//! Reads at a replica, and the comparison of views that reads and writes share (`docs/concepts/protocol.md`, "Fences").
+//! Serves reads on a replica. It also has the check, shared by reads and writes, that rejects a request whose *view*
+//! (the sets of owners that it assumes) is outdated (`docs/concepts/protocol.md`, "View fences").
 
 use bytes::Bytes;
 
@@ -13,8 +14,8 @@ use crate::{
 };
 
 /// Answers a peer's read. `record` must have been fetched first, and `row` after it from the newest committed state. In
-/// the reverse order, the view could be fenced between the two, and the answer could miss a write that was acknowledged
-/// under a newer view.
+/// the reverse order, a view fence could be set between the two, and the answer could miss a write that was
+/// acknowledged under a newer view.
 pub fn answer_read(operation: &ReplicaRequest, record: Option<&Bytes>, row: Option<&PartitionRow>) -> ReplicaReply {
     if let Err(refusal) = check_read(row, &operation.store_key, &operation.view) {
         return refusal.into();

@@ -1,6 +1,9 @@
-//! Demotes or removes a record that has only tombstones and expired versions, strips its expired values, collapses its
-//! hidden ones, or releases its pins. [`crate::reap`] decides when that is safe; this only ensures that the record is
-//! the one that was checked.
+//! Applies tombstone garbage collection (*reaping*) to one record. [`crate::reap`] decides when that is safe. This
+//! module only ensures that the record is still the one that was checked.
+//!
+//! A record that has only tombstones and expired values is removed, or first *demoted* to the lowest clocks so that a
+//! leftover copy cannot hide a later put. The other operations *strip* the bytes of expired values, *collapse* values
+//! that no read can return into dead ones, and release *pins* (entries that remember retried writes).
 
 use bytes::Bytes;
 
@@ -44,7 +47,7 @@ impl<R: Rows> Work<'_, R> {
                 "another write to the key may be in flight; nothing was done, delete the key again first",
             ));
         }
-        // New owners take the floor when they fence the partition, so it must not rise after that.
+        // New owners take the floor when they set the partition's view fence, so it must not rise after that.
         let is_moving = self.replica.partitions.get(&self.partition).is_some_and(|row| row.view.lo != row.view.hi);
         if is_moving && (stored.record.object.register.is_some() || stored.record.object.write_fence() > 0) {
             return Ok(refuse("the key's partition is moving; nothing was done, reap again when the ring is stable"));

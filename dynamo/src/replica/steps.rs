@@ -1,6 +1,6 @@
-//! The steps of rebalancing a partition at one replica (`docs/concepts/protocol.md`, "Rebalancing"): each changes the
-//! partition's row, and is durable before other nodes may rely on it. The facts in a row only grow, so a repeated step
-//! has no effect.
+//! Applies the steps of a partition move to one replica (`docs/concepts/protocol.md`, "Rebalancing"). Each step updates
+//! the partition's metadata row, and is durable before other nodes may rely on it. The row's fields only advance, so
+//! every step is idempotent.
 
 use alloc::collections::BTreeSet;
 
@@ -15,7 +15,8 @@ use crate::{
     peer::{PartitionStatus, TreePath},
 };
 
-/// Most records that one step deletes: some tens of milliseconds, during which other writes wait.
+/// The maximum number of records that one step deletes. That takes some tens of milliseconds, during which other writes
+/// wait.
 pub const DELETIONS_MAX: u32 = 4_096;
 
 impl PartitionRow {
@@ -82,7 +83,7 @@ impl Replica {
         Ok(row.map_or(Ok(()), |mine| check_bits(&mine, view)).map(|()| partition))
     }
 
-    /// Deletes the next records of a partition that this node has handed over. When none is left, the row says so.
+    /// Deletes the next records of a partition that this node has handed over. When none is left, the row records that.
     fn drop_some<R: Rows>(
         &mut self,
         rows: &mut R,

@@ -1,8 +1,10 @@
-//! Mints the version that an update of a counter, set or map makes, over all versions that this node has of the key.
+//! Applies an update to a counter, set or map on the coordinator's replica. It merges the CRDT states of all local
+//! versions of the key, applies the change, and writes the result as one new version.
 //!
-//! The dots inside a state belong to a *writer*. Unlike an actor it outlives the process, which is safe because an update
-//! is sent to peers only after its local commit. An owner keeps its writer in the partition's row, and takes a new one
-//! whenever it may have lost a record. A fallback writes under the actor of its hints.
+//! The entries of a CRDT state are tagged with a *writer* ID. Unlike the *actor* ID that tags versions, it survives
+//! restarts, which is safe because an update is sent to peers only after its local commit. An owner keeps its writer in
+//! the partition's metadata row, and takes a new one whenever it may have lost a record. A fallback node uses the actor
+//! of its hints as its writer.
 
 use alloc::{boxed::Box, format, vec::Vec};
 
@@ -38,7 +40,7 @@ pub(crate) struct Minter<'m> {
     pub(crate) partition: PartitionId,
     /// An owner's writer, with its last counter; `None` for a fallback.
     pub(crate) writer: Option<&'m mut Option<Dot>>,
-    /// The highest fence of the partition's reaped records.
+    /// The highest write fence of the partition's reaped records.
     pub(crate) floor: u64,
 }
 
@@ -166,7 +168,7 @@ pub(super) fn mint(
     Ok(MintOutcome::New { object, minted })
 }
 
-/// The limit applies to [`State::limited_bytes`]. What only joins need may take more, so that removals make room.
+/// The limit applies to [`State::limited_bytes`]. What only joins need may take more, so that removals free space.
 fn check_size(
     update: &Update,
     content: &Content,

@@ -1,4 +1,5 @@
-//! Votes on a proposal for the register of a strong bucket, as one of its acceptors ([`crate::version::register`]).
+//! The Paxos acceptor for strong keys: handles a prepare or accept request and stores the vote in the key's record
+//! ([`crate::version::register`]).
 
 use bytes::Bytes;
 
@@ -14,8 +15,8 @@ use crate::{
 };
 
 impl<R: Rows> Work<'_, R> {
-    /// Answers with `Stored` if the proposed value was accepted, else with this replica's record. The record says what the
-    /// replica has promised, so the proposer sees whether that is its own ballot.
+    /// Answers with `Stored` if the proposed value was accepted, else with this replica's record. The record shows what
+    /// the replica has promised, so the proposer sees whether that is its own ballot.
     pub(super) fn vote(mut self, stored: Option<StoredRecord>, bytes: &Bytes) -> Result<ReplicaReply, R::Error> {
         let Received { address, object: proposal } = match receive(&self.store_key, stored.as_ref(), bytes) {
             Ok(received) => received,

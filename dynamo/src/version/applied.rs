@@ -1,14 +1,17 @@
-//! What a register remembers of the writes that led to its value, so that none is applied twice (`docs/concepts/protocol.md`,
-//! "Retries in strong buckets").
+//! The table with which a strong key (a *register*) deduplicates retries, so that no write is applied twice
+//! (`docs/concepts/protocol.md`, "Retries in strong buckets").
 //!
-//! A stamped write ([`OpId::stamped`]) belongs to a *lane*, in which its client has one write of the key in flight. The
-//! register keeps the last stamp of each lane. When there are too many, the lowest is evicted and raises the *watermark*,
-//! and no stamp up to the watermark is applied any more. So a retry is recognised or refused, however late it comes.
+//! A write is identified by a *lane* and a *stamp* ([`OpId::stamped`]). A lane is a sequence of one client's writes,
+//! with at most one in flight per key, and the stamp is a timestamp that increases within it. The register keeps the
+//! last stamp of each lane. When the table is full, the lowest stamp is evicted and becomes the *watermark*, and no
+//! write at or below the watermark is applied any more. A retry is therefore either recognized or rejected, however
+//! late it arrives.
 //!
-//! Writes of older clients have no stamp. They have a table of their own, which can forget without noticing.
+//! Writes from older clients have no stamp. They use a separate table, which can forget a write without detecting that.
 //!
-//! Stored as [`Register::applied`](super::register::Register::applied): the unstamped writes, latest first; then, once a
-//! stamped write has come, [`OpId::NONE`], the watermark, and each lane followed by its sum if it has one.
+//! The stored form is [`Register::applied`](super::register::Register::applied): the unstamped writes, latest first;
+//! then, once a stamped write has arrived, [`OpId::NONE`], the watermark, and each lane, followed by the result of its
+//! increment if it has one.
 
 use alloc::vec::Vec;
 
@@ -17,17 +20,18 @@ use crate::{
     ident::OpId,
 };
 
-/// Lanes that a register remembers.
+/// The maximum number of lanes that a register remembers.
 pub const LANES_MAX: usize = 64;
 
 /// Unstamped writes that a register remembers in total, and of one client.
 const UNSTAMPED_MAX: usize = 64;
 const UNSTAMPED_BY_CLIENT_MAX: usize = 4;
 
-/// Entries of the stored form.
+/// The maximum number of entries in the stored form.
 pub const ENTRIES_MAX: usize = UNSTAMPED_MAX + 2 + 2 * LANES_MAX;
 
-/// The sequence of an entry whose client is the sum of the lane before it. No stamp is that low.
+/// The `sequence` that marks an entry whose `client` field holds the increment result of the preceding lane. No stamp
+/// is this low.
 const SUM: u64 = 1;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -152,7 +156,7 @@ impl Applied {
             known.remove(lowest);
         }
         if known.len() > UNSTAMPED_MAX {
-            // The last write of a client says more than one before it.
+            // The last write of a client is more informative than one before it.
             let is_lowest_of_several = |at: &usize| {
                 let mut own = known.iter().filter(|other| other.client == known[*at].client);
                 own.clone().count() > 1 && own.all(|other| other.sequence >= known[*at].sequence)

@@ -1,6 +1,9 @@
-//! Causal contexts: the dots of one key that were seen, as the highest counter of each actor. An entry covers *all*
-//! dots of the actor up to it on this key. That is correct only because an actor keeps every version that it ever
-//! minted, and is why a context must never be used for another key, or extended by guesses.
+//! Causal contexts: version vectors that record which writes of one key have been seen. A write's ID (*dot*) is an
+//! actor ID and a counter, and a context holds the highest counter of each actor.
+//!
+//! An entry covers *all* of that actor's dots on this key, up to the counter. That is correct only because an actor has
+//! seen every version that it ever created. For the same reason, a context must never be used for another key, or
+//! extended by guessing.
 
 use alloc::vec::Vec;
 use core::mem;

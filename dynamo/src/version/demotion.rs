@@ -1,13 +1,16 @@
-//! *Demotion* is the first step of reaping an `lww` key: its dead writes get clocks below those of all other writes.
+//! Demotion, the first step of purging a deleted or expired key in a last-writer-wins bucket. It lowers the clocks of
+//! the key's dead versions below those of all other writes.
 //!
-//! A write at an owner that has removed a record cannot replace the copies of other owners, so it must outrank them. An
-//! owner that has only demoted the record still has its dots, so a write that has read them replaces every copy.
-//! A merge with the original undoes a demotion, as it undoes a removal. That keeps a concurrent touch,
-//! and keeps losers hidden.
+//! Owners do not purge a record at the same moment. A write on an owner that has already purged it cannot causally
+//! replace the other owners' copies, so it must beat them by its clock. An owner that has only demoted the record still
+//! has its version IDs, so a write that has read them replaces every copy.
+//!
+//! Merging with the original record undoes a demotion, just as it undoes a removal. This preserves a concurrent TTL
+//! extension (a touch), and keeps values that lost to the dead write hidden.
 
 use super::{Object, Version};
 
-/// The clock of the last write. The others get 0, so that it stays the last.
+/// The clock that the last write gets. The others get 0, so that it remains the last.
 pub(crate) const DEMOTED_CLOCK: u64 = 1;
 
 impl Version {
@@ -17,7 +20,7 @@ impl Version {
 }
 
 impl Object {
-    /// Whether it could hide a concurrent write where the last writer wins.
+    /// Whether the object could hide a concurrent write under last-writer-wins.
     pub(crate) fn needs_demotion(&self) -> bool {
         self.register.is_none() && self.last_write().is_some_and(|last| !last.is_demoted())
     }

@@ -1,8 +1,13 @@
-//! What an object remembers of retried writes, so that their earlier attempts can't undo later writes.
+//! The *guard*: per-key metadata about retried writes, which keeps their earlier attempts from undoing later writes. It
+//! has two parts.
 //!
-//! The *fence* stops attempts that have not run yet. It is one number, so it can't overflow. *Pins* identify the twins
-//! that such attempts have already minted somewhere. Unlike overwritten operations, they stay until an audit has shown
-//! that no twin is left. If they overflow, a twin can return as a sibling, but replaces nothing.
+//! The *write fence* is a minimum clock for new versions, which rejects delayed attempts that have not executed yet. It
+//! is a single number, so it cannot overflow.
+//!
+//! A *pin* remembers one retried write, so that merges can drop its *duplicates*: the versions that its earlier
+//! attempts have already created on other nodes. Unlike the object's short list of overwritten operations, pins stay
+//! until an audit (the cluster-wide check that precedes purging tombstones) has shown that no duplicate is left. If
+//! there are too many pins to keep, a duplicate can reappear as a sibling, but it overwrites nothing.
 
 use alloc::{
     boxed::Box,
@@ -19,11 +24,12 @@ use crate::{
     ident::OpId,
 };
 
-/// Most pins of each kind, in 17 KiB: enough for a thousand writers of one key that retry at once.
+/// The maximum number of pins of each kind (with and without a write fence). They take 17 KiB, and suffice for a
+/// thousand writers of one key that retry at once.
 pub const PINS_MAX: usize = 1_024;
 
-/// From this many pins, a put without a context always reads first. Being minted again would add a pin, and concurrent
-/// puts in two regions must leave room for those of retries.
+/// From this many pins on, a put without a context always reads first. Creating its version a second time would add a
+/// pin, and concurrent puts in two regions must leave space for the pins of retries.
 pub(crate) const CONTENDED_PINS: usize = 64;
 
 /// The bits of a pin's hash that depend on the content. The others also match a stripped version.
@@ -43,20 +49,21 @@ pub struct Guard {
     pub fence: u64,
     /// An audit has released the pins up to this clock.
     pub released: u64,
-    /// The highest clock of a fenced pin that did not fit; 0 if all did.
+    /// The highest clock of a pin with a write fence that did not fit; 0 if all did.
     pub overflow: u64,
     pub pins: Vec<Pin>,
     /// By the dot of the version whose TTL they have changed.
     pub revisions: BTreeMap<Dot, Revision>,
 }
 
-/// A write that may have twins. Of two pins with the same hash, a merge keeps the greater.
+/// A write that may have duplicates. Of two pins with the same hash, a merge keeps the greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pin {
     pub hash: u64,
     /// Above the clocks of the pins before it.
     pub clock: u64,
-    /// Whether its attempts had limits. Then `clock` is the fence that it set, and no earlier attempt is above that.
+    /// Whether its attempts had clock limits. The pin is then *fenced*: `clock` is the write fence that it set, and no
+    /// earlier attempt is above that.
     pub is_fenced: bool,
     /// Whether it was overwritten: if it is fenced, by a write that has read the pin and has a higher clock.
     pub is_spent: bool,
@@ -64,7 +71,7 @@ pub struct Pin {
     pub spent_below: u64,
 }
 
-/// What a context token says about the guard that was read.
+/// The summary of the guard that a read puts into its context token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GuardSummary {
     pub fence: u64,
@@ -90,7 +97,7 @@ impl Object {
         self.guard.iter().flat_map(|guard| &guard.pins).filter(|pin| pin.is_fenced).count()
     }
 
-    /// The clock of a new version. The fence counts however far ahead it is.
+    /// The clock of a new version. The write fence counts however far ahead it is.
     pub fn next_clock(&self, wall_ms: u64, seen_clock: u64) -> u64 {
         let fence = if bug::is_on(Bug::ClockBelowFence) { 0 } else { self.write_fence() };
         let known = self.versions.iter().map(|version| version.clock).chain([seen_clock, fence]);
@@ -147,7 +154,7 @@ impl Object {
         }
     }
 
-    /// Spends the fenced pins that a write at `clock` has read. No other write may: the operation may have a twin
+    /// Spends the fenced pins that a write at `clock` has read. No other write may: the operation may have a duplicate
     /// elsewhere, which has replaced the write that overwrote it here.
     pub(super) fn spend_read_pins(&mut self, seen: &GuardSummary, clock: u64) {
         let listed = seen.unspent.clone().filter(|_| !bug::is_on(Bug::UnreadPinSpent));
@@ -158,7 +165,7 @@ impl Object {
         }
     }
 
-    /// The pins that a read of this fence has probably included.
+    /// The pins that a read of this write fence has probably included.
     fn overwritten_pins(&self, fence: u64) -> Box<[[u64; 2]]> {
         let live = self.versions.iter().filter(|it| it.fingerprint().is_none_or(|hash| !self.is_spent(hash)));
         let live: BTreeSet<u64> = live.filter_map(|version| Some(self.pin_of(version)?.hash)).collect();
@@ -181,9 +188,9 @@ impl Object {
         }
     }
 
-    /// Applies bounds. The oldest pins stay: a twin usually dates from the start of an outage. Each kind has its own
-    /// bound, so that older clients, which pin far more, can't crowd out the others. Most of their pins are
-    /// mere guesses, so half of that room goes to the newest ones.
+    /// Applies bounds. The oldest pins stay: a duplicate usually dates from the start of an outage. Each kind has its
+    /// own bound, so that older clients, which pin far more, can't crowd out the others. Most of their pins are mere
+    /// guesses, so half of that space goes to the newest ones.
     ///
     /// A fenced pin also stays while its version does, because [`Self::settle`] knows a retry only by its pin.
     pub fn forget(&mut self, memory: Memory) {
@@ -213,7 +220,7 @@ impl Object {
     }
 
     /// What a write that is based on a read of this object needs its replica to have. `None` if there is nothing: once
-    /// the pins are released, every owner has the fence.
+    /// the pins are released, every owner has the write fence.
     pub(crate) fn guard_summary(&self) -> Option<GuardSummary> {
         let pins = self.guard.as_ref().map_or(&[][..], |guard| &guard.pins);
         // A write over a counter, set or map records what it removes, so it needs the state itself.
@@ -231,8 +238,8 @@ impl Object {
     }
 
     /// What owners compare before they release the pins up to `horizon`: the last clock among those pins, then a hash
-    /// of the pins and of all versions that could be their twins. Unlike the record's digest, it does not change with
-    /// each write of a hot key. `None` if no pin is that old.
+    /// of the pins and of all versions that could be their duplicates. Unlike the record's digest, it does not change
+    /// with each write of a hot key. `None` if no pin is that old.
     ///
     /// It stops before the pin of a value that is also remembered as overwritten, which any sibling would then remove.
     pub fn pins_digest(&self, horizon: u64) -> Option<u128> {

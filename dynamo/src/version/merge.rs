@@ -1,11 +1,13 @@
-//! Merges two replicas' objects of one key.
+//! Merges two replicas' versions of one key.
 //!
-//! There are two operations, because they obey different laws. [`Object::join`] is the least upper bound of a lattice:
-//! commutative, associative and idempotent until pins overflow. [`Object::settle`] drops the versions whose operation
-//! is remembered as overwritten. That memory is bounded, so whether a twin is dropped can depend on the merge order;
-//! [`Object::merge`], which does both, is therefore associative only as long as nothing was dropped from the memory
-//! and no twin had to stay. Beyond that, two orders may differ only in a twin or its pin, and merging their results
-//! makes them equal again: a dot that is covered but has no version wins.
+//! There are two steps, with different algebraic properties. [`Object::join`] is a lattice join: commutative,
+//! associative and idempotent, unless the key exceeds its limit of pins (remembered retries). [`Object::settle`] then
+//! drops *duplicates*: extra versions, created by retries, of a write that is known to have been overwritten. An object
+//! remembers only a bounded number of such writes, so whether a duplicate is dropped can depend on the merge order.
+//!
+//! [`Object::merge`] does both, and is therefore associative only as long as no overwritten write was forgotten and no
+//! duplicate had to be kept. Otherwise two merge orders may differ, but only in a duplicate or its pin. Merging their
+//! results makes them equal again, because a version stays dropped once either side has seen and dropped it.
 
 use alloc::vec::Vec;
 use core::{cmp::Ordering, mem};
@@ -77,7 +79,7 @@ impl Object {
 
     /// Drops the versions whose operation was overwritten. Their dots remain covered, so other replicas drop them too.
     ///
-    /// Two retried writes can overwrite each other at different replicas, so if all are twins, the newest stays.
+    /// Two retried writes can overwrite each other at different replicas, so if all are duplicates, the newest stays.
     pub fn settle(&mut self) {
         if self.guard.is_some() {
             self.revise_duplicates();
@@ -99,8 +101,9 @@ impl Object {
         }
     }
 
-    /// A fenced twin gives way only to later clocks. Every write that began after its acknowledgement has one, and no
-    /// set of such twins can remove each other. Once the key's clocks have fallen, only its pin can prove a later clock.
+    /// A duplicate of a write with a write fence gives way only to later clocks. Every write that began after its
+    /// acknowledgement has one, and no set of such duplicates can remove each other. Once the key's clocks have fallen,
+    /// only its pin can prove a later clock.
     fn is_spent_duplicate(&self, version: &Version) -> bool {
         let pin = self.pin_of(version);
         let is_fenced = pin.is_some_and(|pin| pin.is_fenced);

@@ -1,11 +1,13 @@
-//! Makes room in an object that has reached its limits, by dropping versions that add nothing to a read: the losers
-//! where the last writer wins, and elsewhere tombstones, expired values and further copies of one value.
+//! Shrinks an object that has reached its size limits, by dropping versions that do not affect reads. Under
+//! last-writer-wins these are the losing versions. Otherwise they are tombstones, expired values and extra copies of
+//! the same value.
 //!
-//! Only the replica that mints a version prunes; merging never does. The dots stay covered by the context, so every
-//! other replica, of any release, drops these versions as if they had been overwritten. A version gives way only to one
-//! that is above it in a total order, so replicas that prune concurrently never drop each other's survivors. For the
-//! same reason pruned operations are not remembered as overwritten: that would also drop their twins, which may be the
-//! survivors elsewhere. Before it drops a sibling with a TTL, the replica catches up, since it may have missed a touch.
+//! Only the replica that creates a new version prunes; merges never do. The object's version vector still covers the
+//! pruned versions, so every other replica, of any release, drops them as if they had been overwritten. A version is
+//! pruned only in favor of one that is higher in a total order, so replicas that prune concurrently never drop each
+//! other's survivors. For the same reason, pruned writes are not recorded as overwritten: that would also drop the
+//! duplicates that their retries created, which may be the survivors elsewhere. Before a replica drops a sibling with a
+//! TTL, it reads from the other owners, since it may have missed an extension of that TTL.
 
 use alloc::vec::Vec;
 
@@ -15,8 +17,8 @@ use crate::{
     layout::ConflictRule,
 };
 
-/// How many of the newest hidden versions stay if there is room, so that their retries are recognised as long as those
-/// of overwritten versions are.
+/// How many of the newest hidden versions stay if the limits allow, so that their retries are recognised as long as
+/// those of overwritten versions are.
 pub const HIDDEN_KEPT: usize = SPENT_MAX;
 
 /// A version that is about to be minted, and has no dot yet.

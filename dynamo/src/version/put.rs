@@ -1,5 +1,5 @@
-//! Applies a write to an object, at the replica that mints its dot (paper, section 4.4: the coordinator advances the
-//! version). [`crate::replica`] chooses the dot, [`crate::hlc`] the clock.
+//! Applies a client's write to a key's versions, on the replica that creates the new version (Dynamo paper, section
+//! 4.4). [`crate::replica`] chooses the version's ID (its *dot*), and [`crate::hlc`] its clock.
 
 use alloc::vec::Vec;
 
@@ -12,11 +12,12 @@ use crate::{
     ident::OpId,
 };
 
-/// Most entries of a context in a token, and most fingerprints: together less than 6 KiB, little compared with a value.
+/// The maximum number of version vector entries in a context token, and likewise of operation fingerprints. Together
+/// they take less than 6 KiB, which is little compared with a value.
 pub const SEEN_ENTRIES_MAX: usize = 256;
 
 /// Marks the clock of an overwritten operation as higher than that of the write which overwrote it. This is the top bit
-/// of the counter, which few other clocks have. Mistaking one of those only leaves a twin to its pin.
+/// of the counter, which few other clocks have. Mistaking one of those only leaves a duplicate to its pin.
 pub(super) const RAISED: u64 = 1 << 15;
 
 /// Whether an object already has the operation of a write that is about to be minted.
@@ -31,7 +32,7 @@ pub enum DuplicateCheck<'o> {
     IdReused,
 }
 
-/// The content of a context token, which says what a write replaces: the dots that the client has seen, and the
+/// The content of a context token, which determines what a write replaces: the dots that the client has seen, and the
 /// fingerprints of the versions among them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReadContext {

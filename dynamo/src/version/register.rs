@@ -1,16 +1,17 @@
-//! Registers: the objects of strong buckets, where every key has one value and its changes have one order.
+//! Registers: the state of keys in strong (linearizable) buckets, where each key has one value and its changes are
+//! totally ordered.
 //!
-//! A register is decided by CASPaxos (Rystsov, 2018): a proposer asks a majority of the key's owners for a promise under a
-//! new *ballot*, changes the value with the highest ballot among their answers, and has a majority accept the result.
-//! Every owner is an acceptor. What it promised and accepted is part of its record, so that both are stored in one
-//! transaction, and travel, are checked and are repaired like all other data.
+//! A register is replicated with CASPaxos (Rystsov, 2018). A proposer asks a majority of the key's owners to promise a
+//! new ballot, applies its change to the value with the highest ballot among their responses, and has a majority accept
+//! the result. Every owner is an acceptor. Its promise and accepted value are part of the key's record, so they are
+//! stored in one transaction, and are transferred, verified and repaired like all other data.
 //!
-//! Proposals have the form of an object too: one with a value asks to accept it, and one without asks for a promise
-//! alone. Either way [`Register::promised`] is what the acceptor is to promise; an accepted write so promises the next
-//! ballot of its proposer, which can then change the value again in one round trip.
+//! Proposals are encoded as objects too: one with a value is an accept request, and one without is a prepare request.
+//! In both, [`Register::promised`] is the ballot that the acceptor should promise. Accepting a write thus also promises
+//! the proposer's next ballot, so its next change takes only one round trip.
 //!
-//! An object that comes from another replica, by read repair or sync, is taken over if its ballot is higher, but was not
-//! accepted here. Such a copy may be of a value that no majority ever accepted, so it is no evidence for a read.
+//! A replica adopts an object from read repair or anti-entropy if its ballot is higher, but does not mark it as
+//! accepted. No majority may ever have accepted that value, so such a copy does not count as a vote in a read.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -25,8 +26,8 @@ use crate::{
     layout::View,
 };
 
-/// Orders the proposals for one key. No two proposals have the same ballot: whoever asks for promises has a random number as
-/// its proposer, and raises the counter with each proposal that follows.
+/// Orders the proposals for one key. Ballots are unique: each prepare request uses a random number as `proposer`, and
+/// every proposal that follows it raises the counter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ballot {
     pub counter: u64,
@@ -40,7 +41,7 @@ impl Ballot {
     /// Below the ballots of initial values, and above every counter of a [`Dot`].
     const INITIAL: u64 = 1 << 47;
 
-    /// The ballots of a view: more than its operations can use.
+    /// Each view has a range of ballots with this many bits, more than its operations can use.
     const OF_VIEW: u32 = 46;
 
     /// Above the milliseconds since 1970, for a hundred years.
@@ -62,7 +63,7 @@ impl Ballot {
         base == 0 || self >= Self { counter: Self::FIRST, proposer: 0 }.above_base(base)
     }
 
-    /// The same ballot so many epochs later.
+    /// The same ballot this many epochs later.
     pub(crate) fn above_base(self, base: u64) -> Self {
         Self { counter: self.counter + (base.min(Self::BASE_MAX) << Self::OF_VIEW), ..self }
     }
@@ -103,8 +104,8 @@ impl Ballot {
 pub struct Floor {
     /// Nothing is accepted under a ballot whose counter is not above this one.
     pub counter: u64,
-    /// The clock of the next value of a register that has none is above this one. It also stands for the fences of
-    /// removed records.
+    /// The clock of the next value of a register that has none is above this one. It also stands for the write fences
+    /// of removed records.
     pub clock: u64,
 }
 

@@ -1,19 +1,20 @@
-//! A *revision* records that `expire` has set or shortened the TTL of a plain value outside strong buckets.
+//! Revisions, which record that an `expire` call has set or shortened the TTL of a plain value outside strong buckets.
 //!
-//! As with a touch, the version keeps its dot, clock and operation id, and no version is added or removed. So every
-//! write replaces or hides exactly what it would have without the call. Revisions only decide which expiry a merge keeps.
+//! As when a TTL is extended (a touch), the version keeps its ID, clock and operation ID, and no version is added or
+//! removed. Every write therefore replaces or hides exactly what it would have without the call. Revisions only decide
+//! which expiry a merge keeps.
 
 use alloc::vec::Vec;
 
 use super::{Dot, Object, Version, guard::Guard};
 use crate::hlc;
 
-/// Of two revisions of a version, a merge keeps the greater.
+/// One change of a version's TTL. Of two revisions of the same version, a merge keeps the greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Revision {
-    /// Above the revisions that the call has seen, and above its own earlier attempts.
+    /// Higher than the clocks of the revisions that the call has seen, and of its own earlier attempts.
     pub clock: u64,
-    /// It belongs to no version. Watches and sessions recognize the change by it.
+    /// A unique ID that belongs to no version. Watches and sessions recognize the change by it.
     pub dot: Dot,
 }
 
@@ -45,7 +46,7 @@ impl Object {
         }
     }
 
-    /// Applies each revision to the twins of its version, which would otherwise restore the old TTL.
+    /// Applies each revision to the duplicates of its version, which would otherwise restore the old TTL.
     pub(super) fn revise_duplicates(&mut self) {
         let named = self.versions.iter().filter(|version| !version.op_id.is_none());
         let revised: Vec<_> = named.filter_map(|it| Some((self.revision(it.dot)?, it.clone()))).collect();

@@ -1,7 +1,8 @@
-//! Tests objects against an oracle of plain sets of dots.
+//! Property tests for writing and merging versions, against a simple reference model.
 //!
-//! The oracle keeps every dot that it has seen in a set, without contexts, sorted lists or shortcuts. A random history
-//! of writes and merges runs on real objects and on oracles; then the laws are checked on the resulting states.
+//! The model (the oracle) keeps every version ID (*dot*) that it has seen in a plain set, without version vectors,
+//! sorted lists or optimizations. A random history of writes and merges runs on both real objects and oracles, and the
+//! merge laws are then checked on the resulting states.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},

@@ -1,10 +1,14 @@
-//! Announcements of writes that may be in only a minority of the logs.
+//! Announcements: placeholders in a node's watch log for writes that may be logged by only a minority of the owners.
+//! They let a watch detect that it may have missed such a write. An announcement has no value, and never becomes an
+//! event.
 //!
-//! An old write from another region can reach one owner by import and the others by repairs. So a gateway first
-//! announces it to a majority. A write is also announced to a witness that confirms it by its successor.
+//! There are two cases. An old write from another region can reach one owner directly and the others by repair, which
+//! is not logged for old writes. The node that receives it therefore announces it to a majority first. A write is also
+//! announced to a *witness* (an owner that forwards a write and confirms the second copy itself) that has stored only a
+//! later version.
 //!
-//! Until an owner logs the write, watches count its announcement toward a majority of gaps.
-//! An announcement has no value, and never becomes an event.
+//! A watch fails when a majority of a key's owners have *gaps*, parts of their logs that it could not read. Until an
+//! owner logs the announced write, its announcement counts toward that majority.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
@@ -22,15 +26,15 @@ use crate::{
 /// alone does not cover that, because the watch of a segment may not read the gateway.
 pub(super) const IMPORT_MS: u64 = 30_000;
 
-/// Most announcements that a log tracks separately: a few batches of imports, in about 3 MB.
+/// The maximum number of announcements that a log tracks separately: a few batches of imports, in about 3 MB.
 const PENDING_MAX: usize = 16_384;
 
-/// The default stands for none.
+/// An announcement in one node's log. The default value means that there is none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Announcement {
     /// Its position in the node's log.
     pub position: u64,
-    /// By the node's wall clock.
+    /// Its time, by the node's wall clock.
     pub at_ms: u64,
 }
 

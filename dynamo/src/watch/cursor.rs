@@ -1,15 +1,16 @@
-//! How far a watch has read the log of one node.
+//! A watch's read position in one node's log, and what it knows about that node's progress.
 //!
-//! Moments are *turns*: the watch numbers its requests and replies, so no clock is compared with another.
+//! Time is measured in *turns*: the watch numbers its own requests and responses in sequence, so it never has to
+//! compare the clocks of different machines.
 
 use alloc::collections::{BTreeMap, VecDeque};
 
 use super::Page;
 
-/// In place of a log's id: the node has not answered since the watch began. Its log is read from its end.
+/// A placeholder log ID for a node that has not responded since the watch began. Its log is read from the end.
 pub(super) const UNREAD: u64 = 0;
 
-/// In place of a log's id: the node joined after the watch began. Its log is read from its start.
+/// A placeholder log ID for a node that joined after the watch began. Its log is read from the start.
 pub(super) const JOINED: u64 = u64::MAX;
 
 /// Orders changes: by clock, then by id.
@@ -42,7 +43,7 @@ pub(super) struct Cursor {
     begun: VecDeque<(u64, u64)>,
     /// The end of the log at replies, with `read_until` and `quiet_until` once it is read up to there.
     ends: VecDeque<[u64; 3]>,
-    /// The turn of the first request to which the node replied that it is fenced.
+    /// The turn of the first request to which the node replied that it has a view fence.
     fenced: Option<u64>,
     /// The position after which the log is not needed.
     needed_until: Option<u64>,
@@ -90,7 +91,7 @@ impl Cursor {
             self.ends.pop_front();
         }
         self.fenced = page.has_view_fence.then(|| self.fenced.unwrap_or(turn));
-        // A later request, because a write in the same commit as the fence is logged after it.
+        // A later request, because a write in the same commit as the view fence is logged after it.
         let is_read = self.fenced.is_some_and(|fenced| self.read_until > fenced);
         self.needed_until = is_read.then(|| self.needed_until.unwrap_or(page.next));
         is_gap

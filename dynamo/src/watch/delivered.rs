@@ -1,4 +1,5 @@
-//! What a watch remembers of the changes that it has delivered, to drop copies and to keep each key in order.
+//! A bounded history of the changes that a watch has delivered. It is used to drop the copies that arrive from other
+//! replicas, and to keep each key's events in order.
 
 use alloc::{
     boxed::Box,

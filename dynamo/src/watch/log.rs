@@ -1,5 +1,5 @@
-//! The log of a node's latest writes: which writes enter it, and which are evicted. It is no write-ahead log: only
-//! watches read it, and other nodes have the same writes.
+//! A node's in-memory log of recent writes, which watches read. This module decides which writes are logged and which
+//! are evicted. It is not a write-ahead log: only watches read it, and the other owners log the same writes.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque},
@@ -25,26 +25,27 @@ use crate::{
     version::{CausalContext, Dot, Object, Version},
 };
 
-/// Older repairs are not logged, or they would flood the log. The owners that acknowledged the write have logged it, or
-/// an [`Announcement`] of it.
+/// Repairs of writes older than this are not logged, or they would flood the log. The owners that acknowledged the
+/// write have logged it, or an [`Announcement`] of it.
 pub const LATE_MS: u64 = 60_000;
 
-/// What a write costs in the log besides its record.
+/// The memory overhead of a log entry, in addition to its record.
 const ENTRY_BYTES: usize = 160;
 
 /// Each eviction frees the size of the log divided by this, because choosing the bucket takes a search.
 const EVICTED_PARTS: usize = 1_024;
 
-/// Most writes that are read at once, so that a reader does not hold up the writers.
+/// The maximum number of writes that are read at once, so that a reader does not hold up the writers.
 const READ_MAX: usize = 1_024;
 
-/// Most writes that a witness searches: about 100 ms of a busy bucket. It announces an older one needlessly.
+/// The maximum number of entries that are searched for a write that this node confirms as a witness: about 100 ms of a
+/// busy bucket. An older write is announced needlessly.
 const SEARCH_MAX: usize = 16_384;
 
-/// Most operations that a log remembers for notices, in 1 MB.
+/// The maximum number of operations that a log remembers for [`Notice`]s of overwritten retries. They take 1 MB.
 const OPERATIONS_MAX: usize = 65_536;
 
-/// Most buckets without a write in the log whose last eviction is remembered separately.
+/// The maximum number of buckets without a write in the log whose last eviction is remembered separately.
 const EMPTY_BUCKETS_MAX: usize = 4_096;
 
 /// A version in a record that a node has stored durably.
@@ -257,7 +258,7 @@ impl LoggedWrite {
                 || report.arrived.contains(&version.dot) && is_write() && !bug::is_on(Bug::OlderSiblingNotLogged)
             {
                 let is_overwritten = report.overwritten.contains(&version.dot);
-                // No log in this region has a write that expired on its way here, yet it replaces older values.
+                // No log in this region has a write that expired in transit, yet it replaces older values.
                 let is_unseen = version.is_stripped() && !self.is_copy && report.arrived.contains(&version.dot);
                 writes.push(Self {
                     index: Some(index),
@@ -395,8 +396,9 @@ impl ReadFrom {
 }
 
 impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
-    /// An empty log; `id` tells it from the node's other logs. Unless it is the node's first, position 1 stands for the
-    /// writes of earlier logs and counts as evicted, so that a reader who needs all writes of the node sees a gap.
+    /// An empty log; `id` distinguishes it from the node's other logs. Unless it is the node's first, position 1 stands
+    /// for the writes of earlier logs and counts as evicted, so that a reader who needs all writes of the node sees a
+    /// gap.
     pub fn new(id: u64, bytes_max: usize, is_first: bool, now_ms: u64) -> Self {
         let last = u64::from(!is_first);
         let forgotten = Eviction { position: last, since_ms: now_ms };

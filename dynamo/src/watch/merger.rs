@@ -1,10 +1,13 @@
-//! Merges the logs of all nodes into one stream of changes. The driver sends the requests and reports their results.
+//! The client side of a watch: a state machine that merges the write logs of all nodes into one stream of changes. Its
+//! caller (the driver) sends the requests and reports their results.
 //!
-//! A write that a majority acknowledged is in the logs of that majority, and is found as long as one of them can be read.
-//! A node that crashes, evicts unread changes or leaves has a *gap*. Open gaps of a majority make the watch incomplete.
-//! A *sweep* closes them: it waits until the writes in flight have ended, reads all logs, and waits until what it found is
-//! delivered. [`verdict`] decides when a change is delivered, [`delivery`] in which order, and
-//! [`scope`] which nodes the watch of a segment reads.
+//! A write that a majority acknowledged is in the logs of that majority, so it is found as long as one of them can be
+//! read. A node that crashes, evicts unread changes or leaves the ring has a *gap* in its log. If a majority of a key's
+//! owners have open gaps, the watch is incomplete. A *sweep* closes gaps: it waits until the writes in flight have
+//! finished, reads all logs, and waits until the changes that it found have been delivered.
+//!
+//! [`verdict`] decides when a change is delivered, [`delivery`] in which order, and [`scope`] which nodes are read when
+//! only a range of key hashes (a *segment*) is watched.
 
 mod delivery;
 mod notices;
@@ -39,19 +42,19 @@ use crate::{
     version::Dot,
 };
 
-/// Bytes that are held back at most before nodes that are ahead of the others are no longer read.
+/// Once this many bytes are buffered, the watch stops reading the nodes that are ahead of the others.
 const HELD_BYTES_MAX: usize = 16 << 20;
 
-/// Probes in flight at most: one batch of reads.
+/// The maximum number of probes (quorum reads that resolve uncertain changes) in flight: one batch of reads.
 const PROBES_MAX: usize = 256;
 
 /// The pause after a probe has failed.
 const PROBE_RETRY_MS: u64 = 1_000;
 
-/// In a token, in place of a log's id: the member has left, and its gap is accounted for.
+/// A placeholder log ID in a resume token: the member has left, and its gap is accounted for.
 const DEPARTED: u64 = u64::MAX - 1;
 
-/// Within so many epochs a node can join, start to leave, be gone, and lose its entry in the layout to another.
+/// Within this many epochs a node can join, start to leave, be gone, and lose its entry in the layout to another.
 const EPOCHS_TO_VANISH: u64 = 4;
 
 /// The majority assumed for layouts that a watch has not seen, if a node knows that they had several replicas.
@@ -143,7 +146,7 @@ struct Held {
     store_key: StoreKey,
     received: u64,
     received_ms: u64,
-    /// A turn by which its write had ended. Only set to wait for more holders.
+    /// A turn by which its write had ended. Only set to wait for more nodes to log it.
     ended: Option<u64>,
     holders: Vec<Holder>,
     probe: ProbeState,
@@ -390,7 +393,8 @@ impl Merger {
             // It has outlived a concurrent write that was delivered after it.
             let is_conflict = is_conflict || latest.is_some_and(|it| it.is_replaced_by(&change));
             let place = (change.clock, change.id);
-            // Further holders can spare a change its verification, and let a resumed watch find it in any log.
+            // Further nodes that log it can spare a change its verification, and let a resumed watch find it in any
+            // log.
             let is_held = self.held.contains_key(&place);
             let is_known = is_decided && !is_conflict && !is_overwritten && !is_held && !is_corrected;
             // Nodes before release 0.2.0 ignore the segment.

@@ -1,17 +1,18 @@
-//! The state from which another watch can continue. The client turns it into text.
+//! The resume token of a watch: the state from which another watch can continue. The client encodes it as text.
 
 use alloc::vec::Vec;
 
 use crate::segment::Segment;
 
-/// How far a watch has come. Nodes are named by the lower half of their ids.
+/// The progress of a watch. Nodes are identified by the lower half of their IDs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Token {
     /// The wall time up to which changes were delivered. Only clients of release 0.1.0 rely on it.
     pub at_ms: u64,
     /// For every member that the watch follows: the node, the id of its log, and the position in it.
     pub nodes: Vec<[u64; 3]>,
-    /// The nodes with an open gap.
+    /// The nodes with an open gap: a part of their log that the watch could not read, and that other logs have yet to
+    /// make up for.
     pub gaps: Vec<u64>,
     /// The epoch of the layout; 0 in a token of release 0.1.0, which lacks the following fields too.
     pub epoch: u64,

@@ -1,5 +1,6 @@
-//! Limits how many gets also ask the owners beyond R for a digest, which only serves read repair. A quiet node does so for
-//! every get, and a busy one for a sample. Hinted handoff and anti-entropy repair the rest.
+//! Rate-limits the digest requests that a get sends to the owners beyond its read quorum R, which only serve read
+//! repair. A lightly loaded node sends them for every get, and a busy node for a sample. Hinted handoff and
+//! anti-entropy repair the rest.
 
 use crate::tick::Tick;
 

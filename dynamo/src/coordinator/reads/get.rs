@@ -1,7 +1,7 @@
-//! A read (paper, section 4.5): requests the record of R replicas, samples the others, merges records that
-//! differ, and repairs replicas that are behind, before or after the reply. At consistency `available` (section 4.6) it
-//! also reads the hints of fallbacks when too few owners answer. Owners always come first, because a fallback has only
-//! what they missed.
+//! The read stage of an operation (Dynamo paper, section 4.5). It reads the record from R replicas, checks the others'
+//! digests for a sample of reads, merges records that differ, and repairs stale replicas before or after the reply. At
+//! consistency `available` (section 4.6) it also reads the hints on fallback nodes when too few owners respond. Owners
+//! are always preferred, because a fallback has only the writes that they missed.
 
 use alloc::{boxed::Box, vec::Vec};
 
@@ -460,8 +460,8 @@ impl ReadStage {
         (may_fetch && self.read.tally.has_unread()) || !self.read.tally.repairs(digest).is_empty()
     }
 
-    /// The tombstone that replaces everything that was read. The minting replica merges that first, so that it recognizes
-    /// a retry and has the fence.
+    /// The tombstone that replaces everything that was read. The minting replica merges that first, so that it
+    /// recognizes a retry and has the write fence.
     fn tombstone(&mut self, op_id: OpId, seen_clock: u64, state: &OperationState) -> Write {
         let mut read = self.merged.take().map(|merged| Box::new(merged.object));
         if bug::is_on(Bug::DeleteDropsFence) {

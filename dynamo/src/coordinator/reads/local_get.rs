@@ -1,5 +1,6 @@
-//! A fast path for gets that need only this node's replica: no operation state, timers or effects. It declines everything
-//! unusual, including every error, and the driver then submits the get as an ordinary [`Input`](crate::coordinator::Input).
+//! A fast path for gets that need only this node's replica: no operation state, timers or effects. It declines every
+//! unusual case, including every error, and the caller then submits the get as an ordinary
+//! [`Input`](crate::coordinator::Input).
 
 use alloc::{boxed::Box, vec};
 

@@ -1,6 +1,6 @@
-//! The calls of a quorum read (paper, section 4.5): which replicas were asked for their record or its digest, and which
-//! answers count. [`crate::coordinator::reads::get`] answers a client with it; [`crate::coordinator::writes::catch_up`] finds out with it what this node's
-//! replica lacks before a put.
+//! Tracks the calls of a quorum read (Dynamo paper, section 4.5): which replicas were asked for their record or its
+//! digest, and which responses count. [`crate::coordinator::reads::get`] uses it to answer a client, and
+//! [`crate::coordinator::writes::catch_up`] to find out what this node's replica lacks before a put.
 
 use bytes::Bytes;
 

@@ -1,5 +1,5 @@
-//! Routes reads around a peer that has stopped responding, long before its circuit breaker opens. Silence changes only
-//! which owners are asked, never which answers count, and it starts no hints.
+//! Routes reads around a *silent* peer: one whose response is overdue, but whose circuit breaker has not opened yet.
+//! Silence changes only which owners are asked, never which responses count, and it does not cause hints to be written.
 
 use alloc::vec::Vec;
 
@@ -18,10 +18,11 @@ use crate::{
     tick::Tick,
 };
 
-/// A silent peer is tried again after this long, because its answers may match no operation by then.
+/// A silent peer is tried again after this long, because by then its responses may match no operation.
 const AVOID_MS: u64 = 1_000;
 
-/// By node index. A node that inherits an index soon corrects what is here.
+/// The response history of each peer, by node index. If a new node inherits an index, its responses soon correct the
+/// entry.
 #[derive(Debug, Default)]
 pub(in crate::coordinator) struct Silences {
     peers: Vec<Peer>,

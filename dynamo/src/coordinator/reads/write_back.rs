@@ -1,5 +1,6 @@
-//! The end of a read at the level `atomic` whose owners had different records: their merge is on a majority before the
-//! reply. Otherwise a later read might meet only owners without it, and return something older.
+//! Blocking read repair for reads at consistency `atomic`. If the owners returned different records, the merged record
+//! is written to a majority before the reply. Otherwise a later read could reach only owners that lack it, and return
+//! an older value.
 
 use alloc::boxed::Box;
 
@@ -18,7 +19,7 @@ use crate::{
     replica::{MergeKind, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
 };
 
-/// What a read has found, and too few owners have.
+/// The result of a read whose record is on too few owners so far.
 #[derive(Debug)]
 pub(in crate::coordinator) struct ReadResult {
     pub(in crate::coordinator) outcome: Outcome,

@@ -1,7 +1,8 @@
-//! The order in which clients that wait for a lock get it: the one that has waited longest goes first.
+//! A fairness queue for distributed locks: the client that has waited longest gets the lock first.
 //!
-//! Waiters poll. Each refusal says when to try again, and a waiter that stays away for longer loses its place, so a dead one
-//! delays the others for a moment and never gets the lock. The queue is in one proposer's memory and affects only fairness.
+//! Waiters poll. Each rejection includes the time to retry, and a waiter that does not return in time loses its place.
+//! A dead waiter therefore delays the others only briefly, and never gets the lock. The queue exists only in one Paxos
+//! proposer's memory, and affects fairness but not safety.
 
 use alloc::collections::BTreeMap;
 
@@ -17,19 +18,20 @@ const PAUSE_PARTS: u64 = 8;
 /// How late a waiter's next attempt may be. A waiter with less time left does not wait for others, who may be dead.
 const GRACE_MS: u64 = 200;
 
-/// Waiters of all keys. Further ones get no place until they are fewer, and then the one that their time earns them.
+/// The maximum number of waiters, over all keys. Further waiters are queued once there is space, at the position that
+/// their waiting time earns them.
 const PLACES_MAX: usize = 16_384;
 
 #[derive(Debug, Default)]
 pub(in crate::coordinator) struct LockQueue {
     places: BTreeMap<(StoreKey, u64), Place>,
-    /// When lapsed places are next removed.
+    /// When expired entries are next removed.
     sweep_at: Tick,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Place {
-    /// When it began to wait, which may be before this node's time began.
+    /// When the waiter began to wait. This may precede the start of this node's monotonic clock.
     since: i64,
     until: Tick,
 }
@@ -52,7 +54,8 @@ impl LockQueue {
         u64::from(waiter.patience_ms) > GRACE_MS && self.ahead(store_key, waiter, now).next().is_some()
     }
 
-    /// An attempt was refused while the lock had been held for so long. Returns the pause before the next one.
+    /// Records that an attempt was rejected after the lock had been held for `held_ms`. Returns the pause before the
+    /// next attempt.
     pub(in crate::coordinator) fn refuse(
         &mut self,
         store_key: StoreKey,

@@ -1,14 +1,16 @@
-//! An operation on a strong bucket: this node proposes, and the key's owners decide by majorities in every active
-//! configuration ([`crate::version::register`]).
+//! Executes an operation on a strong key with CASPaxos ([`crate::version::register`]). This node is the proposer and
+//! the key's owners are the acceptors. While the partition moves, a majority of each active set of owners is needed.
 //!
-//! A read asks a majority for its records. If all have accepted the same value, that is the answer, after one round trip.
-//! Otherwise, and for every write, the operation joins the key's queue ([`crate::coordinator::strong::registers`]). The one that has the turn runs a
-//! round for all of them: with a promise first (two round trips), or at once if this node leads (one). If an acceptor has
-//! promised another proposer a higher ballot, it waits for a moment that grows with every attempt, and tries again above it.
+//! A read asks a majority for their records. If all have accepted the same value, it returns that value after one round
+//! trip. Otherwise, and for every write, the operation joins the key's queue
+//! ([`crate::coordinator::strong::registers`]). One queued operation at a time runs a Paxos round for all of them. A
+//! round takes two round trips (prepare and accept), or one if this node already holds a promise from its previous
+//! round. If an acceptor has promised a higher ballot to another proposer, the round backs off, longer with every
+//! attempt, and retries with a ballot above that one.
 //!
-//! Nothing is reported before a majority has accepted it, not even that a write found another value than it expected.
-//! No two requests for promises have the same ballot. An operation that starts again under a newer view has a new stage and
-//! so a new ballot, too: acceptors of the new view have not promised the old one.
+//! No result is reported before a majority has accepted it, not even a failed condition. No two prepare requests use
+//! the same ballot. An operation that restarts because the owners have changed gets a new stage and hence a new ballot,
+//! because the new acceptors have not promised the old one.
 
 use alloc::vec::Vec;
 
@@ -37,12 +39,12 @@ use crate::{
     version::{Object, register::Ballot},
 };
 
-/// The longest wait before another attempt: so many milliseconds, or the time of so many phases if that is longer. The other
-/// proposer needs up to three phases to finish.
+/// The maximum backoff before another attempt: this many milliseconds, or the duration of this many Paxos phases if
+/// that is longer. The competing proposer needs up to three phases to finish.
 const WAIT_MS_MAX: u64 = 64;
 const WAIT_PHASES_MAX: u64 = 8;
 
-/// How long a read waits for further owners before it takes a round, besides the round trip to them.
+/// How long a read waits for more owners, in addition to the round trip to them, before it runs a Paxos round.
 const FURTHER_OWNERS_MS: u64 = 30;
 
 #[derive(Debug)]
@@ -54,7 +56,7 @@ pub(in crate::coordinator) struct PaxosRound {
     quorums: Quorums,
     /// Owners that were asked in this phase and have not answered.
     pending: ReplicaSet,
-    /// Owners that have answered in this phase as was hoped.
+    /// Owners that have responded positively in this phase.
     granted: ReplicaSet,
     /// Owners that can't be reached, have failed, or have refused in this phase.
     failed: ReplicaSet,
@@ -198,7 +200,7 @@ impl PaxosRound {
                 self.place = None;
                 return self.answer((decision, is_in_doubt), &accepted.value, accepted.receipt.clone(), state, shared);
             }
-            // A read looks again first: the write that it met may have finished.
+            // A read is repeated first: the concurrent write that it saw may have finished.
             Notice::Turn
                 if self.is_plain_read(state) && shared.registers.is_alone(&state.operation.address.store_key) =>
             {
@@ -477,8 +479,8 @@ impl PaxosRound {
         self.answer((decision, false), &self.current, receipt, state, shared)
     }
 
-    /// A round repairs an owner that lags, unless it can't vote, as with a full disk. So after one such round, reads look
-    /// for another majority that has accepted the newest value.
+    /// A round repairs an owner that lags, unless it can't vote, as with a full disk. So after one such round, reads
+    /// check for another majority that has accepted the newest value.
     fn conclude_divided(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
         if self.waits_until.is_none()
             && !shared.registers.has_tried_repair(&state.operation.address.store_key, &state.route.view)
@@ -511,7 +513,7 @@ impl PaxosRound {
         Transition::Wait
     }
 
-    /// A failpoint: a write that found another value than it expected says so before a majority has that value.
+    /// A failpoint: a write that found an unexpected value reports that before a majority has that value.
     fn conclude_early(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
         let is_own_conflict =
             |(place, decision): &(Place, Decision)| self.is_at(*place) && matches!(decision, Decision::Conflict { .. });
@@ -575,7 +577,8 @@ impl PaxosRound {
         self.fail(failure, state, shared)
     }
 
-    /// A majority has accepted the proposal: the queue tells those that it decided, and this node leads from now on.
+    /// A majority has accepted the proposal: the queue notifies the operations that it decided, and this node leads
+    /// from now on.
     fn succeed(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
         let Some(Proposal { record, value, decisions }) = self.proposed.take() else { return Transition::Unmatched };
         let (store_key, next) = (state.operation.address.store_key, self.ballot.next(self.ballot.proposer));

@@ -1,8 +1,9 @@
-//! What a proposer makes of a register's value in one round ([`crate::version::register`]): the rules of a write in a strong
-//! bucket.
+//! Computes the value that a proposer proposes in one Paxos round, by applying queued writes to a strong key's current
+//! value ([`crate::version::register`]). The rules for writes in strong buckets are here.
 //!
-//! A round decides any number of writes and makes at most one version: of one put or delete, or of several increments. Merged
-//! puts would lose their contexts, fencing tokens and watch events. No decision holds before a majority has accepted the round.
+//! A round decides any number of writes, but creates at most one version: that of one put or delete, or of several
+//! increments combined. Puts are not combined, because they would lose their contexts, fencing tokens and watch events.
+//! No decision is final until a majority has accepted the round.
 
 use alloc::string::ToString;
 
@@ -40,7 +41,7 @@ pub(in crate::coordinator) enum Mutation {
     Strip(u64),
 }
 
-/// What a register must have for a write to be applied.
+/// The condition that a key's current value must satisfy for a write to be applied.
 #[derive(Clone, Debug)]
 pub(in crate::coordinator) enum Expected {
     Anything,
@@ -55,11 +56,13 @@ pub(in crate::coordinator) enum Decision {
     Read,
     /// The value includes the write, since this round or an earlier one.
     Applied { sum: Option<i64> },
-    /// The value is not the expected one. Not certain: the register may have forgotten that it applied an earlier attempt.
+    /// The value is not the expected one. `is_certain` is false if the register may have forgotten that it applied an
+    /// earlier attempt.
     Conflict { is_certain: bool },
     /// Nothing can be added to the value.
     Invalid(Failure),
-    /// The register can't tell whether it has applied the write, or its stamp is too far ahead. `None` without a stamp.
+    /// The register can't determine whether it has applied the write, or its stamp is too far ahead. `None` without a
+    /// stamp.
     Refused(Option<StaleStamp>),
 }
 
@@ -72,8 +75,8 @@ pub(in crate::coordinator) struct Rules {
     /// Whether all nodes recognize a retry by [`OpId::of_lock`].
     pub(in crate::coordinator) may_mark_locks: bool,
     pub(in crate::coordinator) lanes_max: usize,
-    /// Whether a majority is known to have accepted the value. Only then may the round change it, so that every version that
-    /// takes effect has a majority under one ballot, which watches look for.
+    /// Whether a majority is known to have accepted the value. Only then may the round change it, so that every version
+    /// that takes effect has a majority under one ballot, which watches rely on.
     pub(in crate::coordinator) is_chosen: bool,
 }
 
@@ -94,8 +97,8 @@ impl Change {
         if let Mutation::Set(_, Expected::NoValue(waiter)) = self.mutation { waiter } else { None }
     }
 
-    /// Whether a conflict lasts, so that an attempt that is still on its way can't be applied later. A version never returns,
-    /// but the absence of one may, and so may a sum within the bounds.
+    /// Whether a conflict lasts, so that an attempt that is still in flight can't be applied later. A version never
+    /// returns, but the absence of one may, and so may a sum within the bounds.
     pub(in crate::coordinator) fn is_conflict_final(&self) -> bool {
         matches!(&self.mutation, Mutation::Set(_, Expected::Version(context)) if !context.is_empty())
     }

@@ -1,8 +1,10 @@
-//! What the operations of one coordinator on the same register share: their queue, and the lead.
+//! Per-key state that a coordinator's operations on the same strong key (*register*) share: a queue, and a cached Paxos
+//! promise.
 //!
-//! One of them has the turn and runs a round for all, because proposals of one proposer would only refuse each other. After a
-//! round that a majority has accepted, the proposer *leads*: the same majority has promised its next ballot, under which the
-//! next round can change the value at once. A lead is only a guess; another proposer may have taken it over.
+//! One queued operation at a time has the *turn*, and runs a round for all of them, because concurrent proposals from
+//! one proposer would only preempt each other. Once a majority has accepted a round, the proposer has the *lead*: that
+//! majority has also promised its next ballot, so the next round can skip the prepare phase. A lead is only an
+//! optimization, since another proposer may have obtained a higher promise in the meantime.
 
 use alloc::{
     collections::{BTreeMap, VecDeque},
@@ -27,13 +29,13 @@ use crate::{
     version::{Object, register::Ballot},
 };
 
-/// Bytes of the records that leads keep, for one worker.
+/// The maximum total size of the records that one worker caches for its leads.
 const LEAD_BYTES_MAX: usize = 16 << 20;
 
-/// What a lead costs besides its record.
+/// The memory overhead of a lead, in addition to its record.
 const LEAD_BYTES: usize = 160;
 
-/// A round looks no further into the queue after so many writes that it had to leave to later rounds.
+/// A round stops scanning the queue once it has deferred this many writes to later rounds.
 const DEFERRED_MAX: usize = 64;
 
 /// How many of the last operations in a queue are considered for the turn.
@@ -50,7 +52,7 @@ pub(in crate::coordinator) struct Lead {
     pub(in crate::coordinator) is_repair: bool,
 }
 
-/// Names an operation in its queue, and orders it: reads first, then writes by their stamps.
+/// Identifies an operation in its queue, and orders it: reads first, then writes by their stamps (client timestamps).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::coordinator) struct Place {
     order: u64,
@@ -59,14 +61,14 @@ pub(in crate::coordinator) struct Place {
     pub(in crate::coordinator) slot: usize,
 }
 
-/// What a queue tells one of its operations.
+/// A notification from a queue to one of its operations.
 #[derive(Debug)]
 pub(in crate::coordinator) enum Notice {
     Turn,
     Decided { decision: Decision, is_in_doubt: bool, accepted: Arc<Accepted> },
 }
 
-/// The value that a majority has, and who they are.
+/// The value that a majority has accepted, and a receipt that lists those owners.
 #[derive(Debug)]
 pub(in crate::coordinator) struct Accepted {
     pub(in crate::coordinator) value: Object,
@@ -190,7 +192,7 @@ impl Registers {
         decisions
     }
 
-    /// A majority has accepted a round: tells the operations that it decided, and passes the turn on.
+    /// A majority has accepted a round: notifies the operations that it decided, and passes the turn on.
     pub(in crate::coordinator) fn resolve(
         &mut self,
         store_key: StoreKey,

@@ -1,4 +1,4 @@
-//! The reply to an operation on a strong bucket, once a majority has the value by which it was decided.
+//! Builds the client's reply to an operation on a strong key, once a majority has accepted the value that decided it.
 
 use alloc::{boxed::Box, string::ToString, vec};
 
@@ -18,7 +18,8 @@ use crate::{
     version::Object,
 };
 
-/// `is_in_doubt`: an earlier round of this operation has proposed its write.
+/// The outcome to report for a decision. `is_in_doubt` means that an earlier round of this operation has proposed its
+/// write.
 pub(in crate::coordinator) fn outcome(
     change: Option<&Change>,
     (decision, is_in_doubt): (Decision, bool),

@@ -1,4 +1,5 @@
-//! A put without a context at `quorum` replaces what a majority has, whichever owner coordinates it.
+//! Tests for the read that precedes a put without a context. At `quorum`, the put must replace whatever a majority has,
+//! whichever owner coordinates it.
 
 use super::*;
 use crate::replica::MintBasis;
@@ -12,7 +13,7 @@ fn local_merge(desk: &mut TestCoordinator) -> (CallId, Bytes) {
     })
 }
 
-/// Asserts that the only effect is the mint of the put, over this replica's record.
+/// Asserts that the only effect is the creation of the put's version on top of this replica's record.
 fn assert_minted(desk: &mut TestCoordinator) {
     assert_eq!(desk.local_write().1.basis, MintBasis::Local);
     assert!(desk.effects.is_empty(), "{:?}", desk.effects);

@@ -1,4 +1,5 @@
-//! When a checkpoint lets a counter, set or map forget attempts.
+//! Tests for when a counter, set or map may discard the entries with which it deduplicates retries. This requires a
+//! *checkpoint*: proof that all owners have those entries, and that no fallback or former owner still holds an update.
 
 use alloc::boxed::Box;
 
@@ -22,7 +23,7 @@ use crate::{
 
 const MINUTE_MS: u64 = 60_000;
 
-/// The first owner in a ring of the key's three owners and so many other nodes.
+/// The first owner in a ring of the key's three owners and this many other nodes.
 fn with_fallbacks(others: u16) -> TestCoordinator {
     let Layout { partition_bits, mut slots, .. } = Layout::round_robin(3 + others, 6, 3);
     let first = 3 * address().store_key.id().prefix(partition_bits) as usize;

@@ -1,4 +1,4 @@
-//! Gets on a busy node, which ask only R owners, and the fast path for R = 1.
+//! Tests for gets on a busy node, most of which ask only R owners, and for the local fast path at R = 1.
 
 use super::*;
 use crate::bug::{Bug, assert_noticed};

@@ -1,4 +1,5 @@
-//! Distant owners: timers, the choice of readers, and witnessed writes.
+//! Tests for owners with long round-trip times: timers, the choice of replicas to read, and writes through a *witness*
+//! (the owner that forwards a write and confirms the second copy itself, to save a round trip).
 
 use super::*;
 use crate::{

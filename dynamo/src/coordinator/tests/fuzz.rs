@@ -1,5 +1,5 @@
-//! Random inputs in random order: the coordinator does not panic, sends exactly one reply to every request by its
-//! deadline, and keeps no operation.
+//! Fuzzes the coordinator with random inputs in random order. It must not panic, must send exactly one reply to every
+//! request by its deadline, and must not leak operations.
 
 use std::collections::BTreeSet;
 

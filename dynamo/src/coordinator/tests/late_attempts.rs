@@ -1,4 +1,6 @@
-//! Late attempts and absences, with three owners of one key. Their clocks stand still, so only fences show a delay.
+//! Tests that a delayed attempt of a retried write cannot undo later writes, and that an owner which has missed writes
+//! still overwrites them correctly. The tests use three owners of one key. Their clocks are frozen, so a late attempt
+//! can be detected only by the record's write fence (the minimum clock for new versions, which a retry raises).
 
 use super::*;
 use crate::{
@@ -26,7 +28,7 @@ struct Owners {
     step_ms: u64,
 }
 
-/// A write as its caller keeps it.
+/// A write, with the retry state that its client keeps.
 struct Call(Action, Attempts);
 
 impl Call {
@@ -156,7 +158,7 @@ impl Owners {
         first
     }
 
-    /// Has a node mint an attempt that no other node hears of.
+    /// Makes a node create an attempt's version without replicating it to any other node.
     fn strand(&mut self, node: usize, attempt: (Action, Attempt)) {
         let level = core::mem::replace(&mut self.level, Level::One);
         assert!(matches!(self.run(&[node], attempt), Outcome::Stored { .. }));

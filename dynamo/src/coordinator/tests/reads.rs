@@ -1,4 +1,4 @@
-//! Gets, read repair, and what happens when readers fail.
+//! Tests for gets, read repair, and replicas that fail during a read.
 
 use super::*;
 use crate::bug::{Bug, assert_noticed};

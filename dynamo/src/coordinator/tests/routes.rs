@@ -1,5 +1,5 @@
-//! For random layouts and unreachable nodes: the nodes of a route are distinct, and all nodes choose the same
-//! fallbacks.
+//! Property tests for routing, over random layouts and sets of unreachable nodes: an operation's nodes are distinct,
+//! and all coordinators choose the same fallbacks.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Reads go around a peer that sends nothing.
+//! Tests that reads are hedged and rerouted when a peer stops responding.
 
 use super::*;
 

@@ -1,5 +1,5 @@
-//! Consistency `available` (paper, section 4.6): fallbacks, hints, and what counts. The key's owners are the nodes 0, 1
-//! and 2 of five; the others are fallbacks.
+//! Tests for sloppy quorums at consistency `available` (Dynamo paper, section 4.6): fallbacks, hints, and which
+//! responses count toward the quorum. Of five nodes, 0, 1 and 2 own the key, and the others are fallbacks.
 
 use super::*;
 use crate::{

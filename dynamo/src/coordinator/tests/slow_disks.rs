@@ -1,4 +1,4 @@
-//! Writes avoid slow disks: the coordinator's own, and those of other owners.
+//! Tests that writes avoid slow disks, both the coordinator's own and those of other owners.
 
 use super::*;
 use crate::operation::Receipt;

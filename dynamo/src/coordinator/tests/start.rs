@@ -1,4 +1,4 @@
-//! Operations that are refused before anything is done, and operations that are forwarded.
+//! Tests for operations that are rejected before they start, and for operations that are forwarded to another node.
 
 use super::{super::ForwardFailed, *};
 use crate::operation::Receipt;

@@ -1,4 +1,5 @@
-//! Proposals for the register of a strong bucket, with real acceptors behind the coordinator.
+//! Tests for the coordinator as a Paxos proposer for a strong key. The owners' responses come from the real acceptor
+//! logic.
 
 use super::*;
 use crate::{

@@ -1,4 +1,4 @@
-//! Puts and deletes.
+//! Tests for the coordination of puts and deletes.
 
 use super::*;
 use crate::{layout::View, quorum::ACK_LEASE_MS, replica::MintBasis};

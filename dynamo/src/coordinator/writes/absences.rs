@@ -1,6 +1,9 @@
-//! Tracks whether this node may have missed writes because it was stopped, stalled or cut off. Until it has synced with
-//! the other owners, a put without a context reads from them first, or the old value would remain as a sibling.
-//! If this node does not know of its absence, the owners' replies to the put reveal it, and the put is minted again.
+//! Tracks whether this node may have missed writes because it was stopped, stalled or partitioned from its peers. Until
+//! it has synced with the other owners, a put without a causal context reads from them first. Otherwise a value that
+//! this node missed would survive the put as a sibling (a concurrent version).
+//!
+//! If this node is unaware that it missed a write, the owners' responses to the put reveal it, and the put's version is
+//! created again.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -29,19 +32,19 @@ const STALL_MS: u64 = 450;
 /// For this long after a stall, a request may have been waiting in a socket since the stall began.
 const BACKLOG_MS: u64 = 250;
 
-/// How long puts catch up after a shorter stall. By then the writes that avoided this node have arrived, or their
-/// coordinators have reported them.
+/// How long puts keep reading first after a shorter stall. By then the writes that bypassed this node have arrived, or
+/// their coordinators have reported them.
 const SHORT_STALL_CATCH_UP_MS: u64 = 3 * HEARTBEAT_MS;
 
-/// What the driver does after a heartbeat.
+/// The actions that the driver must take after a heartbeat.
 #[derive(Debug)]
 pub struct Heartbeat {
     /// Peers that may have writes from before these times which this node lacks. They go to
     /// [`catch_up`](crate::maintenance::MaintenanceScheduler::catch_up), and its result to [`Coordinator::note_synced`].
     pub behind: Vec<(NodeIndex, Tick)>,
-    /// Peers that are reachable again and must be told to call [`Coordinator::note_missed`].
+    /// Peers that are reachable again and must be asked to call [`Coordinator::note_missed`].
     pub bypassed: Vec<NodeIndex>,
-    /// A key whose pins have overflowed, for a warning.
+    /// A key that has exceeded its limit of pins (remembered retries), so that a warning can be logged.
     pub overflowed: Option<Address>,
 }
 
@@ -51,7 +54,7 @@ pub(in crate::coordinator) struct Absences {
     awake: Option<Tick>,
     /// The start and the end of the last stall.
     stall: Option<(Tick, Tick)>,
-    /// Until when writes that avoided this node during a short stall may be on their way.
+    /// Until when writes that avoided this node during a short stall may be in flight.
     avoided_until: Tick,
     behind: BTreeMap<NodeIndex, Tick>,
     /// First owners that have missed a write which this node coordinated.
@@ -88,7 +91,7 @@ impl Coordinator {
         self.shared.absences.fall_behind(node, now);
     }
 
-    /// A peer in [`Heartbeat::bypassed`] could not be told.
+    /// A peer in [`Heartbeat::bypassed`] could not be notified.
     pub fn note_bypassed(&mut self, node: NodeIndex) {
         self.shared.absences.bypassed.insert(node);
     }
@@ -123,7 +126,7 @@ impl Absences {
 
 impl OperationState {
     /// Whether it is a put without a context that need not read first, and may replace what it has missed afterward.
-    /// Without a limit and fences, a late attempt could replace later writes that way.
+    /// Without a clock limit and write fences, a late attempt could replace later writes that way.
     pub(in crate::coordinator) fn may_mint_again(&self, shared: &Shared) -> bool {
         matches!(self.operation.action, Action::Put { basis: Basis::Local, .. })
             && self.attempt.has_limit()
@@ -165,7 +168,7 @@ impl Shared {
             || bug::is_on(Bug::StandInTrustsItself) && self.usual_coordinator(state).is_some()
     }
 
-    /// Whether a write whose client does not say so may be a retry.
+    /// Whether a write may be a retry although its client has not flagged it as one.
     pub(in crate::coordinator) fn may_be_retry(&self, state: &OperationState) -> bool {
         state.maybe_applied
             || self.suspects_region

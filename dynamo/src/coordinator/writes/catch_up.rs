@@ -1,13 +1,13 @@
-//! The first stage of a write that must see what a majority acknowledged, as one without a context: this node's replica
-//! catches up with a majority of the owners, and the version is minted over what it holds then (paper, section 4.4: a
-//! write replaces the version it is based on). An owner may lack what the others acknowledged, because it was away or
-//! has just received the partition. A version minted over its own record alone would remain a sibling of the older
+//! A read-before-write stage, for writes that must see everything that a majority has acknowledged, such as a put
+//! without a causal context. This node's replica first catches up with a majority of the owners, and the new version
+//! then overwrites what it holds (Dynamo paper, section 4.4). An owner may lack acknowledged writes because it was down
+//! or has only just received the partition. A version based on its own record alone would become a sibling of the older
 //! value, as if the two had been written concurrently.
 //!
-//! Digests suffice while all replicas hold the same record. Only records that this node lacks are fetched, and its
-//! replica merges them before it mints: so it recognises retries as usual, and also replaces what reached it in the
-//! meantime. The mint waits until the merge is durable, because a failed transaction would discard the merge but not
-//! the mint after it.
+//! Digests suffice while all replicas have the same record. Only records that this node lacks are fetched, and its
+//! replica merges them before it creates the version. It therefore recognizes retries as usual, and also overwrites
+//! whatever has reached it in the meantime. The version is created only once the merge is durable, because a failed
+//! transaction would discard the merge but not the write that follows it.
 
 use alloc::{boxed::Box, vec::Vec};
 
@@ -31,7 +31,7 @@ use crate::{
     replica::{MergeKind, MintBasis, ReplicaReply, Write, WriteOperation},
 };
 
-/// A write that can do without catching up waits for it for a third of its time, and at most this long.
+/// A write for which catching up is optional waits for it for a third of its timeout, and at most this long.
 const WAIT_MS_MAX: u64 = 1_000;
 
 #[derive(Debug)]
@@ -142,7 +142,7 @@ impl CatchUpStage {
         let awaited = self.read.awaited();
         let gives_up = state.waiting_since.after((state.deadline.since(state.waiting_since) / 3).min(WAIT_MS_MAX));
         let unreachable = shared.unreachable(&state.route);
-        // An owner whose record is on its way has responded, and is known to have something else.
+        // An owner whose record is in flight has responded, and is known to have something else.
         let is_fetching = !self.read.records_pending.without(unreachable).is_empty();
         let is_late = shared.now >= gives_up && !is_fetching && can_skip(awaited.union(unreachable), state, shared);
         if is_optional && (is_late || awaited.without(unreachable).is_empty()) {

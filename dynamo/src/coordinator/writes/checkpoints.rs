@@ -1,8 +1,11 @@
-//! The latest checkpoints of busy counters, sets and maps ([`crate::crdt::retention`]). The acknowledgements of one
-//! update let the next one forget. It is a cache: without an entry, a state keeps more.
+//! A cache of the latest checkpoints of busy counters, sets and maps. Such a value remembers past write attempts in
+//! order to deduplicate retries. A *checkpoint* is a version vector that all owners have confirmed, and it allows the
+//! attempts that it covers to be discarded ([`crate::crdt::retention`]). The acknowledgments of one update provide the
+//! checkpoint for the next. After a cache miss, the value merely keeps more attempts.
 //!
-//! A checkpoint covers only owners. Fallbacks and former owners may hold an attempt for as long as their handoff takes, so
-//! they are *polled* first, and a checkpoint counts only if its update began after all of them had nothing of the key.
+//! A checkpoint covers only the owners. Fallbacks and former owners may hold an attempt for as long as their handoff
+//! takes, so they are polled first. A checkpoint counts only if its update began after all of them reported that they
+//! had no data for the key.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -27,16 +30,17 @@ use crate::{
     tick::Tick,
 };
 
-/// A few megabytes.
+/// The maximum number of cached keys, which take a few megabytes.
 const CHECKPOINTS_MAX: usize = 8_192;
 
-/// Of all entries. It matters only in a large ring in which every node is a custodian.
+/// The maximum number of nodes to poll, summed over all entries. It matters only in a large ring in which any node may
+/// hold hints for any partition.
 const HOLDERS_MAX: usize = 1 << 19;
 
 /// The slot in the call ids of polls. An operation may have it too, but never with the same serial number.
 const POLL_SLOT: usize = SLOTS_MAX - 1;
 
-/// A poll that lacks an answer for this long is replaced.
+/// A poll that is still missing a response after this long is replaced.
 const POLL_TIMEOUT_MS: u64 = 10_000;
 
 #[derive(Debug, Default)]
@@ -44,15 +48,16 @@ pub(in crate::coordinator) struct Checkpoints {
     entries: BTreeMap<StoreKey, Entry>,
     /// The unanswered calls of polls.
     calls: BTreeMap<CallId, StoreKey>,
-    /// Nodes that have handed everything over, although the layout still lists them.
+    /// Nodes that have handed off all their data, although the layout still lists them.
     departed: Vec<NodeId>,
-    /// With the custody term, if the ring has one.
+    /// What audits have shown that each node may hold, with the [`custody_term`] under which that is valid, if the ring
+    /// has one.
     clearances: Option<(u64, Clearances)>,
 }
 
 #[derive(Debug)]
 struct Entry {
-    /// With the start of the poll that preceded it, if the key has holders.
+    /// The latest checkpoint, and the start of the poll that preceded it if the key has fallbacks or former owners.
     confirmed: Option<(Checkpoint, Option<Tick>)>,
     holders: Vec<Holder>,
     poll: Option<Poll>,
@@ -71,7 +76,7 @@ struct Poll {
     begun: Tick,
     view: View,
     awaited: Vec<CallId>,
-    /// Whether a holder has something of the key, or could not say.
+    /// Whether a polled node has data for the key, or failed to answer that question.
     is_held: bool,
     last_answer: Tick,
 }
@@ -86,7 +91,7 @@ impl Coordinator {
         }
     }
 
-    /// To be called regularly. The settings say what a node that was down may still hold from forgotten layouts.
+    /// To be called regularly. The settings record what a node that was down may still hold from forgotten layouts.
     pub fn set_clearances(&mut self, settings: &Settings) {
         let term = custody_term(self.shared.layout(), settings, self.shared.role);
         let clearances = term.map(|term| (term, Clearances::of(settings).unwrap_or_default()));
@@ -98,7 +103,7 @@ impl Coordinator {
 }
 
 impl Checkpoints {
-    /// The holders of every key may have changed.
+    /// Empties the cache, because the fallbacks and former owners of every key may have changed.
     pub(in crate::coordinator) fn clear(&mut self) {
         self.entries.clear();
         self.calls.clear();
@@ -161,7 +166,7 @@ impl Poll {
         }
     }
 
-    /// Whether the owners had everything from the holders by this time.
+    /// Whether the owners had everything from the fallbacks and former owners by this time.
     fn was_clear_at(&self, time: Tick) -> bool {
         self.awaited.is_empty()
             && self.last_answer < time
@@ -172,7 +177,7 @@ impl Poll {
 impl Shared {
     pub(in crate::coordinator) fn retention(&self, state: &OperationState, op_id: OpId, is_retry: bool) -> Retention {
         let attempt = state.attempt;
-        // Clients up to 0.3.0 use that sequence too. Their retries have no limit, or a fence without a start.
+        // Clients up to 0.3.0 use that sequence too. Their retries have no limit, or a write fence without a start.
         let is_from_old_client = !attempt.has_limit() || attempt.is_retry() && attempt.since == 0;
         let has_idempotency_key = is_retry && op_id.sequence == IDEMPOTENT_SEQUENCE && !is_from_old_client;
         // Retries come in bursts. If one raised the watermark, the others might be refused.

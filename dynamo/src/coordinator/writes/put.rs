@@ -1,9 +1,10 @@
-//! A write (paper, section 4.5): this node's replica mints the version, which is sent to the other owners during the
-//! local commit, and acknowledged when W distinct nodes have it on disk.
+//! The write stage of an operation (Dynamo paper, section 4.5). This node's replica creates (*mints*) the new version,
+//! which is sent to the other owners in parallel with the local commit. The write is acknowledged once W distinct nodes
+//! have it on disk.
 //!
-//! For an owner that fails, a fallback keeps a hint (section 4.6). At consistency `available`, fallbacks are asked at
-//! once and count towards W; otherwise they are asked after the reply and never count. So an acknowledged write stays
-//! in progress until every owner has answered or its deadline has passed.
+//! If an owner fails, a fallback node stores a hint for it (section 4.6). At consistency `available`, fallbacks are
+//! asked immediately and count toward W. At other levels they are asked after the reply, and never count. An
+//! acknowledged write therefore stays in progress until every owner has responded or its deadline has passed.
 
 use bytes::Bytes;
 
@@ -49,11 +50,11 @@ pub(in crate::coordinator) struct WriteStage {
     is_resumed: bool,
     /// Whether an owner has stored the version beside one from another coordinator.
     has_siblings: bool,
-    /// Of an update, until all owners have confirmed it.
+    /// For an update of a counter, set or map: its checkpoint, until all owners have confirmed the update.
     checkpoint: Option<Checkpoint>,
 }
 
-/// What the reply says of the minted version.
+/// The details of the minted version that go into the reply.
 #[derive(Debug)]
 struct MintedVersion {
     dot: Option<Dot>,
@@ -76,7 +77,7 @@ impl WriteStage {
         }
         write.fencing.limit = state.attempt.limit;
         state.may_catch_up_later = write.fencing.may_catch_up_later;
-        // A touch has just checked its limit, and must extend what was live when it arrived, as its reply will say.
+        // A touch has just checked its limit, and must extend what was live when it arrived, as its reply will report.
         if state.attempt.has_limit() && !write.update.as_ref().is_some_and(|terms| terms.is_touch) {
             write.wall_ms = state.wall_ms(shared.now);
         }
@@ -348,8 +349,8 @@ impl WriteStage {
     /// with another.
     ///
     /// A store may apply a write again after its transaction failed, and then mints a second version. Both are one
-    /// operation (twins), so the second only has to reach all owners eventually, like a repair. Its context would not
-    /// cover the first, so the client gets none.
+    /// operation (duplicates), so the second only has to reach all owners eventually, like a repair. Its context would
+    /// not cover the first, so the client gets none.
     fn replicate(&mut self, minted: Minted, state: &mut OperationState, shared: &mut Shared) {
         if let Some(first) = &mut self.version {
             if first.dot != minted.dot {
@@ -496,7 +497,8 @@ impl WriteStage {
         let durable = self.tally.durable();
         let mut receipt = state.receipt(durable, self.tally.quorums().need());
         receipt.durable = durable.len();
-        // Tells the witness that this put has read first, or has given up for good. The client never gets the flag.
+        // Reports to the witness that this put has read first, or has given up for good. The client never gets the
+        // flag.
         receipt.repaired = state.attempt.witness.is_some() && state.may_mint_again(shared) && !state.may_catch_up_later;
         // The version is kept: the local commit may still end, and report another one.
         let outcome = match &mut self.version {

@@ -1,5 +1,6 @@
-//! Keeps a client's puts of one key in order while they [catch up](crate::coordinator::writes::catch_up). Their reads run concurrently and
-//! can end in any order, so a put whose read has ended waits here for the earlier ones.
+//! Preserves the order of one client's puts to the same key when they [read before
+//! writing](crate::coordinator::writes::catch_up). Those reads run concurrently and can finish in any order, so a put
+//! whose read has finished waits here for the earlier puts.
 
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 
@@ -13,13 +14,14 @@ use crate::{
 
 #[derive(Debug, Default)]
 pub(in crate::coordinator) struct PutOrder {
-    /// The puts that are catching up, with their writes once they have.
+    /// The puts that are in their read stage. Each has its write attached once its read has finished.
     puts: BTreeMap<Position, Option<Box<Write>>>,
     /// The pipelines from which a put has left.
     advanced: Vec<Pipeline>,
 }
 
-/// Puts at different levels are unrelated: one may fail where the other must succeed.
+/// The puts that are ordered among themselves. Puts at different levels are unrelated: one may fail where the other
+/// must succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Pipeline {
     client: u64,

@@ -1,7 +1,8 @@
-//! Avoids slow disks. The coordinator mints a write in a transaction of its own store, so the write takes as long as
-//! that node's disk, however fast the other owners are: one slow disk of three would slow down every third write. So a
-//! node whose own disk is slow forwards the writes of its clients to an owner with a faster disk, and remains an
-//! ordinary replica of them (paper, section 5: the node that answers fastest should coordinate).
+//! Routes writes away from coordinators with slow disks. A coordinator creates a write's version in a transaction of
+//! its own store, so the write waits for that node's disk, however fast the other owners are. One slow disk out of
+//! three would slow down every third write. A node whose disk is slow therefore forwards its clients' writes to an
+//! owner with a faster disk, and takes part as an ordinary replica (Dynamo paper, section 5: the fastest node should
+//! coordinate).
 
 use alloc::vec::Vec;
 

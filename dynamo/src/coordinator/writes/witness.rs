@@ -1,13 +1,15 @@
-//! Acknowledges a write that was forwarded to a distant coordinator after one round trip instead of two.
+//! Saves a round trip for writes that are forwarded to a coordinator in a distant zone. The owner that forwards the
+//! write, called the *witness*, confirms the second copy itself, so the write takes one round trip instead of two.
 //!
-//! The coordinator is asked for W = 1 and replicates as usual, so its record reaches the owner that forwarded the
-//! write, the *witness*, at about the same time as its reply. Reads return only what is durable, so finding the
-//! version at the witness proves the second copy. The witness mints nothing: the key keeps its one coordinator, and
-//! blind puts from different zones overwrite each other. Without that proof, the write is retried with its real W.
+//! The coordinator is asked for W = 1 and replicates as usual, so its record reaches the witness at about the same time
+//! as its reply. Reads return only durable data, so finding the version in the witness's store proves the second copy.
+//! Without that proof, the write is retried with its real W. The witness creates no version: the key keeps a single
+//! coordinator, so puts without a context from different zones still overwrite each other.
 //!
-//! A successor of the version proves the copy too, but not that the witness has logged the write. So a second read
-//! [announces](crate::watch::Announcement) it there. The witness is always this node, because the watch of a segment
-//! waits only for the writes in flight on its owners.
+//! Finding a later version that overwrote the write also proves the copy, but then the write may be missing from the
+//! witness's watch log. A second read therefore [announces](crate::watch::Announcement) it there, so that watches know
+//! that they may have missed it. The witness is always this node, because a watch of a key range waits only for the
+//! writes in flight on that range's owners.
 
 use crate::{
     bug::{self, Bug},
@@ -29,7 +31,7 @@ use crate::{
 /// The coordinator's copy and the witness's.
 pub(in crate::coordinator) const COPIES: u8 = 2;
 
-/// An owner's route begins with itself.
+/// The witness is this node, which comes first in its own route.
 const WITNESS: ReplicaIndex = ReplicaIndex::FIRST;
 
 /// How long the witness may take beyond one round trip: several flushes of a hard disk.
@@ -46,7 +48,8 @@ pub(in crate::coordinator) struct WitnessRead {
     /// The coordinator's acknowledgement, and when it arrived.
     reply: Reply,
     replied: Tick,
-    /// Whether the coordinator caught up, or gave that up for good, before it minted a put without a context.
+    /// Whether the coordinator read from a majority, or gave up on that for good, before it wrote a put without a
+    /// context.
     has_read_first: bool,
     is_reading: bool,
     /// The write that further reads announce.

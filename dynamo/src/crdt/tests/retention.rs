@@ -1,4 +1,5 @@
-//! When a state forgets attempts, and what happens to a retry afterward.
+//! Tests for when a counter, set or map discards its deduplication entries, and how it treats a retry that arrives
+//! afterward.
 
 use super::{
     Attempt, Bounds, Bug, Change, Failure, Kind, OpId, Replica, Retention, add, assert_noticed, lane, replicas,
@@ -25,7 +26,7 @@ fn keyed() -> Retention {
 }
 
 impl Replica {
-    /// Adds 1, or 0 without an operation, so long after the start.
+    /// Adds 1, or 0 without an operation, `after_ms` after the start.
     fn send(&mut self, after_ms: u64, operation: OpId, is_retry: bool, terms: Retention) -> Result<Retained, Failure> {
         let (now, retention) = (clock_of(START_MS + after_ms), Retention { bounds: self.bounds, ..terms });
         let (attempt, mut state) =

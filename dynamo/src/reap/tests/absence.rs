@@ -1,4 +1,5 @@
-//! Audits of rings with custodians, while nodes are absent.
+//! Tests for tombstone garbage collection while some nodes are down. In these rings, only a partition's *custodians*
+//! (its owners and a limited number of fallbacks) may hold its data, so an absent node blocks only some partitions.
 
 use alloc::{sync::Arc, vec::Vec};
 

@@ -1,4 +1,4 @@
-//! Tests of the bytes of reaping messages.
+//! Tests for the encoding of the messages that nodes exchange for tombstone garbage collection (reaping).
 
 use alloc::{sync::Arc, vec, vec::Vec};
 use core::fmt::Debug;

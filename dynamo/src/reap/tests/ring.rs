@@ -1,4 +1,5 @@
-//! A ring in memory that drives the tasks and participants of reaping.
+//! An in-memory cluster for the tests of tombstone garbage collection (reaping). It drives the leader's and the
+//! participants' state machines.
 
 use alloc::{collections::BTreeMap, format, sync::Arc, vec::Vec};
 use core::mem;

@@ -1,4 +1,5 @@
-//! What eviction and space pressure select, and what becomes of hidden values.
+//! Tests for which records are selected by cache eviction and by early garbage collection when space is low, and for
+//! the cleanup of values that no read can return.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! Retried writes whose attempts reach different replicas, where they may overwrite each other.
+//! Tests for retried writes whose attempts reach different replicas, where they may overwrite each other.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
@@ -139,7 +139,7 @@ fn check_history(seed: u64) {
     replicas.put(below(3), 10, MintBasis::Beside, 100_000, 0);
     assert_eq!(replicas.lost(), [].into(), "seed {seed}");
 
-    // Pins alone must let a write that has read the last attempts replace all twins, whenever those arrive.
+    // Pins alone must let a write that has read the last attempts replace all duplicates, whenever those arrive.
     let read = merged(calls.iter().flatten().map(|(_, _, last)| &snapshots[*last]));
     replicas.put(0, 11, context_of(&read), 2_000, 0);
     replicas.objects.iter_mut().for_each(|object| object.spent.clear());

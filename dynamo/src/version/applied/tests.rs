@@ -1,4 +1,4 @@
-//! What a register recognises and refuses, at the bounds of its tables.
+//! Tests for which retries a strong key recognizes or rejects when its deduplication tables are full.
 
 use super::{Applied, ENTRIES_MAX, LANES_MAX, Recall, UNSTAMPED_BY_CLIENT_MAX, UNSTAMPED_MAX};
 use crate::{

@@ -1,4 +1,5 @@
-//! Tests of registers: what acceptors promise and accept, copies, and the bytes of a record.
+//! Tests for the Paxos state of strong keys: what acceptors promise and accept, how copies from other replicas merge,
+//! and how the state is encoded in a record.
 
 use alloc::vec::Vec;
 
@@ -134,7 +135,8 @@ fn a_rebuilt_acceptor_that_promises_again_is_noticed() {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(300) })]
 
-    /// The order in which copies arrive makes no difference to the value, and a record says exactly what was encoded.
+    /// The order in which copies arrive makes no difference to the value, and a record decodes to exactly what was
+    /// encoded.
     #[test]
     fn copies_merge_in_any_order(order in Just([0, 1, 2, 3]).prop_shuffle(), promised in any::<(u64, u64)>()) {
         let address = Address::new(Bytes::from_static(b"names"), Bytes::from_static(b"ann"));

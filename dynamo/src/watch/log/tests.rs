@@ -1,4 +1,4 @@
-//! What enters a log, what is evicted, and what a reader sees of both.
+//! Tests for the watch log: which writes are logged, which are evicted, and what a reader sees in each case.
 
 use alloc::{format, string::String, vec::Vec};
 

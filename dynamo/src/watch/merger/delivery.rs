@@ -1,9 +1,11 @@
-//! Orders the changes of each key, and makes sure that the last one is what a read returns.
+//! Orders the changes that a watch delivers for each key, and ensures that a key's last event matches what a read
+//! returns.
 //!
-//! A new change needs nothing more if a majority of the owners has logged it, and it is a vote or overwrites the one
-//! before it. After any other, the key is *verified*: it is read, and its newest value, or a delete, is delivered unless
-//! that came last anyway. The read begins after the change was received, and the logs are read again after it. Until then
-//! one of the key's changes stays held, so that no token passes it.
+//! A new change needs no further check if a majority of the owners has logged it, and it either is a Paxos vote on a
+//! strong key or overwrites the previous change. After any other change, the key is *verified*: the watch reads it and
+//! delivers its newest value, or a delete, unless that was already the last event. The read starts after the change was
+//! received, and the logs are read again afterward. Until then, one of the key's changes stays buffered, so that no
+//! resume token advances past it.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -55,7 +57,8 @@ impl Merger {
         nodes.chain(self.needed.0.iter().copied()).collect()
     }
 
-    /// Ends a resumed watch that has waited too long for one of those logs. Only that log can tell which key to correct.
+    /// Ends a resumed watch that has waited too long for one of those logs. Only that log can reveal which key to
+    /// correct.
     pub(super) fn check_needed_logs(&mut self) {
         let unread = self.needed.0.iter().filter_map(|node| self.cursors.get(node)).filter(|it| it.read_until == 0);
         self.is_incomplete |=

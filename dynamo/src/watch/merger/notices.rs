@@ -1,11 +1,13 @@
-//! Ends a watch that has missed the write of a [`Notice`].
+//! Detects that a watch has missed a retried write, and ends the watch. If a write has already been overwritten when
+//! its retry is acknowledged, the owners log only a [`Notice`], which identifies the write but has no value. This
+//! module checks whether the watch has delivered the write that a notice refers to.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
 use super::Merger;
 use crate::{ident::StoreKey, watch::Notice};
 
-/// The notices of an operation that the watch is not known to have delivered. No token passes them.
+/// The notices for an operation that the watch is not known to have delivered. No resume token advances past them.
 #[derive(Debug)]
 pub(super) struct PendingNotices {
     store_key: StoreKey,

@@ -1,4 +1,4 @@
-//! The reads with which a watch settles what the logs leave open.
+//! Probes: the quorum reads with which a watch determines a key's state when the nodes' logs are inconclusive.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -40,7 +40,7 @@ pub struct ProbeResult {
 
 impl Probe {
     /// How many owners to read again, if the quorum lacks a write that the watch knows. That write is either on a
-    /// minority or reaped, and only the other owners can tell. If that read fails, so has the probe.
+    /// minority or reaped, and only the other owners can show which. If that read fails, so has the probe.
     pub fn owners_to_reread(&self, found: &ProbeResult) -> Option<u8> {
         self.live_owners.filter(|_| self.known.iter().any(|dot| !found.context.covers(*dot)))
     }

@@ -1,8 +1,9 @@
-//! Which nodes the watch of a segment follows: all that may have acknowledged an undelivered write to it.
+//! Selects the nodes whose logs are read when a watch covers only a *segment* (a range of key hashes). It must read
+//! every node that may have acknowledged an undelivered write to the segment.
 //!
-//! Normally these are its owners. When a partition moves, the new owners are added, and the former ones stay until a
-//! sweep after the rebalance. A layout does not name former owners, so a watch that has not seen them follows all
-//! members until then.
+//! Normally these are the segment's owners. When a partition moves, its new owners are added. The former owners are
+//! dropped only after the rebalance, once the writes in flight have finished and all logs have been read again (a
+//! *sweep*). A layout does not list former owners, so a watch that has not seen them reads all members until then.
 
 use alloc::collections::BTreeSet;
 use core::ops::Range;

@@ -1,4 +1,5 @@
-//! One schedule for each rule. The simulator runs the merger against whole clusters.
+//! Tests for merging the nodes' logs into a watch, with one scripted scenario per rule. The simulator additionally
+//! tests the merger against whole clusters.
 
 mod announcements;
 mod conflicts;

@@ -1,5 +1,6 @@
-//! Decides whether a change that is held back is delivered, dropped, or waits. No change is dropped because time has
-//! passed: timeouts only start a probe, give up on ordering concurrent writes, or end the watch with an error.
+//! Decides whether a watch delivers a buffered change, drops it, or keeps waiting. No change is ever dropped because of
+//! a timeout. A timeout only starts a quorum read of the key (a *probe*), gives up on ordering concurrent writes, or
+//! ends the watch with an error.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
@@ -16,7 +17,7 @@ pub(super) const CONCURRENT_WAIT_MS: u64 = 500;
 /// The same for the writes of a node that does not answer. Every change waits this long until the node is back.
 pub(super) const UNSEEN_WAIT_MS: u64 = 100;
 
-/// How long a proposal that only a minority has accepted may wait for more votes before it is settled.
+/// How long a proposal that only a minority has accepted may wait for more votes before a Paxos round settles it.
 pub(super) const SETTLE_AFTER_MS: u64 = 2_000;
 
 /// How long a change waits for an owner whose log has to make up for the gap of another: the time of a restart.

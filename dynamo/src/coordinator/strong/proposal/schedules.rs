@@ -1,6 +1,6 @@
-//! Random schedules of one register: proposers whose messages are delayed for any time or lost, replicas that copy from each
-//! other, lose their records, and have their tombstones removed. Whatever happens, the values that took effect form one
-//! chain, each above the clock of the one before.
+//! Randomized tests of Paxos on one strong key. Proposers' messages are arbitrarily delayed or lost, and replicas copy
+//! from each other, lose their records and have their tombstones purged. In every schedule, the values that took effect
+//! must form a single chain with increasing clocks.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
@@ -23,7 +23,7 @@ const ACCEPTORS: usize = 3;
 const MAJORITY: usize = 2;
 const STEPS: usize = 160;
 
-/// Enough to find every mistake.
+/// Enough schedules to find every injected bug.
 const SCHEDULES: u64 = 4_000;
 
 #[derive(Default)]
@@ -47,7 +47,7 @@ impl Acceptor {
     }
 }
 
-/// A write that was begun. Its number names what it writes.
+/// A write that has started. Its number identifies the value that it writes.
 struct Proposer {
     is_delete: bool,
     ballot: Ballot,
@@ -61,7 +61,7 @@ struct World {
     random: Random,
     acceptors: [Acceptor; ACCEPTORS],
     proposers: Vec<Proposer>,
-    /// Proposals on their way: whose, to whom, and what.
+    /// Proposals in flight: the proposer, the acceptor and the proposal.
     messages: Vec<(usize, usize, Object)>,
     /// What has taken effect, with what it replaced.
     chain: BTreeMap<u64, u64>,

@@ -1,4 +1,4 @@
-//! The rules of a round: what it applies, defers and refuses.
+//! Tests for which writes a Paxos round applies, defers to a later round, or rejects.
 
 use alloc::vec::Vec;
 

@@ -1,4 +1,6 @@
-//! A late import or a witnessed write may be in a single log, although a majority has acknowledged it.
+//! Tests for watches on writes that a majority has acknowledged but only one node may have logged. These are old writes
+//! from another region, and writes whose second copy was confirmed by the forwarding owner. The other owners log only
+//! an *announcement*, a placeholder without the value.
 
 use super::{Announcement, Bug, NOW_MS, StoredChange, World, assert_noticed, conflicts::put};
 use crate::watch::announcement::IMPORT_MS;

@@ -1,4 +1,5 @@
-//! Changes whose clocks do not give their order. The last event of a key must still be what a read returns.
+//! Tests for watches on changes whose clocks do not reflect their order. A key's last event must still match what a
+//! read returns.
 
 use super::{Bug, Merger, Page, ProbeResult, StoredChange, World, assert_noticed, clock, dot, id, version};
 use crate::watch::Lineage;

@@ -1,4 +1,5 @@
-//! Retries that are acknowledged after their writes were overwritten.
+//! Tests for watches on retries that are acknowledged after their writes were overwritten. The owners log only a
+//! *notice* for such a retry, which identifies the write but has no value.
 
 use super::{
     UNSEEN_WAIT_MS, World,

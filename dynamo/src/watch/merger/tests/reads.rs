@@ -1,4 +1,5 @@
-//! A read shows a key at one moment, and the logs can be behind or ahead of it. Neither may take the key back in time.
+//! Tests for how a watch combines its own quorum reads with the nodes' logs. The logs can be behind or ahead of a read,
+//! and in neither case may the events take a key back to an older value.
 
 use super::{
     Bug, GAP_WAIT_MS, MemberState, Merger, SETTLE_AFTER_MS, Span, Spans, StoredChange, UNSEEN_WAIT_MS, World,

@@ -1,4 +1,4 @@
-//! The watch of a segment: which nodes it reads while the ring changes.
+//! Tests for which nodes a watch reads while the ring changes, if it covers only a *segment* (a range of key hashes).
 
 use alloc::{sync::Arc, vec::Vec};
 
