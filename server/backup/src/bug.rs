@@ -1,4 +1,5 @@
-//! The bug bank of backups: failpoints that only this crate's simulation turns on, to show that it finds each mistake.
+//! Deliberate bugs in the backup code, each behind a failpoint. Only this crate's simulation enables them, to show that
+//! it detects every one.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Bug {

@@ -1,8 +1,9 @@
 //! Finds the keys that have changed since the previous backup, from the nodes' change logs.
 //!
-//! The write that completes a majority is in some owner's log, so the logs of all owners are enough. Those of a majority
-//! are enough only if these are *witnesses*: nodes that every read since the last walk has included. Otherwise a write
-//! that one of them logged earlier may have been left out, and have reached its majority on the absent owner since.
+//! A write that has reached a majority is in some owner's log, so reading the logs of all owners is enough. The logs of
+//! only a majority are enough if those nodes are *witnesses*, which here means that every backup read since the last
+//! full scan has included them. Otherwise an earlier backup may have left out a write that one of them had logged, and
+//! that has since reached its majority on the absent owner.
 
 use std::{
     cell::RefCell,
@@ -23,13 +24,13 @@ use crate::{
     manifest::Span,
 };
 
-/// Most changed keys that are held in memory, in about 100 MB. A walk finds any number.
+/// The most changed keys held in memory (about 100 MB). With more, the backup scans all records instead.
 const KEYS_MAX: u64 = 2_000_000;
 
-/// Most pages of one node's log. This ends a read that can't keep up with the writes.
+/// The most pages read from one node's log. This ends a read that can't keep up with the writes.
 const PAGES_MAX: usize = 4096;
 
-/// Where a backup has stopped reading the logs. Nodes are named by their indexes.
+/// The positions at which a backup stopped reading the logs. Nodes are identified by their indexes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Positions {
     /// The last epoch that changed a partition's owners. A key may be deleted and reaped before its new owners see it.

@@ -1,4 +1,5 @@
-//! What moving records needs from a cluster. The simulation in the tests is the other implementation.
+//! The `Cluster` trait: the operations that backup and restore need from a cluster, and their implementation over a
+//! real connection. The simulation in the tests is the other implementation.
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -18,15 +19,15 @@ use schema::convert::{ExportPage, ExportRequest};
 
 use crate::Result;
 
-/// The pause between attempts doubles from the first to the last of these.
+/// The pause between retries doubles from `PAUSE_MIN` up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// A partition in one layout.
+/// A partition and its owners in one layout.
 pub(crate) struct Placement {
     pub(crate) epoch: u64,
     pub(crate) owners: Vec<NodeIndex>,
-    /// Those of them that get no writes any more.
+    /// The owners that were force-removed, and so no longer get writes.
     pub(crate) force_removed: Vec<NodeIndex>,
     /// The epoch since which it has had these owners.
     pub(crate) since: u64,

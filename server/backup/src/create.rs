@@ -1,4 +1,4 @@
-//! `backup create`: the records, and with them the bucket properties, users and limits.
+//! Implements `backup create`, which backs up the records together with the bucket properties, users and limits.
 
 use std::time::{Duration, Instant};
 
@@ -27,10 +27,11 @@ use crate::{
 const HINTS_WAIT_MAX: Duration = Duration::from_secs(30);
 const HINTS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// An increment this soon after the previous backup shows a schedule for which the log costs less than the walks.
+/// An increment this soon after the previous backup indicates a schedule for which keeping a change log costs less than
+/// scanning all records each time.
 const FREQUENT: Duration = Duration::from_secs(15 * 60);
 
-/// The log outlasts the interval by this much, for backups that are slow or fail.
+/// The log's retention exceeds the backup interval by this much, to allow for backups that are slow or fail.
 const LOG_MARGIN: Duration = Duration::from_secs(6 * 3600);
 
 pub struct CreateOptions {

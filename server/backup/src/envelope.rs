@@ -1,4 +1,5 @@
-//! How bytes are stored: compressed, optionally encrypted, and checksummed together with their name.
+//! The envelope format of a backup's files: the content is compressed, optionally encrypted, and checksummed together
+//! with the file's name.
 //!
 //! ```text
 //! "QBAK" | format u8 | encrypted u8 | body | BLAKE3 of the name and all bytes before it

@@ -1,8 +1,9 @@
-//! Copies a cluster's records into segments, reusing those of the previous backup. If the change logs name all changed
-//! keys, these become a layer. Otherwise a walk compares all records with the ranges, which makes the layers obsolete.
+//! Copies a cluster's records into a backup's segment files, reusing those of the previous backup. If the nodes' change
+//! logs list all changed keys, the records of those keys become a layer on top of the previous backup. Otherwise a
+//! *walk* (a scan of all records) compares them with the backup's key ranges, which makes the layers obsolete.
 //!
-//! An interrupted walk leaves a checkpoint, which the next one uses as its base. It compares every range again, so a
-//! resumed backup is as fresh as any other.
+//! An interrupted walk leaves a *checkpoint*, a partial manifest that the next backup uses as its base. That backup
+//! compares every range again, so a resumed backup is as fresh as any other.
 
 use std::{
     cell::{Cell, RefCell},
@@ -31,10 +32,10 @@ use crate::{
 /// A range ends once its records have this size: large enough for S3, small enough to hold several in memory.
 pub(crate) const RANGE_BYTES: u64 = if cfg!(test) { 2 << 10 } else { 4 << 20 };
 
-/// Most segments of a range. Each costs every later backup and restore a request.
+/// The most segments in a range. Each costs every later backup and restore a request.
 pub(crate) const CHAIN_MAX: usize = 32;
 
-/// A checkpoint is written when the time since the last one is this many times what that took.
+/// Write a checkpoint when the time since the last one is this many times the time that it took to write.
 const CHECKPOINT_SPACING: u32 = 20;
 
 /// S3 services limit how often one object may be overwritten.
@@ -44,7 +45,7 @@ const CHECKPOINT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// much as the changes did.
 pub(crate) const LAYER_KEYS_MIN: u64 = if cfg!(test) { 100 } else { 10_000 };
 
-/// Only a walk lets go of the deleted values in the ranges.
+/// The longest time between walks, because only a walk drops deleted values from the ranges.
 const WALK_INTERVAL_MAX_MS: u64 = 7 * 86_400_000;
 
 /// Partitions whose changed keys are read concurrently. Each read holds a page in memory.

@@ -29,7 +29,7 @@ use crate::{
     segment::Records,
 };
 
-/// Limits of one import, unless a single record is larger: about what a node commits at once.
+/// The limits of one import request, unless a single record is larger: about what a node commits at once.
 const BATCH_RECORDS_MAX: usize = 1024;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
@@ -277,7 +277,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// Before cluster version 4, only the default holder, `process PID`, tells a lock from other values.
+/// Before cluster version 4, only the default holder, `process PID`, distinguishes a lock from other values.
 fn is_lock(object: &Object) -> bool {
     let (Some(_), [only]) = (&object.register, &object.versions[..]) else { return false };
     let is_pid = |text: &[u8]| !text.is_empty() && text.iter().all(u8::is_ascii_digit);

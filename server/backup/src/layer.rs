@@ -1,5 +1,6 @@
-//! Layers: the keys that increments from the change log have replaced or removed, as sorted runs over the ranges. They
-//! are written without reading the ranges, and merged in tiers as in an LSM tree.
+//! Writes and reads *layers*: sorted runs of the records that incremental backups from the change log have replaced or
+//! removed. Layers override the backup's base data (its key ranges), are written without reading it, and are merged in
+//! tiers as in an LSM tree.
 //!
 //! ```text
 //! index   the store keys, ascending

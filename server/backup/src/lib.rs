@@ -1,12 +1,13 @@
-//! Backups of a running cluster (`docs/guides/backups.md`). This is a client: nodes hold no storage credentials and know
-//! nothing of the format.
+//! Creates, verifies, restores and prunes backups of a running cluster (`docs/guides/backups.md`). This crate is a
+//! client: nodes hold no storage credentials and know nothing of the format.
 //!
-//! A backup is a *manifest* that divides the key space into *ranges*. Each range is a chain of immutable *segments*: one
-//! with all its records, then one for each *walk* of the cluster that found changes. Increments from the change log add
-//! *layers* of segments over the ranges instead. Backups share segments.
+//! A backup is a *manifest* that divides the key space into *ranges*. Each range is a chain of immutable files, called
+//! *segments*: one with all its records, then one for each *walk* (full scan of the cluster) that found changes.
+//! Incremental backups from the change log instead add *layers* of segments on top of the ranges. Backups share
+//! segments.
 //!
-//! From the bottom up: `envelope`, `folder`, `repository`, `lock`, `manifest`, `timeline`, `segment`, `layer` and `scrub`
-//! are the storage; `cluster` is what is needed from the nodes; `changes`, `majority`, `export` and `import` move
+//! From the bottom up: `envelope`, `folder`, `repository`, `lock`, `manifest`, `timeline`, `segment`, `layer` and
+//! `scrub` are the storage; `cluster` is the interface to the nodes; `changes`, `majority`, `export` and `import` move
 //! records; `create`, `verify`, `restore` and `prune` are the operations.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]

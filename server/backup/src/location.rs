@@ -1,4 +1,4 @@
-//! Turns a location, a folder or an `s3://` URL, into an object store.
+//! Opens a backup location (a folder or an `s3://` URL) as an object store.
 
 use std::{fs, os::unix::fs::DirBuilderExt, path::PathBuf, sync::Arc, time::Duration};
 
@@ -13,7 +13,8 @@ use object_store::{
 
 use crate::Result;
 
-/// The library's own retries, which report a wrong endpoint within seconds. The repository rides out longer trouble.
+/// The S3 library's own retries, few enough to report a wrong endpoint within seconds. The repository retries through
+/// longer outages.
 const RETRIES_MAX: usize = 6;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 

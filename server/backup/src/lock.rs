@@ -1,8 +1,9 @@
-//! Lets one `create` or `prune` at a time use a location; otherwise pruning would delete segments whose manifest is not
-//! written yet.
+//! A lock that admits one `create` or `prune` at a time to a backup location. Without it, pruning would delete segments
+//! whose manifest is not written yet.
 //!
-//! A folder has a file lock, which ends with its process. In S3 each contender writes a lease and then lists the others,
-//! so at least one of two sees its rival. That needs consistent listings, but no conditional writes.
+//! A folder uses a file lock, which is released when its process exits. In S3, each contender writes a lease and then
+//! lists the other leases, so at least one of any two sees the other. That needs consistent listings, but no
+//! conditional writes.
 
 use std::{
     cell::Cell,
@@ -24,7 +25,7 @@ use crate::{
 /// How long the lease of a killed process blocks the next one.
 pub(crate) const LEASE: Duration = Duration::from_secs(60);
 
-/// Renewals per lease. A contender waits for one to tell a live holder from a dead one.
+/// Renewals per lease. A contender waits for one to distinguish a live holder from a dead one.
 const RENEWALS: u32 = 20;
 
 /// The error code of an expired lease.

@@ -1,7 +1,7 @@
 //! Reads pages of records from a majority of their owners, and merges them.
 //!
-//! Owners are asked in turn and told which records the reader has, from the previous backup or an earlier owner. So a
-//! record usually crosses the network once, and only if it has changed.
+//! Owners are queried in turn, and each request lists the records that the reader already has from the previous backup
+//! or an earlier owner. So a record usually crosses the network once, and only if it has changed.
 
 use std::{
     cell::{Cell, RefCell},
@@ -29,7 +29,7 @@ use crate::{
     manifest::Span,
 };
 
-/// Most records of the previous backup in one page: as many as a node reads at once.
+/// The most already known records that one request lists: as many as a node reads at once.
 pub(crate) const KNOWN_MAX: usize = 1000;
 
 /// Strong reads in flight for one page, enough to fill batches.

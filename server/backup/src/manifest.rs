@@ -1,4 +1,5 @@
-//! The manifest of a backup: JSON in an envelope, written last. A backup without one does not exist.
+//! A backup's manifest: a JSON file that lists its segments and settings, stored in the checksummed `envelope` format.
+//! It is written last, so a backup without one does not exist.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! `backup prune`: deletes old manifests, and then the segments that no remaining one names. In this order an
-//! interruption leaves only garbage, which the next run collects.
+//! Implements `backup prune`: deletes old manifests, and then the segments that no remaining manifest references. In
+//! this order, an interruption leaves only unreferenced files, which the next run deletes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,7 +64,7 @@ pub async fn prune(repository: &Repository, retention: &Retention, observer: &dy
     }
     let work = async |lock: &Lock| sweep(repository, retention, Access::Locked(lock), observer).await;
     match relocking(observer, async || repository.locked(LEASE, observer, &work).await).await {
-        // There is no room even for the lock.
+        // There is no disk space even for the lock.
         Err(error) if error.code == FULL => sweep(repository, retention, Access::Shared, observer).await,
         pruned => pruned,
     }

@@ -1,4 +1,5 @@
-//! The objects of all backups in one location.
+//! Reads, writes, lists and deletes the objects (files) of all backups in one folder or S3 prefix, and retries while
+//! the storage is unavailable.
 
 use std::{
     cell::{Cell, RefCell},

@@ -1,4 +1,4 @@
-//! `backup restore`: verifies the backup and checks the cluster, and only then changes anything.
+//! Implements `backup restore`. It verifies the backup and checks the target cluster before it changes anything.
 
 mod live;
 
@@ -34,7 +34,8 @@ use crate::{
     timeline::{Dated, Timeline, utc},
 };
 
-/// How much of an import is repeated after an interruption. Each note of the progress costs the nodes a disk write.
+/// How often progress is saved, which bounds the work repeated after an interruption. Each save costs the nodes a disk
+/// write.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct RestoreOptions {

@@ -1,4 +1,5 @@
-//! Checks the files that a backup inherits: the size of each, and the checksums of those whose turn has come.
+//! Checks the files that a new backup reuses from the previous one: the size of every file, and the checksums of a
+//! rotating subset.
 
 use std::{collections::BTreeSet, ops::Range};
 
@@ -12,7 +13,7 @@ use crate::{
     segment::Segment,
 };
 
-/// Each file is read once in this time, however often backups run.
+/// Each file is read once per period, however often backups run.
 pub(crate) const PERIOD_MS: u64 = 7 * 86_400_000;
 
 /// A backup up to this size is read in full every time, because that costs next to nothing. In a folder, the limit is one

@@ -1,6 +1,8 @@
-//! Segments: the records that one backup added to a range, and the ids of those that it removed. A changed key is both.
+//! The format of a backup's segment files. A segment holds the records that one backup added to a key range, and the
+//! ids of those that it removed. A changed key appears as both.
 //!
-//! A segment is two envelopes in one object, so that the next backup can read the index alone. Integers are big-endian.
+//! The index and the data are two separately checksummed envelopes in one object, so that the next backup can read the
+//! index alone. Integers are big-endian.
 //!
 //! ```text
 //! index   added u32 | the ids of the added records | the ids of the removed records

@@ -1,5 +1,5 @@
-//! The real export, storage and import against a simulated cluster and an in-memory object store. `tests/e2e` has the
-//! same on real processes.
+//! Tests of the real export, storage and import code against a simulated cluster and an in-memory object store.
+//! `tests/e2e` covers the same with real processes.
 
 mod increments;
 mod limits;

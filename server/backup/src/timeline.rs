@@ -1,5 +1,6 @@
-//! When the backups in a location were made. Ids give their order, and manifests their dates. The two disagree after a
-//! wrong clock, and it may be impossible to tell which date is the wrong one, so every choice here must suit both.
+//! Orders and dates the backups in a location, for pruning and point-in-time restores. Ids give the order, and
+//! manifests the dates. The two disagree if a clock was wrong, and it may be impossible to know which date is the wrong
+//! one, so every decision here must be safe for both.
 
 use admin::{AdminError, format};
 use dynamo::hlc;
@@ -7,10 +8,10 @@ use futures_util::StreamExt;
 
 use crate::{DAMAGED, Repository, Result, ids, manifest::time_of, summaries};
 
-/// The clocks of healthy nodes differ by less.
+/// The clocks of healthy nodes differ by less than this.
 const SKEW_MS_MAX: u64 = 2_000;
 
-/// A date is in the future beyond this. The current time may come from a machine that is not synchronized.
+/// A date counts as future if it is more than this ahead. The current time may come from an unsynchronized machine.
 const FUTURE_MS_MIN: u64 = 300_000;
 
 /// The backups, oldest first.

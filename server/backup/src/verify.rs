@@ -1,4 +1,4 @@
-//! `backup verify`: reads and decodes everything that a restore would, without a cluster.
+//! Implements `backup verify`, which reads and decodes everything that a restore would, without needing a cluster.
 
 use std::{
     cell::RefCell,

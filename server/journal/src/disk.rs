@@ -1,5 +1,5 @@
-//! What a journal needs of a disk, and the folder that gives it. Everything else in this crate works on any [`Disk`], so
-//! that tests can cut the power at every step.
+//! The [`Disk`] trait, which abstracts the journal's file operations, and its implementation for a real folder. The
+//! rest of this crate works on any [`Disk`], so that tests can simulate a power cut at every step.
 
 use std::{
     fmt::Debug,
@@ -23,7 +23,7 @@ use rustix::{
 
 use super::error::JournalError;
 
-/// Where segments are. Only one journal may use it at a time.
+/// The storage for a journal's segment files. Only one journal may use it at a time.
 pub trait Disk {
     type File: DiskFile + Debug;
 
@@ -33,19 +33,19 @@ pub trait Disk {
     /// The names of all files, in any order.
     fn names(&self) -> io::Result<Vec<String>>;
 
-    /// Opens a file. As far as possible it shows what the disk has, not what an earlier user failed to write.
+    /// Opens a file. As far as possible, reads return what is on disk, not cached data that an earlier process failed
+    /// to write.
     fn open(&self, name: &str) -> io::Result<Self::File>;
 
-    /// Creates a file that begins with `head` and has zeros behind it, `bytes` in all, or replaces a file by it. Its
-    /// space is the file's from then on. A power cut does not undo it after this has returned; before, it leaves the
-    /// whole file or none.
+    /// Creates or replaces a file of `bytes` bytes: `head`, followed by zeros. Its disk space is allocated. The file is
+    /// durable when this returns; an earlier power cut leaves the whole file or none.
     fn create(&self, name: &str, head: &[u8], bytes: u64) -> io::Result<Self::File>;
 
-    /// Gives a file another name, which no file has. A power cut does not undo it after this has returned; before, it
-    /// leaves one of the names.
+    /// Renames a file to an unused name. The rename is durable when this returns; an earlier power cut leaves one of
+    /// the two names.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Deletes a file. A power cut does not undo it after this has returned.
+    /// Deletes a file durably.
     fn remove(&self, name: &str) -> io::Result<()>;
 }
 

@@ -1,5 +1,5 @@
-//! Why a journal can't be opened, and why an open one refuses records. Each error says what happened, whether records
-//! may have been stored, and what to do. No error is answered by starting with an empty journal.
+//! Errors from opening a journal and from appending to it. Each message states what happened, whether records may have
+//! been stored, and what to do. No error is ever handled by starting with an empty journal.
 
 use std::{io, path::PathBuf};
 
@@ -73,7 +73,7 @@ pub enum JournalError {
     Stopped(String),
 }
 
-/// An error of the operating system, with the file it is about.
+/// An operating system error, with the file that it concerns.
 #[derive(Debug)]
 pub(super) struct FileError {
     pub(super) path: PathBuf,

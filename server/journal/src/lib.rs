@@ -1,20 +1,20 @@
-//! An append-only log in a folder, for one writer: what was flushed is there after a crash, in its order.
+//! A write-ahead log for a single writer, stored in a folder. Every flushed record survives a crash, in order.
 //!
-//! Records get positions that only grow, and lie in segments: files that are allocated once and used again after their
-//! records are released. The caller keeps the position from which it needs records, and names it when it opens the
-//! journal; the journal has no other state than its records and an optional end marker.
+//! Records have increasing positions and are stored in *segments*: preallocated files that are recycled once the caller
+//! has released their records. The caller stores the position from which it still needs records, and passes it when it
+//! opens the journal. The journal has no state besides its records and an optional end marker.
 //!
-//! Its rules, and the modules that keep them:
-//! * what a segment held before it was recycled is never read as new (`record`, `segments`);
-//! * only the last record may be unflushed; if a crash has torn it, that is told from damage, and leaves nothing that could
-//!   complete a later one (`replay`);
-//! * the space for records is had before they are written, so that a full disk refuses them and harms nothing
-//!   ([`Disk::create`]);
-//! * after a failed write or flush no record is taken until the journal was opened again ([`Journal`]).
+//! Its invariants, and where they are enforced:
+//! * The old contents of a recycled segment are never read as new records (`record`, `segments`).
+//! * Only the last record may be unflushed. If a crash tears it, replay distinguishes that from corruption, and leaves
+//!   no fragment that could complete a later torn record (`replay`).
+//! * Space is allocated before a record is written, so a full disk rejects the record and corrupts nothing
+//!   ([`Disk::create`]).
+//! * After a failed write or flush, no record is accepted until the journal is reopened ([`Journal`]).
 //!
-//! It relies on two things. A power cut leaves each sector of a disk as it was or as it was written, because records
-//! share sectors. And files are overwritten in place: where a file system copies what is overwritten (btrfs without
-//! `NOCOW`, ZFS), a full disk is noticed only by the write, which then stops the journal.
+//! It makes two assumptions. Sector writes are atomic across a power cut, which matters because records share sectors.
+//! And files are overwritten in place: on a copy-on-write file system (btrfs without `NOCOW`, ZFS), a full disk is only
+//! detected by the write itself, which then stops the journal.
 
 use std::path::Path;
 
@@ -35,24 +35,24 @@ use segments::{PAGE_BYTES, Segments};
 /// With fewer, releasing records would never free a whole segment while another one is written.
 const SEGMENTS_MIN: usize = 2;
 
-/// The memory that is kept for the next append. Few groups of writes are larger.
+/// The buffer capacity that is kept for the next append. Few group commits are larger.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
 
-/// A place between two records of a journal, or behind the last one.
+/// An offset in the log: between two records, or after the last one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position(pub u64);
 
-/// What a journal is opened with. Identity and length of segments must be those that it was created with.
+/// The settings of a journal. The identity and the segment length must be those that it was created with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Random, and drawn for this journal or the directory that it is in: tells its records from all other data, also
-    /// from copies of a journal that clients store as values.
+    /// A random ID, generated for this journal or its data directory. It distinguishes the journal's records from all
+    /// other data, even from copies of a journal that clients store as values.
     pub identity: [u8; 16],
     /// The length of a segment's file: a multiple of 4 KiB. The journal waits while one is allocated, and only whole
     /// segments are released.
     pub segment_bytes: u64,
-    /// The journal has at most so many, and is full when none of them is released. They must have space for several of the
-    /// largest records: one that never fits is refused as if the journal were full.
+    /// The most segments. The journal is full when it has this many and none is released. They must have space for
+    /// several of the largest records: one that never fits is refused as if the journal were full.
     pub segments_max: usize,
 }
 
@@ -84,10 +84,10 @@ impl Journal {
         Self::create_on(Folder::create(path)?, settings, from)
     }
 
-    /// Opens the journal of a folder, and calls `visit` with each record behind `from` and the position behind it. They
-    /// are all records that were flushed, and perhaps one that was appended after the last flush. Only when this has
-    /// returned the journal are they durable, and known to be complete. `from` must be a position of this journal, and
-    /// nothing behind it may have been released.
+    /// Opens the journal in a folder, and calls `visit` with each record after `from` and that record's end position.
+    /// These are all flushed records, and possibly one that was appended after the last flush. They are durable, and
+    /// known to be complete, only once this has returned the journal. `from` must be a position of this journal, and
+    /// nothing after it may have been released.
     pub fn open(
         path: &Path,
         settings: &Settings,
@@ -155,8 +155,8 @@ impl<D: Disk> Journal<D> {
         self.segments.end() - HEAD_BYTES - self.end
     }
 
-    /// Recycles or allocates segments until so many bytes are free. [`Journal::append`] does it when it must; whoever calls
-    /// this in an idle moment saves it the wait.
+    /// Recycles or allocates segments until `bytes` bytes are free. [`Journal::append`] does so on demand; calling this
+    /// while idle saves it the wait.
     pub fn reserve(&mut self, bytes: u64) -> Result<(), JournalError> {
         self.check()?;
         // The next head always lies in a file, so that a missing last file is noticed: the log would go on in it.
@@ -175,7 +175,7 @@ impl<D: Disk> Journal<D> {
         Ok(())
     }
 
-    /// Deletes one unused segment, if so many bytes are free without it. Returns whether it did.
+    /// Deletes one unused segment, if `free_bytes` bytes are free without it. Returns whether it did.
     pub fn shrink(&mut self, free_bytes: u64) -> Result<bool, JournalError> {
         self.check()?;
         let shrunk =
@@ -189,7 +189,7 @@ impl<D: Disk> Journal<D> {
         self.write(record, Segments::write)
     }
 
-    /// Appends and flushes a record, with a single call of the system for both.
+    /// Appends and flushes a record, with a single system call for both.
     pub fn append_durably(&mut self, record: &[u8]) -> Result<Position, JournalError> {
         self.flushed = self.write(record, Segments::write_durably)?.0;
         Ok(Position(self.end))

@@ -1,4 +1,4 @@
-//! How a record is stored: a head of 24 bytes, its content, and zeros up to the next multiple of 8 bytes.
+//! The on-disk format of a journal record: a 24-byte header, the content, and zero padding to a multiple of 8 bytes.
 //!
 //! ```text
 //! length      u32   of the content
@@ -7,23 +7,23 @@
 //! content     u64   checksum of the content
 //! ```
 //!
-//! All numbers are little-endian. The checksums are XXH3 with a seed that is the journal's own. As the position is part
-//! of the first one, what a recycled segment held before is no record at the positions that the segment has now, and a
-//! value that a client has stored can't pretend to be one.
+//! All numbers are little-endian. The checksums are XXH3 with a per-journal seed. The header's checksum covers the
+//! position, so the old records in a recycled segment are invalid at the segment's new positions, and a value that a
+//! client has stored can't pass for a record.
 //!
-//! An end marker takes the place of the next head after a clean shutdown: a tag, eight zeros, and the checksum of the tag
-//! and the position. The zeros make it invalid as a head, so releases up to 0.3.0 erase it like a torn one.
+//! After a clean shutdown, an end marker takes the place of the next header: a tag, eight zeros, and the checksum of
+//! the tag and the position. The zeros make it invalid as a header, so releases up to 0.3.0 erase it like a torn one.
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 pub(super) const HEAD_BYTES: u64 = 24;
 
-/// What erases a torn head or an end marker.
+/// Zeros that overwrite a torn header or an end marker.
 pub(super) const NO_HEAD: [u8; HEAD_BYTES as usize] = [0; HEAD_BYTES as usize];
 
 const END_TAG: &[u8; 8] = b"log ends";
 
-/// Where records begin: a search for the next one need not try every byte.
+/// Records start at multiples of this, so a search for the next one need not try every byte.
 pub(super) const ALIGNMENT: u64 = 8;
 
 /// The longest record: the same as the store's, which is eight of the largest configurable values.
@@ -33,7 +33,7 @@ pub const RECORD_BYTES_MAX: usize = 8 * (16 << 20);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Seed(u64);
 
-/// The head of a record whose own checksum is right.
+/// A record header whose own checksum is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) length: usize,

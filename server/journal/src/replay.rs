@@ -1,8 +1,9 @@
-//! Reading a journal from a position to its end, and finding out why it ends there.
+//! Replays a journal from a position to its end, and distinguishes a torn last write from corruption.
 //!
-//! A crash may have lost any part of the last record, and kept other parts. So the first record that can't be read is where
-//! the log ends, unless another one follows it: then it had been flushed, and is damaged. Damage in the last record looks
-//! like a crash. If the log ends at an end marker, nothing follows, and the rest of the segments is not searched.
+//! A crash may lose any part of the last record and keep other parts. So the log ends at the first unreadable record,
+//! unless a valid record follows it: then it had been flushed, and is corrupt. Corruption of the last record is
+//! indistinguishable from a crash. If the log ends at the end marker of a clean shutdown, nothing follows, and the rest
+//! of the segments is not searched.
 
 use std::ops::Range;
 
@@ -14,7 +15,7 @@ use super::{
     segments::Segments,
 };
 
-/// Enough for the disk to read ahead, and little memory.
+/// The largest read: enough for the disk to read ahead, without taking much memory.
 const READ_BYTES: usize = 1 << 20;
 
 /// Reads start at this size and double, because a clean shutdown usually leaves nothing to replay.

@@ -1,8 +1,9 @@
-//! The files of a journal as one range of positions, which only grows. A file's name is its number, and its number times
-//! its length is its first position: `segment-0000000000000007` has the seventh such part of the log after the first.
+//! Presents a journal's segment files as one contiguous, growing range of positions. A file is named by its number, and
+//! its first position is that number times the length of a segment's content: `segment-0000000000000007` starts at
+//! seven times that length.
 //!
-//! A file that is no longer needed gets the name behind the last one, and with it new positions. It is not emptied: the
-//! checksums of its old records are wrong for their new positions.
+//! A file that is no longer needed is recycled by renaming it to the next unused number, which gives it new positions.
+//! It is not zeroed, because the checksums of its old records are invalid at their new positions.
 
 use std::{collections::VecDeque, io, ops::Range};
 
@@ -12,7 +13,7 @@ use super::{
     error::{FileError, JournalError},
 };
 
-/// What a file system writes at once: whole pages are overwritten without reading them. The head of a file has one.
+/// The file system's page size: whole pages are overwritten without being read first. A file's header takes one page.
 pub(super) const PAGE_BYTES: u64 = 4_096;
 
 const PREFIX: &str = "segment-";
@@ -23,10 +24,10 @@ pub(super) struct Segments<D: Disk> {
     files: VecDeque<D::File>,
     /// The number of the first file.
     first: u64,
-    /// The length of a file without its own head.
+    /// The length of a file without its header.
     content_bytes: u64,
     file_bytes: u64,
-    /// What every file begins with.
+    /// The header that every file begins with.
     head: String,
 }
 

@@ -1,5 +1,5 @@
-//! What the store costs: durable puts and warm reads compared with LMDB alone, and hints compared with merges.
-//! `TMPDIR` names the disk that is measured.
+//! Benchmarks of the store: durable puts and warm reads compared with plain LMDB, and hints compared with merges.
+//! `TMPDIR` selects the disk that is measured.
 
 #[path = "../../../bench/timing.rs"]
 #[allow(dead_code, unreachable_pub)]
@@ -30,10 +30,10 @@ const BITS: u8 = 8;
 const GROUPS: [usize; 4] = [1, 64, 256, 1024];
 const READ_BATCHES: [usize; 3] = [1, 64, 1024];
 
-/// Reads of a round: so many that the time is that of reads, not of the clock.
+/// Reads per round: enough that the cost of reading the clock is negligible.
 const READS: usize = 64 << 10;
 
-/// Fewer keys have hints, as in a cluster.
+/// The hint benchmark uses one in this many keys, because in a cluster few keys have hints.
 const HINTED_PART: u64 = 5;
 
 /// The owner that the hints are for.
@@ -192,7 +192,7 @@ impl<'s> Worker<'s> {
         }))
     }
 
-    /// Carries out writes, and waits until all are durable.
+    /// Executes writes, and waits until all are durable.
     fn write(&self, operations: impl Iterator<Item = WriteOperation>) -> usize {
         let mut by_shard: Vec<Vec<Submission>> = (0..self.store.identity().shards).map(|_| Vec::new()).collect();
         for operation in operations {

@@ -1,4 +1,5 @@
-//! [`crate::Store`] and its methods, by subject. They span all shards, the hints and the data directory.
+//! The public API: [`crate::Store`] and its methods, with one module per subject. The methods span all shards, the
+//! hints and the data directory.
 
 mod cluster_state;
 pub(crate) mod cold_reads;

@@ -1,8 +1,8 @@
-//! The bug bank of the storage engine: mistakes that one with a journal, overlays, a cache and indexes can make, each
-//! behind a failpoint where it would be made. Only the tests of this crate switch them on (`wal/commit_log/bugs.rs`,
-//! `index/tests/bugs.rs`, `lmdb/compression/tests.rs`, `index/tests/feed.rs`), to show that they notice every one.
+//! Deliberate bugs in the storage engine's journal, memtables, cache and indexes, each behind a failpoint. Only this
+//! crate's tests enable them (`wal/commit_log/bugs.rs`, `index/tests/bugs.rs`, `lmdb/compression/tests.rs`,
+//! `index/tests/feed.rs`), to show that they detect every one.
 
-/// Defines the mistakes, one line each: what goes wrong, its name. Each list has its own test.
+/// Defines the bugs, each with a description and a name. Each list has its own test.
 macro_rules! bugs {
     ($([$list:ident] $($(#[doc = $what:literal])+ $name:ident,)+)+) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,7 +130,7 @@ bugs! {
     RemoveFrozenEarly,
     /// A reader begins its transaction before it takes the overlays.
     SnapshotBeforeOverlays,
-    /// An entry that an overlay says is removed is searched in the tables.
+    /// An entry that an overlay marks as removed is searched in the tables.
     SearchRemoved,
     /// The frozen overlay hides the active one.
     FrozenFirst,

@@ -1,4 +1,4 @@
-//! How a store is configured, and the identity of its data directory.
+//! The store's configuration, and the identity of its data directory.
 
 use std::{path::PathBuf, thread, time::Duration};
 
@@ -9,20 +9,21 @@ use crate::{
     limits::{MAP_BYTES, mappable_bytes},
 };
 
-/// Most shards: more would only split the groups that share a commit, and every shard costs its own flushes.
+/// The most shards. More would only shrink the groups of writes that share a commit, and every shard costs its own
+/// flushes.
 pub(crate) const SHARDS_MAX: u8 = 16;
 
-/// Shards of a new directory on a machine with more than two cores, at most. More writers than this share the disk's
-/// flushes instead of sharing a flush.
+/// The most shards that a new directory gets by default, on a machine with more than two cores. More writers would
+/// compete for the disk's flushes instead of sharing one.
 const SHARDS_DEFAULT_MAX: usize = 4;
 
-/// The cache of a store without a size of its own.
+/// The default size of the record cache.
 const CACHE_BYTES: u64 = 16 << 20;
 
-/// The memory for the latest writes of a store without a size of its own.
+/// The default memory for the log of recent writes.
 const RECENT_BYTES: u64 = 32 << 20;
 
-/// With less, copy-on-write would find no room beside the data.
+/// With less, copy-on-write would find no space beside the data.
 pub const BUDGET_BYTES_MIN: u64 = 2 << 20;
 
 #[derive(Clone, Debug)]
@@ -62,12 +63,13 @@ pub struct StoreConfig {
     pub is_filesystem_forced: bool,
 }
 
-/// What a data directory belongs to.
+/// Identifies a data directory and the node that it belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreIdentity {
     pub cluster: u128,
     pub node: NodeId,
-    /// Random, drawn when the directory was created: tells it from any other data directory of the same node.
+    /// A random ID, generated when the directory was created. It distinguishes it from any other data directory of the
+    /// same node.
     pub directory: [u8; 16],
     pub shards: u8,
 }

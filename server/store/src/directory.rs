@@ -1,4 +1,5 @@
-//! The data directory: creating one, identifying one, and refusing every other directory.
+//! Creates, identifies and opens the node's data directory, and refuses any directory that is not this node's. Its
+//! contents:
 //!
 //! ```text
 //! LOCK                 locked by the process that has the directory open
@@ -6,7 +7,7 @@
 //! RESERVATION          the identity that `quorate init` reserved, until the store has been created
 //! founding/            a new store that is not complete; replaced at the next attempt
 //! data/FORMAT          the directory's format, for people and for other versions of the software
-//! data/node/           LMDB: the node's identity, its layouts, and other stamps
+//! data/node/           LMDB: the node's identity, its layouts, and other metadata entries
 //! data/shard-0/ …      LMDB: records, partition rows, hash trees
 //! data/shard-0/DAMAGED damage was found in this shard, so a start verifies or salvages it ([`crate::scrub::salvage`])
 //! data/hints/          LMDB: hints for other nodes ([`crate::hints`])
@@ -16,18 +17,18 @@
 //! data/*/journal/      what a shard or the hints have not brought into LMDB yet ([`crate::wal::commit_log`])
 //! ```
 //!
-//! A new store is built under another name and renamed when it is complete. So an incomplete one can't be mistaken for
-//! a damaged one: whatever is missing in `data` was lost.
+//! A new store is built under another name and renamed when it is complete. So an incomplete store can't be mistaken
+//! for a damaged one: anything that is missing from `data` was lost.
 //!
-//! Format 2 had no journals. A directory of that format gets them when it is opened, and the number of its format
-//! changes last. Until then nothing is written to a journal, so an interrupted change begins again, or is ignored by a
-//! version that knows only format 2.
+//! Format 2 had no journals. Opening such a directory creates them, and updates the format number last. Nothing is
+//! written to a journal before that, so an interrupted migration starts over, or is ignored by a release that knows
+//! only format 2.
 //!
-//! Whatever formats 3 and 4 have stored is valid in format 5. Every shard gets an empty table of blocks, which they
-//! ignore; then the number changes, and only then are journals replayed, which writes blocks.
+//! Data of formats 3 and 4 is valid in format 5. Every shard first gets an empty `blocks` table, which those formats
+//! ignore. Then the format number changes, and only then are the journals replayed, which writes blocks.
 //!
-//! Formats 6 and 7 are format 5 in a cluster of version 3 and 4 ([`dynamo::upgrade`]). Opening a directory never gives it
-//! these formats, or there would be no way back to the release before: only [`Directory::prepare`] does.
+//! Formats 6 and 7 are format 5 at cluster versions 3 and 4 ([`dynamo::upgrade`]). Only [`Directory::prepare`] sets
+//! them. Opening a directory never does, because that would prevent a rollback to the previous release.
 
 use std::{
     cell::Cell,
@@ -64,8 +65,8 @@ use crate::{
     },
 };
 
-/// The format of the directory as a whole: names, tables, stamps. New directories have it, and older ones are migrated
-/// to it.
+/// The format of the directory as a whole: names, tables, metadata entries. New directories have it, and older ones are
+/// migrated to it.
 const FORMAT_LINE: &str = "quorate data directory, format 5";
 
 /// The format of a directory that is prepared for [`ClusterVersion::SETTINGS`].
@@ -95,15 +96,16 @@ pub(crate) const HINTS_NUMBER: u8 = 0xff;
 /// begins with at least this many partitions, and their number only grows.
 const _: () = assert!(1 << dynamo::planner::PARTITION_BITS_MIN_CHOSEN >= SHARDS_MAX as u32);
 
-/// Address space for the node's stamps: at least 33 layouts, each up to 11 MB in a ring where 10,000 nodes have come
-/// and gone, and what copy-on-write keeps of them. The file takes only what is used.
+/// Address space for the node's metadata entries: at least 33 layouts, each up to 11 MB in a ring where 10,000 nodes
+/// have come and gone, and what copy-on-write keeps of them. The file takes only what is used.
 const NODE_MAP_BYTES: u64 = 2 << 30;
 
-/// Disk space for the node's stamps is reserved in steps of this, and at least half a step ahead, so that they can still
-/// be stored when the disk fills up later.
+/// Disk space for the node's metadata entries is reserved in steps of this, and at least half a step ahead, so that
+/// they can still be stored when the disk fills up later.
 const NODE_STEP_BYTES: u64 = 1 << 20;
 
-/// Pages that storing a stamp may take besides its own: copies of the pages above it, and LMDB's list of free pages.
+/// Pages that storing a metadata entry may take besides its own: copies of the pages above it, and LMDB's list of free
+/// pages.
 const NODE_OVERHEAD_PAGES: u64 = 32;
 
 const METADATA_IDENTITY: &str = "identity";
@@ -279,8 +281,8 @@ impl Directory {
         }
     }
 
-    /// Durably makes programs refuse the directory that don't support `version`. On a full disk the
-    /// ballast makes room for that.
+    /// Durably makes programs refuse the directory that don't support `version`. On a full disk the ballast is released
+    /// to make space for that.
     pub(crate) fn prepare(&self, version: ClusterVersion) -> Result<(), OpenError> {
         let line = match version {
             ClusterVersion::SETTINGS => FORMAT_LINE_6,
@@ -330,7 +332,7 @@ impl Directory {
         self.root.join(DATA)
     }
 
-    /// A stamp that every node has had since its directory was created.
+    /// A metadata entry that every node has had since its directory was created.
     pub(crate) fn metadata_entry(&self, name: &str) -> Result<Vec<u8>, OpenError> {
         let (path, node) = (self.data().join("node"), self.node.for_reading());
         let transaction =
@@ -338,7 +340,7 @@ impl Directory {
         metadata_entry(&path, &node.metadata, &transaction, name).map(<[u8]>::to_vec)
     }
 
-    /// A stamp that may not exist.
+    /// A metadata entry that may not exist.
     pub(crate) fn metadata_if_any(&self, name: &str) -> Result<Option<Vec<u8>>, OpenError> {
         let (path, node) = (self.data().join("node"), self.node.for_reading());
         let transaction =
@@ -346,7 +348,7 @@ impl Directory {
         Ok(metadata_if_any(&path, &node.metadata, &transaction, name)?.map(<[u8]>::to_vec))
     }
 
-    /// All stamps whose names begin with `prefix`, in the order of their names.
+    /// All metadata entries whose names begin with `prefix`, in the order of their names.
     pub(crate) fn metadata_with_prefix(&self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, OpenError> {
         let names = || {
             let node = self.node.for_reading();
@@ -367,7 +369,7 @@ impl Directory {
         Ok(facts)
     }
 
-    /// Removes stamps of the node durably, in one transaction.
+    /// Removes metadata entries of the node durably, in one transaction.
     pub(crate) fn remove_metadata(&self, names: &[String]) -> Result<(), OpenError> {
         if names.is_empty() {
             return Ok(());
@@ -383,14 +385,15 @@ impl Directory {
         OpenError::Damaged { path: self.data().join("node").join(DATA_FILE), detail }
     }
 
-    /// Stores a stamp of the node durably.
+    /// Stores a metadata entry of the node durably.
     pub(crate) fn put_metadata(&self, name: &str, content: &[u8]) -> Result<(), OpenError> {
         let put = |metadata: &Table, transaction: &mut RwTxn<'_>| put_metadata(metadata, transaction, name, content);
         self.change("store metadata of the node", content.len() as u64, put)
     }
 
-    /// Changes the node's stamps in one durable transaction that writes about `bytes` bytes. On a full disk the ballast
-    /// makes room for it: a node must be able to start and to follow its ring, or no client could delete anything.
+    /// Changes the node's metadata entries in one durable transaction that writes about `bytes` bytes. On a full disk
+    /// the ballast is released to make space for it: a node must be able to start and to follow its ring, or no client
+    /// could delete anything.
     fn change(
         &self,
         action: &'static str,
@@ -429,7 +432,8 @@ impl Directory {
     }
 }
 
-/// The node's stamps take few pages and are seldom used, so all of them are checked before LMDB reads or writes any.
+/// The node's metadata entries take few pages and are seldom used, so all of them are checked before LMDB reads or
+/// writes any.
 fn audit(node: &Environment) -> heed::Result<()> {
     let findings = Pages::of(&node.env, &node.file)?.audit()?;
     findings.damage.map_or(Ok(()), |damage| Err(damage.into()))
@@ -597,7 +601,7 @@ fn shard_metadata(identity: &StoreIdentity, shard: u8) -> [u8; 18] {
     metadata_entry
 }
 
-/// Tells the journal of a shard, or of the hints ([`HINTS_NUMBER`]), from all others.
+/// Distinguishes the journal of a shard, or of the hints ([`HINTS_NUMBER`]), from all others.
 pub(crate) fn journal_identity(identity: &StoreIdentity, number: u8) -> [u8; 16] {
     let mut bytes = identity.directory;
     bytes[0] ^= number;

@@ -1,5 +1,5 @@
-//! The file system: its properties, the lock on a data directory, reserved space, the marker that records damage, and
-//! waiting for the disk.
+//! File system helpers: file system type and free space, the lock on a data directory, reserved space, the marker file
+//! that records corruption, and the handling of reads that block on the disk.
 
 pub(crate) mod ballast;
 pub(crate) mod directory_lock;

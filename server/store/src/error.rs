@@ -1,5 +1,6 @@
-//! Why a data directory can't be opened, and why an open store refuses a request. Each error says what happened,
-//! whether anything was changed, and what to do. The store never answers one of them by starting empty.
+//! Errors from opening a data directory, and the failures with which an open store rejects requests. Each message
+//! states what happened, whether anything was changed, and what to do. The store never handles an error by starting
+//! empty.
 
 use std::{
     io,
@@ -136,7 +137,7 @@ impl OpenError {
     }
 }
 
-/// Whether an error says that the disk, or this user's quota, is full.
+/// Whether an error means that the disk, or this user's quota, is full.
 pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::NOSPC | Errno::DQUOT))
 }

@@ -1,10 +1,12 @@
-//! A shard's logs of changed keys ([`dynamo::feed::log`]): their format, and how they are appended, read and trimmed.
+//! A shard's change logs, which list changed keys for change feeds ([`dynamo::feed::log`]): their format, and how they
+//! are appended to, read and trimmed.
 //!
-//! A commit adds its entries in blocks, so a write costs a few bytes and no entry of a table. The blocks share the
-//! table `trees`, which a salvage discards. A block that is missing or damaged reads as a gap.
+//! A commit appends its entries in blocks, so a write costs a few bytes instead of an LMDB entry of its own. The blocks
+//! are stored in the `trees` table, which is discarded when a damaged shard is salvaged. A missing or damaged block is
+//! reported to readers as a gap. A *run*, below, is a random ID of one start of the shard's writer.
 //!
 //! ```text
-//! head       a stamp `feed/NAME` with the fields of `Head`, each u64; the last is omitted if 0
+//! head       a metadata entry `feed/NAME` with the fields of `Head`, each u64; the last is omitted if 0
 //! block key  FEEDS u8 | name | 0 u8 | index of its last entry u64, big-endian
 //! block      index and run before it | run | epoch | time in ms, each u64 | entries | checksum of key and block u64
 //! entry      digest u64 | bytes of the key u16 | bytes of the bucket u8, 0 if it is the log's name | bucket | key
@@ -41,10 +43,10 @@ const METADATA_PREFIX: &str = "feed/";
 /// A block ends once its entries take this much, so that about three share a page.
 const BLOCK_BYTES: usize = 1_152;
 
-/// By the name of the log.
+/// The head of each log, by its name.
 pub(crate) type Heads = BTreeMap<Vec<u8>, Head>;
 
-/// What a shard's writer and readers share.
+/// The state of the logs that a shard's writer and readers share.
 #[derive(Default)]
 pub(crate) struct FeedLogs {
     /// As committed. Only the writer changes them.

@@ -1,5 +1,5 @@
-//! Byte formats and key arithmetic, without any I/O: blocks of records, changesets and their journal records, and the
-//! division of keys into partitions and shards.
+//! Byte formats and key arithmetic, without any I/O: blocks of short records, changesets (sets of table changes) and
+//! their encoding in the journal, and the mapping of keys to partitions and shards.
 
 pub(crate) mod block;
 pub(crate) mod changeset;

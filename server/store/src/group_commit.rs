@@ -1,5 +1,5 @@
-//! Group commit, for the writers of shards and of hints alike: the queue of writes in front of a writer, and the way of
-//! the results back to the workers.
+//! Group commit, shared by the writer threads of the shards and of the hints: the queue of writes in front of a writer,
+//! and the delivery of results back to the worker threads.
 
 pub(crate) mod completion;
 pub(crate) mod latency;

@@ -1,5 +1,5 @@
-//! What a shard derives from its records to answer lists: indexes on disk, and rankings in memory
-//! (`docs/design/data-types.md`).
+//! Secondary structures that a shard derives from its records to serve listings: indexes on disk, and rankings (groups
+//! sorted by score) in memory (`docs/design/data-types.md`).
 
 pub(crate) mod entries;
 pub(crate) mod gaps;

@@ -1,13 +1,14 @@
-//! The store of one node: its records and partition rows in LMDB, through heed, behind a journal (the local persistence
-//! engine of the paper's section 5).
+//! A node's storage engine (the local persistence engine in section 5 of the Dynamo paper). It stores records and
+//! per-partition metadata (*rows*) in LMDB, through the `heed` crate, behind a write-ahead log (the *journal*).
 //!
-//! Each shard has one writer thread, which commits writes in groups; a write is answered after its record in the
-//! journal is on disk. Checkpoints bring the journal into LMDB. Reads take snapshots on the calling thread. The
-//! protocol code of [`dynamo::replica`] decides what a write does; this crate handles commits, files and disk space.
+//! The store is divided into shards. Each has one writer thread, which uses group commit and acknowledges a write once
+//! it is on disk in the journal. *Checkpoints* later move journaled changes into LMDB; until then, readers find them in
+//! *overlays* (memtables). Reads take snapshots on the calling thread. The protocol code in [`dynamo::replica`] decides
+//! what a write does; this crate handles commits, files and disk space.
 //!
 //! # Layers
 //!
-//! A layer imports only from rows below its own, and the modules inside a layer are ordered in the same way.
+//! A layer imports only from those below it in this table, and the modules inside a layer are ordered in the same way.
 //! `tests/repo/layers.rs` lists both orders and enforces them.
 //!
 //! | layer | holds |
@@ -26,7 +27,7 @@
 //!
 //! * One process per data directory (`disk::directory_lock`).
 //! * A data directory is complete or does not exist (`directory`).
-//! * Damage is detected and never taken for missing data (`lmdb::header`, `lmdb::pages`, `shard::state`, `scrub`), and
+//! * Damage is detected, never mistaken for missing data (`lmdb::header`, `lmdb::pages`, `shard::state`, `scrub`), and
 //!   repaired at the next start if no record is lost (`scrub::salvage`).
 //! * A full disk makes the store refuse writes, and loses nothing (`lmdb::space`, `disk::ballast`).
 //! * A compacted copy replaces a file only if it is verified and has every commit (`wal::compaction`).

@@ -1,4 +1,4 @@
-//! Limits that several layers share: the size of a memory map, of a group of writes, and of a chunk of a scan.
+//! Limits that several layers share: the sizes of a memory map, of a group commit, and of one chunk of a scan.
 
 use std::time::Duration;
 
@@ -18,16 +18,16 @@ pub(crate) fn mappable_bytes() -> u64 {
     space.min(getrlimit(Resource::As).current.unwrap_or(u64::MAX)) / 4
 }
 
-/// Writes of one group: with some thousands the flush is a small part of the cost.
+/// The most writes in one group commit. With a few thousand, the flush is a small part of the cost.
 pub const GROUP_WRITES_MAX: usize = 4_096;
 
-/// Bytes of one group: they are in memory until the commit.
+/// The most bytes in one group commit. They stay in memory until it ends.
 pub const GROUP_BYTES_MAX: usize = 16 << 20;
 
-/// Records of one chunk: it keeps the snapshot short.
+/// The most records in one chunk of a scan, which keeps its snapshot short-lived.
 pub const SCAN_RECORDS_MAX: usize = 1_000;
 
-/// Bytes of one chunk, unless its first record alone is longer: they fit into one frame.
+/// The most bytes in one chunk, unless its first record alone is longer. They fit into one frame.
 pub const SCAN_BYTES_MAX: usize = 4 << 20;
 
 /// The longest time for one chunk: overwritten pages can't be reused meanwhile.

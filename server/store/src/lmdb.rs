@@ -1,5 +1,5 @@
-//! The LMDB files: their tables, the page reader that trusts no page, the checks before a write, and space accounting.
-//! Nothing here knows of the journal or its overlays.
+//! The LMDB layer: the tables, a page reader that validates what it reads, the page checks that precede a write, and
+//! disk space accounting. Nothing here depends on the journal or its overlays (memtables).
 
 mod audit;
 pub(crate) mod carving;

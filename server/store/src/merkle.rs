@@ -1,5 +1,5 @@
-//! The Merkle trees of a shard: in memory, in its change log, and rebuilt from its records. The trees themselves are
-//! [`dynamo::merkle`].
+//! Maintains a shard's Merkle trees for anti-entropy: keeps them in memory, logs their changes, and rebuilds them from
+//! the records. The tree structure itself is in [`dynamo::merkle`].
 
 pub(crate) mod change_log;
 pub(crate) mod forest;

@@ -1,7 +1,7 @@
 //! Remembers when the entries of cache buckets were last read, and how often, so that eviction can spare them.
 //!
-//! It is a set-associative table in memory, without locks. It may forget a read or confuse two keys, which only makes
-//! an eviction less apt.
+//! It is a lock-free, set-associative table in memory. It may forget a read or confuse two keys, which only makes
+//! eviction less accurate.
 
 use std::{
     collections::BTreeMap,

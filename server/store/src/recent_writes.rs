@@ -1,6 +1,7 @@
-//! The node's log of its latest writes ([`dynamo::watch::log`]), shared between the writers and the readers of watches.
+//! The node's log of its latest writes ([`dynamo::watch::log`]), which the writer threads append to and watches
+//! (clients' streams of changes) read.
 //!
-//! The log is in memory. A store that closes saves it to a file, and the next start continues it, so that a graceful
+//! The log is in memory. Closing the store saves it to a file, and the next start continues it, so that a graceful
 //! restart leaves no gap. After a crash there is no file, and a new log begins.
 
 use std::{
@@ -28,10 +29,10 @@ use crate::{disk::filesystem, error::OpenError, wall_clock::wall_ms};
 /// The saved log, in the store's folder: the encoded log, then its checksum.
 const FILE: &str = "recent-writes";
 
-/// Changes with the encoding of the log. A file of another format fails its checksum.
+/// Must change whenever the log's encoding does. A file of another format fails its checksum.
 const FORMAT: u64 = 1;
 
-/// A write that is durable here.
+/// A write that is durable on this node.
 #[derive(Clone, Debug)]
 pub struct RecentWrite(Arc<(LoggedWrite, OnceLock<Option<StoredChange>>)>);
 
@@ -65,7 +66,8 @@ impl AsRef<LoggedWrite> for RecentWrite {
 }
 
 impl RecentWrites {
-    /// An empty log with a size limit. `id` tells it from those of other starts; `is_first` if the store is new.
+    /// An empty log with a size limit. `id` distinguishes it from those of other starts; `is_first` if the store is
+    /// new.
     pub(crate) fn new(id: u64, bytes_max: u64, is_first: bool) -> Self {
         let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
         let now_ms = wall_ms();

@@ -1,5 +1,5 @@
-//! Finds damage in a shard by comparing its records with its partition rows and Merkle trees, and repairs it where no
-//! record is lost.
+//! Finds corruption in a shard by comparing its records with the per-partition totals and the Merkle trees, and repairs
+//! it if no record was lost.
 
 pub(crate) mod full;
 pub(crate) mod incremental;

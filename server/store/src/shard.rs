@@ -1,4 +1,5 @@
-//! A shard: the state that its readers and its writer share, and the writer thread.
+//! A shard, one part of the node's store with its own data file: its writer thread, and the state that the writer
+//! shares with readers.
 
 mod adoption;
 mod bucket_count;

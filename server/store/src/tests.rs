@@ -1,4 +1,4 @@
-//! What only shows from inside: tables that were changed behind the store's back.
+//! Store tests that need access to its internals, mostly to modify the LMDB tables without the store's knowledge.
 
 use std::{
     fs,
@@ -107,7 +107,7 @@ fn sum(store: &Store, prefix: u32) -> TreeAnswer {
     })
 }
 
-/// What the trees must be, by the records alone.
+/// Asserts that the Merkle trees match what the records alone imply.
 pub(crate) fn assert_trees(store: &Store, context: &str) {
     for prefix in 0..1 << BITS {
         let mut expected = TreeSum::default();
@@ -132,7 +132,7 @@ fn shard_path(directory: &Path) -> PathBuf {
     directory.join("data/shard-0")
 }
 
-/// Does something to the tables of a store that is closed.
+/// Modifies the tables of a closed store.
 fn behind(directory: &Path, change: impl FnOnce(&Tables, &mut heed::RwTxn<'_>)) {
     let tables = Tables::open(&shard_path(directory), MAP_BYTES).unwrap();
     let mut transaction = tables.env.write_txn().unwrap();
@@ -225,7 +225,7 @@ fn trees_are_made_anew_where_the_log_or_a_copy_is_damaged() {
     put(&store, 0..4_000, 100);
     store.shard(0).queue.wait_for_checkpoint();
     for (what, harm) in harms {
-        // As if the power had been cut: a store that is closed in order keeps no log.
+        // As if the power had been cut: a store that is closed gracefully keeps no log.
         let directory = tempfile::tempdir().unwrap();
         copy(original.path(), directory.path());
         behind(directory.path(), harm);

@@ -1,5 +1,5 @@
-//! Write-ahead logging in front of LMDB: commits go to the journal and an overlay in memory, and checkpoints move them
-//! into the tables. Reads see the cache, the overlays and the tables as one.
+//! Write-ahead logging in front of LMDB. Commits go to the journal and to an *overlay* (a memtable), and *checkpoints*
+//! move them into the LMDB tables. Reads see a merged view of the record cache, the overlays and the tables.
 
 pub(crate) mod abort_reason;
 mod checkpoint_policy;

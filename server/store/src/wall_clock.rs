@@ -1,5 +1,5 @@
-//! The wall clock of this process. It is the system clock until the node sets a base from its peers' clocks
-//! ([`dynamo::cluster_time`]). It lives here because the store is the lowest layer that dates anything.
+//! The wall clock of this process. It follows the system clock until the node corrects it from its peers' clocks
+//! ([`dynamo::cluster_time`]). It is defined in this crate because the store is the lowest layer that needs timestamps.
 
 use std::{
     sync::{

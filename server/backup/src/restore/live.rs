@@ -1,4 +1,5 @@
-//! A restore into a cluster that keeps serving. It compares the backup with the cluster before it writes.
+//! Restores a backup into a cluster that keeps serving clients. It compares the backup with the cluster before it
+//! writes.
 
 use std::{
     cell::{Cell, RefCell},

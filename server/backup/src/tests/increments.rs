@@ -1,4 +1,4 @@
-//! Increments from the change log, and the scrubbing of old files.
+//! Tests for incremental backups from the change log, and for the scrubbing of old backup files.
 
 use std::cell::Cell;
 

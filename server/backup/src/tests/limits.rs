@@ -1,4 +1,4 @@
-//! What increments cost, and what happens just past each bound.
+//! Tests for the cost of incremental backups, and for the behavior just past each limit.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! A cluster in memory, with the protocol's real objects and records. Every node owns every partition.
+//! An in-memory model of a cluster for the backup tests, using the protocol's real objects and records. Every node owns
+//! every partition.
 
 use std::{
     cell::{Cell, RefCell},

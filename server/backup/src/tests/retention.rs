@@ -1,4 +1,5 @@
-//! Which backups stay, and which one a time selects, also after a wrong clock.
+//! Tests for which backups pruning keeps and which one a point-in-time restore selects, including backups made with a
+//! wrong clock.
 
 use super::{
     Silent, back_up,

@@ -1,5 +1,5 @@
-//! Random histories of writes, faults, backups and prunes. Every listed backup must restore exactly what a majority had
-//! acknowledged when it began.
+//! A simulation test that runs random histories of writes, faults, backups and prunes. Every listed backup must restore
+//! exactly what a majority had acknowledged when it began.
 
 use std::{collections::BTreeMap, time::Duration};
 

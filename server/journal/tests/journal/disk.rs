@@ -1,6 +1,6 @@
-//! A simulated disk. Like a real one under a kernel, it shows what was written, and has only some of it until a flush. A
-//! power cut keeps any of the sectors that were not flushed, and after a failed flush it is never tried again to write
-//! them. The power can fail in the middle of any operation.
+//! A simulated disk for crash tests. As with a real page cache, reads see all writes, but only a flush makes them
+//! durable. A power cut keeps an arbitrary subset of the unflushed sectors, and the sectors of a failed flush are never
+//! retried. The power can fail in the middle of any operation.
 
 use std::{
     cell::{RefCell, RefMut},
@@ -14,7 +14,7 @@ use dynamo::random::Random;
 use journal::{Disk, DiskFile};
 use rustix::io::Errno;
 
-/// What a disk writes whole or not at all.
+/// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 
 #[derive(Clone, Debug)]
@@ -32,9 +32,9 @@ struct State {
     random: Random,
     names: BTreeMap<String, usize>,
     contents: Vec<Content>,
-    /// The disk has space for so many files.
+    /// The disk has space for this many files.
     files_max: usize,
-    /// The power fails during the last of so many operations, and is out when none is left.
+    /// The number of operations left. The power fails during the last one, and is off at 0.
     operations_left: Option<u64>,
     is_flush_failing: bool,
     traffic: Traffic,
@@ -67,7 +67,7 @@ impl SimulatedDisk {
         })))
     }
 
-    /// Lets the power fail during the last of so many operations from now on.
+    /// Makes the power fail during the last of the next `operations` operations.
     pub(crate) fn fail_power_in(&self, operations: u64) {
         self.0.borrow_mut().operations_left = Some(operations);
     }

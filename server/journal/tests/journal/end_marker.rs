@@ -1,4 +1,5 @@
-//! The end marker of a clean shutdown saves reads, and hides neither records nor damage.
+//! Tests that the end marker written at a clean shutdown saves reads at startup, and hides neither records nor
+//! corruption.
 
 use journal::{Disk, DiskFile, Journal, JournalError, Position, Settings};
 

@@ -1,4 +1,5 @@
-//! Journals in real folders: what is refused, and that a crash is told from damage.
+//! Tests of journals in real folders: the errors for what a journal refuses, and that a torn write is distinguished
+//! from corruption.
 
 use std::{
     fs::{self, File},
@@ -14,10 +15,10 @@ const SETTINGS: Settings = Settings { identity: [7; 16], segment_bytes: 3 * 4_09
 const FIRST: &str = "segment-0000000000000000";
 const SECOND: &str = "segment-0000000000000001";
 
-/// Behind the head of a segment.
+/// The offset of the first record, after the segment's header.
 const FIRST_OFFSET: u64 = 4_096;
 
-/// The records behind a position, or why there are none.
+/// The records after a position, or the error from opening the journal.
 fn records(path: &Path, from: Position) -> Result<Vec<Vec<u8>>, JournalError> {
     let mut found = Vec::new();
     Journal::open(path, &SETTINGS, from, |_, record| found.push(record.to_vec()))?;

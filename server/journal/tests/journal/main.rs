@@ -1,4 +1,4 @@
-//! What a journal promises, on a simulated disk that loses power and in real folders.
+//! Integration tests of the journal's guarantees, on a simulated disk that loses power and in real folders.
 
 mod disk;
 mod end_marker;

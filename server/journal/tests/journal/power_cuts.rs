@@ -1,5 +1,5 @@
-//! Random schedules of appends, flushes, releases, full disks, failed flushes and power cuts. Whatever happens, a journal
-//! that is opened has everything that was flushed and not released, in its order, and nothing that was never appended.
+//! Randomized tests that mix appends, flushes, releases, full disks, failed flushes and power cuts. A reopened journal
+//! must always contain, in order, every record that was flushed and not released, and none that was never appended.
 
 use dynamo::random::Random;
 use journal::{Journal, JournalError, Position, Settings};
@@ -12,14 +12,14 @@ const STEPS: usize = 200;
 const SEGMENTS_MAX: usize = 6;
 const SEGMENT_BYTES: u64 = 3 * 4_096;
 
-/// More than all segments have: a log that goes on behind it has used some of them again.
+/// More than the capacity of all segments: a log that grows beyond this has recycled some of them.
 const ALL_SEGMENTS_BYTES: u64 = SEGMENTS_MAX as u64 * SEGMENT_BYTES;
 
-/// Often the same, so that a record can end exactly where one that a crash has left begins; and some longer than a page,
-/// a few as long as most of a segment.
+/// Record lengths. They often repeat, so that a record can end exactly where one left by a crash begins. Some exceed a
+/// page, and a few fill most of a segment.
 const LENGTHS: [usize; 7] = [8, 8, 8, 40, 700, 700, 6_000];
 
-/// How often the schedules came across what they are for.
+/// Counts how often the schedules hit the cases that they are meant to test.
 #[derive(Debug, Default)]
 struct Tally {
     lost: u64,
@@ -38,10 +38,10 @@ struct Owner {
     settings: Settings,
     /// The records behind `released`, each with the position behind it where that is known.
     records: Vec<(Option<Position>, Vec<u8>)>,
-    /// So many of them were flushed.
+    /// How many of them were flushed.
     flushed: usize,
     released: Position,
-    /// Makes every record another one.
+    /// A counter that makes every record unique.
     count: u64,
     tally: Tally,
 }

@@ -1,6 +1,6 @@
-//! What a node stores of the cluster's state: the layouts by epoch, its promises as a Paxos acceptor, the staged
-//! changes, the nodes that have departed, the users, and the cluster settings. All of it is durable before the node
-//! tells its peers, because decisions rest on what it has promised and reported.
+//! Persists the node's copy of the cluster state: the ring layouts by epoch, its promises as a Paxos acceptor, the
+//! staged ring changes, the departed nodes, the users, and the cluster settings. All of it is durable before the node
+//! reports it to peers, because their decisions rely on what it has promised and reported.
 
 use std::sync::atomic::Ordering;
 
@@ -12,7 +12,8 @@ use crate::{
     error::OpenError,
 };
 
-/// The stamp of a layout is named by this and the epoch as 16 hexadecimal digits, so that stamps are sorted by epoch.
+/// A layout's metadata entry is named by this prefix and the epoch in 16 hexadecimal digits, so that the entries sort
+/// by epoch.
 const LAYOUT_PREFIX: &str = "layout/";
 const METADATA_ACCEPTOR: &str = "acceptor";
 const METADATA_ACCESS_PENDING: &str = "access-pending";
@@ -38,8 +39,8 @@ impl Store {
             layouts.push((stored.epoch, stored.bytes));
         }
         let founding = self.directory.metadata_entry(METADATA_LAYOUT)?;
-        // The layout that the directory was created with has a stamp of its own, without an epoch. It counts until the
-        // layouts that followed it directly are forgotten.
+        // The layout that the directory was created with has a metadata entry of its own, without an epoch. It counts
+        // until the layouts that followed it directly are forgotten.
         match (Layout::decode(&founding), layouts.first()) {
             (Ok(layout), None) => layouts.push((layout.epoch, founding)),
             (Ok(layout), Some((first, _))) if layout.epoch + 1 == *first => layouts.insert(0, (layout.epoch, founding)),

@@ -1,6 +1,6 @@
-//! Lets a thread that serves requests read records without waiting for the disk. It reads from a snapshot
-//! [that does not wait](super::snapshot::Snapshot::without_waiting), has the deferred records prefetched, and reads
-//! those again from a new snapshot.
+//! Lets a request-serving thread read records that are not in memory without blocking on the disk. The thread reads
+//! from a [non-blocking snapshot](super::snapshot::Snapshot::without_waiting), which defers such reads. It then has the
+//! deferred records prefetched in the background, and reads them again from a new snapshot.
 
 use dynamo::{
     ident::StoreKey,

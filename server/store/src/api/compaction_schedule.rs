@@ -1,14 +1,15 @@
-//! Decides when a data file is compacted automatically. A busy file always has free pages, and gets them back right
-//! after a compaction, so free space alone is no reason: the data must have shrunk, too.
+//! Decides when a data file is compacted automatically. A busy file always has free pages, and would have them again
+//! right after a compaction, so free space alone is not enough: the live data must also have shrunk.
 
 use std::time::{Duration, Instant};
 
 use crate::wal::compaction::FileSize;
 
-/// Less is not worth a compaction.
+/// Freeing less than this is not worth a compaction.
 const FREED_BYTES_MIN: u64 = 4 << 20;
 
-/// The wait doubles with each attempt up to this, so that a workload that fills and empties a file in cycles keeps it.
+/// The backoff doubles with each attempt up to this, so that a file that is filled and emptied in cycles keeps its
+/// size.
 const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// After this long without an attempt, the wait is short again.

@@ -1,5 +1,5 @@
 //! The thread that compacts the data files ([`crate::wal::compaction`]), one at a time: on request, and automatically
-//! when [`super::compaction_schedule`] says so.
+//! when [`super::compaction_schedule`] finds one due.
 
 use std::{
     io,
@@ -18,7 +18,7 @@ use crate::wal::compaction::{Control, DataFile};
 /// How often the sizes of the files are measured.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The live data that [`CompactionScope::Quick`] copies in all: a few seconds of work.
+/// The most live data that [`CompactionScope::Quick`] copies in total: a few seconds of work.
 const QUICK_BYTES_MAX: u64 = 256 << 20;
 
 /// Shrinks the data files of a store while it serves.
@@ -39,7 +39,7 @@ pub enum CompactionScope {
 /// The progress or the result of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CompactionStatus {
-    /// Tells requests apart, also across restarts; 0 before the first.
+    /// Identifies the request, even across restarts; 0 before the first.
     pub id: u64,
     pub is_running: bool,
     pub copied_bytes: u64,

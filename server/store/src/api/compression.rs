@@ -19,7 +19,7 @@ impl Store {
     }
 
     /// The plain and the stored bytes of a bucket's records; `None` if none of them is compressed. Records that await
-    /// their checkpoint count as plain. Reads two stamps of each shard.
+    /// their checkpoint count as plain. Reads two metadata entries of each shard.
     pub fn compression(&self, bucket: &str) -> Option<(u64, u64)> {
         let (mut plain_bytes, mut saved_bytes) = (0, 0);
         for shard in self.shards() {

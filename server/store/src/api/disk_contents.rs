@@ -1,8 +1,8 @@
-//! What the files of the store hold, by kind and by bucket. It comes from the sizes that the store keeps anyway, and
+//! Breaks down the store's disk usage by kind of data and by bucket. It uses sizes that the store tracks anyway, and
 //! reads no records.
 //!
-//! A write that awaits its checkpoint counts as what it is, not as journal. Otherwise a burst of writes would be
-//! attributed to no bucket for minutes.
+//! A write that is still only in the journal (the write-ahead log) is counted as the data that it contains, not as
+//! journal space. Otherwise a burst of writes would be attributed to no bucket for minutes.
 
 use std::{
     collections::BTreeMap,
@@ -25,7 +25,7 @@ use crate::{
 /// The unit of a file's allocated blocks, whatever the block size of its file system.
 const STAT_BLOCK_BYTES: u64 = 512;
 
-/// In bytes. Together they are the size of the files, without the ballast.
+/// Disk usage in bytes. The fields add up to the size of the files, excluding the ballast file.
 #[derive(Clone, Debug, Default)]
 pub struct DiskContents {
     /// Records that have a value, which may have expired.

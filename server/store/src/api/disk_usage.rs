@@ -1,5 +1,5 @@
-//! How much space the store and its buckets use, and how much the store may use. The total is measured on each call,
-//! because other files on the disk change, too.
+//! Reports the disk space that the store and its buckets use, and the store's capacity. The total is measured on each
+//! call, because other files on the disk change, too.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Selects the buckets whose changes are logged ([`crate::feed`]), and reads their logs.
+//! The store's API for change feeds: selects the buckets whose changes are logged ([`crate::feed`]), and reads their
+//! logs.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +23,7 @@ use crate::{
     wal::read_view::ReadError,
 };
 
-/// A page ends after this many entries, however few are selected: a few milliseconds.
+/// A page ends after examining this many entries, however few of them match. That takes a few milliseconds.
 const EXAMINED_MAX: usize = 4 * PAGE_ENTRIES_MAX as usize;
 
 /// The head of a log, and that of [`ALL_BUCKETS`] after the same commit, if that is another log and is enabled.

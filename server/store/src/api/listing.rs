@@ -1,4 +1,5 @@
-//! Lists groups and scans buckets: through an index if there is a sound and complete one, or else by walking the records.
+//! Lists the items of a group (keys stored together, like a Cassandra partition) and scans buckets. It uses an index if
+//! there is a complete and undamaged one, and otherwise scans the records.
 
 use std::{ops::ControlFlow, sync::atomic::Ordering};
 
@@ -31,19 +32,19 @@ use crate::{
     wal::read_view::{ReadError, View},
 };
 
-/// Entries that are read without a pause: about a millisecond's worth.
+/// Entries that are read in one chunk: about a millisecond's worth.
 const CHUNK_ENTRIES: usize = 2_048;
 
 /// Skipping this many dead entries or records of other buckets costs about as much as a call.
 const SKIPPED_MAX: usize = 16;
 
-/// With more, finding the entries of a cache by walking its records costs more than evicting them.
+/// With more tombstones per entry, scanning a cache bucket's records for its entries costs more than evicting them.
 const TOMBSTONES_PER_ENTRY_MAX: usize = 8;
 
 /// Entries are pruned this long after they expire, so that a reader with a slightly older clock can still use the index.
 const PRUNE_AFTER_MS: u64 = 1_000;
 
-/// A list of a group's sort keys that is being made.
+/// A listing of a group's sort keys that is in progress.
 #[derive(Debug)]
 pub struct GroupWalk {
     selection: Selection,

@@ -1,5 +1,6 @@
-//! The store's partitions: their rows, which follow the ring's layout, and their state while a rebalance moves them
-//! (docs/concepts/protocol.md, "Rebalancing").
+//! Manages the store's partitions. Each has a *row*, a stored metadata record with its record counts, its *view* (the
+//! versions of its owner set that are active), and its rebalancing progress. This module keeps the rows in line with
+//! the ring's layout, and serves a rebalance's reads (`docs/concepts/protocol.md`, "Rebalancing").
 
 use std::sync::{Arc, mpsc};
 
@@ -35,7 +36,7 @@ impl Store {
         Ok(self.partition_statuses())
     }
 
-    /// Creates rows for partitions where there are none, durably and whatever the layout says. For tests and
+    /// Creates rows for partitions where there are none, durably and regardless of the layout. For tests and
     /// measurements without a ring. Blocks.
     pub fn create_partitions(&self, views: impl IntoIterator<Item = View>) -> Result<(), Failure> {
         let count = self.identity().shards;
@@ -83,7 +84,7 @@ impl Store {
         }))
     }
 
-    /// Whether the node still has records of a partition that it has not handed over. A node that is no longer an owner
+    /// Whether the node still has records of a partition that it has not transferred. A node that is no longer an owner
     /// must give the owners what they lack before it deletes them.
     pub fn has_leftover_records(&self, view: &View) -> bool {
         self.partition_status(view.bits, view.prefix).is_some_and(|status| !status.is_moved && status.records > 0)

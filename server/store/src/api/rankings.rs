@@ -1,4 +1,4 @@
-//! Reads [rankings](crate::index::ranking).
+//! The store's API for reading [rankings](crate::index::ranking): groups ordered by score, like Redis sorted sets.
 
 use std::ops::RangeInclusive;
 

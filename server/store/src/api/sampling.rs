@@ -1,5 +1,5 @@
-//! Estimates the size of all records from their number and the size of a few. The exact size would need a read of all
-//! records, and the number of pages says little, because pages are between half full and full.
+//! Estimates the total size of all records from their count and a small sample. The exact size would require reading
+//! every record, and the page count is a poor measure, because pages are anywhere between half full and full.
 
 use std::ops::ControlFlow;
 
@@ -12,8 +12,8 @@ use crate::{
     shard::state::Shard,
 };
 
-/// Records that are sampled in each shard. For values of one kind this is accurate to some percent; and even if each
-/// needs a read from the disk, an operator who asks for a plan does not wait long.
+/// Records sampled per shard. For similar values this is accurate to a few percent. Even if each needs a disk read, an
+/// operator who requests a ring plan does not wait long.
 const SAMPLES: u64 = 32;
 
 impl Store {

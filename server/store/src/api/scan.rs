@@ -1,5 +1,5 @@
-//! Scans: the records of a partition in the order of their store keys, one chunk after the other. Only the last key is
-//! kept between chunks, so a slow reader blocks nothing; changes in between may or may not be included.
+//! Scans the records of a partition in store key (hash) order, one chunk at a time. Only the last key is kept between
+//! chunks, so a slow reader blocks nothing. Concurrent changes may or may not be included.
 
 use std::{ops::ControlFlow, time::Instant};
 

@@ -1,4 +1,5 @@
-//! Scrubs the store: all of it at once, or one partition step by step.
+//! The store's API for scrubbing (reading all records to detect corruption): either the whole store at once, or one
+//! partition in small steps.
 
 use std::time::Duration;
 
@@ -17,11 +18,10 @@ use crate::{
 };
 
 impl Store {
-    /// Reads all records and reports what is wrong, in the tables on disk, which have everything then that was
-    /// committed before, unless there is no space for it. It takes a snapshot for each partition, so that none is held
-    /// for long. A shard that has lost records or can't be listed counts as damaged from then on: it takes no writes,
-    /// and missing keys count as unreadable there. Damaged records alone do not make their shard damaged, because it is
-    /// known which they are.
+    /// Reads all records in the on-disk tables and reports what is wrong. The tables then include every earlier commit,
+    /// unless there is no space for it. It takes one snapshot per partition, so that none is held for long. A shard
+    /// that has lost records or can't be listed counts as damaged from then on: it accepts no writes, and missing keys
+    /// count as unreadable there. Damaged records alone do not make their shard damaged, because their keys are known.
     pub fn verify(&self) -> ScrubReport {
         let mut report = ScrubReport::default();
         for shard in self.shards() {

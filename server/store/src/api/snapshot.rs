@@ -1,8 +1,8 @@
-//! Reads committed data, shard by shard, on the calling thread and without waiting for other threads.
+//! Snapshots, which read committed data from the shards on the calling thread, without waiting for other threads.
 //!
-//! A snapshot serves one batch of reads. It has everything that was committed before its first read in a shard, and may
-//! have later writes. While it is open, LMDB can't reuse the pages that it sees. So it must be short-lived, and never
-//! held across an `.await`.
+//! A snapshot serves one batch of reads. It includes everything that was committed before its first read in a shard,
+//! and may include later writes. While it is open, LMDB can't reuse the pages that it sees. So it must be short-lived,
+//! and never held across an `.await`.
 
 use std::{ops::Range, sync::atomic::Ordering, time::Instant};
 
@@ -137,8 +137,7 @@ impl<'s> Snapshot<'s> {
         cached.or_else(|| waits.observe(look_up).0).unwrap_or(0)
     }
 
-    /// Looks into the cache first, and then into the tables in the order of the keys: neighbours share the pages above
-    /// them.
+    /// Checks the cache first, and then the tables in the order of the keys: neighbours share the pages above them.
     fn find_all(&mut self, operations: &[ReplicaRequest], buffer: &mut Vec<u8>) -> Vec<Lookup> {
         let (store, mut searched) = (self.store, Vec::new());
         let from_cache = |(at, operation)| {
@@ -165,7 +164,7 @@ impl<'s> Snapshot<'s> {
         found
     }
 
-    /// Looks into the tables, unless the read is deferred. Also returns whether it waited for the disk.
+    /// Searches the tables, unless the read is deferred. Also returns whether it waited for the disk.
     fn find_observed(&mut self, operation: &ReplicaRequest, buffer: &mut Vec<u8>) -> (Lookup, bool) {
         let waits = &self.store.prefetcher().waits;
         if !self.may_wait && waits.is_cold() {
@@ -174,7 +173,7 @@ impl<'s> Snapshot<'s> {
         waits.observe(|| self.find(operation, buffer))
     }
 
-    /// Looks into the cache, or reads hints.
+    /// Checks the cache, or reads hints.
     fn find_cached(&mut self, operation: &ReplicaRequest) -> Option<Lookup> {
         if operation.action == ReplicaAction::ReadHint {
             return Some(Lookup::Hints(self.store.hints().read(&operation.view, &operation.store_key)));

@@ -123,7 +123,7 @@ impl StoreStatus {
 }
 
 /// Whether the disk would have ample space if each of `count` shards returned as many free pages as this one has. An
-/// emptied file keeps its size until it is compacted, for which a full disk has no room.
+/// emptied file keeps its size until it is compacted, for which a full disk has no space.
 fn has_ample_pages(shard: &Shard, count: usize) -> bool {
     let (tables, reusable_bytes) = (shard.tables.current(), shard.gauges.space().usage.reusable_bytes());
     filesystem::is_overwritten_in_place(&tables.file)

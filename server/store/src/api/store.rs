@@ -1,4 +1,4 @@
-//! The store itself: opening and closing it, and submitting writes. The other modules of this layer add its remaining
+//! The `Store` type: opening and closing it, and submitting writes. The other modules in `api` add its remaining
 //! methods.
 
 use std::{
@@ -229,15 +229,15 @@ impl Store {
         queue.submit(completions, submissions, flow)
     }
 
-    /// Carries out one write and waits until it is durable. For rare, single writes.
+    /// Executes one write and waits until it is durable. For rare, single writes.
     pub async fn write(&self, operation: WriteOperation) -> Result<ReplicaReply, Failure> {
         self.write_all(vec![operation]).await.remove(0)
     }
 
-    /// Carries out writes, waits until all are durable, and returns their outcomes in order. They share commits as far
-    /// as there is room.
+    /// Executes writes, waits until all are durable, and returns their outcomes in order. They share commits as far as
+    /// space allows.
     pub async fn write_all(&self, operations: Vec<WriteOperation>) -> Vec<Result<ReplicaReply, Failure>> {
-        /// A batch is never divided by the writer, which takes smaller groups where there is little room.
+        /// A batch is never divided by the writer, which takes smaller groups where disk space is low.
         const BATCH_WRITES: usize = 64;
         let unanswered = || Err(error::unknown("its writer exited"));
         let mut outcomes: Vec<_> = operations.iter().map(|_| unanswered()).collect();

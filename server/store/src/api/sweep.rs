@@ -1,4 +1,6 @@
-//! The store's part in reaping ([`dynamo::reap`]): finding dead records, and waiting for queued writes.
+//! The store's part in reaping, the purging of records that hold only tombstones and expired values ([`dynamo::reap`]).
+//! A *sweep* finds such dead records in a partition, one page at a time. Reaping can also wait here for queued writes
+//! to finish.
 
 use std::{ops::ControlFlow, sync::atomic::Ordering, time::Instant};
 
@@ -29,11 +31,11 @@ use crate::{
 /// How often a sweep checks the time.
 const RECORDS_PER_CLOCK_CHECK: usize = 64;
 
-/// Skipping deleted entries brings the next checkpoint forward. No client waits for a sweep, so its skips count this
-/// much less than those of a list.
+/// Skipping deleted entries brings the next checkpoint forward. No client waits for a sweep, so its skips are divided
+/// by this before they are counted with those of listings.
 const SKIP_DISCOUNT: u64 = 16;
 
-/// A part of a partition's dead records.
+/// One page of a partition's dead records.
 #[derive(Debug, Default)]
 pub struct SweepPage {
     /// In key order.

@@ -1,4 +1,5 @@
-//! Answers questions to hash trees: from the nodes in memory, or from the records of a range that has no nodes.
+//! Answers anti-entropy queries about the Merkle trees: from the tree nodes in memory, or from the records of a range
+//! that has no nodes.
 
 use dynamo::{
     ident::StoreKey,
@@ -15,12 +16,12 @@ use crate::{
     shard::state::Shard,
 };
 
-/// The most records that are read for the sum of a range that should have a node but has none yet.
+/// The most records that are read to compute the hash of a range that should have a tree node but has none yet.
 const SUM_KEYS_MAX: usize = 16 * KEYS_MAX as usize;
 
 impl Store {
-    /// Answers a question. It reads the data first and compares views afterwards. Records are read only for ranges
-    /// below the nodes in memory, and then only a few.
+    /// Answers a query. It reads the data first and compares partition views afterwards. Records are read only for
+    /// ranges below the nodes in memory, and then only a few.
     pub fn answer_tree_question(&self, question: &TreeRequest) -> TreeAnswer {
         self.answer_tree_metered(question, &mut 0)
     }

@@ -1,7 +1,7 @@
-//! Allows one process per data directory. LMDB relies on that rule and does not enforce it.
+//! A lock file that allows only one process per data directory. LMDB relies on that rule but does not enforce it.
 //!
-//! The lock is the kernel's (`flock`), so it ends with the process that holds it, however that process dies. The text
-//! in the file only serves the error message.
+//! The lock is an `flock`, so the kernel releases it however the process dies. The text in the file is only used for
+//! the error message.
 
 use std::{
     fs::{File, OpenOptions, TryLockError},

@@ -1,4 +1,5 @@
-//! The file system under a data directory: what kind it is, how much space it has, and making changes durable.
+//! Helpers for the file system under a data directory: checking its type, measuring and reserving space, and making
+//! changes durable.
 
 use std::{fs::File, io, ops::Range, os::unix::fs::MetadataExt, path::Path};
 
@@ -10,8 +11,8 @@ use crate::error::{OpenError, PageError};
 
 const OVERLAY: u64 = 0x794c_7630;
 
-/// The free space below which a disk is low, and full. These are absolute, because a large disk that is mostly used still
-/// has plenty of room. The second exceeds the ballast, so that releasing it does not hide a full disk.
+/// The free space below which a disk is low, and full. These are absolute, because a large disk that is mostly used
+/// still has plenty of space. The second exceeds the ballast, so that releasing it does not hide a full disk.
 const FREE_BYTES_MIN: (u64, u64) = (2 << 30, 64 << 20);
 
 /// The same for inodes: busy journals create hundreds of segments, and a compaction a few files.
@@ -96,7 +97,7 @@ pub(crate) fn ask_for_writing_in_place(directory: &Path) {
 pub(crate) fn ask_for_writing_in_place(_directory: &Path) {}
 
 /// Bytes that an unprivileged process may still take from the file system of an open file; the maximum if the file
-/// system does not say.
+/// system does not report it.
 pub(crate) fn available_bytes(file: &File) -> u64 {
     rustix::fs::fstatvfs(file).map_or(u64::MAX, |found| found.f_bavail.saturating_mul(found.f_frsize))
 }

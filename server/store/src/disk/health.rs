@@ -1,5 +1,5 @@
-//! Whether a part of the store, such as a shard, can be trusted. Its health only gets worse while the process runs: a
-//! retry undoes neither damage nor a failed commit.
+//! Tracks the health (sound, damaged or failed) of a part of the store, such as a shard. Health only gets worse while
+//! the process runs, because a retry undoes neither corruption nor a failed commit.
 
 use std::{
     fmt::Display,
@@ -13,7 +13,7 @@ use std::{
 
 use super::filesystem;
 
-/// The file beside a shard's tables that says that damage was found in them.
+/// The marker file beside a shard's tables that records that corruption was found in them.
 pub(crate) const DAMAGE_MARKER: &str = "DAMAGED";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

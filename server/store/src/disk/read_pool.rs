@@ -1,5 +1,5 @@
-//! Threads that wait for the disk on behalf of others. They start on demand and stay until the pool is dropped. The
-//! pool runs batches of short steps, and knows nothing of what they read.
+//! A thread pool that performs blocking disk reads on behalf of other threads. Its threads start on demand and stay
+//! until the pool is dropped. It runs batches of short steps, and knows nothing of what they read.
 
 use std::{
     collections::VecDeque,
@@ -32,7 +32,7 @@ struct State {
     queued_steps: usize,
     threads: Vec<JoinHandle<()>>,
     idle_threads: usize,
-    /// Whether a thread is about to look for work. It wakes the next one, so a submitter pays for one wake-up at most.
+    /// Whether a thread is about to check for work. It wakes the next one, so a submitter pays for one wake-up at most.
     is_waking: bool,
     is_closed: bool,
 }

@@ -1,5 +1,6 @@
-//! Tells whether reads are served from the page cache or wait for the disk. A read through a memory map cannot be asked
-//! in advance, so this predicts from recent reads. A wrong prediction costs time, but never changes a result.
+//! Predicts whether reads will be served from the page cache or block on the disk. That can't be checked in advance for
+//! a read through a memory map, so the prediction is based on recent reads. A wrong one costs time, but never changes a
+//! result.
 
 use std::{
     cell::Cell,
@@ -7,10 +8,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A faster read has not waited for the disk, so the kernel is not asked. A slower one may have waited for a CPU.
+/// A faster read can't have waited for the disk, so the kernel's counters are not checked. A slower one may only have
+/// waited for a CPU.
 const SLOW: Duration = Duration::from_micros(20);
 
-/// Whether reads of one kind are cold. They are from the first wait for the disk until many in a row have not waited.
+/// Tracks whether reads of one kind are *cold*: from the first wait for the disk until many in a row have not waited.
 #[derive(Debug)]
 pub struct DiskWaits {
     /// How many more probes must find their pages in memory.

@@ -1,12 +1,14 @@
-//! Entries of the expiry index. A record determines its entry, so a write can delete the old one without reading it.
+//! The entry format of the expiry index, which lists records by the time at which they are due for purging. An entry is
+//! computed from its record, so a write can delete the old entry without reading it.
 //!
 //! ```text
 //! key    EXPIRY | kind u8 | slot u32, big-endian | store key
 //! value  due clock u64 | purposes u8
 //! ```
 //!
-//! A *slot* is 65.5 seconds of due times. Writes with the same TTL share its pages, and a sweep can seek to a partition
-//! within it. Entries need no checksum: sweeps and scrubs compare them with their records.
+//! A *slot* covers 65.5 seconds of due times. Writes with the same TTL share a slot's pages, and a *sweep* (a search
+//! for due records) can seek to a partition within it. Entries need no checksum, because sweeps and scrubs compare them
+//! with their records.
 
 use bytes::Bytes;
 use dynamo::{
@@ -20,13 +22,14 @@ use crate::{format::key::Key, lmdb::schema::EXPIRY};
 /// The slot into which a long backlog is merged. It is the last, so a sweep misses no entry that moves meanwhile.
 pub(crate) const OVERDUE: u32 = u32::MAX;
 
-/// Kinds are stored apart, so that a sweep for values never walks tombstones.
+/// The kind of an entry. Kinds are stored separately, so that a sweep for expired values never scans tombstones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Tombstone,
     /// A value that is due after its last write.
     Expiring,
-    /// A value that may be hidden or has pins, or a strong key with an open promise.
+    /// A value that may be hidden or has pins (entries that remember retried writes), or a strong key with an open
+    /// Paxos promise.
     Other,
 }
 

@@ -1,11 +1,14 @@
-//! The state of a shard's expiry index, and the changes that writes make to it.
+//! The state of a shard's expiry index (its records by the time at which they are due for purging), and the changes
+//! that writes make to it.
 //!
-//! Every commit of records stores a header with the shard's position. Release 0.3.0 advances the position and ignores the
-//! header, so an index that it has outdated is recognized and rebuilt. A salvage discards the header with the entries.
+//! Every commit of records stores an index header with the shard's *position*, the sequence number of its last change.
+//! Release 0.3.0 advances the position but ignores the header, so an index that it has left stale is detected and
+//! rebuilt. Salvaging a damaged shard discards the header together with the entries. The header is encoded as a
+//! metadata entry:
 //!
 //! ```text
 //! key    EXPIRY
-//! value  a stamp: position u64 | merged_before u32 | the last covered store key, omitted if all are covered
+//! value  position u64 | merged_before u32 | the last covered store key, omitted if all are covered
 //! ```
 
 use std::{
@@ -35,12 +38,12 @@ use crate::{
 pub(crate) const NO_KEYS: StoreKey = StoreKey([0; 32]);
 pub(crate) const ALL_KEYS: StoreKey = StoreKey([u8::MAX; 32]);
 
-/// About 2 MiB. Further corrections are dropped, and a later sweep or scrub finds them again.
+/// The most queued corrections (about 2 MiB). Further ones are dropped, and a later sweep or scrub finds them again.
 pub(crate) const CORRECTIONS_MAX: usize = 16_384;
 
 const METADATA_NAME: &str = "expiry";
 
-/// What a shard's writer and its sweeps share.
+/// The state that a shard's writer shares with the sweeps that read the index.
 #[derive(Default)]
 pub(crate) struct ExpiryIndex {
     /// `None` while there is no index, or an outdated one. Writes do not maintain it then.

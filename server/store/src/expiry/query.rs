@@ -1,4 +1,5 @@
-//! Finds the due entries of a key range in the expiry index, by seeking to that range in each slot that is due.
+//! Finds the due entries of a key range in the expiry index. The index is ordered by time slot and then by key, so this
+//! seeks to the range in each slot that is due.
 
 use std::{collections::BTreeSet, ops::ControlFlow};
 

@@ -1,18 +1,18 @@
-//! A block: short records with neighbouring keys, which are one value in LMDB and fill one page.
+//! The format of a *block*: short records with adjacent keys, packed into a single LMDB value that fills one page.
 //!
 //! ```text
 //! count u16 | checksum of the keys u32 | count × store key, ascending | count × end of its record u16 | records
 //! ```
 //!
-//! Numbers are little-endian. A block is stored under its last key, by which one in the place of another is recognised.
-//! Its records have their own checksums, so damage to one leaves the others readable; and they have their names, from
-//! which damaged keys are reconstructed.
+//! Numbers are little-endian. A block is stored under its last key, which reveals a block that is in the wrong place.
+//! Each record has its own checksum, so corruption of one leaves the others readable. Each also contains its bucket and
+//! key, from which a corrupt store key is reconstructed.
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::compressed::verified_key;
 
-/// What a page of 4 KiB has room for.
+/// The space available in a 4 KiB page.
 pub(crate) const BLOCK_BYTES_MAX: usize = 4_096 - 16;
 
 const HEAD_BYTES: usize = 6;
@@ -25,7 +25,7 @@ pub(crate) type Entry<'b> = (&'b BlockKey, &'b [u8]);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Block<'k, 'b> {
-    /// They are elsewhere if they were repaired.
+    /// They point outside the block if they were repaired.
     keys: &'k [BlockKey],
     ends: &'b [[u8; END_BYTES]],
     records: &'b [u8],
@@ -53,7 +53,7 @@ impl<'k, 'b: 'k> Block<'k, 'b> {
         (block.keys.last()? == last).then_some(block)
     }
 
-    /// What may be a block, with any bytes behind it. Only its records' own checksums tell.
+    /// What may be a block, with any bytes behind it. Only its records' own checksums can confirm it.
     pub(crate) fn unchecked(bytes: &'b [u8]) -> Option<Self> {
         Self::parse(&bytes[..bytes.len().min(BLOCK_BYTES_MAX)]).map(|(block, _)| block)
     }

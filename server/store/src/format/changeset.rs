@@ -1,5 +1,5 @@
-//! Changes to the tables of an environment, in the order of their keys: what one group of writes changes, and what many
-//! of them have changed together. [`super::changeset_codec`] makes a record of the journal of them.
+//! A changeset: puts and deletes for the tables of one LMDB environment, sorted by key. It holds the changes of one
+//! group commit, or the accumulated changes of many. [`super::changeset_codec`] encodes it as a journal record.
 
 use std::ops::Bound;
 
@@ -124,7 +124,7 @@ mod tests {
         let record = changes.encode(&none);
         assert_eq!(replayed(&none, &record, &TABLES), Some(changes));
         assert_eq!(replayed(&none, &record, &TABLES[..1]), None, "a table that does not exist");
-        // The record of the first table alone is one, too: the journal's checksums tell it from a whole one.
+        // The record of the first table alone is one, too: the journal's checksums distinguish it from a whole one.
         let read = (0..record.len()).filter(|length| replayed(&none, &record[..*length], &TABLES).is_some());
         assert_eq!(read.count(), 2, "nothing at all, and the first table");
     }

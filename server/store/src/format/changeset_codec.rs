@@ -1,4 +1,4 @@
-//! The changes of a group as a record of the journal, which has checksums of its own:
+//! Encodes the changes of one group commit as a journal record. The journal adds its own checksums.
 //!
 //! ```text
 //! format u8 = 1
@@ -6,13 +6,13 @@
 //!   for each entry    length of the key u16 | length of the value u32 | key | value
 //! ```
 //!
-//! Numbers are little-endian. Two lengths that no value has stand for something else. After [`REMOVED`] no value
-//! follows. After [`DELTA`] follows `from u32 | kept u32 | head u32 | tail u32`, and then that many bytes of head and
-//! tail: the value is its head, `kept` bytes of the value before it from `from` on, and its tail.
+//! Numbers are little-endian. Two value lengths are reserved as markers. [`REMOVED`] is followed by no value. [`DELTA`]
+//! is followed by `from u32 | kept u32 | head u32 | tail u32`, and then by `head` and `tail` literal bytes. The new
+//! value is the head, then `kept` bytes of the previous value starting at `from`, then the tail.
 //!
-//! The record of a key that is written often consists mostly of its overwritten operations, to which a write adds one.
-//! A delta always refers to a value that the same replay has read from the journal, never to the tables: those may have
-//! any part of an interrupted checkpoint.
+//! Deltas pay off because the record of a frequently written key consists mostly of its list of overwritten operations,
+//! to which each write adds one. A delta always refers to a value that the same replay has read from the journal, never
+//! to the LMDB tables, which may contain any part of an interrupted checkpoint.
 
 use bytes::Bytes;
 
@@ -23,19 +23,21 @@ const FORMAT: u8 = 1;
 const REMOVED: u32 = u32::MAX;
 const DELTA: u32 = u32::MAX - 1;
 
-/// What an entry takes in a record besides its key and value.
+/// The bytes that an entry takes besides its key and value.
 const ENTRY_HEAD_BYTES: usize = 6;
 
-/// Shorter values are written whole: looking for the one before would cost more than the disk saves.
+/// Shorter values are written whole: looking up the previous value would cost more than a delta saves.
 const DELTA_BYTES_MIN: usize = 384;
 
-/// Values are compared in blocks as long as an entry of a record's lists, by which the rest of it moves.
+/// Values are compared in blocks of this size. It is the size of an entry in a record's lists, and so the step by which
+/// the rest of a record shifts.
 const BLOCK_BYTES: usize = 16;
 
-/// The blocks of the value before that are looked for: behind the head of a record with few actors, and with many.
+/// The blocks of the previous value that are searched for in the new one. They lie after the header of a record with
+/// few actors, and of one with many.
 const ANCHORS: [usize; 3] = [6, 16, 48];
 
-/// By how many blocks they may have moved: a write adds an overwritten operation or two, and rarely an actor.
+/// The most blocks by which those may have shifted: a write adds an overwritten operation or two, and rarely an actor.
 const MOVED_BLOCKS_MAX: usize = 4;
 
 /// A part that a value has in common with the one before it.

@@ -1,4 +1,5 @@
-//! A record whose values are compressed. Only the tables of a shard have this form, from directory format 7 on.
+//! The on-disk format of a record whose values are compressed. It occurs only in a shard's tables, from directory
+//! format 7 on.
 //!
 //! ```text
 //! COMPRESSED u8 | checksum of the rest u32 | lengths: head u16, bucket u8, key u16, acceptor u8
@@ -6,7 +7,8 @@
 //! ```
 //!
 //! Numbers are little-endian, and the pieces are those of [`record::Split`]. The checksum keeps damaged lengths and
-//! frames away from zstd, and verifies the names without a dictionary. The record's own checksum verifies the output.
+//! frames away from zstd, and verifies the bucket and key without a dictionary. The record's own checksum verifies the
+//! output.
 
 use std::{cell::RefCell, num::NonZeroU32};
 
@@ -19,7 +21,7 @@ use zstd::zstd_safe::{self, CCtx, CDict, DCtx, DDict};
 
 use crate::bug::{self, Bug};
 
-/// In the first byte, where a record has its format.
+/// The flag in the first byte, which otherwise holds a record's format number.
 const COMPRESSED: u8 = 0x40;
 const CHECKED_AT: usize = 5;
 

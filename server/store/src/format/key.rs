@@ -1,16 +1,16 @@
-//! The keys and values of a changeset.
+//! The key and value types of a changeset (an in-memory set of table changes).
 
 use std::{borrow::Borrow, ops::Deref};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-/// A key, beside its neighbours in memory: searches compare many of them. It is ordered as its bytes are.
+/// A key that is stored inline, because searches compare many of them. It sorts in byte order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Key {
-    /// The first eight bytes, filled up with zeros: they decide nearly every comparison.
+    /// The first eight bytes, padded with zeros. They decide nearly every comparison.
     pub(super) head: u64,
-    /// Only those of hints are too long to stand here.
+    /// Only the keys of hints are too long to be inline.
     bytes: SmallVec<[u8; 32]>,
 }
 

@@ -1,4 +1,4 @@
-//! How store keys are divided into partitions and shards.
+//! Maps store keys (the hashes under which records are stored) to partitions and shards, by their leading bits.
 
 use dynamo::{
     ident::StoreKey,
@@ -7,7 +7,7 @@ use dynamo::{
 };
 use rustc_hash::FxHashMap;
 
-/// The rows of partitions, by bits and prefix.
+/// The metadata rows of partitions, by prefix length in bits and prefix.
 pub(crate) type PartitionRows = FxHashMap<(u8, u32), PartitionRow>;
 
 /// The row of the partition that a key belongs to; `bits` is the most likely number of partition bits.

@@ -1,5 +1,6 @@
-//! The changed entries of one table: found by their hash, and in the order of their keys through sorted runs. A search
-//! in an ordered tree of as many waits for memory at each level, and every write makes several.
+//! An in-memory map of the changed entries of one table, with a hash index for lookups and sorted runs for iteration in
+//! key order. An ordered tree of this size would cost a CPU cache miss at each level, and every write makes several
+//! lookups.
 
 use std::ops::Bound;
 

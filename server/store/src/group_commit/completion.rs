@@ -1,5 +1,5 @@
-//! How results of writes reach a worker: a list under a lock, and one wake-up for a whole group. A worker is a
-//! single-threaded runtime; waking it once per write would cost more than the write.
+//! Delivers the results of writes to a worker thread, through a mutex-protected list with one wake-up per group commit.
+//! A worker is a single-threaded async runtime, and waking it for every write would cost more than the write.
 
 use std::sync::{
     Arc, Mutex, MutexGuard, PoisonError,
@@ -9,7 +9,7 @@ use std::sync::{
 use dynamo::replica::{Minted, ReplicaReply};
 use tokio::sync::Notify;
 
-/// What a worker receives about one of its writes.
+/// A notification to a worker about one of its writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Progress {
     /// The new version exists and may be sent to peers while it is being committed here. Nothing is durable yet. Comes
@@ -43,8 +43,8 @@ impl CompletionQueue {
         Arc::new(Self::default())
     }
 
-    /// Whether the worker is only told of versions that are durable, for one that sends them nowhere: each notice wakes
-    /// it.
+    /// Sets whether the worker is notified only of durable versions. That suits one that sends them to no peer, because
+    /// each notification wakes it.
     pub fn wait_for_commits(&self, waits: bool) {
         self.waits_for_commits.store(waits, Ordering::Relaxed);
     }

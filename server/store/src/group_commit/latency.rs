@@ -1,13 +1,13 @@
-//! How long a write currently waits for a shard's disk: the usual time of recent commits, or the time that the running
-//! commit has taken already, so that a hanging disk is noticed before its commit returns. Written by the shard's
-//! writer, read by any thread.
+//! Estimates how long a write currently waits for a shard's disk. It uses the average duration of recent commits, or
+//! the elapsed time of the running commit, so that a hung disk is detected before that commit returns. The shard's
+//! writer updates the estimate, and any thread may read it.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant},
 };
 
-/// The weight of a new commit in the average is one in this many: three or four slow commits show a slow disk, and a
+/// The inverse weight of a new commit in the moving average: three or four slow commits indicate a slow disk, and a
 /// single one is soon forgotten.
 const WEIGHT: u64 = 4;
 

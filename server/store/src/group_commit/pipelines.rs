@@ -1,5 +1,6 @@
-//! Remembers which queued batch has a client's puts of a key. Batches overtake each other, so the [`super::queue`] adds
-//! that client's further puts of the key to the same batch.
+//! Keeps a client's pipelined puts to one key in order. Batches in the write queue can overtake each other, so this
+//! remembers which queued batch has such puts, and the [`super::queue`] adds the client's further puts of that key to
+//! the same batch.
 
 use std::collections::HashMap;
 

@@ -1,5 +1,6 @@
-//! Keeps a thread awake while its next work usually comes within moments: a writer's next group, a worker's next
-//! request. Waking a sleeping CPU takes about half as long as the flush of a fast disk, most of all a virtual one.
+//! Busy-polling, which keeps a thread awake when its next work usually arrives within moments: a writer's next group of
+//! writes, or a worker's next request. Waking a sleeping CPU, especially a virtual one, takes about half as long as an
+//! `fsync` on a fast disk.
 //!
 //! It uses only CPU time that nothing else wants: the thread yields between polls, and backs off once another thread
 //! has kept the CPU for long.
@@ -9,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// For how long after its last work a thread polls: a round trip to a client nearby, or the flush of a fast disk.
+/// How long a thread polls after its last work: about a round trip to a nearby client, or the flush of a fast disk.
 pub const POLL_WINDOW: Duration = Duration::from_micros(300);
 
 /// The inverse weight of a new gap in the moving average.
@@ -62,7 +63,7 @@ impl Polling {
         Self { usual_gap: UsualGap::new(is_on), rests_until: Instant::now() }
     }
 
-    /// Waits for work with `take`, after looking for it for a moment if that has paid lately.
+    /// Waits for work with `take`, after polling for it briefly if that has paid off recently.
     pub(crate) fn wait<T>(&mut self, is_idle: impl Fn() -> bool, take: impl FnOnce() -> T) -> T {
         let began = Instant::now();
         while self.usual_gap.is_worth_polling()

@@ -1,5 +1,8 @@
-//! The queue in front of a writer, of a shard or of the hints. It is limited by count and by bytes. When it is full,
-//! writes are refused at once: waiting beyond their deadline would help no client.
+//! The bounded queue of writes in front of the writer thread of a shard or of the hints. It is limited by count and by
+//! bytes. When it is full, writes are rejected at once, because waiting beyond their deadline would help no client.
+//!
+//! *Short* batches, from clients with few writes in flight, overtake the *long* batches of bulk writers. The writer
+//! takes batches in *groups*, which share one commit.
 
 use std::{
     collections::VecDeque,
@@ -21,31 +24,32 @@ use super::{
 };
 use crate::error;
 
-/// Writes in the queue of one shard: at the 20,000 per second that a shard does when it commits to its tables directly
-/// (10 M keys, measured), the last of them waits 0.8 s, which is less than a client's usual deadline.
+/// The most writes in one shard's queue. At the 20,000 per second that a shard handles when it commits directly to its
+/// tables (measured with 10 M keys), the last one waits 0.8 s, which is less than a client's usual deadline.
 pub const QUEUE_WRITES_MAX: usize = 16_384;
 
-/// Bytes in the queue of one shard: what a slow disk (100 MB/s) writes in that time; it also bounds memory for large
-/// values.
+/// The most bytes in one shard's queue: what a slow disk (100 MB/s) writes in that time. It also bounds the memory for
+/// large values.
 pub const QUEUE_BYTES_MAX: usize = 64 << 20;
 
-/// A client that has no more writes in flight waits for each of them. Its batches are short, and overtake the others.
+/// A client with at most this many writes in flight waits for each of them. Its batches count as short, and overtake
+/// the others.
 pub const SHORT_WRITES: usize = 16;
 
-/// For how long groups stay small after a short batch beside long ones: its client's next one should find no large
-/// group at work either.
+/// How long groups stay small after a short batch has competed with long ones, so that its client's next batch does not
+/// wait for a large group either.
 const SHARED_FOR: Duration = Duration::from_millis(50);
 
-/// For how long after a single write its client counts as present.
+/// How long a client counts as active after a single write.
 const SINGLE_PRESENT_FOR: Duration = Duration::from_millis(250);
 
-/// For how long after a long batch checkpoints may be busy with it.
+/// How long after a long batch checkpoints may still be writing it.
 const LONG_PENDING_FOR: Duration = Duration::from_secs(10);
 
-/// Bytes of long batches in a group meanwhile: writing them takes about as long as a flush.
+/// The most bytes of long batches in a group while groups stay small. Writing them takes about as long as a flush.
 const SHARED_BYTES: usize = 256 << 10;
 
-/// The fewest writes of long batches that a group may have beside short ones that other nodes' disks hold up as well.
+/// The lowest limit on the writes of long batches in a group, if the short batches also wait for other nodes' disks.
 const REPLICATED_WRITES: usize = 512;
 
 /// The same in bytes.
@@ -96,7 +100,7 @@ enum Job<O> {
     Wake,
     Writes(Batch<O>),
     Adopt(RowsRequest),
-    /// Bring everything that is committed into the tables, and say so.
+    /// Bring everything that is committed into the tables, and then reply.
     Checkpoint(mpsc::SyncSender<()>),
 }
 
@@ -110,7 +114,7 @@ pub(crate) struct RowsRequest {
 pub(crate) enum RequiredRows {
     /// The rows that a layout requires.
     OfRing(Adoption),
-    /// The rows of certain partitions, whatever the layout says.
+    /// The rows of certain partitions, regardless of the layout.
     OfViews(Vec<View>),
 }
 
@@ -421,7 +425,7 @@ impl<O: Payload> Queue<O> {
         state.short.push_back(Job::Checkpoint(done));
         drop(state);
         self.changed.notify_one();
-        // An error says that the writer has ended.
+        // An error means that the writer has ended.
         let _ = answer.recv();
     }
 

@@ -1,6 +1,6 @@
-//! The results that a group of writes owes its senders. Every write that the writer has taken gets exactly one result,
-//! whatever happens to the writer: writes without an outcome when the group is dropped, for example by a panic, are
-//! reported as unknown.
+//! Tracks the replies for the writes of one group commit. Every write that the writer has dequeued gets exactly one
+//! reply, whatever happens to the writer. If the group is dropped, for example by a panic, the writes without an
+//! outcome are reported as unknown.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What a compaction ([`crate::wal::compaction`]) needs to know about the hints.
+//! Adapts the hint store to the compaction of data files ([`crate::wal::compaction`]).
 
 use std::{path::Path, sync::Arc};
 

@@ -1,13 +1,14 @@
-//! The LMDB environment of the hints: its tables, creating it, and opening it.
+//! Creates and opens the LMDB environment of the hint store. In its tables, a *target* is the owner that a hint is for,
+//! and bits and prefix identify a partition:
 //!
 //! | table | key | value |
 //! |---|---|---|
 //! | `hints` | target, bits, prefix, store key ([`dynamo::hint::HintKey`]) | record ([`dynamo::record`]) |
-//! | `aside` | the same | a value that could not be verified under this name, unchanged |
-//! | `usages` | target | row ([`dynamo::hint::HintUsage`]) |
-//! | `metadata` | `hints`, `journal` | which data directory this is, and the position of the journal |
+//! | `aside` | the same | a hint that failed verification, kept unchanged |
+//! | `usages` | target | the totals of its hints ([`dynamo::hint::HintUsage`]) |
+//! | `stamps` (metadata) | `hints`, `journal` | which data directory this is, and the position of the journal |
 //!
-//! It is created together with the data directory, so one that is missing was lost.
+//! The environment is created together with the data directory, so if it is missing, it was lost.
 
 use std::{fs::File, ops::ControlFlow, path::Path, sync::Arc};
 
@@ -41,7 +42,7 @@ use crate::{
     },
 };
 
-/// The name of the hints in the log.
+/// The name of the hint store in log messages.
 pub(super) const NAME: &str = "hints";
 
 const ENVIRONMENT: &str = "hints";
@@ -49,7 +50,7 @@ pub(super) const HINTS: &str = "hints";
 pub(super) const ASIDE: &str = "aside";
 pub(super) const USAGES: &str = "usages";
 
-/// The stamp that identifies the data directory.
+/// The metadata entry that identifies the data directory.
 const METADATA_ENTRY: &str = "hints";
 
 #[derive(Clone, Debug)]
@@ -114,7 +115,7 @@ pub(super) fn make(identity: &StoreIdentity, data: &Path, map_bytes: u64) -> Res
     filesystem::sync_directory(&path)
 }
 
-/// Creates empty tables, with the stamp of a data directory if one is given.
+/// Creates empty tables, with the metadata entry of a data directory if one is given.
 pub(super) fn create(path: &Path, map_bytes: u64, identity: Option<&StoreIdentity>) -> Result<HintTables, OpenError> {
     let environment = Environment::open(path, map_bytes)?;
     let (env, metadata) = (&environment.env, environment.metadata);
@@ -133,9 +134,9 @@ pub(super) fn create(path: &Path, map_bytes: u64, identity: Option<&StoreIdentit
     tables(&environment, &path.join(DATA_FILE))
 }
 
-/// Opens the environment, replays its journal, and reads the rows of all owners. An
-/// unreadable row means that an unknown number of hints is lost, so opening fails. If the table has more or fewer hints
-/// than the rows say, the hints count as damaged and are only read.
+/// Opens the environment, replays its journal, and reads the rows of all owners. An unreadable row means that an
+/// unknown number of hints is lost, so opening fails. If the table has more or fewer hints than the rows count, the
+/// hints count as damaged and are only read.
 pub(super) fn open(directory: &Directory, limits: ReplayLimits) -> Result<(OpenHints, Journal), OpenError> {
     let (tables, recovered) = recovery::with_space(limits.file_bytes, |map_bytes| {
         let tables = open_tables(directory, map_bytes)?;

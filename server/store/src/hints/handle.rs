@@ -1,4 +1,5 @@
-//! The handle to the hints: opens them, starts their writer, queues operations for it, and reports their status.
+//! The handle to the hint store, which opens it, starts its writer thread, queues operations for it, and reports its
+//! status.
 
 use std::{
     path::Path,
@@ -36,8 +37,8 @@ use crate::{
 /// An operation on hints, to be queued for their writer.
 pub type HintSubmission = Submission<HintOperation>;
 
-/// The least space for the hints' environment, however small the disk: with less, copy-on-write would leave none for a
-/// single hint.
+/// The least space for the hints' environment, however small the disk. With less, copy-on-write would leave no space
+/// for a single hint.
 const FILE_BYTES_MIN: u64 = 4 << 20;
 
 pub struct Hints {

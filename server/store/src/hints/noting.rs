@@ -1,4 +1,5 @@
-//! Notes the keys of hints for a reaping audit: a hint may hold an older copy of a record that is about to be removed.
+//! Records which keys have hints during an *audit*, the cluster-wide check that precedes the purging of tombstones. A
+//! hint may hold an older copy of a record that is about to be purged.
 
 use std::{ops::ControlFlow, sync::PoisonError};
 
@@ -6,7 +7,7 @@ use dynamo::{hint::HintKey, operation::Failure, reap::Notes};
 
 use super::handle::Hints;
 
-/// Hints that are listed from one snapshot, which keeps it short.
+/// The most hints listed from one snapshot, which keeps it short-lived.
 const PAGE_HINTS: usize = 16_384;
 
 impl Hints {

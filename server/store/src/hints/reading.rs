@@ -1,5 +1,5 @@
-//! Reading hints: all hints of one key, for reads, or the hints of one owner in order, for handing them over. Runs on
-//! the calling thread and waits for no other.
+//! Reads hints: all hints of one key, to serve a read, or the hints for one owner in order, for hinted handoff. It runs
+//! on the calling thread and waits for no other.
 
 use std::{fmt::Display, ops::ControlFlow};
 

@@ -1,4 +1,5 @@
-//! The changes that a group of operations makes to the hints: implements [`dynamo::hint::HintRows`] on their tables.
+//! Implements [`dynamo::hint::HintRows`], the protocol's storage interface for hints, on the hint store's tables, and
+//! collects the changes of one group commit.
 
 use bytes::Bytes;
 use dynamo::{

@@ -1,5 +1,5 @@
-//! The scrub of the hints: reads all of them and compares them with the rows of their owners. Checksums find damaged
-//! hints; only the sums over their names find *missing* ones.
+//! Scrubs the hint store: reads all hints and compares them with the totals stored for each owner (its *row*).
+//! Checksums find corrupt hints, but only the sums over their keys find missing ones.
 
 use std::ops::ControlFlow;
 
@@ -21,7 +21,7 @@ pub struct HintScrubReport {
     pub sound: u64,
     /// Hints that could not be verified. They are set aside.
     pub damaged: u64,
-    /// Owners whose hints differ from what their rows say.
+    /// Owners whose hints do not match their rows.
     pub targets_wrong: u64,
     /// Problems of pages and rows, or why something could not be read.
     pub errors: Vec<String>,
@@ -34,10 +34,10 @@ impl HintScrubReport {
 }
 
 impl Hints {
-    /// Reads all hints and reports what is wrong, in the tables on disk, which have everything then that was committed
-    /// before, unless there is no space for it. It takes a snapshot for each owner, so that none is held for long.
-    /// Hints that can't be verified are set aside; if some are missing, or pages can't be read, the hints count as
-    /// damaged from then on.
+    /// Reads all hints in the on-disk tables and reports what is wrong. The tables then include every earlier commit,
+    /// unless there is no space for it. It takes one snapshot per owner, so that none is held for long. Hints that
+    /// can't be verified are set aside. If some are missing, or pages can't be read, the hint store counts as damaged
+    /// from then on.
     pub fn verify(&self) -> HintScrubReport {
         self.shared.queue.wait_for_checkpoint();
         let mut report = HintScrubReport::default();

@@ -1,4 +1,4 @@
-//! The state that the writer of the hints and their readers share.
+//! The state that the hint store's writer thread shares with its readers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,6 +1,6 @@
-//! The writer of the hints: the only thread that changes them, by the rules of a shard's writer ([`crate`]). It
-//! acknowledges a hint after its commit has returned, never commits again after a failed commit, and gives every
-//! operation it has taken exactly one result.
+//! The hint store's writer thread, the only one that changes hints. It follows the same rules as a shard's writer
+//! ([`crate`]): it acknowledges a hint only after its commit has returned, never commits again after a failed commit,
+//! and gives every dequeued operation exactly one result.
 
 use std::{
     panic::{self, AssertUnwindSafe},
@@ -35,8 +35,9 @@ use crate::{
     },
 };
 
-/// Operations of one group. At this size the flushes cost less than the pages, and the first operation of a group does
-/// not wait long for the last. A shard takes larger groups, but hints arrive only for the few nodes that are down.
+/// The most operations in one group commit. At this size the flushes cost less than writing the pages, and the first
+/// operation does not wait long for the last. A shard takes larger groups, but hints arrive only for the few nodes that
+/// are down.
 const GROUP_OPERATIONS_MAX: usize = 1_024;
 
 const LIMITS: GroupLimits =
@@ -45,7 +46,8 @@ const LIMITS: GroupLimits =
 /// How often an idle writer tries to restore the ballast.
 const IDLE: Duration = Duration::from_secs(5);
 
-/// The hints' share of the disk does not grow by itself; owners that return empty it within seconds.
+/// The retry delay when the hint store is full. Its share of the disk does not grow, but returning owners empty it
+/// within seconds.
 const FULL_RETRY_MS: u32 = 1_000;
 
 pub(super) struct HintWriter {

@@ -1,6 +1,7 @@
-//! Local indexes of large groups, small buckets (`docs/design/data-types.md`), and caches that are mostly tombstones
-//! (`docs/design/caches.md`). They are derived from the records, so
-//! they share the table `trees`, which a salvage discards. Their keys sort behind the tree nodes:
+//! The on-disk format of a shard's local indexes. An index covers one *scope*: a large group, a small bucket
+//! (`docs/design/data-types.md`), or a cache bucket that is mostly tombstones (`docs/design/caches.md`). Indexes are
+//! derived from the records, so they are stored in the `trees` table, which is discarded when a damaged shard is
+//! salvaged. Their keys sort after the Merkle tree nodes:
 //!
 //! | kind | key | value, followed by a checksum of both |
 //! |---|---|---|
@@ -9,7 +10,8 @@
 //! | record of a bucket | scope (`0x82`, name, `0x00`), store key | store key, 0 u64 |
 //! | entry of a cache | scope (`0x83`, name, `0x00`), store key | store key, 0 u64 |
 //!
-//! The writer keeps a scope's entries current whenever it has a marker. Readers use them only if that is complete.
+//! The *marker* records that a scope has an index. While it exists, the writer keeps the scope's entries up to date.
+//! Readers use them only if the marker is flagged as complete.
 
 use bytes::Bytes;
 use dynamo::{
@@ -30,10 +32,11 @@ const GROUP: u8 = 0x81;
 const BUCKET: u8 = 0x82;
 const CACHE: u8 = 0x83;
 
-/// LMDB's keys end at 511 bytes. A sort key of this length or more is cut, and followed by its store key.
+/// LMDB limits keys to 511 bytes. A sort key of this length or more is truncated ("cut"), and followed by its store
+/// key.
 pub(crate) const CUT_BYTES: usize = 440;
 
-/// A group with fewer records is walked instead. An index costs a write for each new item.
+/// A group with fewer records is scanned instead, because an index costs a write for each new item.
 pub(crate) const INDEXED_RECORDS_MIN: usize = 256;
 
 /// The records that one marker covers.

@@ -1,8 +1,9 @@
-//! Ranges of a group's index in which every entry is deleted. The overlays keep deleted entries until the next
-//! checkpoint, and a list of a queue would otherwise step over all of them.
+//! Tracks *gaps*: ranges of a group's index in which every entry is deleted. Deleted entries stay in the overlays
+//! (memtables) until the next checkpoint, so listing a group that is used as a queue would otherwise step over all of
+//! them.
 //!
-//! Only the shard's writer changes the gaps. It adds one from committed entries, and splits it before it commits an
-//! entry inside. So a gap never hides a live entry, and forgetting one costs only time.
+//! Only the shard's writer changes the gaps. It derives a gap from committed entries, and splits it before it commits
+//! an entry inside it. So a gap never hides a live entry, and forgetting one costs only time.
 
 use std::{
     collections::BTreeMap,
@@ -35,7 +36,7 @@ pub(crate) struct Gaps(Mutex<State>);
 struct State {
     /// The exclusive end of each gap, by its start. They do not overlap.
     ends: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// The keys around which the writer will look for a gap.
+    /// The keys around which the writer will search for a gap.
     deleted: Vec<(Scope, Vec<u8>)>,
 }
 
@@ -65,7 +66,7 @@ impl Gaps {
         !self.lock().deleted.is_empty()
     }
 
-    /// For the writer, between commits: looks for the gap around one deleted entry.
+    /// For the writer, between commits: searches for the gap around one deleted entry.
     pub(crate) fn step(&self, view: &View<'_, Tables>) -> Result<(), ReadError> {
         let Some((scope, key)) = self.lock().deleted.last().cloned() else { return Ok(()) };
         let [down, up] = [false, true].map(|is_forward| self.extend(view, &scope.prefix(), key.clone(), is_forward));

@@ -1,4 +1,5 @@
-//! The work on indexes that is requested of a shard's writer, which does it in short steps.
+//! The queue of index maintenance jobs (building, scrubbing and dropping indexes) that a shard's writer executes in
+//! short steps.
 
 use std::{
     collections::VecDeque,
@@ -19,10 +20,10 @@ use crate::{
     wal::read_view::{ReadError, View},
 };
 
-/// Writes wait during a step.
+/// The time limit of one step, during which writes wait.
 pub(crate) const STEP_TIME: Duration = Duration::from_millis(2);
 
-/// What readers and the writer share about a shard's indexes.
+/// The index state that a shard's readers and writer share.
 #[derive(Debug, Default)]
 pub(crate) struct Indexes {
     /// Earlier releases would not keep an index current, so there is none while they can open the directory.

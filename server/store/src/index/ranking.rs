@@ -1,5 +1,6 @@
-//! Rankings: the items of a group, ordered by score in memory (`docs/design/data-types.md`). A shard's writer builds
-//! one when it is first read, and updates it before it acknowledges a write. The least recently read ones are evicted.
+//! Rankings: in-memory indexes that order the items of a group by score, like Redis sorted sets
+//! (`docs/design/data-types.md`). A shard's writer builds one when it is first read, and updates it before
+//! acknowledging a write. The least recently read ones are evicted.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -33,10 +34,10 @@ use crate::{
     wal::{read_view::ReadError, shared_tables::SharedTables},
 };
 
-/// Each eviction looks at all rankings.
+/// The most rankings in memory. Each eviction scans all of them.
 const RANKINGS_MAX: usize = 4_096;
 
-/// What a ranking takes besides its entries, with the longest name.
+/// The memory overhead of a ranking besides its entries, assuming the longest name.
 const RANKING_BYTES: usize = 2 << 10;
 
 /// Records that the writer adds or expires in one step: readers of all rankings wait meanwhile.

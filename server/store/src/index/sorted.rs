@@ -1,8 +1,10 @@
-//! A sorted set that also finds an entry's position. It takes half the memory of a tree: its entries lie in full arrays.
+//! A sorted set that can also return an entry's rank. It stores its entries in densely packed arrays, and so takes half
+//! the memory of a tree.
 
 use smallvec::SmallVec;
 
-/// An insertion moves half a chunk, and a position adds up the lengths of all: microseconds for a million entries.
+/// The most entries in a chunk. An insertion moves half a chunk, and finding a rank sums the chunk lengths:
+/// microseconds for a million entries.
 const CHUNK_ENTRIES_MAX: usize = 256;
 
 /// A chunk has at most this much spare capacity, or twice that after removals.

@@ -1,4 +1,5 @@
-//! Indexes and rankings, compared with a walk of the records. Costs are counted, never timed.
+//! Tests and shared fixtures for indexes and rankings, which compare their results with a full scan of the records.
+//! Costs are measured by counting reads, never by timing.
 
 mod bounds;
 mod bugs;
@@ -39,7 +40,7 @@ use crate::{
 
 const SMALL: Scope = Scope::Bucket(Bytes::from_static(b"small"));
 
-/// A page of ten also reads the entry that proves it cut.
+/// A page of ten items also reads the next entry, which shows that more follow.
 const PAGE_COST: usize = 11;
 
 /// If the last few deleted entries miss a checkpoint, lists skip up to this many without asking for another.

@@ -1,8 +1,8 @@
-//! Accounts for the pages of a file: each is free or has one place in one tree. A damaged page number may lead to an
-//! old copy of the right page, which is sound in itself; only that the copy is also on the free list gives it away. And
-//! a damaged free list would make LMDB overwrite pages that are in use.
+//! Checks that every page of an LMDB file is either free or referenced exactly once. A corrupt page number may point to
+//! an old copy of the right page. That copy is valid in itself, and is only detected because it is also on the free
+//! list. A corrupt free list would make LMDB overwrite pages that are in use.
 //!
-//! Values are not read, and of large tables only the upper levels, so that a start takes bounded time.
+//! To bound startup time, the check reads no values, and only the upper levels of large tables.
 
 use std::{
     fs::File,
@@ -24,7 +24,7 @@ use crate::error::PageError;
 const PAGES_READ_MAX: u64 = 4_096;
 
 struct Audit {
-    /// A bit for each page that was met.
+    /// One bit per page, set once a reference to it was found.
     claimed: Vec<u64>,
     pages: u64,
     suspects: Vec<u64>,
@@ -59,7 +59,8 @@ pub(super) fn page_numbers(list: &[u8]) -> Option<impl ExactSizeIterator<Item = 
 }
 
 impl Pages<'_> {
-    /// Fails if the table of tables or the stamps are damaged, which LMDB reads by itself when a file is opened.
+    /// Fails if the table of tables or the metadata entries are damaged, which LMDB reads by itself when a file is
+    /// opened.
     pub(crate) fn audit(&self) -> Result<Findings> {
         self.audit_within(PAGES_READ_MAX)
     }

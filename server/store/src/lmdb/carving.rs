@@ -1,5 +1,5 @@
-//! Finds values without following the tree, by reading every page that is not free. What is found may be anything, so
-//! the caller must recognise its own values by their checksums.
+//! Recovers values from an LMDB file with a corrupt B-tree, by scanning every page that is not free (file carving). The
+//! candidates may be arbitrary bytes, so the caller must recognise its own values by their checksums.
 
 use super::{
     page::{NODE_HEAD_BYTES, NODE_LARGE, PAGE_BRANCH, PAGE_HEAD_BYTES, Reader, Result, counted_pages, half, long},
@@ -9,10 +9,10 @@ use super::{
 /// The length of the keys of records and blocks.
 const KEY_BYTES: usize = 32;
 
-/// What some bytes may be.
+/// The kind of byte range that is offered to the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Candidate {
-    /// All of a page behind its head: a value, and whatever follows it.
+    /// A whole page after its header: a value, and whatever follows it.
     Page,
     /// Exactly a value that shares its page.
     Inline,

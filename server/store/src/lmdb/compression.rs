@@ -1,5 +1,6 @@
-//! Compresses records on their way into the tables. Each transaction uses only dictionaries of which it finds, or itself
-//! stores, two sound copies. So no record is durable before its dictionary, and none refers to one that is already lost.
+//! Compresses records with zstd as they are written to the LMDB tables. A transaction uses a dictionary only if it
+//! finds, or itself stores, two intact copies of it. So no record is durable before its dictionary, and none refers to
+//! one that is already lost.
 
 use std::{
     borrow::Cow,
@@ -44,14 +45,14 @@ struct BucketChanges {
     has_damaged_copy: bool,
 }
 
-/// Notes which buckets are compressed in a file that was just opened. If its stamps can't be read, nothing can be written
-/// to it either.
+/// Notes which buckets are compressed in a file that was just opened. If its metadata entries can't be read, nothing
+/// can be written to it either.
 pub(super) fn open(tables: &impl Journalled) {
     let buckets = Pages::mapped(tables).ok().and_then(|pages| dictionaries::buckets(&pages).ok());
     *tables.mapping().state.compression.stored() = Arc::new(buckets.unwrap_or_default());
 }
 
-/// Compresses the records among the changes of a transaction, and adds the stamps that they need.
+/// Compresses the records among the changes of a transaction, and adds the metadata entries that they need.
 pub(crate) fn compress(tables: &impl Journalled, changes: &mut Vec<StoredChange<'_>>) -> heed::Result<()> {
     let buckets = by_bucket(tables, changes)?;
     if buckets.is_empty() {

@@ -1,5 +1,5 @@
-//! What compression keeps in memory for a data file: which buckets it applies to, samples for training dictionaries,
-//! and decoded dictionaries. None of it is needed to read the file.
+//! The in-memory compression state of a data file: the buckets to compress, samples for training dictionaries, and a
+//! cache of decoded dictionaries. None of it is needed to read the file.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

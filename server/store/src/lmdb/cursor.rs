@@ -1,5 +1,6 @@
-//! A position in a tree. A search checks only the heads of the pages on its way, because a value that is found has its
-//! own checksum. That a key is absent needs a proof: two entries around it that are neighbours in sound pages.
+//! A cursor over an LMDB B-tree that detects corruption. A search checks only the headers of the pages on its path,
+//! because a value that is found has its own checksum. Reporting a key as absent needs more proof: the two entries
+//! around it must be adjacent, in pages that pass a full check.
 
 use std::{borrow::Cow, ops::ControlFlow};
 

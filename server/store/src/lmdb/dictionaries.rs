@@ -1,12 +1,13 @@
-//! Reads compression dictionaries, and the records that need them. They are stamps of the file that has those records:
+//! Reads zstd dictionaries, and decompresses the records that need them. Dictionaries are stored as metadata entries in
+//! the same file as those records:
 //!
 //! | name | content |
 //! |---|---|
 //! | `zstd/BUCKET/` | the plain and the stored bytes of the bucket's compressed records, 2 × u64 |
 //! | `zstd/BUCKET/NUMBER` | one copy of a zstd dictionary, which contains its id |
 //!
-//! A copy is never changed or deleted, so LMDB never follows its pages. A compaction or a salvage leaves all these stamps
-//! behind, and the new file gets its own.
+//! A copy is never changed or deleted, so LMDB never follows its pages. Compaction and salvage copy none of these
+//! entries: the new file gets its own.
 
 use std::{collections::BTreeSet, ops::ControlFlow};
 
@@ -16,7 +17,7 @@ use zstd::zstd_safe::{self, DDict};
 use super::{cursor::Cursor, metadata::metadata_content, page::Result, pages::Pages, schema::METADATA};
 use crate::format::compressed::Compressed;
 
-/// Sorts after all other stamps, so that no lookup of those meets a damaged dictionary.
+/// Sorts after all other metadata entries, so that no lookup of those meets a damaged dictionary.
 pub(super) const PREFIX: &str = "zstd/";
 
 /// One damaged page must not make thousands of records unreadable.
@@ -32,7 +33,7 @@ pub(crate) struct Usage {
 /// The copies of a bucket's dictionaries.
 #[derive(Default)]
 pub(super) struct Copies {
-    /// The stamps of all, including the damaged ones.
+    /// The metadata entries of all, including the damaged ones.
     pub(super) names: Vec<String>,
     pub(super) sound: Vec<Vec<u8>>,
 }
@@ -67,7 +68,7 @@ pub(crate) fn scrub(pages: &Pages<'_>) -> Result<BTreeSet<String>> {
     Ok(buckets)
 }
 
-/// Zero if the stamp is absent or damaged: no record depends on it.
+/// Zero if the metadata entry is absent or damaged: no record depends on it.
 pub(crate) fn usage(pages: &Pages<'_>, bucket: &str) -> Usage {
     let name = usage_name(bucket);
     let read = || {
@@ -80,7 +81,7 @@ pub(crate) fn usage(pages: &Pages<'_>, bucket: &str) -> Usage {
     read().unwrap_or_default()
 }
 
-/// The number of stamps that this module describes.
+/// The number of metadata entries that this module describes.
 pub(crate) fn metadata_count(pages: &Pages<'_>) -> Result<u64> {
     let mut count = 0;
     visit_metadata(pages, PREFIX, |_, _| count += 1)?;

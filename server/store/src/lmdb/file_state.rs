@@ -1,4 +1,5 @@
-//! What is known about an open LMDB file: the roots of its trees, and the damage found when it was opened.
+//! The in-memory state of an open LMDB file: the roots of its B-trees, checksums of LMDB's own structures, the
+//! corruption found when it was opened, and the keys changed during a compaction.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,18 +12,18 @@ use std::{
 use super::compression_state::{CompressionState, DictionaryCache};
 use crate::{error::PageError, format::key::Key};
 
-/// The most changed keys that a compaction may fall behind: some tens of megabytes of memory.
+/// The most changed keys by which a compaction may fall behind: some tens of megabytes of memory.
 const CHANGED_KEYS_MAX: usize = 1 << 19;
 
 /// Entries that were written or deleted, each as its table and key.
 pub(crate) type ChangedKeys = BTreeSet<(&'static str, Key)>;
 
-/// What is remembered of an open file, so that later damage can be told from it.
+/// The remembered state of an open file, against which later corruption is detected.
 #[derive(Debug, Default)]
 pub(crate) struct FileState {
     /// What was wrong when it was opened.
     pub(crate) findings: Findings,
-    /// Those of the last commit. They are read once, right after it.
+    /// The roots of the last commit. They are read once, right after it.
     pub(super) roots: RwLock<Option<Arc<Roots>>>,
     pub(super) seal: Mutex<Option<Seal>>,
     /// Whether a compacted copy has taken the file's place. Open snapshots may still read the file.
@@ -34,7 +35,7 @@ pub(crate) struct FileState {
     changed: Mutex<Option<ChangedKeys>>,
 }
 
-/// LMDB's own data as the last commit left them.
+/// A fingerprint of LMDB's own structures as the last commit left them.
 #[derive(Debug)]
 pub(super) struct Seal {
     pub(super) transaction: u64,

@@ -1,7 +1,7 @@
-//! The checks before a write transaction. LMDB would crash on a damaged page, or copy it into one that looks sound. So
-//! the pages that it is about to use are checked first: those on the way to each key, their siblings where it may
-//! rebalance them, and its own data (the headers, the table of tables and the usable part of the free list), which
-//! must be as the last commit left them.
+//! Validates the pages that a write transaction will touch, before it begins. LMDB would crash on a corrupt page, or
+//! copy it into one that looks valid. The check covers the pages on the path to each key, their siblings where LMDB may
+//! rebalance them, and LMDB's own structures (the headers, the table of tables and the usable part of the free list),
+//! which must be as the last commit left them.
 
 use std::{ops::ControlFlow, sync::PoisonError};
 

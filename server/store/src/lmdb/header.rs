@@ -1,19 +1,19 @@
-//! The two header ("meta") pages of an LMDB file, read with plain reads before LMDB maps it.
+//! Validates the two header ("meta") pages of an LMDB file, using plain reads before LMDB maps it.
 //!
-//! LMDB checks a magic number and a version there and trusts the rest, which says where the roots are and how long the
-//! file is. So a damaged header can lose a whole tree without an error. This module checks every field that has a rule;
-//! fields and offsets are those of data format 1 on 64-bit machines of this byte order.
+//! LMDB checks only a magic number and a version. It trusts the other fields, which give the roots and the file's
+//! length, so a corrupt header can silently lose a whole tree. This module checks every field that has a known
+//! constraint. The fields and offsets are those of LMDB data format 1 on 64-bit machines, in native byte order.
 //!
-//! LMDB uses the page of the newer transaction. On the other page only the numbers have rules: when a commit can't
-//! write its page, LMDB puts the old numbers back beside the new roots, so that the page is not used
-//! (`mdb_env_write_meta`).
+//! LMDB uses the page of the newer transaction. On the other page, only the numbers can be checked and not the roots:
+//! when a commit can't write its header, LMDB restores the old numbers beside the new roots, so that the page is not
+//! used (`mdb_env_write_meta`).
 
 use std::{fs::File, io, os::unix::fs::FileExt, path::Path};
 
 use super::page::{half, long};
 use crate::error::OpenError;
 
-/// What a valid header says.
+/// The fields of a valid header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) page_bytes: u64,
@@ -73,7 +73,7 @@ pub(crate) fn read(path: &Path, file: &File) -> Result<Header, OpenError> {
 }
 
 /// Makes durable what an earlier process may have left in the kernel's cache, for example by dying within a commit. The
-/// node tells its peers what the file holds, and they may delete their own copies because of that.
+/// node reports to its peers what the file holds, and they may delete their own copies because of that.
 pub(crate) fn make_durable(file: &File, header: &Header) -> io::Result<()> {
     if file.sync_data().is_ok() {
         return Ok(());

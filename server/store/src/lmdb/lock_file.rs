@@ -1,10 +1,10 @@
-//! LMDB's lock file, `lock.mdb`: the table of its readers, which every read writes to through a memory map.
+//! Keeps LMDB's lock file, `lock.mdb`, writable on a full disk. The file holds the reader table, which every read
+//! writes to through a memory map.
 //!
-//! LMDB sets the file's length without reserving disk space. On a full disk, the first reader that uses a new page of
-//! it would end the process by SIGBUS; on file systems that copy a page to overwrite it (btrfs, ZFS), any reader would.
-//! So the space is reserved before LMDB maps the file. Where space can't be reserved for good, the file is kept in
-//! memory: only this process uses it ([`crate::disk::directory_lock`]), and its content is worthless after the process
-//! has ended.
+//! LMDB sets the file's length without reserving disk space. On a full disk, the first reader to touch a new page of it
+//! would kill the process with SIGBUS; on copy-on-write file systems (btrfs, ZFS), any reader would. So the space is
+//! reserved before LMDB maps the file. Where it can't be reserved permanently, the file is kept in memory: only this
+//! process uses it ([`crate::disk::directory_lock`]), and its content is worthless after the process exits.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -21,8 +21,8 @@ pub(crate) const READERS_MAX: u32 = 2048;
 
 const REGION_FILE: &str = "lock.mdb";
 
-/// LMDB takes 64 bytes per reader and less than a page for the table's head. It has room for more readers if the file
-/// is longer.
+/// LMDB takes 64 bytes per reader and less than a page for the table's head. It allows more readers if the file is
+/// longer.
 const REGION_BYTES: usize = READERS_MAX as usize * 64 + 4096;
 
 /// The lock file of an environment. To be kept until the environment is open.

@@ -1,7 +1,7 @@
-//! Where LMDB has mapped a file, so that [`super::pages`] can read single entries without a system call.
+//! Finds the address at which LMDB has memory-mapped a file, so that [`super::pages`] can read single entries without a
+//! system call.
 //!
-//! LMDB does not say where that is, so the operating system is asked. Where it can't tell, pages are read from the
-//! file.
+//! LMDB does not expose the address, so this asks the operating system. If that fails, pages are read from the file.
 
 use std::{
     fs,
@@ -15,10 +15,10 @@ use heed::{Env, WithoutTls};
 
 use super::file_state::FileState;
 
-/// Where an environment's file is mapped, and what is remembered of it.
+/// The address range of an environment's data file, and the file's in-memory state.
 #[derive(Clone, Debug)]
 pub(crate) struct Mapping {
-    /// The first address, and the one behind the last.
+    /// The start address and the exclusive end.
     addresses: Option<(usize, usize)>,
     /// The data file. After a compaction it is no longer where the environment was opened.
     pub(crate) path: PathBuf,
@@ -58,7 +58,7 @@ impl Mapping {
     /// Finds the mapping of the same file in an environment that was opened beside this one's.
     pub(crate) fn reopened(&self, env: &Env<WithoutTls>) -> Self {
         let found = Self::of(env, &self.path, Arc::clone(&self.state), Some(self));
-        // Unless the first mapping is known, the two can't be told apart.
+        // Unless the first mapping is known, the two can't be distinguished.
         Self { addresses: self.addresses.and(found.addresses), ..found }
     }
 

@@ -1,4 +1,5 @@
-//! Stamps: small named values with a checksum, which describe the node, the directory or a shard.
+//! Reads and writes metadata entries: small, named, checksummed values that describe the node, the data directory or a
+//! shard. On disk, their table is called `stamps`.
 
 use std::path::Path;
 
@@ -11,7 +12,7 @@ use crate::error::OpenError;
 const METADATA_FORMAT: u8 = 1;
 const METADATA_HEAD_BYTES: usize = 17;
 
-/// Stores a stamp.
+/// Stores a metadata entry.
 pub(crate) fn put_metadata(
     metadata: &Table,
     transaction: &mut RwTxn<'_>,
@@ -21,7 +22,7 @@ pub(crate) fn put_metadata(
     metadata.put(transaction, name.as_bytes(), &encode_metadata(name, content))
 }
 
-/// A stamp: `format u8 | xxh3-128 over the rest, seeded by the name | content`.
+/// A metadata entry: `format u8 | xxh3-128 over the rest, seeded by the name | content`.
 pub(crate) fn encode_metadata(name: &str, content: &[u8]) -> Vec<u8> {
     let mut metadata_entry = Vec::with_capacity(METADATA_HEAD_BYTES + content.len());
     metadata_entry.push(METADATA_FORMAT);
@@ -30,7 +31,7 @@ pub(crate) fn encode_metadata(name: &str, content: &[u8]) -> Vec<u8> {
     metadata_entry
 }
 
-/// Reads a stamp that must exist, because all of them were written when the directory was created.
+/// Reads a metadata entry that must exist, because all of them were written when the directory was created.
 pub(crate) fn metadata_entry<'t>(
     path: &Path,
     metadata: &Table,
@@ -42,7 +43,7 @@ pub(crate) fn metadata_entry<'t>(
         .ok_or_else(|| OpenError::Damaged { path: path.to_owned(), detail })
 }
 
-/// Reads a stamp that may not exist.
+/// Reads a metadata entry that may not exist.
 pub(crate) fn metadata_if_any<'t>(
     path: &Path,
     metadata: &Table,
@@ -64,7 +65,7 @@ pub(crate) fn metadata_if_any<'t>(
     Ok(None)
 }
 
-/// The content of a stamp, or why it can't be used.
+/// The content of a metadata entry, or why it can't be used.
 pub(crate) fn parse_metadata<'s>(path: &Path, name: &str, metadata_entry: &'s [u8]) -> Result<&'s [u8], OpenError> {
     let damaged = |detail: String| OpenError::Damaged { path: path.to_owned(), detail };
     if metadata_entry.len() < METADATA_HEAD_BYTES {
@@ -82,7 +83,7 @@ pub(crate) fn parse_metadata<'s>(path: &Path, name: &str, metadata_entry: &'s [u
         .ok_or_else(|| damaged(format!("the metadata entry {name:?} does not match its checksum")))
 }
 
-/// The content of a stamp; `None` if it is damaged.
+/// The content of a metadata entry; `None` if it is damaged.
 pub(crate) fn metadata_content<'s>(name: &str, metadata_entry: &'s [u8]) -> Option<&'s [u8]> {
     let (head, content) = metadata_entry.split_at_checked(METADATA_HEAD_BYTES)?;
     (head[0] == METADATA_FORMAT && head[1..] == metadata_checksum(name, content).to_le_bytes()).then_some(content)

@@ -1,4 +1,5 @@
-//! Estimates from the upper levels of a tree, which are a tiny part of it and nearly always in memory.
+//! Estimates how a table's pages are distributed over its keys. It reads only the upper levels of the B-tree, which are
+//! a tiny part of it and nearly always in memory.
 
 use super::{page::Result, pages::Pages};
 

@@ -1,10 +1,10 @@
-//! How the tables hold records. Long ones are entries of the table `records`. Short ones are packed
-//! ([`dynamo::record::pack`]) and share the entries of the table `blocks` ([`crate::format::block`]). A key is in only
-//! one of both: a record that was long once, or is of an earlier format, stays where it is, so that deleting it takes
-//! no new page. A [compressed](super::compression) record counts with its stored length.
+//! Reads records from the two LMDB tables that hold them. A long record is an entry of the `records` table. Short ones
+//! are packed ([`dynamo::record::pack`]) into page-sized entries of the `blocks` table ([`crate::format::block`]). A
+//! key is in only one of the two. A record that was once long, or has an earlier format, stays where it is, so that
+//! deleting it needs no new page. For a [compressed](super::compression) record, the compressed length counts.
 //!
-//! That happens on their way into LMDB and is undone on their way out, so that the journal, the overlays, the cache and
-//! all readers know only records, and one table of them.
+//! Records are packed when written to LMDB and unpacked when read, so the journal, the overlays (memtables), the cache
+//! and all readers see a single table of plain records.
 
 use std::{borrow::Cow, collections::VecDeque, ops::ControlFlow};
 
@@ -24,10 +24,11 @@ use crate::{
     },
 };
 
-/// A block has room for seven such records. With fewer it could not be kept fuller than LMDB's pages.
+/// The longest record that is packed. A block fits seven of them; with fewer, it could not be kept fuller than LMDB's
+/// pages.
 pub(super) const SHORT_BYTES_MAX: usize = 512;
 
-/// A walk reads ever more blocks at once, up to this.
+/// A scan reads an increasing number of blocks at once, up to this.
 const BLOCKS_AT_ONCE_MAX: usize = 64;
 
 const DAMAGED_BLOCK: PageError = PageError::Content("a block of records is damaged");
@@ -105,7 +106,8 @@ fn ask_block<'p>(cursor: &Cursor<'p>, key: &[u8]) -> Result<ControlFlow<Option<S
 }
 
 /// Visits the entries of a table in the order of their keys, all or from `from` on, until `visit` stops. Returns
-/// whether it reached the end. Records are visited in their plain form, so the stamps of compression are left out.
+/// whether it reached the end. Records are visited in their plain form, so the metadata entries of compression are left
+/// out.
 pub(crate) fn walk(
     pages: &Pages<'_>,
     table: &'static str,
@@ -223,7 +225,7 @@ fn count_in_blocks(pages: &Pages<'_>) -> Result<u64, PageError> {
     Ok(count)
 }
 
-/// The number of records in blocks; `None` if its stamp is damaged.
+/// The number of records in blocks; `None` if its metadata entry is damaged.
 pub(super) fn counted(metadata_entry: &[u8]) -> Option<u64> {
     metadata_content(METADATA_IN_BLOCKS, metadata_entry)?.try_into().ok().map(u64::from_le_bytes)
 }

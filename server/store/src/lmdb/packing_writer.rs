@@ -1,6 +1,7 @@
-//! Brings changes of records into the tables. A block that overflows shares its records with the emptier of its
-//! neighbours, and only when both are full do they become three (as in a B*-tree). So blocks are four fifths full on
-//! average, where LMDB's own pages, which split in two, are less than two thirds full.
+//! Writes changed records to the LMDB tables, packing short ones into page-sized blocks. A block that overflows shares
+//! its records with the emptier of its neighbours, and only when both are full do the two split into three (as in a
+//! B*-tree). So blocks are four fifths full on average, whereas LMDB's own pages, which split in two, are less than two
+//! thirds full.
 
 use std::{ops::Range, sync::atomic::Ordering};
 
@@ -22,7 +23,7 @@ use crate::{
 /// The changes of records in one transaction, which must come in the order of their keys.
 #[derive(Debug, Default)]
 pub(crate) struct RecordChanges {
-    /// Those that concern blocks: where `short` has the new record, or `None` if the key is to be in no block.
+    /// The changes to blocks: the location of the new record in `short`, or `None` if the key must be in no block.
     changes: Vec<Change>,
     short: Vec<u8>,
     packed: Vec<u8>,
@@ -114,7 +115,7 @@ impl RecordChanges {
 
     /// Leaves a damaged block as it is, and stores its changes in the table that is read first, so that LMDB does not
     /// free the pages that its head names. Returns how many records of the block that hides. A key that is written is
-    /// taken to have been in an unreadable one, since only the cache can have told the writer of its record.
+    /// taken to have been in an unreadable one, since only the cache can have given the writer its record.
     fn set_aside(
         &self,
         records: &Table,

@@ -1,8 +1,7 @@
-//! One page of LMDB, and what makes it sound. Every access is checked against the page's bounds, whatever its bytes
-//! are.
+//! Parses and validates a single LMDB page. Every access is bounds-checked, whatever the page contains.
 //!
 //! LMDB keeps a page compact: its nodes fill it without gaps from the offset `upper` to its end. So their lengths must
-//! add up to that, which reveals a damaged count, offset or length although the page has no checksum.
+//! add up to that span, which reveals a corrupt count, offset or length even though the page has no checksum.
 
 use std::{borrow::Cow, cmp::Ordering, fs::File, ops::Range, os::unix::fs::FileExt};
 
@@ -13,7 +12,7 @@ pub(super) const PAGE_HEAD_BYTES: usize = 16;
 pub(super) const NODE_HEAD_BYTES: usize = 8;
 const POINTER_BYTES: usize = 8;
 
-/// A stored page has no other flag than its kind. With the flag "dirty", LMDB would write into its read-only map.
+/// A stored page has no flag other than its kind. With the "dirty" flag, LMDB would write into its read-only map.
 pub(super) const PAGE_BRANCH: u16 = 0x01;
 const PAGE_LEAF: u16 = 0x02;
 const PAGE_OVERFLOW: u16 = 0x04;
@@ -21,7 +20,7 @@ const PAGE_OVERFLOW: u16 = 0x04;
 pub(super) const NODE_LARGE: u16 = 0x01;
 const NODE_TABLE: u16 = 0x02;
 
-/// The pages of a longer value are asked for at once: touching them would fetch one after the other.
+/// The pages of a longer value are requested all at once, instead of being faulted in one by one.
 const LONG_VALUE_BYTES: usize = 8 << 10;
 
 pub(super) type Result<T, E = PageError> = std::result::Result<T, E>;
@@ -110,7 +109,7 @@ impl<'p> Reader<'p> {
         })
     }
 
-    /// The pages that LMDB frees with the value that begins on a page: as many as its head says.
+    /// The pages that LMDB frees with the value that begins on a page: as many as its header specifies.
     pub(super) fn freed_with(&self, first: u64) -> Result<Range<u64>> {
         let counted = counted_pages(first, &self.bytes(first, PAGE_HEAD_BYTES)?);
         let pages = counted.map(|counted| first..first + counted);
@@ -167,7 +166,7 @@ impl Page<'_> {
         Ok(low - usize::from(self.is_branch))
     }
 
-    /// Checks the whole page: its nodes fill it exactly, and their keys ascend within the fence.
+    /// Checks the whole page: its nodes fill it exactly, and their keys ascend within `bounds`.
     pub(super) fn check(&self, bounds: KeyBounds<'_>, is_free_list: bool) -> Result<()> {
         let number = |key: &[u8]| <[u8; 8]>::try_from(key).ok().map(u64::from_ne_bytes);
         let order = |left: &[u8], right: &[u8]| match is_free_list {
@@ -229,7 +228,8 @@ impl Node<'_> {
     }
 }
 
-/// Whether the value at a place of the file, which fits into a page, either shares one or has one whose head says so.
+/// Whether the value at a place of the file, which fits into a page, either shares one or has one whose header confirms
+/// that.
 pub(crate) fn has_sound_head(file: &File, at: u64, page_bytes: u64) -> bool {
     let (number, mut head) = (at / page_bytes, [0; PAGE_HEAD_BYTES]);
     at % page_bytes != PAGE_HEAD_BYTES as u64

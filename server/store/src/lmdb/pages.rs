@@ -1,15 +1,15 @@
-//! Reads LMDB's pages without trusting them. LMDB has no checksums: it follows a damaged page wherever it leads,
-//! reports the keys that such a page hides as absent, and may end the process. So all reads of shards and hints go
-//! through this module, and LMDB writes only to pages that were checked before. An open read transaction keeps LMDB
-//! from reusing the pages meanwhile. Related modules:
+//! Reads LMDB's pages directly, validating them on the way. LMDB has no checksums: it follows a corrupt page wherever
+//! it leads, reports the keys that such a page hides as absent, and may crash the process. So all reads of shards and
+//! hints go through this module, and LMDB writes only to pages that were checked first. An open read transaction keeps
+//! LMDB from reusing the pages meanwhile. Related modules:
 //!
-//! * [`super::page`]: one page, and what makes it sound;
+//! * [`super::page`]: parsing and validating one page;
 //! * [`super::cursor`]: searches, and the proof that a key is absent;
 //! * [`super::audit`]: no page is used twice, checked before a file is opened and by the scrub;
 //! * [`super::guard`]: the checks before a write transaction;
 //! * [`super::carving`]: finding values in a file whose trees are damaged.
 //!
-//! The format is data format 1 on 64-bit machines of this byte order, which [`super::header`] has checked.
+//! The format is LMDB data format 1 on 64-bit machines, in native byte order, which [`super::header`] has checked.
 
 use std::{
     fs::File,
@@ -38,8 +38,8 @@ const DEPTH_MAX: u16 = 32;
 const TREE_OPTIONS: u16 = 0x7e;
 const TREE_INTEGER_KEYS: u16 = 0x08;
 
-/// Where a header page describes the list of free pages and the table of tables, and where it has the numbers of the
-/// last page and of the transaction.
+/// The offsets in a header page of the free list's tree, the table of tables, the last page number and the transaction
+/// number.
 const FREE_TREE_AT: usize = PAGE_HEAD_BYTES + 24;
 const MAIN_TREE_AT: usize = PAGE_HEAD_BYTES + 72;
 const LAST_PAGE_AT: usize = PAGE_HEAD_BYTES + 120;

@@ -1,5 +1,6 @@
-//! Asks the kernel for many pages of a tree at once. With a cold cache, startup would otherwise wait for the disk once
-//! per page. This is only advice: the reads that follow check the pages and report damage.
+//! Prefetches many pages of an LMDB B-tree at once. With a cold page cache, startup would otherwise wait for the disk
+//! once per page. This is only a readahead hint to the kernel: the reads that follow check the pages and report
+//! corruption.
 
 use std::ops::Range;
 

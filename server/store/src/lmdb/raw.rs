@@ -1,5 +1,5 @@
-//! LMDB alone, with the store's settings and batches, but without a journal, records, views, versions or results. The
-//! store's benchmarks are given as a ratio to it. Not for data.
+//! A baseline for the store's benchmarks: plain LMDB with the store's settings and batching, but without its journal,
+//! record format or replication logic. Benchmark results are given as a ratio to it. It is not meant for real data.
 
 use std::path::Path;
 

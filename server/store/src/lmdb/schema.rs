@@ -1,20 +1,21 @@
-//! The LMDB environments and their tables at a glance: names, keys and values.
+//! Defines the tables of the store's LMDB environments, with their keys and values.
 //!
 //! | environment | table | key | value |
 //! |---|---|---|---|
 //! | shard | `records` | store key, 32 bytes | a long record ([`dynamo::record`]) |
 //! | shard | `blocks` | the last store key in it | short records ([`super::packing`]) |
-//! | shard | `partitions` | bits u8, prefix u32 big-endian | row ([`dynamo::replica::PartitionRow`]) |
-//! | shard | `changes` | position u64 big-endian | changes of the hash trees up to this position ([`crate::merkle::change_log`]) |
-//! | shard | `trees` | bits u8, prefix u64 big-endian | stored copy of a hash tree's node ([`dynamo::merkle`]) |
+//! | shard | `partitions` | bits u8, prefix u32 big-endian | the partition's metadata row ([`dynamo::replica::PartitionRow`]) |
+//! | shard | `changes` | position u64 big-endian | changes of the Merkle trees up to this position ([`crate::merkle::change_log`]) |
+//! | shard | `trees` | bits u8, prefix u64 big-endian | stored copy of a Merkle tree's node ([`dynamo::merkle`]) |
 //! | shard | `trees` | from `0x41` on | [logs](crate::feed) of changed keys |
 //! | shard | `trees` | from `0x41ff` on | the [expiry index](crate::expiry) |
 //! | shard | `trees` | from `0x80` on | [indexes](crate::index::entries) of groups and buckets |
-//! | shard | `metadata` | name | stamp: the shard's number and directory, where it was closed, the journal's position, the number of records in blocks, the bytes of each bucket, and [compression dictionaries](super::dictionaries) |
-//! | node | `metadata` | name | stamp: the node's identity, its layouts, and what else it stores of the cluster's state |
+//! | shard | `stamps` | name | metadata entry: the shard's number and directory, where it was closed, the journal's position, the number of records in blocks, the bytes of each bucket, and [compression dictionaries](super::dictionaries) |
+//! | node | `stamps` | name | metadata entry: the node's identity, its layouts, and what else it stores of the cluster's state |
 //!
-//! A *stamp* is a small value with a name and a checksum that describes the node, the directory or a shard. The tables
-//! of the hints are described in [`crate::hints`].
+//! A *metadata entry* is a small, named, checksummed value that describes the node, the directory or a shard. Bits and
+//! prefix identify a range of key hashes by its leading bits. A shard's *position* is the sequence number of its last
+//! change. The tables of the hints are described in [`crate::hints`].
 
 use dynamo::peer::TreePath;
 use heed::{Database, RwTxn, types};
@@ -41,10 +42,10 @@ pub(crate) const FEEDS: u8 = 65;
 /// Those with this prefix belong to the expiry index. No log has such a name, so release 0.3.0 never reads them.
 pub(crate) const EXPIRY: [u8; 2] = [FEEDS, u8::MAX];
 
-/// The stamp of a shard with the position at which it was closed.
+/// The metadata entry of a shard with the position at which it was closed.
 pub(crate) const METADATA_CLOSED: &str = "closed";
 
-/// The stamp of a shard with the number of records in its blocks. It is created together with their table.
+/// The metadata entry of a shard with the number of records in its blocks. It is created together with their table.
 pub(crate) const METADATA_IN_BLOCKS: &str = "blocked";
 
 /// A value that shrinks by more than this, an eighth of a page, may leave its page too empty.

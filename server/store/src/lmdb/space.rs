@@ -1,11 +1,12 @@
-//! Disk space: how much a shard may use, how full it is, and making sure before a transaction that its space suffices.
+//! Accounts for a shard's disk space: measures its usage and capacity, and ensures before a transaction that there is
+//! enough space for it.
 //!
-//! LMDB reports a full disk in the middle of a commit, as an input/output error that looks like that of a failing disk.
-//! So where a disk is not nearly empty, the space that a group needs in the worst case is reserved in the file system
-//! *before* the group's transaction, when a refusal does no harm. If that much is not available, the group may still
-//! fit into free pages. This can't be known in advance: a long value needs adjacent pages, and pages freed last can't
-//! be used yet. A commit that fails then is attributed to the full disk ([`Space::is_disk_full`]). Two limits keep
-//! space for deletes, which need pages before they free any.
+//! LMDB reports a full disk in the middle of a commit, as an I/O error that looks like a failing disk. So unless the
+//! disk has ample free space, the worst-case space for a group of writes is reserved in the file system *before* its
+//! transaction, while rejecting it is still safe. If that much is not available, the group may still fit into free
+//! pages. That can't be known in advance: a long value needs adjacent pages, and the most recently freed pages can't be
+//! reused yet. A commit that then fails is attributed to the full disk ([`Space::is_disk_full`]). A soft and a hard
+//! limit keep space for deletes, which need new pages before they free any.
 
 use std::{
     cell::Cell,
@@ -35,7 +36,7 @@ const STEP_BYTES_MIN: u64 = 1 << 20;
 const HEADROOM_BYTES: u64 = 1 << 30;
 const HEADROOM_FACTOR: u64 = 4;
 
-/// How old a measurement of such a disk may be: other programs write less than [`HEADROOM_BYTES`] in that time.
+/// How long a measurement of such a disk stays valid: other programs write less than [`HEADROOM_BYTES`] in that time.
 const MEASURED_MAX: Duration = Duration::from_millis(100);
 
 /// Pages that a commit needs besides those of its writes: LMDB's list of free pages, the table of tables, the partition
@@ -90,8 +91,8 @@ pub(crate) struct SpaceUsage {
     map_bytes: u64,
 }
 
-/// What a writer last saw of its space. Usage alone does not tell whether writes fit: free pages may be scattered or held
-/// by readers, a group may need more than is left, and disk quotas do not show in the free space.
+/// What a writer last saw of its space. Usage alone does not show whether writes fit: free pages may be scattered or
+/// held by readers, a group may need more than is left, and disk quotas do not show in the free space.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SpaceGauge {
     pub(crate) usage: SpaceUsage,
@@ -137,7 +138,7 @@ pub(crate) struct Space {
     measured: Cell<Option<DiskSpace>>,
 }
 
-/// What a file system said last.
+/// The latest measurement of the file system.
 #[derive(Clone, Copy, Debug)]
 struct DiskSpace {
     at: Instant,

@@ -30,7 +30,7 @@ const TABLES_MAX: u32 = 8;
 /// file's end that would be a SIGBUS; here it is only a wrong checksum.
 const SLACK_BYTES: u64 = 128 << 10;
 
-/// The node's environment, which has only a table of stamps.
+/// The node's environment, which has only a table of metadata entries.
 #[derive(Clone, Debug)]
 pub(crate) struct Environment {
     pub(crate) env: Env<WithoutTls>,
@@ -55,7 +55,7 @@ pub(crate) struct Tables {
 }
 
 impl Environment {
-    /// Opens an environment, or creates it in an empty or absent directory, with its table of stamps.
+    /// Opens an environment, or creates it in an empty or absent directory, with its table of metadata entries.
     pub(crate) fn open(directory: &Path, map_bytes: u64) -> Result<Self, OpenError> {
         let (env, state) = open_environment(directory, map_bytes, EnvFlags::empty())?;
         let create = || {
@@ -126,7 +126,7 @@ impl Tables {
     }
 }
 
-/// Does nothing if the stamp shows that the table was lost.
+/// Does nothing if the metadata entry shows that the table was lost.
 fn add_blocks(env: &Env<WithoutTls>, metadata: &Table) -> heed::Result<()> {
     let read = env.read_txn()?;
     if metadata.get(&read, METADATA_IN_BLOCKS.as_bytes())?.is_some() {

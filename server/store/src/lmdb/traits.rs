@@ -1,4 +1,4 @@
-//! What the tables of a shard, of the hints and of the node have in common, for code that works with any of them.
+//! Traits for code that works on the LMDB tables of a shard, of the hints or of the node alike.
 
 use std::{fs::File, sync::Arc};
 
@@ -15,7 +15,7 @@ pub(crate) trait Reopen: Sized {
     fn reopen(&self) -> Result<Self, OpenError>;
 }
 
-/// Tables in front of which there is a journal.
+/// Tables that are written through a journal.
 pub(crate) trait Journalled: Reopen + Send + Sync {
     /// The names of all tables.
     const TABLES: &'static [&'static str];

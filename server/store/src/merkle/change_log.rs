@@ -1,14 +1,15 @@
-//! The change log of a shard: what every commit changed in the hash trees, written in the same transaction. When the
-//! store is opened, the log is replayed over the stored copies of the trees' nodes; changes that all copies contain are
+//! A shard's log of Merkle tree changes, which every commit appends to in the same transaction. When the store is
+//! opened, the log is replayed over the stored copies of the tree nodes. Changes that all stored copies include are
 //! deleted from it.
 //!
-//! Changes are numbered from 1 on, and the number of the last one is the shard's *position*. It never decreases,
-//! because the last entry is never deleted; so a directory whose position went back is an old copy. The log holds no
-//! keys, only what a sum needs.
+//! Changes are numbered from 1, and the number of the last one is the shard's *position*. It never decreases, because
+//! the last entry is never deleted; so a directory whose position went back is an old copy. The log holds no keys, only
+//! what is needed to update a node's hash, which is the sum of its records' digests.
 //!
-//! An entry, under the position of its last change: `format u8 = 1 | xxh3-64 over the changes, seeded by that position
-//! | n × { first 64 bits of the id u64, difference of the sum u64, kind u8 }`, integers in little-endian order. The
-//! kind is 1 + the difference of the number of records, and 4 more if the difference of the sum is unknown.
+//! An entry is keyed by the position of its last change. Its value is `format u8 = 1 | xxh3-64 over the changes, seeded
+//! by that position | n × { first 64 bits of the id u64, difference of the sum u64, kind u8 }`, integers in
+//! little-endian order. The kind is 1 + the difference of the number of records, and 4 more if the difference of the
+//! sum is unknown.
 
 use std::ops::ControlFlow;
 
@@ -20,10 +21,10 @@ use crate::{
     wal::{edit::Edit, read_view::ReadError},
 };
 
-/// Changes of one entry: two entries of this size fill a page, and a longer one would need pages of its own.
+/// The most changes in one entry. Two entries of this size fill a page, and a longer one would need overflow pages.
 const ENTRY_CHANGES_MAX: usize = 110;
 
-/// Entries that one transaction deletes: this takes some milliseconds.
+/// The most entries that one transaction deletes, which takes a few milliseconds.
 const DROPS_MAX: usize = 4_096;
 
 const FORMAT: u8 = 1;

@@ -1,5 +1,5 @@
-//! The hash trees of a shard in memory, one per partition, and the work left on them: nodes to store, ranges to count.
-//! Only the shard's writer changes them, after each commit and before it reports the commit.
+//! A shard's in-memory Merkle trees, one per partition, and their pending work: nodes to write to disk, and ranges to
+//! recompute from the records. Only the shard's writer changes them, after each commit and before acknowledging it.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -12,7 +12,7 @@ use rustc_hash::FxHashMap;
 
 pub(crate) const FIRST_POSITION: u64 = 1;
 
-/// A partition, by the number of its bits and its prefix.
+/// Identifies a partition by its prefix length in bits and its prefix.
 pub(crate) type PartitionId = (u8, u32);
 
 pub(crate) type TreeRange = (PartitionId, TreePath);

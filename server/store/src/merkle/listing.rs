@@ -1,5 +1,5 @@
-//! Lists the keys in a range of a shard with the digests of their records, all verified, using one short snapshot after
-//! the other. For hash trees and for the scrub, which do not need the records' contents.
+//! Lists the keys in a range of a shard with the verified digests of their records, using a series of short-lived
+//! snapshots. It serves the Merkle trees and the scrub, which do not need the records' contents.
 
 use std::{
     ops::ControlFlow,

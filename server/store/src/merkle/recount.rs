@@ -1,5 +1,6 @@
-//! Counts the records of a partition whose row has an inexact sum, while the partition takes writes: it counts in
-//! pieces, and counts a piece again if it has changed since. When no piece is left, their sum is exact.
+//! Recomputes a partition's stored record counts and digest sum, which become inexact when an unreadable record is
+//! replaced. The partition keeps accepting writes: it is counted in pieces, and a piece is counted again if it has
+//! changed since. When no piece is left, the total is exact.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,7 +9,7 @@ use dynamo::{ident::StoreKey, merkle::Change, peer::TreePath, replica::Partition
 use super::listing::{ListingLimits, list};
 use crate::{lmdb::tables::Tables, wal::shared_tables::SharedTables};
 
-/// Records of one piece: counting them takes less than a millisecond, for which writes wait.
+/// The records in one piece. Counting them takes less than a millisecond, during which writes wait.
 const PIECE_RECORDS: usize = 256;
 
 /// The longest time for one piece, in case its records are long.

@@ -1,6 +1,6 @@
-//! Restores a shard's hash trees when the shard is opened: reads the stored copies of their nodes, and applies the
-//! changes that the log holds since. A tree is rebuilt from the records if the copies or the log can't be used, or if
-//! the result contradicts the partition's row. The shard takes no writes meanwhile.
+//! Restores a shard's Merkle trees when the shard is opened: reads the stored copies of their nodes, and replays the
+//! changes logged since. A tree is rebuilt from the records if the copies or the log can't be used, or if the result
+//! contradicts the totals in the partition's metadata row. The shard accepts no writes meanwhile.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -72,7 +72,7 @@ pub(crate) fn recover_trees(tables: &SharedTables<Tables>, rows: &PartitionRows)
     Ok(RecoveredTrees { forest, is_clean, damage })
 }
 
-/// The position at which the shard was last closed, according to its stamp; `None` if it never was.
+/// The position at which the shard was last closed, according to its metadata entry; `None` if it never was.
 pub(crate) fn closed_at(tables: &SharedTables<Tables>) -> Result<Option<u64>, OpenError> {
     let current = tables.current();
     let path = current.env.path();

@@ -1,5 +1,6 @@
-//! The scrub of a whole shard: reads it page by page and compares it with its partition rows. Checksums find damaged
-//! records; only the sums in the rows find *missing* ones, because a damaged page can lose keys without any error.
+//! Scrubs a whole shard: reads it page by page, and compares it with the record count and digest sum in each
+//! partition's metadata row. Checksums find corrupt records, but only those totals find *missing* ones, because a
+//! corrupt page can lose keys without any error.
 
 use std::{collections::BTreeMap, ops::ControlFlow};
 
@@ -19,7 +20,7 @@ use crate::{
     wal::shared_tables::SharedTables,
 };
 
-/// Damaged keys that a report lists; it counts all.
+/// The most damaged keys that a report lists by name. It counts all of them.
 const KEYS_NAMED_MAX: usize = 100;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -90,7 +91,7 @@ pub(crate) fn audit(shard: &Shard) -> Option<String> {
 /// Whether all dictionaries have their copies. The next checkpoint replaces damaged ones.
 pub(crate) fn audit_dictionaries(shard: &Shard) -> bool {
     let tables = shard.tables.for_reading();
-    // Unreadable stamps are a finding of the page audit.
+    // Unreadable metadata entries are a finding of the page audit.
     let damaged = Pages::copied(&*tables).ok().and_then(|pages| dictionaries::scrub(&pages).ok()).unwrap_or_default();
     for bucket in &damaged {
         tracing::warn!(

@@ -1,6 +1,7 @@
-//! Verifies a partition step by step while it takes writes: the checksum of every record, and for each range whether
-//! its records match the hash tree. The tree is updated by the writes and not from the records, so it reveals keys that
-//! a damaged page has lost without any error. Finally the tree must have as many records as the partition's row.
+//! Scrubs a partition in small steps while it accepts writes. It verifies the checksum of every record, and compares
+//! each range of records with the Merkle tree. The tree is maintained by the writes rather than computed from the
+//! records, so it reveals keys that a corrupt page has silently lost. Finally, the tree's record count must match the
+//! one in the partition's metadata row.
 
 use dynamo::{
     ident::StoreKey,
@@ -15,7 +16,7 @@ use crate::{
     shard::state::Shard,
 };
 
-/// How often a range is read again because it changed meanwhile. A range that has a node has few keys, and is read in
+/// The most attempts to read a range that keeps changing. A range that has a tree node has few keys, and is read in
 /// well under a millisecond.
 const ATTEMPTS_MAX: u32 = 8;
 

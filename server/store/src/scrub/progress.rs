@@ -1,7 +1,8 @@
-//! The scrub's cursor and the age of its last pass, which survive restarts in the file `data/scrub`.
+//! Persists the background scrub's progress across restarts, in the file `data/scrub`: its cursor, and the time since
+//! its last complete pass over the data.
 //!
-//! Losing the file only repeats work, so it is never flushed, and no error in it stops anything. It is overwritten in
-//! place, which needs no free space. Earlier releases ignore it.
+//! Losing the file only repeats work, so it is never flushed, and errors in accessing it are not fatal. It is
+//! overwritten in place, which needs no free space. Earlier releases ignore it.
 
 use std::{
     fs::File,
@@ -24,7 +25,7 @@ use crate::{
 
 const FILE: &str = "scrub";
 
-/// Only one scrub may change it at a time. Changes can block on the disk; reads never do.
+/// The scrub's progress. Only one scrub may change it at a time. Changes can block on the disk; reads never do.
 #[derive(Debug)]
 pub struct ScrubProgress {
     path: PathBuf,
@@ -148,7 +149,8 @@ impl State {
         Self { has_completed: self.has_completed, age: self.age, ..Self::default() }
     }
 
-    /// A stamp of `cursor | wall time u64 | uptime u64 | has a cursor, is requested, has completed, has gaps: u8 each`.
+    /// A metadata entry of `cursor | wall time u64 | uptime u64 | has a cursor, is requested, has completed, has gaps:
+    /// u8 each`.
     fn encode(&self) -> Vec<u8> {
         let (since_wall_ms, uptime_ms) = self.age.map_or((0, 0), |age| (age.since_wall_ms, age.uptime_ms(tick())));
         let cursor = self.cursor.map_or([0; 32], |cursor| cursor.0);

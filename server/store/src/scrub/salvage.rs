@@ -1,10 +1,10 @@
-//! Repairs a damaged shard when the store is opened, by copying its records into a new file. Most damage to pages hides
-//! records and does not destroy them, and a record has its own name and checksum.
+//! Salvages a damaged shard when the store is opened, by copying its records into a new file. Most page corruption
+//! makes records unreachable without destroying them, and each record contains its own key and checksum.
 //!
-//! The copy replaces the file only if it is provably complete: every partition has the number of records and the
-//! 128-bit sum of their digests that its row says. No free page is read, so no record is an old copy: nothing is
-//! forgotten, no promise of a strong bucket either, and no other node is needed. Otherwise the file stays as it is, and
-//! the shard stays damaged.
+//! The copy replaces the file only if it is provably complete: every partition must have the record count and the
+//! 128-bit sum of digests that its metadata row specifies. Free pages are not read, so no record is an outdated copy.
+//! Nothing is therefore lost, not even a Paxos promise for a strong key, and no other node is needed. If the copy is
+//! incomplete, the file is left unchanged, and the shard stays damaged.
 
 use std::{error::Error, fs, io, ops::ControlFlow, path::Path};
 
@@ -35,7 +35,7 @@ const FOLDER: &str = "salvage";
 /// The copy is written in transactions of about this size.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Where records are looked for.
+/// Where to search for records.
 #[derive(Clone, Copy, Debug)]
 enum Source {
     /// In the tables, which is enough if other pages are damaged, such as those of the free list.

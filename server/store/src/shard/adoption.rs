@@ -1,8 +1,9 @@
-//! How a shard's writer makes partition rows follow a new layout: it creates rows for partitions that the node is about
-//! to receive, records what the layout proves, and splits all rows when the number of partitions was doubled. All of
-//! this is one commit; after a crash in its middle, the old rows and trees are still there.
+//! Applies a new ring layout to a shard's partition rows (its per-partition metadata). The shard's writer creates rows
+//! for the partitions that the node is about to receive, records in existing rows what follows from the layout, and
+//! splits all rows if the number of partitions was doubled. All of this is one commit, so a crash in the middle leaves
+//! the old rows and Merkle trees intact.
 //!
-//! A split reads the heads of all records of the shard, and the shard takes no writes meanwhile
+//! A split reads the header of every record in the shard, which accepts no writes meanwhile
 //! (`server/store/tests/store/moves.rs` prints how long that takes). It happens when the ring outgrows its number of
 //! partitions, a few times in a cluster's life.
 

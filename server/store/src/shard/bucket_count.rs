@@ -1,4 +1,4 @@
-//! Counts the bytes of each bucket from the records, a little at a time, in a shard whose stored sums are missing or
+//! Recomputes the size of each bucket from the records, in short steps, in a shard whose stored sizes are missing or
 //! outdated ([`super::bucket_sizes`]).
 
 use std::{
@@ -26,7 +26,7 @@ use crate::{
     wal::abort_reason::AbortReason,
 };
 
-/// What is counted in one turn at most, unless a record alone is longer: writes wait for about a millisecond.
+/// The limits of one step, unless a single record is larger. Writes wait for about a millisecond.
 const RECORDS_AT_ONCE: usize = 1_024;
 const BYTES_AT_ONCE: usize = 1 << 20;
 const TURN_MAX: Duration = Duration::from_millis(1);

@@ -1,12 +1,12 @@
-//! How many bytes each bucket takes in a shard: the sum of its records, with tombstones and the items of groups. A commit
-//! stores the new sums together with the records.
+//! Tracks the size of each bucket in a shard: the sum of the bytes of its records, including tombstones and the items
+//! of groups. A commit stores the new sums together with the records.
 //!
-//! A sum is a stamp, `bytes u64 | position u64`; the second is the number of the last change of a record that it knows.
-//! The highest of them is that of the shard, unless an earlier version, which has no sums, has written to the directory
-//! since. Then all records are recounted, a little at a time.
+//! Each sum is a metadata entry, `bytes u64 | position u64`, where the position is the sequence number of the last
+//! record change that it includes. The highest of these positions equals the shard's, unless an earlier release that
+//! keeps no sums has written to the directory since. In that case all records are recounted, in short steps.
 //!
-//! A second stamp has the sum of the bucket's *entries*, the records that are not tombstones. Release 0.3.0 ignores it,
-//! so it is current only if both have the same position.
+//! A second metadata entry has the sum of only the bucket's *entries*, the records that are not tombstones. Release
+//! 0.3.0 ignores it, so it is up to date only if both sums have the same position.
 
 use std::{collections::BTreeMap, ops::ControlFlow, sync::atomic::Ordering};
 
@@ -26,7 +26,7 @@ use crate::{
     wal::read_view::{ReadError, View},
 };
 
-/// The stamp of a bucket is named by this and the bucket.
+/// A bucket's metadata entry is named by this prefix and the bucket's name.
 const PREFIX: &str = "bucket/";
 const ENTRIES_PREFIX: &str = "entries/";
 
@@ -35,7 +35,7 @@ pub(super) const UNKNOWN: u64 = u64::MAX;
 
 pub(super) const LAST_KEY: StoreKey = StoreKey([0xff; 32]);
 
-/// What buckets take, or by how much that changes.
+/// The sizes of buckets, or changes to them.
 #[derive(Debug, Default)]
 pub(super) struct BucketSizes(pub(super) BTreeMap<Key, Sums>);
 

@@ -1,4 +1,4 @@
-//! What a compaction ([`crate::wal::compaction`]) needs to know about a shard.
+//! Adapts a shard to the compaction of data files ([`crate::wal::compaction`]).
 
 use std::{ops::ControlFlow, path::Path};
 

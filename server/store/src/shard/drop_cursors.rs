@@ -1,5 +1,6 @@
-//! Where the deletion of each handed-over partition continues. Deleted records stay in the file until the next checkpoint,
-//! so a listing from the start of the partition would pass all of them again, at every step.
+//! Remembers where to resume deleting each partition that has moved to other nodes. Deleted records stay in the data
+//! file until the next checkpoint, so listing from the start of the partition would skip over all of them again at
+//! every step.
 
 use std::{
     collections::BTreeMap,

@@ -1,5 +1,6 @@
-//! Background work on the expiry index: discarding an outdated one, building it, merging a backlog, and correcting entries.
-//! The writer does it in short steps between its groups, so no write comes between a step's reads and its commit.
+//! Background maintenance of the expiry index (records by the time at which they are due for purging): discarding an
+//! outdated index, building it, merging a backlog of overdue entries, and correcting entries. The shard's writer does
+//! this in short steps between group commits, so no write can come between a step's reads and its commit.
 
 use std::{
     cell::Cell,

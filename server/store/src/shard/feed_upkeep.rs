@@ -1,4 +1,5 @@
-//! The writer's work on the feed's logs between groups: it starts and stops them, and trims them by age and size.
+//! Maintains a shard's change feed logs between group commits: the writer enables and disables them, and trims them by
+//! age and size.
 
 use std::{
     sync::atomic::Ordering,
@@ -19,10 +20,10 @@ use crate::{
 /// The share of a shard's capacity that the logs of its buckets may take together.
 const SHARE_PERCENT_MAX: u64 = 10;
 
-/// That share shrinks as the shard's usage nears this, which is before values are refused.
+/// That share shrinks as the shard's usage nears this percentage, which is below the one at which values are refused.
 const YIELDED_PERCENT: u64 = 80;
 
-/// Even a full shard keeps this fraction, so that consumers which keep up need no reset.
+/// Even a full shard leaves the logs its capacity divided by this, so that consumers that keep up need no reset.
 const KEPT_FRACTION: u64 = 1_024;
 
 /// A trim costs a flush, so it waits this long, unless the logs have grown by an eighth of their limit.

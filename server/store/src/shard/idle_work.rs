@@ -1,7 +1,8 @@
-//! The work of a shard's writer between groups of writes, a little at a time: counting ranges of hash trees again,
-//! correcting rows with inexact sums, counting what buckets take, and storing the trees when the shard is closed.
+//! Background work that a shard's writer does in short steps between group commits: recomputing ranges of the Merkle
+//! trees, correcting inexact partition totals, and recounting bucket sizes. It also stores the trees when the shard is
+//! closed.
 //!
-//! The writer's thread does this because the shard then takes no writes: what it lists in several short snapshots is
+//! This runs on the writer's thread because the shard then applies no writes, so several short-lived snapshots all show
 //! one consistent state.
 
 use std::{
@@ -27,7 +28,7 @@ use crate::{
     wal::abort_reason::AbortReason,
 };
 
-/// The longest time for one turn: writes wait meanwhile.
+/// The time limit of one step, during which writes wait.
 const TURN_MAX: Duration = Duration::from_millis(10);
 
 /// Tree nodes that are stored in one transaction when a shard is closed: a megabyte.

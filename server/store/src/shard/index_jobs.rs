@@ -1,5 +1,6 @@
-//! Builds, checks, prunes and drops indexes. The writer does that in short steps between its groups, so no write can
-//! come between a step's reads and its commit. A job that can't go on is dropped, and the next reader requests it again.
+//! Builds, checks, prunes and drops a shard's indexes. The writer does this in short steps between group commits, so no
+//! write can come between a step's reads and its commit. A job that can't continue is dropped, and the next reader
+//! requests it again.
 
 use std::{
     ops::ControlFlow,
@@ -28,7 +29,8 @@ use crate::{
 /// Bounds the size of a commit.
 const STEP_ENTRIES: usize = 4_096;
 
-/// Further requests are ignored, and come again. A scrub would not, so it is exempt.
+/// The most queued jobs. Further requests are ignored, since readers repeat them. A scrub is exempt, because it would
+/// not be repeated.
 const JOBS_MAX: usize = 256;
 
 /// A bucket gets an index below this fraction of its shard's bytes, and loses it at twice that.

@@ -1,4 +1,4 @@
-//! Changes index entries in the same commit as their records.
+//! Updates a shard's index entries in the same commit as the records that they refer to.
 
 use std::{ops::ControlFlow, sync::atomic::Ordering};
 
@@ -20,10 +20,10 @@ use crate::{
     wal::{edit::Edit, read_view::ReadError},
 };
 
-/// How many markers a commit remembers.
+/// The most index markers (the entries that record that an index exists) that a commit caches.
 const REMEMBERED_MAX: usize = 16;
 
-/// The writer looks for a gap around one in this many deleted items.
+/// The writer searches for a gap (a run of deleted entries) around one in this many deleted items.
 const GAP_SAMPLING: u8 = 8;
 
 pub(crate) fn update(shard: &Shard, edit: &mut Edit<'_, Tables>, changes: &[RecordChange]) -> Result<(), ReadError> {

@@ -1,4 +1,5 @@
-//! The writer's part in building indexes and rankings.
+//! Runs the background work on indexes and rankings (groups ordered by score) on a shard's writer thread, one short
+//! step at a time.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -13,7 +14,7 @@ use crate::{
     wal::{abort_reason::AbortReason, read_view::ReadError},
 };
 
-/// Skipping fewer deleted entries costs less than the flushes of a checkpoint.
+/// Listings must have skipped this many deleted entries to trigger a checkpoint. Fewer cost less than its flushes.
 const SKIPPED_MIN: u64 = 4_096;
 
 impl Writer {

@@ -1,4 +1,5 @@
-//! The changes that a group of writes makes to a shard: implements [`dynamo::replica::Rows`] on its tables.
+//! Implements [`dynamo::replica::Rows`], the protocol's storage interface for records and partition metadata, on a
+//! shard's tables, and collects the changes of one group commit.
 
 use std::{collections::VecDeque, ops::ControlFlow, sync::atomic::Ordering};
 
@@ -33,8 +34,8 @@ use crate::{
     wal::{edit::Edit, read_view::ReadError},
 };
 
-/// After this many changes, copies of tree nodes are stored. Storing several at once is cheaper, because neighbouring
-/// copies share pages.
+/// Merkle tree nodes are written to disk after this many changes. Storing several at once is cheaper, because
+/// neighbouring nodes share pages.
 pub(super) const CHECKPOINT_CHANGES: u64 = 2_048;
 
 /// How many nodes are stored then: one page for every 128 changes, less than a hundredth of the pages that those

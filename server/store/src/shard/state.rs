@@ -1,4 +1,5 @@
-//! A shard: the store keys whose first bits are its number. This is the state that its writer and its readers share.
+//! The state that a shard's writer thread shares with its readers. A shard holds the store keys (key hashes) whose
+//! leading bits equal its number.
 
 use std::{
     ops::ControlFlow,
@@ -48,10 +49,10 @@ use crate::{
     },
 };
 
-/// The longest time to wait for the publication of a commit.
+/// The longest wait for a commit to be *published*, that is, applied to the in-memory state that readers see.
 const PUBLICATION_MAX: Duration = Duration::from_millis(100);
 
-/// How often a waiting thread checks for it.
+/// How often a waiting thread polls for that.
 const PUBLICATION_POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 pub(crate) struct Shard {
@@ -138,7 +139,7 @@ impl Drop for CommitGuard<'_> {
 
 impl Shard {
     /// Reads the rows of a shard that was just opened, and restores its hash trees. An unreadable row means that an
-    /// unknown part of the data is lost, so opening fails. If there are more or fewer records than the rows say, the
+    /// unknown part of the data is lost, so opening fails. If there are more or fewer records than the rows count, the
     /// shard counts as damaged and is only read. So it does with `damage`. `unstored` becomes the overlay.
     pub(crate) fn new(
         number: u8,

@@ -1,6 +1,7 @@
-//! Tells the workers when the view of a partition row changes; their coordinators would otherwise find out only when a
-//! replica refuses an operation. Of each partition a feed holds the newest view that was not drained yet, so its size
-//! is bounded by the number of partitions, however slow its reader is.
+//! Notifies the worker threads when a partition's *view* (the versions of its owner set that are active) changes on
+//! this node. Their coordinators would otherwise find out only when a replica rejects an operation. A feed holds only
+//! the newest unread view of each partition, so its size is bounded by the number of partitions, however slow its
+//! reader is.
 
 use std::{
     collections::BTreeMap,

@@ -1,9 +1,9 @@
-//! The writer of a shard: the only thread that decides its changes. It takes all queued writes, applies them together,
-//! commits once, and then sends all results (group commit). Most of a write's cost is the disk flush of the commit;
-//! sharing it makes writes cheap. How a commit becomes durable is the work of [`crate::wal::commit_log`].
+//! A shard's writer, the only thread that decides its changes. It takes all queued writes, applies them together,
+//! commits once, and then sends all results (group commit). Most of a write's cost is the commit's disk flush, so
+//! sharing it makes writes cheap. [`crate::wal::commit_log`] makes a commit durable.
 //!
-//! Its obligations: it reports a write as stored only after the commit has returned; after a failed commit it never
-//! commits again, because it is unknown what the disk holds; every write that it has taken gets exactly one result.
+//! The writer reports a write as stored only after the commit has returned. After a failed commit it never commits
+//! again, because the state of the disk is unknown. Every write that it has dequeued gets exactly one result.
 
 use std::{
     collections::BTreeMap,
@@ -205,7 +205,7 @@ impl Writer {
         let (mut changes, committed) = rows.finish();
         let expiry_header = expiry.as_ref().map(|edit| edit.header);
         if let Some(edit) = expiry.filter(|_| !changes.is_empty()) {
-            // Only the old and new records tell how many entries change.
+            // Only the old and new records show how many entries change.
             if !edit.changes.is_empty() {
                 need.writes += edit.changes.len() as u64;
                 let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
@@ -370,7 +370,8 @@ fn is_admitted(pressure: Pressure, operation: &WriteOperation) -> bool {
                 })
             })
         }
-        // A delete, also of a counter, set or map. The copy of a partial removal can't be told from that of an addition.
+        // A delete, also of a counter, set or map. The copy of a partial removal can't be distinguished from that of an
+        // addition.
         (
             Pressure::Hard,
             WriteOperation::Merge { store_key, record, .. } | WriteOperation::Import { store_key, record, .. },

@@ -1,5 +1,5 @@
-//! The thread of a shard's writer. Its loop takes a group from the queue, commits it ([`super::writer`]), adapts the
-//! size of the next group, and runs checkpoints and idle work.
+//! The main loop of a shard's writer thread. It takes a group of writes from the queue, commits it ([`super::writer`]),
+//! adapts the size of the next group, and runs checkpoints and background work.
 
 use std::{
     collections::BTreeMap,
@@ -38,11 +38,11 @@ use crate::{
 /// last.
 const GROUP_TIME_MAX: Duration = Duration::from_millis(100);
 
-/// Groups are not made smaller than this: the flushes would be the whole cost.
+/// Groups are not made smaller than this, or the flushes would dominate the cost.
 const GROUP_WRITES_MIN: usize = 64;
 
-/// The most writes of long batches in a group while clients wait for single ones. The work for them takes about as long
-/// as a flush, so that a single write waits for two or three flushes and the others still get half of the time.
+/// The most bulk writes (those of long batches) in a group while other clients wait for single writes. They take about
+/// as long as a flush, so a single write waits for two or three flushes, and bulk writes still get half of the time.
 const SHARED_WRITES_MAX: usize = 1_024;
 
 /// A group has at most this multiple of that number of writes, so that its flush is a small part of its cost. With

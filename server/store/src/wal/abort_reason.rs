@@ -1,4 +1,5 @@
-//! Why the writer aborted a group's transaction, and what follows for the group's writes and for all later ones.
+//! The reasons for which a writer aborts a group commit, and the errors that result for the group's writes and for all
+//! later ones.
 
 use std::fmt::Display;
 

@@ -1,10 +1,10 @@
-//! Decides when a checkpoint starts. The longer an overlay grows, the more of its entries share a page, so checkpoints
-//! wait as long as memory and disk space allow.
+//! Decides when to start a checkpoint, which writes the overlay (the memtable) to LMDB. The larger an overlay grows,
+//! the more of its entries share a page write, so checkpoints wait as long as memory and disk space allow.
 
 use std::time::{Duration, Instant};
 
-/// The keys and values of the active overlay may take an eighth of the size of the cache, with which it shares its
-/// records, but within these limits.
+/// The keys and values of the active overlay may take the record cache's size divided by this, within the limits below.
+/// The overlay shares its records with the cache.
 const OVERLAYS_IN_CACHE: u64 = 8;
 const OVERLAY_BYTES_MIN: u64 = 32 << 20;
 const OVERLAY_BYTES_MAX: u64 = 256 << 20;
@@ -12,7 +12,8 @@ const OVERLAY_BYTES_MAX: u64 = 256 << 20;
 /// The memory of a short entry, with its index and allocations.
 pub(super) const ENTRY_BYTES: u64 = 256;
 
-/// When a few keys are overwritten repeatedly, a checkpoint starts at this ratio of journal size to overlay size.
+/// Start a checkpoint when the journal is this many times the overlay's size, as happens when a few keys are
+/// overwritten repeatedly.
 const JOURNAL_TO_OVERLAY_RATIO: u64 = 4;
 
 /// The most journal space for one overlay: startup replays twice that in a few seconds.

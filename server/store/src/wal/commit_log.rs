@@ -1,13 +1,14 @@
-//! Makes the changes of a writer durable: in the journal with one flush, and later, many at a time and sorted, in the
-//! tables (a checkpoint).
+//! Makes a writer's changes durable: first in the journal with one flush, and later, sorted and in bulk, in the LMDB
+//! tables (a *checkpoint*). In between, they are kept in an *overlay* (a memtable).
 //!
-//! The stamp `journal` of the tables has the position up to which they contain the journal. Each checkpoint writes it
-//! in its last transaction, so startup replays what is missing ([`super::recovery`]), however often it is interrupted.
+//! The metadata entry `journal` holds the position up to which the tables include the journal. Each checkpoint writes
+//! it in its last transaction, so startup replays whatever is missing ([`super::recovery`]), however often it is
+//! interrupted.
 //!
-//! A group goes into the journal only if its changes will certainly find space in the tables, together with all that
-//! are not there yet. Otherwise the overlay is emptied, and the group is committed to the tables at once, where a full
-//! disk refuses it. So what was acknowledged never waits for space, unless another program has taken it. Then the
-//! checkpoint is tried again, and meanwhile only deletes are accepted.
+//! A group of writes is journaled only if the tables are certain to have space for it and for all other pending
+//! changes. Otherwise the overlay is checkpointed, and the group is committed directly to the tables, where a full disk
+//! rejects it. So acknowledged writes never wait for space, unless another program has taken it. In that case the
+//! checkpoint is retried, and only deletes are accepted meanwhile.
 
 use std::{
     fs, io,
@@ -52,7 +53,8 @@ pub(crate) const FOLDER: &str = "journal";
 /// The position up to which the tables contain the journal.
 pub(super) const METADATA_JOURNAL: &str = "journal";
 
-/// Creating a segment delays one group by some milliseconds, and takes this space also in a small store.
+/// The size of a journal segment. Creating one delays a group by a few milliseconds, and even a small store takes this
+/// much space.
 const SEGMENT_BYTES: u64 = 2 << 20;
 
 /// Space for two overlays, and for the largest record besides.
@@ -488,7 +490,7 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
         self.is_eager || self.is_short_of_space || self.retry.is_some() || self.tables.is_recovering()
     }
 
-    /// Begins a checkpoint early if it would write at most so many entries. Returns whether none is left waiting.
+    /// Begins a checkpoint early if it would write at most `entries` entries. Returns whether none is left waiting.
     pub(crate) fn checkpoint_if_below(&mut self, entries: u64) -> bool {
         let is_free = self.running.is_none() && !self.is_waiting() && self.tables.pause().is_none();
         if is_free && (1..=entries).contains(&self.active.entries) {

@@ -1,17 +1,17 @@
-//! Compaction: copies the entries of a data file into a new one while the writer goes on, and swaps the two. LMDB reuses
-//! free pages, but never returns them to the file system.
+//! Compacts an LMDB data file: copies its entries into a new file while the writer keeps running, and swaps the two.
+//! This is needed because LMDB reuses free pages, but never returns them to the file system.
 //!
 //! The copy is made in key order, from many short snapshots. Entries that change after they were copied are copied
-//! again. For the last of those and for the swap, the writer pauses between two checkpoints. The copy then has exactly
-//! the content of the file, including the journal's position, so the journal and the overlays are valid for both, and a
-//! crash may leave either one in place. Open snapshots keep reading the old file.
+//! again. For the final round of that and for the swap, the writer pauses between two checkpoints. The copy then has
+//! exactly the content of the file, including the journal's position, so the journal and the overlays (memtables) are
+//! valid for both, and a crash may leave either one in place. Open snapshots keep reading the old file.
 //!
-//! Records are copied in their plain form, so the copy compresses the buckets that are selected now, with new
-//! dictionaries. A copy that is larger than the file is discarded, unless it has decompressed a bucket. Buckets stay
-//! compressed if their plain records might not fit.
+//! Records are copied uncompressed, so the copy compresses the buckets that are selected now, with new dictionaries. A
+//! copy that is larger than the file is discarded, unless it has decompressed a bucket. Buckets stay compressed if
+//! their plain records might not fit.
 //!
 //! The old file is read through [`crate::lmdb::pages`] alone. Every record is verified, and together they must match
-//! the metadata, so that damage never ends up in a file that looks sound.
+//! the metadata, so that corruption never ends up in a file that looks intact.
 
 use std::{
     error::Error,

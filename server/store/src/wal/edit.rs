@@ -1,5 +1,5 @@
-//! The changes that a group of writes is making. They are read like the tables, over what is committed, and belong to
-//! the writer alone until they are committed ([`super::commit_log`]).
+//! The uncommitted changes of one group of writes. Reads through an `Edit` see them on top of the committed data. Only
+//! the writer can see them until they are committed ([`super::commit_log`]).
 
 use std::ops::{Bound, ControlFlow};
 
@@ -27,7 +27,7 @@ impl<'e, T: Journalled> Edit<'e, T> {
         Ok(Self { committed: tables.view()?, changes: Changeset::default() })
     }
 
-    /// What these changes have made of an entry; `None` if they have not touched it.
+    /// The new state of an entry; `None` if these changes have not touched it.
     pub(crate) fn changed(&self, table: &'static str, key: &[u8]) -> Option<&NewValue> {
         self.changes.get(table, key)
     }

@@ -1,8 +1,8 @@
-//! What the journal holds and the tables do not have yet, in memory and in the order of keys (a memtable). Readers look
-//! here first.
+//! Overlays, the store's memtables: sorted, in-memory copies of the changes that are in the journal but not yet in the
+//! LMDB tables. Readers check them before the tables.
 //!
 //! There are at most two overlays: the active one, to which the writer adds each group after its flush, and a frozen
-//! one, which a checkpoint is bringing into the tables. A reader takes both at once and begins its transaction on the
+//! one, which a checkpoint is writing to the tables. A reader takes both at once and begins its transaction on the
 //! tables *afterwards*. In the other order it would miss what a checkpoint moves in between.
 
 use std::{
@@ -23,7 +23,7 @@ use crate::{
     lmdb::{cursor::Visit, schema::RECORDS},
 };
 
-/// The overlays of an environment, and the records of a shard that are cached above them.
+/// The overlays of an LMDB environment and, for a shard, the record cache in front of them.
 ///
 /// No reader may find an older record than another one has found before. So the cache and the active overlay change in
 /// one step, under the lock of the overlay; and a reader adds a record only while it holds that lock and knows that
@@ -72,8 +72,8 @@ impl Overlays {
         self.cache.as_ref().map_or(0, RecordCache::bytes)
     }
 
-    /// Caches a verified record that a reader has found in the tables. `is_current` says whether they are as they were
-    /// then.
+    /// Caches a verified record that a reader has found in the tables. `is_current` returns whether the tables are
+    /// unchanged since.
     pub(crate) fn cache(&self, key: &StoreKey, record: &Bytes, is_current: impl FnOnce() -> bool) {
         let Some(cache) = &self.cache else { return };
         if bug::is_on(Bug::CacheOutdated) {
@@ -107,7 +107,7 @@ impl Overlays {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Looks at what was changed since the last checkpoint began.
+    /// Reads what was changed since the last checkpoint began.
     pub(crate) fn active<R>(&self, read: impl FnOnce(&Changeset) -> R) -> R {
         self.layers().active.read(read)
     }

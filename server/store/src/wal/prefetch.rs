@@ -1,8 +1,9 @@
-//! Brings the pages of records into memory before they are read or changed. A lookup in LMDB blocks its thread for each
-//! missing page, so other threads make the same lookups first, many at a time.
+//! Prefetches the pages of records before they are read or changed. An LMDB lookup blocks its thread on every page
+//! fault, so other threads make the same lookups first, many in parallel.
 //!
-//! They discard what they find, including errors: only the kernel's page cache is different afterwards. The real lookup
-//! verifies, caches and checks the view. Returning records from here would let a late result overtake a write.
+//! Those threads discard what they find, including errors; their only effect is to warm the kernel's page cache. The
+//! real lookup verifies the record, caches it, and checks the partition's ownership. Returning records from here would
+//! let a late result overtake a write.
 
 use std::{
     hint::black_box,
@@ -26,7 +27,8 @@ use crate::{
     lmdb::{packing, pages::Pages, tables::Tables, traits::Journalled},
 };
 
-/// A store is warm after this many lookups in a row without a wait, so at most one in so many blocks a worker.
+/// A store counts as warm after this many consecutive lookups without a disk wait, so at most one in this many blocks a
+/// worker.
 pub(crate) const WARM_AFTER_LOOKUPS: u32 = 1_024;
 
 /// A volume of 3,000 IOPS needs about five seconds for this many keys. Reads behind them would only time out.

@@ -1,5 +1,5 @@
-//! Committed data as a reader sees it: the overlays, and below them the tables. Each view takes the overlays first and
-//! begins its transaction on the tables afterwards ([`super::overlay`] says why).
+//! A reader's view of committed data: the overlays (memtables) merged over the LMDB tables. A view takes the overlays
+//! first and begins its LMDB transaction afterwards ([`super::overlay`] explains why).
 
 use std::{
     borrow::Cow,

@@ -1,6 +1,7 @@
-//! Records in memory that were read or written lately. Reading one of them searches no table and verifies no checksum.
+//! An in-memory cache of recently read or written records. A hit needs no table lookup and no checksum verification.
 //!
-//! What is cached is always what a reader would find without the cache; [`super::overlay::Overlays`] sees to that.
+//! A cached record is always the one that a reader would find without the cache; [`super::overlay::Overlays`] ensures
+//! that.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -14,13 +15,13 @@ use rustc_hash::FxBuildHasher;
 
 use crate::{format::changeset::Changeset, lmdb::schema::RECORDS};
 
-/// What a record takes in addition: its key, twice its place in the tables of the cache, and what allocating it costs.
+/// The memory overhead of a cached record: its key, twice its slot in the cache's tables, and the allocator's overhead.
 const ENTRY_OVERHEAD_BYTES: u64 = 160;
 
-/// The usual length of a record: the cache makes space for the names of as many.
+/// The typical length of a record, used to estimate how many entries the cache will hold.
 const RECORD_BYTES_USUAL: u64 = 256;
 
-/// A record that takes more than this part of the cache is not worth the others.
+/// A record larger than the cache's size divided by this is not cached, because it would evict too many others.
 const PARTS_MIN: u64 = 64;
 
 /// The CPU's cache line, and how much of a record is prefetched: the hardware prefetcher reads the rest.

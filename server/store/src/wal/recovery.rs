@@ -1,6 +1,7 @@
-//! Replays a journal at startup. The result normally becomes the overlay, so the store serves without waiting for a
-//! checkpoint. It is written to the tables first only if it exceeds the memory limit, if space for its checkpoint can't
-//! be reserved, or if the tables must be verified. If the disk is too full for that, it becomes the overlay after all.
+//! Replays a journal at startup. The replayed changes normally become the overlay (the memtable), so the store can
+//! serve without waiting for a checkpoint. They are first written to the LMDB tables only if they exceed the memory
+//! limit, if space for their checkpoint can't be reserved, or if the tables must be verified. If the disk is too full
+//! for that, they become the overlay after all.
 
 use std::{path::Path, sync::Arc};
 
@@ -20,7 +21,7 @@ use crate::{
     lmdb::{metadata::metadata_entry, schema::METADATA, space::Space, traits::Journalled},
 };
 
-/// More than storing a full journal can take.
+/// More space than writing a full journal to the tables can take.
 const REPLAY_BYTES: u64 = 4 << 30;
 
 /// A crash leaves up to two overlays, and each may exceed its limit by one group.

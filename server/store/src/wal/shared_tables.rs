@@ -1,5 +1,5 @@
-//! The tables that a writer shares with its readers. A compaction may replace them, and they stay readable after LMDB
-//! has failed.
+//! The handle through which a writer and its readers share the LMDB tables. It lets a compaction replace the tables,
+//! and keeps them readable after LMDB has failed.
 //!
 //! When LMDB can't write a header page, it refuses all transactions from then on, reads included, until the environment
 //! is opened again. The data committed before is intact, because the header in use is the other page. So the file is
@@ -20,14 +20,14 @@ use heed::{Env, MdbError, WithoutTls};
 use super::overlay::Overlays;
 use crate::lmdb::traits::Reopen;
 
-/// Tables that stay readable after they can no longer be written, with what is not in them yet.
+/// Tables that stay readable after they can no longer be written, together with the overlays of pending changes.
 #[derive(Debug)]
 pub(crate) struct SharedTables<T> {
     tables: RwLock<Arc<T>>,
     reopened: OnceLock<Arc<T>>,
     pause: Mutex<Option<Pause>>,
     pub(crate) overlays: Overlays,
-    /// Whether the tables have only a part of what a checkpoint was to bring.
+    /// Whether a checkpoint has written only a part of its changes to the tables.
     is_partial: RwLock<bool>,
     /// Whether the overlay that was replayed at startup still awaits its checkpoint.
     is_recovering: AtomicBool,

@@ -1,5 +1,5 @@
-//! What a node must not forget of what the ring's members agreed upon: it is there after the store was opened again, and damage is said
-//! and never read as absence.
+//! Tests that the stored cluster state (layouts, Paxos promises and staged ring changes) survives reopening the store,
+//! and that its corruption is reported as an error, never as absence.
 
 use std::path::Path;
 

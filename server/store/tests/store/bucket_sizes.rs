@@ -1,5 +1,5 @@
-//! What buckets take: the sums that commits store are always those of the records, also after a start, and after an earlier version
-//! has written to the directory, which stores none.
+//! Tests that the stored size of each bucket always matches its records, including after a restart, and after an
+//! earlier release that keeps no sizes has written to the directory.
 
 use std::{
     collections::BTreeMap,
@@ -53,7 +53,7 @@ fn fill(store: &Store, round: u32) {
     }
 }
 
-/// What the records say.
+/// The sizes as computed from the records.
 fn counted(store: &Store) -> BTreeMap<String, CacheSize> {
     let (mut sizes, mut after) = (BTreeMap::new(), None);
     loop {

@@ -1,4 +1,5 @@
-//! A store whose pages are not in memory, as in one that is larger than that: what it asks of the disk, counted by the kernel.
+//! Tests of the disk reads that a store makes when its pages are not cached, as when it is larger than memory. They use
+//! the kernel's counters of page faults and bytes read.
 
 use std::{
     fs::{self, File},

@@ -1,4 +1,5 @@
-//! Compaction: files shrink while the store serves, and nothing is lost, whatever happens meanwhile.
+//! Tests that compaction shrinks data files while the store serves requests, and loses nothing, whatever happens
+//! concurrently.
 
 use std::{
     fs,

@@ -1,5 +1,5 @@
-//! A process that is killed while it writes: every write it said was acknowledged is there afterwards, none is there that
-//! nobody wrote, and no dot is ever used twice.
+//! Crash tests that kill a process while it writes. Afterwards, every acknowledged write must be present, nothing may
+//! be present that was never written, and no version ID (dot) may ever be reused.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,7 @@ use crate::{
 const CYCLES: u64 = 12;
 const KEYS: u64 = 400;
 
-/// Writes in flight: several groups' worth, so that a kill meets writes in every stage.
+/// Writes in flight: several group commits' worth, so that a kill interrupts writes at every stage.
 const IN_FLIGHT: usize = 96;
 
 #[test]
@@ -147,7 +147,8 @@ fn length(key: u64) -> usize {
     if key.is_multiple_of(16) { 9_000 } else { 100 }
 }
 
-/// The child: each key counts its writes up, one at a time; whatever is sent is said before, whatever is acknowledged after.
+/// The child process. It writes increasing counts to each key, one at a time, and prints each write before it is sent
+/// and after it is acknowledged.
 fn write_until_killed(config: &StoreConfig) {
     let store = open(config);
     say("open");

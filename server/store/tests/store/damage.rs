@@ -1,6 +1,5 @@
-//! Damaged files. Whatever is done to a store's pages, a reader gets the right bytes or is told that something is wrong; and
-//! never that a key is absent. Reads run in a process of their own, so that one that
-//! dies of it is seen as such.
+//! Tests with corrupt data files. However the pages are damaged, a reader must get the right bytes or an error, and
+//! never a false "not found". Reads run in a child process, so that a crash can be detected.
 
 use std::{
     collections::BTreeMap,
@@ -63,7 +62,7 @@ fn data_file(directory: &Path) -> std::path::PathBuf {
     directory.join("data/shard-0/data.mdb")
 }
 
-/// Pages that hold anything, by the header's word.
+/// The number of pages in use, according to the header.
 fn pages(file: &File) -> u64 {
     let last = |copy: u64| {
         let mut bytes = [0; 8];
@@ -73,7 +72,7 @@ fn pages(file: &File) -> u64 {
     last(0).max(last(1)) + 1
 }
 
-/// Does one of several harms to a file, and says which.
+/// Corrupts a file in one of several ways, and returns a description of it.
 pub(crate) fn harm(path: &Path, kind: u64, numbers: &mut Random) -> String {
     let file = File::options().read(true).write(true).open(path).unwrap();
     let pages = pages(&file);
@@ -101,7 +100,7 @@ pub(crate) fn harm(path: &Path, kind: u64, numbers: &mut Random) -> String {
             format!("page {other} over page {page}")
         }
         4 => {
-            // The head of a page and its offsets: what LMDB follows without looking.
+            // The head of a page and its offsets: what LMDB follows without checking.
             let at = numbers.below(64) as usize;
             bytes[at] = numbers.next_u64() as u8;
             format!("byte {at} of page {page}")
@@ -182,7 +181,7 @@ fn judge(directory: &Path, harm: &str, tally: &mut Tally) {
     }
 }
 
-/// The child: reads every key, scrubs, and says what it saw.
+/// The child: reads every key, scrubs, and prints the results.
 fn read_everything(directory: &Path) {
     let store = match Store::open(&damaged_config(directory)) {
         Ok(store) => store,

@@ -1,4 +1,5 @@
-//! The expiry index on a bad disk: after power cuts, damaged pages and a full store, sweeps find every dead record.
+//! Tests of the expiry index under disk faults: after power cuts, page corruption and a full store, sweeps must still
+//! find every record that holds only tombstones and expired values.
 
 use std::{collections::BTreeSet, ops::Range, path::Path, thread, time::Duration};
 
@@ -29,7 +30,7 @@ fn indexed(directory: &Path, max_bytes: u64) -> Store {
     store
 }
 
-/// The value says whether it has expired by now.
+/// A write whose value indicates whether it has expired by now.
 fn session(number: usize, is_expired: bool) -> WriteOperation {
     let mut operation = put(&number.to_string(), vec![u8::from(is_expired); 100]);
     if let WriteOperation::Mint { write, .. } = &mut operation {

@@ -1,5 +1,5 @@
-//! Commits that fail. The store can't know what the disk holds then, so it says so, commits nothing more, and goes on
-//! reading; and after a start everything that was acknowledged is there. Also when the power is cut.
+//! Tests for failed commits and power cuts. After a failed commit the state of the disk is unknown, so the store must
+//! report that, commit nothing more, and keep serving reads. After a restart, every acknowledged write must be present.
 
 use std::{
     collections::BTreeMap,
@@ -34,7 +34,7 @@ fn after_a_failed_commit_nothing_is_acknowledged_and_everything_is_read() {
         return write_beyond_a_limit(&directory);
     }
     let directory = tempfile::tempdir().unwrap();
-    // A write beyond the limit on file sizes is an error only for those who ignore the signal; `exec` keeps that.
+    // A write beyond the file size limit returns an error only if the signal is ignored, which `exec` preserves.
     let this =
         command("failing::after_a_failed_commit_nothing_is_acknowledged_and_everything_is_read", "", directory.path());
     let mut shell = Command::new("sh");
@@ -46,7 +46,7 @@ fn after_a_failed_commit_nothing_is_acknowledged_and_everything_is_read() {
     let store = open(&config(directory.path()));
     (0..200).for_each(|number| assert_eq!(values(&store, &name(number)), Ok(vec![content(number)])));
     for number in 200..300 {
-        // Unknown is unknown: there as it was written, or not at all.
+        // A write with an unknown outcome must be either intact or absent.
         let found = values(&store, &name(number)).unwrap();
         assert!(found.is_empty() || found == [content(number)]);
     }
@@ -101,7 +101,7 @@ fn what_was_acknowledged_survives_a_power_cut() {
             crate::harness::skip("cutting the power of a file system needs python3 and ext4");
             return;
         }
-        // What is still said after the cut was in the pipe before it, or is wrong and will not be found.
+        // Output that arrives after the cut was in the pipe before it, or is wrong and will not be found.
         thread::sleep(Duration::from_millis(100));
         child.0.kill().unwrap();
         let before = acknowledged.len();
@@ -128,7 +128,7 @@ fn what_was_acknowledged_survives_a_power_cut() {
     assert!(acknowledged.len() > 100, "too few writes to mean anything");
 }
 
-/// The child: writes groups of new and old keys until the store refuses; what is acknowledged is said.
+/// The child: writes groups of new and old keys until the store refuses; prints what is acknowledged.
 fn write_until_it_fails(directory: &Path) {
     let store: Store = open(&config(directory));
     say("open");

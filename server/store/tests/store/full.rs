@@ -1,5 +1,6 @@
-//! A full store: it refuses with the right error, loses nothing, goes on reading and deleting, and accepts again when there
-//! is room. Once against a budget, once against a real file system that is full.
+//! Tests for a full store: it must reject writes with the right error, lose nothing, keep serving reads and deletes,
+//! and accept writes again once there is space. They cover both a configured size limit and a real file system that is
+//! full.
 
 use std::{
     collections::BTreeMap,
@@ -30,7 +31,7 @@ fn content(number: usize) -> Vec<u8> {
     number.to_le_bytes().repeat(VALUE_BYTES / 8)
 }
 
-/// Writes until the store refuses even a single write, time after time; what was acknowledged.
+/// Writes until the store repeatedly refuses even a single write. Returns the writes that were acknowledged.
 pub(crate) fn fill(store: &Store, first: usize) -> Vec<usize> {
     let (mut worker, mut stored, mut next) = (Worker::new(store), Vec::new(), first);
     for size in [64, 8, 1] {
@@ -63,7 +64,8 @@ fn check_held(store: &Store, held: &BTreeMap<usize, bool>) {
     }
 }
 
-/// Fills a store, checks that it holds and deletes, that deleting makes room, and that all survives reopening.
+/// Fills a store, and checks that it keeps its data and accepts deletes, that deleting frees space, and that everything
+/// survives reopening.
 fn fill_and_empty(config: &StoreConfig) {
     let mut store = open(config);
     let mut held: BTreeMap<usize, bool> = fill(&store, 0).into_iter().map(|number| (number, true)).collect();
@@ -82,7 +84,7 @@ fn fill_and_empty(config: &StoreConfig) {
     }
     held.extend(deleted.iter().map(|number| (*number, false)));
     check_held(&store, &held);
-    // There is room again.
+    // There is space again.
     let again = fill(&store, 2_000_000);
     assert!(again.len() > filled / 4, "after {} deletes only {} writes found room", deleted.len(), again.len());
     held.extend(again.into_iter().map(|number| (number, true)));
@@ -221,7 +223,7 @@ fn a_full_disk_without_neighbouring_free_pages_is_full_and_not_broken() {
         assert_eq!(store.status().shards[0].health, Health::Sound, "after {number} long values");
     }
     assert!(stored.len() < 60, "it never got full");
-    // Deletes and short values find room in single pages.
+    // Deletes and short values fit into single pages.
     assert!(is_stored(&worker.one(delete(&name(1)))));
     fs::remove_file(&hog).unwrap();
     let outcome = worker.one(long(100));
@@ -245,7 +247,7 @@ fn on_a_full_disk_a_node_starts_and_has_room_for_its_readers() {
     let outcomes = Worker::new(&store).run((0..100).map(|number| put(&name(number), content(number))).collect());
     assert!(outcomes.iter().all(is_stored));
     drop(store);
-    // As older versions left them: without room on disk.
+    // As older versions left them: without allocated disk space.
     for part in ["node", "hints", "shard-0", "shard-1"] {
         let region = File::options().write(true).open(root.join("data").join(part).join("lock.mdb")).unwrap();
         region.set_len(0).unwrap();
@@ -259,7 +261,8 @@ fn on_a_full_disk_a_node_starts_and_has_room_for_its_readers() {
         store.put_known_peers(&[start; 20_000]).unwrap();
         fill_file(&disk.path().join(format!("hog {start}")));
         store.put_known_peers(&[start; 20_000]).unwrap();
-        // Every open snapshot has a place in the table of readers, 64 to a page: a page without room on disk would end this process.
+        // Every open snapshot has a place in the table of readers, 64 to a page: a page without allocated disk space
+        // would kill this process.
         let mut snapshots: Vec<_> = (0..500).map(|_| store.snapshot()).collect();
         for (number, snapshot) in snapshots.iter_mut().enumerate() {
             let read = snapshot.read(&crate::support::read_of(&name(number % 100)));
@@ -308,7 +311,8 @@ fn long_content(number: usize) -> Vec<u8> {
     content(number).repeat(40)
 }
 
-/// Copies a running store to `root`, as a crash would leave it: with more in its journal than its data file has room for.
+/// Copies a running store to `root`, as a crash would leave it: with more in its journal than its data file has space
+/// for.
 fn crashed_copy(root: &Path) -> StoreConfig {
     let directory = tempfile::tempdir().unwrap();
     let store = open(&StoreConfig { shards: Some(1), ..config(directory.path()) });

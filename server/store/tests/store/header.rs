@@ -1,5 +1,5 @@
-//! A header page that can't be written. LMDB gives up the whole environment then, for readers too. What was committed before is read
-//! all the same, and after a start everything that was acknowledged is there.
+//! Tests for a failed write of an LMDB header page, after which LMDB refuses all transactions, even reads. The store
+//! must still serve what was committed before, and after a restart every acknowledged write must be present.
 
 use std::{
     fs::{self, File},
@@ -19,8 +19,8 @@ use crate::{
 /// How the kernel shows `O_DSYNC` among the flags of an open file.
 const DSYNC: u32 = 0o10000;
 
-/// Has every header of a data file fail from now on. LMDB writes them through a descriptor of their own that is opened with `O_DSYNC`; a
-/// device that is always full takes its place.
+/// Makes every write of a data file's header fail from now on. LMDB writes headers through a separate descriptor opened
+/// with `O_DSYNC`, which this replaces with a device that is always full.
 fn fail_headers(file: &Path) {
     let file = file.canonicalize().unwrap();
     let mut replaced = 0;

@@ -1,5 +1,6 @@
-//! A fallback that is killed while it keeps, mints and deletes hints: whatever it said is kept is there afterwards, unless it
-//! was told to delete exactly that; and no dot is ever used twice.
+//! Crash tests that kill a fallback node's process while it stores hints, creates new versions in them, and deletes
+//! them. Every acknowledged hint must be present afterwards, unless exactly that hint's deletion was requested, and no
+//! version ID (dot) may ever be reused.
 
 use std::{collections::BTreeSet, path::Path, thread, time::Duration};
 
@@ -15,7 +16,7 @@ use crate::{
 const CYCLES: u64 = 10;
 const KEYS: u64 = 300;
 
-/// Operations in flight: several groups' worth, so that a kill meets them in every stage.
+/// Operations in flight: several group commits' worth, so that a kill interrupts them at every stage.
 const IN_FLIGHT: usize = 64;
 
 #[test]
@@ -73,7 +74,8 @@ fn check(directory: &Path, cycle: u64, promised: &BTreeSet<(u64, u64, u64)>) {
     assert!(report.is_sound(), "cycle {cycle}: {report:?}");
 }
 
-/// The child: keeps and mints for ever, now and then deletes; whatever it is told it says, and what it will delete before.
+/// The child process. It stores hints and creates versions forever, and deletes some now and then. It prints every
+/// result, and announces each delete beforehand.
 fn keep_until_killed(directory: &Path) {
     let store = open(&config(directory));
     say("open");
@@ -97,7 +99,7 @@ fn keep_until_killed(directory: &Path) {
                 (1..4, _) => mint(A, &name, bytes),
                 (_, _) => keep(A, &name, &object(actor, bytes)),
             };
-            // The token says what was done: the actor of a kept version, or nothing.
+            // The token records what was done: the actor of a kept version, or nothing.
             let kept = matches!(operation, dynamo::hint::HintOperation::Keep { .. });
             let token = if kept { actor << 9 | key } else { key };
             store.hints().submit(&worker.queue, vec![HintSubmission { token: Some(token), operation }]).unwrap();

@@ -1,5 +1,5 @@
-//! Harm done to hints: damaged pages, full disks, commits that fail. Whoever reads gets the right bytes or is told that something
-//! is wrong, what is lost is found by the scrub, and nothing is acknowledged that is not on the disk.
+//! Tests of the hint store with corrupt pages, full disks and failed commits. A reader must get the right bytes or an
+//! error, the scrub must detect lost hints, and nothing may be acknowledged that is not on disk.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +24,7 @@ const KEYS: usize = 1_200;
 const COPIES: u64 = 42;
 
 fn small(directory: &Path) -> StoreConfig {
-    // A budget keeps the files, of which many copies are made, small.
+    // A size limit keeps the files small, because they are copied many times.
     StoreConfig { max_bytes: Some(96 << 20), shards: Some(1), ..config(directory) }
 }
 
@@ -105,7 +105,7 @@ fn judge(directory: &Path, harm: &str) -> &'static str {
     }
 }
 
-/// The child: reads every key, lists every target, scrubs, and says what it saw.
+/// The child: reads every key, lists every target, scrubs, and prints the results.
 fn read_everything(directory: &Path) {
     let store = match Store::open(&small(directory)) {
         Ok(store) => store,
@@ -225,7 +225,7 @@ fn after_a_failed_commit_no_hint_is_acknowledged_and_all_are_read() {
     let directory = tempfile::tempdir().unwrap();
     let test = "hint_damage::after_a_failed_commit_no_hint_is_acknowledged_and_all_are_read";
     let this = command(test, "", directory.path());
-    // A write beyond the limit on file sizes is an error only for those who ignore the signal; `exec` keeps that.
+    // A write beyond the file size limit returns an error only if the signal is ignored, which `exec` preserves.
     let mut shell = Command::new("sh");
     shell.args(["-c", r#"trap "" XFSZ; exec "$@""#, "sh"]).arg(this.get_program()).args(this.get_args());
     shell.envs(this.get_envs().filter_map(|(key, value)| Some((key, value?))));

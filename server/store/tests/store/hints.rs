@@ -1,4 +1,5 @@
-//! What a fallback keeps on its disk: kept, merged, read back, listed for delivery, bounded, and there again after a restart.
+//! Tests for the hint store: storing, merging and reading hints, listing them for hinted handoff, size limits, and
+//! persistence across restarts.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -22,7 +23,7 @@ use crate::{
 pub(crate) const A: NodeId = NodeId(0xa);
 pub(crate) const B: NodeId = NodeId(0xb);
 
-/// An object with one version, as some other node minted it.
+/// An object with one version, as created by another node.
 pub(crate) fn object(actor: u64, bytes: impl Into<Bytes>) -> Object {
     let mut object = Object::new();
     let dot = Dot { actor: Actor(actor), seq: 1 };
@@ -63,7 +64,7 @@ pub(crate) fn delivered(name: &HintKey, hint: &Bytes) -> HintOperation {
     HintOperation::Drop { target, view: view_of(&store_key), store_key, digest }
 }
 
-/// Has operations carried out; the outcomes in order.
+/// Executes operations, and returns their outcomes in order.
 pub(crate) fn run(worker: &mut Worker<'_>, operations: Vec<HintOperation>) -> Vec<ReplicaReply> {
     let count = operations.len();
     let submissions = (0..).zip(operations).map(|(token, operation)| HintSubmission { token: Some(token), operation });

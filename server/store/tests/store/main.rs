@@ -1,4 +1,5 @@
-//! The store of one node, from outside: what it answers, what it keeps when it is killed, filled, damaged or misused.
+//! Integration tests of one node's store through its public API: its responses, and what it preserves when it is
+//! killed, filled, corrupted or misused.
 
 mod agreed;
 mod bucket_sizes;

@@ -1,5 +1,5 @@
-//! Partitions that come, go, come back and are split, in a real store: what its rows, counts and hash trees say afterwards, also after it
-//! was closed or killed and opened again.
+//! Tests for partitions that move to a store, leave it, return and are split. They check the partition metadata (rows),
+//! record counts and Merkle trees afterwards, including after a clean restart or a kill.
 
 use std::{
     fs,
@@ -24,7 +24,7 @@ use crate::support::{Worker, address, config, is_stored, put};
 const ME: NodeIndex = NodeIndex(0);
 const OTHER: u16 = 1;
 
-/// As many as the operations of the tests' support have.
+/// The same number of partition bits as the operations in `support` use.
 const BITS: u8 = crate::support::BITS;
 
 /// A layout of two nodes with one copy of each partition, in which this node owns what is not given away.
@@ -81,7 +81,7 @@ fn taken(store: &Store, operation: MoveOperation) -> (PartitionStatus, bool) {
     }
 }
 
-/// Rows, trees and records agree, and all of the records are in rows of so many bits.
+/// Rows, trees and records agree, and all of the records are in rows of `bits` bits.
 fn assert_sound(store: &Store, bits: u8, records: u64, context: &str) {
     let statuses = store.partition_statuses();
     assert!(statuses.iter().all(|status| status.view.bits == bits), "{context}");
@@ -203,7 +203,8 @@ fn a_split_counts_exactly_keeps_what_rows_know_and_survives_being_opened_again()
         let mut views = Vec::new();
         feed.drain(&mut views);
         assert!(statuses.iter().all(|status| views.contains(&status.view)), "every child's view was told");
-        // A sender who does not know of it is told a child's view; one who knows of more finds this node behind.
+        // A sender that does not know of the split receives a child's view; one that knows of a further split finds
+        // this node behind.
         let store_key = address("key 1").store_key;
         let parent = View { prefix: store_key.id().prefix(BITS), bits: BITS, lo: 1, hi: 1 };
         assert!(matches!(store.check(&parent, &store_key), Err(Refusal::Stale(child)) if child.bits == BITS + 2));
@@ -214,7 +215,7 @@ fn a_split_counts_exactly_keeps_what_rows_know_and_survives_being_opened_again()
         let store = open(&config, &doubled);
         assert_sound(&store, BITS + 2, 20_000, "opened again");
         drop(store);
-        // The same without an orderly end, from the very files that the split left.
+        // The same without a graceful shutdown, from the very files that the split left.
         assert_sound(&open(&config, &doubled), BITS + 2, 20_000, "and again");
     }
 }

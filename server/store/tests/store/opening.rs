@@ -1,4 +1,5 @@
-//! Opening: what is recognised, what is refused and how, and that a refusal changes nothing.
+//! Tests for opening a data directory: which directories are accepted, which are refused and with what error, and that
+//! a refusal changes nothing.
 
 use std::{
     collections::BTreeMap,
@@ -26,7 +27,8 @@ fn refusal(config: &StoreConfig) -> OpenError {
     Store::open(config).err().expect("it must be refused")
 }
 
-/// Everything in a directory that a refusal may not touch: all but the lock files, which say who has it open.
+/// The contents of a directory that a refusal must not change: everything but the lock files, which record who has it
+/// open.
 fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut contents = BTreeMap::new();
     for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
@@ -200,7 +202,7 @@ fn a_directory_of_the_format_without_journals_is_brought_over_and_an_interrupted
     let parts = ["shard-0", "shard-1", "hints"].map(|part| format!("{part}/journal"));
     parts.iter().for_each(|journal| fs::remove_dir_all(data.join(journal)).unwrap());
     fs::write(data.join("FORMAT"), "quorate data directory, format 2\n").unwrap();
-    // What a change that was killed may have left: so many journals, the last of them half created.
+    // The state that a killed migration may leave: `created` journals, the last of them half created.
     for created in 0..=parts.len() {
         let directory = tempfile::tempdir().unwrap();
         copy_directory(original.path(), directory.path());

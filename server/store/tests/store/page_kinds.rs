@@ -1,5 +1,6 @@
-//! Every kind of damage in every kind of page, while the store is closed and while it is open: no key is absent, no record is
-//! wrong, the process lives, and a restart repairs the shard unless records were destroyed.
+//! Tests that apply every kind of corruption to every kind of LMDB page, with the store closed and with it open. No key
+//! may read as absent, no record may be wrong, the process must not crash, and a restart must repair the shard unless
+//! records were destroyed.
 
 use std::{fs, path::Path};
 
@@ -12,7 +13,7 @@ use crate::{
     support::{Worker, config, is_stored, open, open_compressed, put, read_of, values},
 };
 
-/// So many that the blocks need a branch.
+/// Enough keys that the table of blocks needs a branch page.
 const KEYS: usize = 1_000;
 
 /// Keys that are written after the damage.
@@ -109,14 +110,14 @@ fn check(original: &Path, kind: Kind, harm: Harm, is_open: bool) {
     drop(store);
     let Some(store) = start() else { return };
     let left = unreadable(&store, &numbers, &case);
-    // Records in a page that the free list names can't be told from old copies.
+    // Records in a page that the free list names can't be distinguished from old copies.
     if kind.is_redundant() && (kind, harm) != (Kind::FreeList, Harm::Pointer) {
         assert_eq!((left, &store.status().shards[0].health), (0, &Health::Sound), "{case}: not repaired");
         assert!(is_stored(&Worker::new(&store).one(put("afterwards", vec![1]))), "{case}");
     }
 }
 
-/// Checks one of every so many cases. The step must share no factor with the number of harms.
+/// Checks one in every `step` cases. The step must share no factor with the number of kinds of corruption.
 fn check_every(step: usize, create: fn(&StoreConfig) -> Store) {
     let original = prepared(create);
     let cases = Kind::OF_SHARD.into_iter().flat_map(|kind| Harm::ALL.map(|harm| (kind, harm)));

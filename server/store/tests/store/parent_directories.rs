@@ -1,5 +1,5 @@
-//! The way to a store: a directory that a power cut takes out of the folder around it is lost with everything in it. A library that is
-//! loaded before the C library tells which folders were made durable.
+//! Tests that opening a store syncs every parent folder on its path. If a power cut lost a folder's directory entry,
+//! everything in it would be lost too. An `LD_PRELOAD` library reports which folders were synced.
 
 use std::{collections::BTreeSet, fs, path::Path};
 

@@ -1,4 +1,5 @@
-//! Parts of tests that run in a process of their own, to be killed or to die there: this binary again, in a role.
+//! Helpers that run part of a test in a child process, which can then be killed or crash. The child is this test
+//! binary, started again with a *role* that selects what it does.
 
 use std::{
     env, fs,
@@ -42,20 +43,20 @@ impl Drop for Guarded {
     }
 }
 
-/// Says a line to the test that started this process, past the test harness's own output.
+/// Prints a line for the parent test, separately from the test harness's own output.
 pub(crate) fn say(line: &str) {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{SAID}{line}").and_then(|()| out.flush()).expect("the parent listens");
 }
 
-/// What a child says, without what the test harness says. Ends when the child does.
+/// The lines that a child prints for its parent, without the test harness's output. Ends when the child exits.
 pub(crate) fn said(child: &mut Child) -> impl Iterator<Item = String> + use<> {
     let lines = BufReader::new(child.stdout.take().expect("its output is a pipe")).lines();
     // A line that a killed child did not finish is no line.
     lines.map_while(Result::ok).filter_map(|line| line.split_once(SAID).map(|(_, said)| said.to_owned()))
 }
 
-/// Reads what a child says up to the `count`th line that begins with `prefix`.
+/// Reads a child's output up to the `count`th line that begins with `prefix`.
 pub(crate) fn read_until(lines: &mut impl Iterator<Item = String>, count: usize, prefix: &str) -> Vec<String> {
     let (mut read, mut found) = (Vec::new(), 0);
     while found < count {

@@ -1,4 +1,4 @@
-//! What was written is read, also after the store was closed and opened again; against a model that is a map.
+//! Tests that reads return what was written, including after the store is reopened, using a plain map as the model.
 
 use std::collections::BTreeMap;
 

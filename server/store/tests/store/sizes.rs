@@ -1,11 +1,11 @@
-//! How much the records are is told from their number and the size of a few of them, for stores of none, few and many, of one size and of
-//! several.
+//! Tests for estimating the total size of the records from their count and a sample, in stores with no, few and many
+//! records, of similar and of mixed sizes.
 
 use store::{Store, StoreConfig};
 
 use crate::support::{Worker, config, is_stored, open, put};
 
-/// What a record has besides the value: its key, versions, checksum and key in the store.
+/// The bytes of a record besides its value: its key, versions, checksum and store key.
 const OVERHEAD: u64 = 200;
 
 fn fill(store: &Store, sizes: &[usize]) {

@@ -1,5 +1,5 @@
-//! What the store's tests share: a store in a temporary directory, a worker that waits for its answers, and parts of tests
-//! that run in a process of their own.
+//! Shared helpers for the store's tests: a store in a temporary directory, a worker that submits operations and waits
+//! for their results, and a check of the Merkle trees.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,7 +28,8 @@ pub(crate) const BITS: u8 = 6;
 pub(crate) const CLUSTER: u128 = 0xc1;
 pub(crate) const NODE: NodeId = NodeId(0x0d);
 
-/// The configuration of a test's store, allowed to found one. Temporary directories may lie on an overlay in a container.
+/// The configuration of a test store, which may be created if absent. In a container, temporary directories may be on
+/// an overlay file system.
 pub(crate) fn config(directory: &Path) -> StoreConfig {
     StoreConfig {
         initial_layout: Some(b"a layout".to_vec()),
@@ -100,7 +101,7 @@ pub(crate) fn read_of(key: &str) -> ReplicaRequest {
     ReplicaRequest { view: view_of(&store_key), store_key, action: ReplicaAction::Read }
 }
 
-/// The live values under a key, sorted; or what the store said instead.
+/// The live values under a key, sorted; or the store's other reply.
 pub(crate) fn values(store: &Store, key: &str) -> Result<Vec<Bytes>, Box<ReplicaReply>> {
     match store.snapshot().read(&read_of(key)) {
         ReplicaReply::Absent => Ok(Vec::new()),
@@ -181,7 +182,7 @@ impl<'s> Worker<'s> {
     }
 }
 
-/// Whether the hash trees say what the records say: the sums of all partitions, and of the parts of each.
+/// Asserts that the Merkle trees match the records: the sums of all partitions, and of the parts of each.
 pub(crate) fn trees_agree(store: &Store, context: &str) {
     for prefix in 0..1 << BITS {
         let (view, path) = (view_of_prefix(prefix), TreePath::of_partition(prefix, BITS));

@@ -1,4 +1,5 @@
-//! The store's part in reaping: sweeps find every dead record in bounded pages, and every hint is noted.
+//! Tests for the store's part in reaping (purging tombstones and expired values): sweeps must find every such record,
+//! in pages of bounded size, and the key of every hint must be recorded for the check that precedes a purge.
 
 use std::ops::Range;
 
@@ -18,7 +19,7 @@ use crate::{
 
 const EVERYTHING: View = View { prefix: 0, bits: 0, lo: 1, hi: 1 };
 
-/// After the time of the tests' writes.
+/// A time after all of the tests' writes.
 const NOW_MS: u64 = 10_000;
 
 fn dead_at(wall_ms: u64) -> Filter {

@@ -1,5 +1,5 @@
-//! Hash trees beside the records: they hold what the records say, after every kind of write and every kind of restart, and what is lost
-//! or damaged is found by comparing the two.
+//! Tests that the Merkle trees match the records after every kind of write and restart, and that comparing the two
+//! detects lost or corrupt records.
 
 use std::{
     collections::BTreeSet,
@@ -31,7 +31,7 @@ use crate::{
 
 use crate::harness::TEST_TIMEOUT;
 
-/// Scrubs of a store that is written to.
+/// The number of scrubs that must run concurrently with writes.
 const SCRUBS: usize = 5;
 
 fn name(number: u64) -> String {
@@ -74,7 +74,7 @@ fn scrub(store: &Store) -> ScrubStep {
     found
 }
 
-/// Waits until rows and trees say again what is there.
+/// Waits until the partition rows and trees match the records again.
 fn wait_sound(store: &Store) {
     let began = Instant::now();
     let is_corrected = || store.verify().partitions_inexact == 0;
@@ -333,7 +333,7 @@ fn a_scrub_of_a_store_that_is_written_to_finds_nothing_wrong() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(&config(directory.path()));
     fill(&mut Worker::new(&store), 0..2_000);
-    // How long it takes does not matter: they go on until so many scrubs have each seen writes.
+    // How long it takes does not matter: they go on until `SCRUBS` scrubs have each seen writes.
     let (written, is_over) = (AtomicUsize::new(0), AtomicBool::new(false));
     let mut steps = 0;
     thread::scope(|scope| {

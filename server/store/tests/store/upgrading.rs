@@ -1,5 +1,5 @@
-//! Directories that earlier versions have written (`tests/compat/directories`) are brought over whole, also by a process that is killed at any of
-//! its flushes, and on a full disk.
+//! Tests that data directories written by earlier releases (`tests/compat/directories`) are migrated completely, even
+//! if the process is killed at any of its flushes, or the disk is full.
 
 use std::{
     fs,
@@ -18,7 +18,7 @@ use crate::{
 
 const ARCHIVES: [&str; 3] = ["format-2", "format-3", "format-4"];
 
-/// Ends the process before the flush whose number is in a variable.
+/// C source of a preloaded library that ends the process before the flush whose number is in an environment variable.
 const KILLER: &str = r#"
 #define _GNU_SOURCE
 #include <dlfcn.h>

@@ -1,4 +1,4 @@
-//! What may happen to a store while a prefetch waits. A stalled pool stands in for a slow disk.
+//! Tests for what can happen to a store while a prefetch is pending. A stalled read pool simulates a slow disk.
 
 use std::{
     iter,
@@ -21,7 +21,7 @@ use crate::{
     wal::prefetch::{QUEUED_KEYS_MAX, WARM_AFTER_LOOKUPS},
 };
 
-/// A store with an empty record cache that takes itself for cold.
+/// A store with an empty record cache, which assumes that its reads will wait for the disk.
 fn cold() -> (Store, TempDir) {
     let directory = tempfile::tempdir().unwrap();
     put(&open(directory.path()), 0..100, 100);

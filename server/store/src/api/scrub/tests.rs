@@ -1,4 +1,4 @@
-//! A pass verifies every record once, whatever interrupts it.
+//! Tests that one pass of the incremental scrub verifies every record once, however it is interrupted.
 
 use std::{fs, ops::Range, panic, sync::Arc};
 

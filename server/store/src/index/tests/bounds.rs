@@ -1,4 +1,4 @@
-//! Indexes and rankings just past their limits.
+//! Tests for indexes and rankings just past their limits.
 
 use std::{sync::mpsc, time::Duration};
 

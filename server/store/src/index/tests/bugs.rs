@@ -1,4 +1,4 @@
-//! Each mistake that an index can make fails one of the ordinary tests.
+//! Enables each deliberate index bug in turn, and checks that one of the ordinary tests then fails.
 
 use std::panic;
 

@@ -1,4 +1,5 @@
-//! Damage that leaves the keys in order. The checks of pages find any other.
+//! Tests for corruption of index entries and records that leaves the keys in order. The page checks detect any other
+//! kind.
 
 use std::{ops::ControlFlow, sync::atomic::Ordering, time::Duration};
 

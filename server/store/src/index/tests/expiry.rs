@@ -1,4 +1,5 @@
-//! The expiry index: what sweeps find, and how much they read.
+//! Tests for the expiry index: which records a sweep (a search for tombstones and expired values) finds, and how much
+//! it reads.
 
 use std::{mem, ops::Range, sync::atomic::Ordering};
 

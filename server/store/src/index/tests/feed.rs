@@ -1,4 +1,5 @@
-//! The feed's logs, which share their table with the indexes: a reader gets every change or a gap.
+//! Tests for the change feed's logs, which share a table with the indexes. A reader must either receive every change or
+//! be notified of a gap.
 
 use std::panic;
 

@@ -1,4 +1,4 @@
-//! Builds, scrubs and lists that stop halfway.
+//! Tests for index builds, scrubs and listings that are interrupted halfway.
 
 use std::{fs, path::Path, sync::mpsc};
 

@@ -1,4 +1,4 @@
-//! Lists, scans and rankings through every kind of write.
+//! Randomized tests that check listings, scans and rankings against the records after every kind of write.
 
 use bytes::Bytes;
 use dynamo::{
@@ -17,7 +17,7 @@ use crate::{
     tests::{BITS, TEST_TIMEOUT, view},
 };
 
-/// Many are prefixes of others, or differ only around the cut.
+/// A random sort key. Many are prefixes of others, or differ only around the length at which the index truncates them.
 fn sort_key(random: &mut Random) -> Bytes {
     let mut key = vec![b'a'; *random.choose(&[0, CUT_BYTES - 3, CUT_BYTES - 1, 2 * CUT_BYTES])];
     key.extend((0..=random.below(5)).map(|_| *random.choose(&[0, b'a', u8::MAX])));

@@ -1,4 +1,4 @@
-//! Rankings: scores, expiry, wrong types and the memory limit.
+//! Tests for rankings (groups ordered by score): scores, expiry, values of the wrong type, and the memory limit.
 
 use bytes::Bytes;
 use dynamo::{

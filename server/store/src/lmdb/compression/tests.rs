@@ -1,4 +1,5 @@
-//! Compressed buckets in a whole store: what they save, and what compaction, damage and a lack of space do to them.
+//! Tests of compressed buckets in a whole store: the space saved, and the effects of compaction, corruption and a full
+//! disk.
 
 use std::{
     fs::{self, File},
@@ -53,7 +54,7 @@ use crate::{
 #[allow(dead_code, unreachable_pub, reason = "shared with the tests of other crates")]
 pub(crate) mod pages;
 
-/// A checkpoint takes a transaction for every two.
+/// The number of keys. In these tests, a checkpoint uses one transaction for every two.
 const KEYS: u64 = 60;
 
 /// Text that a dictionary shrinks far more than zstd alone.

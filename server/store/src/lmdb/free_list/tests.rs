@@ -1,4 +1,5 @@
-//! The free-list check costs what a transaction uses, follows LMDB exactly, and finds damage before it is used.
+//! Tests that the check of LMDB's free list reads only what a transaction can use, tracks LMDB's behavior exactly, and
+//! finds corruption before LMDB uses it.
 
 use std::{cell::Cell, ops::ControlFlow, os::unix::fs::FileExt, path::Path};
 

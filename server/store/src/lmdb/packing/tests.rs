@@ -1,4 +1,5 @@
-//! Records in blocks and beside them, compared with a plain map; how full blocks are; and what damage to one does.
+//! Tests for packing short records into page-sized blocks: the contents compared with a plain map, the fill factor, and
+//! the effect of a corrupt block.
 
 use std::{collections::BTreeMap, fs::File, ops::ControlFlow, os::unix::fs::FileExt, path::Path};
 

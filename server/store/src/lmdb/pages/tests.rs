@@ -1,4 +1,5 @@
-//! Walks compared with what LMDB holds, in sound, truncated and damaged files.
+//! Tests that scan tables with the validating page reader and compare the result with LMDB's, in intact, truncated and
+//! corrupt files.
 
 use std::{collections::BTreeMap, fs::File, ops::ControlFlow, os::unix::fs::FileExt};
 
@@ -90,7 +91,7 @@ fn a_flipped_bit_in_any_page_changes_nothing_is_noticed_or_is_in_a_value_or_key(
     let file = File::options().read(true).write(true).open(directory.path().join(DATA_FILE)).unwrap();
     let (mut noticed, mut random) = (0, Random::new(9));
     for _ in 0..600 {
-        // Half of them where a page says how it is arranged, which is a small part of it.
+        // Half of them where a page describes its layout, which is a small part of it.
         let page = 2 + random.below(environment.env.info().last_page_number as u64 - 2);
         let part = *random.choose(&[64, 4_096]);
         let at = page * 4_096 + random.below(part);

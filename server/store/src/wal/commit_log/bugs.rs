@@ -1,6 +1,6 @@
-//! Random schedules of writes, checkpoints, readers, failing flushes and power cuts, on a simulated disk under the
-//! journal. Whatever happens, readers find what was acknowledged last, and nothing that was not. Each mistake that the
-//! engine can make breaks this in one of the schedules.
+//! Randomized tests of the commit log, which mix writes, checkpoints, readers, failed flushes and power cuts, with the
+//! journal on a simulated disk. Readers must always find the last acknowledged writes, and nothing that was not
+//! acknowledged. Each deliberate bug in the engine must make one of the schedules fail.
 
 use std::{
     cell::RefCell,
@@ -45,7 +45,7 @@ const STEPS: usize = 60;
 const KEYS: u64 = 32;
 const MAP_BYTES: u64 = 16 << 20;
 
-/// Few records fill the journal, so that some groups find no space there.
+/// The journal is small, so that some groups of writes do not fit into it.
 const SETTINGS: Settings = Settings { identity: [7; 16], segment_bytes: 3 * 4_096, segments_max: 3 };
 
 type Model = BTreeMap<StoreKey, Bytes>;
@@ -62,9 +62,9 @@ struct Schedule<'d> {
     random: Random,
     /// What was acknowledged.
     model: Model,
-    /// The same with a group of which nobody was told whether it is stored.
+    /// The same, plus a group whose outcome was never reported.
     unsure: Option<Model>,
-    /// Makes every value another one.
+    /// A counter that makes every value unique.
     count: u64,
     cache_bytes: u64,
     /// Whether the values are records of a compressed bucket.
@@ -206,7 +206,7 @@ impl Schedule<'_> {
             self.model = after;
             return Ok(true);
         }
-        // Nobody was told of it. So it may be there after a start, whole; and if a reader has seen it, it must be.
+        // It was never acknowledged. So it may be there after a start, whole; and if a reader has seen it, it must be.
         let found = engine.found()?;
         if found == after {
             self.model = after;

@@ -1,5 +1,5 @@
-//! What is read over a journal, its overlays and the tables, compared with a plain map; and starts after power cuts,
-//! kills and damage.
+//! Tests for the commit log: reads through the overlays (memtables) and tables compared with a plain map, and recovery
+//! after power cuts, kills and corruption.
 
 use std::{
     collections::BTreeMap,

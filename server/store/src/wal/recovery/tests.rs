@@ -1,4 +1,5 @@
-//! Startup after a crash: with partial checkpoints, lowered limits and damage. Each mistake fails one of these tests.
+//! Tests for startup after a crash, with partial checkpoints, lowered limits and corruption. Each deliberate recovery
+//! bug must fail one of these tests.
 
 use std::{
     cell::Cell,
