@@ -5,7 +5,8 @@
 //!
 //! An owner forwards writes in two cases. If its disk is slow, it forwards them to an owner with a faster one. If the
 //! client chose it without knowing the ring (an *unrouted* write), it forwards them to the owners that precede it in
-//! the preference list. In both cases it coordinates the write itself if no such owner accepts it.
+//! the preference list. If no such owner accepts the write, it coordinates the write itself, except for an unrouted
+//! write to a strong key, which its client must retry.
 
 use alloc::boxed::Box;
 
