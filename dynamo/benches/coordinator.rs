@@ -1,5 +1,6 @@
-//! What one operation costs inside the coordinator, in nanoseconds of one core: the whole way through `step`, from the
-//! client's request to its reply, with the replicas' answers prepared beforehand. No I/O, no RPC, no store.
+//! Benchmarks the CPU time of one operation inside the coordinator, in nanoseconds on one core. It covers every call of
+//! `step` from the client's request to the reply. The replicas' responses are prepared beforehand, so there is no I/O,
+//! RPC or store.
 
 #[path = "../../bench/timing.rs"]
 #[allow(dead_code, unreachable_pub)]
@@ -21,7 +22,7 @@ use dynamo::{
     version::{Actor, Content, Dot, Object, Version, put::ReadContext},
 };
 
-/// Operations that are in flight together, as batches of a busy worker are.
+/// The number of operations in flight together, as in a batch of a busy worker.
 const BATCH: usize = 256;
 
 fn main() {
@@ -57,7 +58,7 @@ fn coordinator(nodes: u16) -> Coordinator {
     ))
 }
 
-/// Measures batches of operations: all requests, then the answers to whatever was asked, until all have replies.
+/// Measures batches of operations: submits all requests, then answers the coordinator's calls until all have replies.
 fn measure(name: &str, nodes: u16, action: impl Fn() -> Action, answer: impl Fn(&Effect, &mut Vec<(CallId, Answer)>)) {
     let (addresses, mut coordinator, mut batch) = (addresses(), coordinator(nodes), 0);
     let (mut effects, mut asked) = (Vec::new(), Vec::new());
@@ -160,8 +161,8 @@ fn put(name: &str, nodes: u16, bytes: usize) {
         seen_clock: 0,
         ttl_ms: 0,
     };
-    // With other owners, the early notice of a minted version starts the requests to them; with one owner it has no
-    // use.
+    // With several owners, the early notification of a new version starts the requests to them. With one owner it is
+    // unused.
     measure(name, nodes, action, |effect, asked| match effect {
         Effect::LocalWrite { call: Some(call), .. } if nodes == 1 => {
             asked.push((*call, Answer::Committed(minted.clone())))

@@ -1,11 +1,11 @@
-//! The acceptor of single-decree Paxos about the next layout: what an acceptor that layout e names promises and accepts
-//! for epoch e + 1 (`docs/concepts/protocol.md`, "Changing the ring").
+//! The Paxos acceptor for ring changes. Each layout (the assignment of partitions to nodes) names the acceptors that
+//! vote on the next one (`docs/concepts/protocol.md`, "Changing the ring").
 //!
-//! Each epoch is an instance of its own, voted on by the acceptors that the layout before names, so nothing is carried
-//! from one instance to the next and a node that learns of a decision drops what it held. The driver makes
-//! [`Acceptor::encode`] durable before a [`AcceptorReply::Promised`] or [`AcceptorReply::Accepted`] leaves the node: an
-//! acceptor that forgets what it promised votes twice. It decides nothing, and knows a decision only when the node
-//! received the layout ([`Acceptor::decided`]).
+//! Each layout version, or epoch, is a separate instance of single-decree Paxos. Nothing carries over between
+//! instances, so a node drops its state once it learns the decision. The caller must make [`Acceptor::encode`] durable
+//! before it sends [`AcceptorReply::Promised`] or [`AcceptorReply::Accepted`], because an acceptor that forgets a
+//! promise can vote twice. An acceptor learns of a decision only when its node receives the layout
+//! ([`Acceptor::decided`]).
 
 mod codec;
 
@@ -21,7 +21,7 @@ use crate::{
     layout::{Layout, codec::DecodeError, succession::SuccessionError},
 };
 
-/// One attempt to have a layout decided. Higher ballots overrule lower ones.
+/// Identifies one attempt to get a layout decided. Higher ballots preempt lower ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ballot {
     /// Counts attempts; 0 is no ballot.
@@ -31,7 +31,7 @@ pub struct Ballot {
 }
 
 impl Ballot {
-    /// Below every ballot of a proposer.
+    /// Lower than every ballot of a proposer.
     pub const NONE: Self = Self { round: 0, proposer: NodeId(0) };
 }
 
@@ -44,9 +44,9 @@ pub struct AcceptedLayout {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AcceptorReply {
-    /// To a prepare request: it will accept nothing below the ballot. With what it has accepted already.
+    /// Reply to a prepare request: the acceptor will accept no lower ballot. Includes any layout that it has accepted.
     Promised(Option<AcceptedLayout>),
-    /// To an accept request: the layout is accepted.
+    /// Reply to an accept request: the layout is accepted.
     Accepted,
     /// A higher ballot was promised.
     Refused(Ballot),
@@ -65,7 +65,7 @@ pub enum AcceptorError {
     NotAcceptor,
     /// The node lost its record of what it had promised, and votes again only about a later epoch.
     PromisesLost,
-    /// The proposed bytes are no valid layout.
+    /// The proposed bytes are not a valid layout.
     Bytes(DecodeError),
     /// The proposed layout may not follow the present one.
     Succession(SuccessionError),
@@ -77,7 +77,7 @@ pub struct Acceptor {
     epoch: u64,
     promised: Ballot,
     accepted: Option<AcceptedLayout>,
-    /// It may have promised something, and the record of it is damaged.
+    /// Whether it may have made a promise whose stored record is corrupt.
     is_forgetful: bool,
 }
 

@@ -1,12 +1,12 @@
-//! Who may do what: the users of a cluster with their rights, tokens and limits, and the limits of buckets.
+//! The access control table: a cluster's users with their rights, tokens and limits, and the limits of buckets.
 //!
-//! An [`AccessTable`] has a stamp for everything that is changed by itself, like [`crate::staging`]: each right and each
-//! token of a user, the limits of a user and of a bucket. Joining two tables keeps what is later of each. That is
-//! commutative, associative and idempotent: any node takes a change and passes it on, and all agree in the end, also when
-//! two nodes have changed one user without knowing of each other.
+//! An [`AccessTable`] is a CRDT, like the table in [`crate::staging`]. Everything that can change independently has its
+//! own timestamp: each right and token of a user, and the limits of each user and bucket. Joining two tables keeps the
+//! later version of each entry, which is commutative, associative and idempotent. So any node can accept a change and
+//! pass it on, and all nodes converge, even if two of them changed the same user concurrently.
 //!
 //! A merge grants no access that neither side granted (`docs/design/security.md`). In particular, a table without users
-//! restricts nothing only if it is new, or its last user was removed deliberately.
+//! allows unrestricted access only if it is new, or if its last user was removed deliberately.
 
 mod account;
 mod codec;
@@ -34,25 +34,27 @@ use crate::{
     upgrade::{ClusterVersion, Feature},
 };
 
-/// Most users and most limited buckets, deleted ones included.
+/// The maximum number of users, and of buckets with limits, including deleted ones.
 pub const ENTRIES_MAX: usize = 10_000;
 
-/// Most rights, and most tokens, of one user.
+/// The maximum number of rights, and of tokens, of one user.
 pub const PER_USER_MAX: usize = 256;
 
-/// Most rights in one owner's buckets that it can name for one user, revoked ones included: these stay in the table.
+/// The maximum number of rights that one bucket owner can grant to one user. Revoked rights count, because they stay in
+/// the table.
 pub const SHARED_MAX: usize = 32;
 
-/// Owners give a user no more rights once it has so many, so that operators still can.
+/// Bucket owners can't grant more rights to a user who has this many, which leaves space for grants by operators.
 pub const SHARED_PER_USER_MAX: usize = PER_USER_MAX - 64;
 
-/// Most buckets with properties that an owner can make: they are part of the layout, which every client fetches.
+/// The maximum number of buckets with properties that an owner can create. They are part of the layout, which every
+/// client fetches.
 pub const OWNED_BUCKETS_MAX: usize = 1_000;
 
-/// Layouts whose authors are remembered.
+/// The number of layouts whose authors are remembered.
 const COMMITS_MAX: usize = 1_000;
 
-/// The user that stands for callers who show neither a token nor a certificate.
+/// The user name of callers who present neither a token nor a certificate.
 pub const ANONYMOUS: &str = "anonymous";
 
 /// Stands in [`Right::buckets`] for the backup role, since [`Role`] can't gain variants. The right to read it includes
@@ -75,31 +77,31 @@ pub enum Role {
     Operator,
 }
 
-/// A role in one bucket, or in all whose names begin alike.
+/// A role in one bucket, or in all buckets with a name prefix.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Right {
     pub role: Role,
-    /// The name of a bucket, or the beginning of names and `*`.
+    /// A bucket name, or a prefix followed by `*`.
     pub buckets: String,
 }
 
-/// What is stored of a token. The token itself can't be found from it.
+/// The stored form of a token, from which the token itself can't be recovered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
     /// BLAKE3 of the token.
     pub hash: [u8; 32],
-    /// Until when it is accepted, in milliseconds since 1970; 0 for ever.
+    /// Its expiry, in milliseconds since 1970; 0 for never.
     pub expires_ms: u64,
 }
 
 /// What a user or a bucket may use of each node; 0 for no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
-    /// In a second.
+    /// Operations per second.
     pub operations: u32,
-    /// Written and read in a second.
+    /// Bytes written and read per second.
     pub bytes: u64,
-    /// What the records of a bucket may take, or those of all buckets that a user owns.
+    /// The maximum size of a bucket's records, or of those in all buckets that a user owns.
     pub stored_bytes: u64,
 }
 
@@ -114,7 +116,7 @@ pub struct User {
     pub is_token_only: bool,
 }
 
-/// A change of one user, of which nothing else is touched.
+/// A change to one user. Anything that it does not name stays as it is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserChange {
     pub name: String,
@@ -177,7 +179,7 @@ pub struct AccessTable {
 }
 
 impl Limits {
-    /// Whether they limit what is done in a second.
+    /// Whether they include a rate limit.
     pub fn has_rates(&self) -> bool {
         self.operations > 0 || self.bytes > 0
     }
@@ -205,7 +207,7 @@ impl Right {
 }
 
 impl Token {
-    /// By which people name it: the first eight hexadecimal digits of its hash.
+    /// The token's display name: the first eight hexadecimal digits of its hash.
     pub fn name(&self) -> String {
         self.hash[..4].iter().fold(String::new(), |name, byte| name + &alloc::format!("{byte:02x}"))
     }
@@ -238,7 +240,7 @@ impl User {
 
     /// Whether a token with this hash is accepted at a time.
     pub fn accepts(&self, hash: &[u8; 32], now_ms: u64) -> bool {
-        // Of hashes, so that the time it takes says nothing about a token.
+        // Compares hashes, so the timing reveals nothing about a token.
         self.tokens.iter().any(|token| token.hash == *hash && (token.expires_ms == 0 || now_ms < token.expires_ms))
     }
 
@@ -286,8 +288,8 @@ impl User {
 }
 
 impl UserChange {
-    /// Whether it only lets a user read or write, or no longer, as the owner of the buckets may. Who owns a bucket pays for it with its
-    /// limit, so only operators decide that, and all else.
+    /// Whether the change only grants or revokes read and write access, as a bucket's owner may. Owned buckets count
+    /// toward a user's limit, so ownership, like everything else, is left to operators.
     pub fn is_sharing(&self) -> bool {
         !self.is_removal
             && self.add_token.is_none()
@@ -308,8 +310,8 @@ impl UserChange {
         self.grant.iter().chain(&self.revoke)
     }
 
-    /// What is given and taken away, also if that changes nothing here: another node may know of an earlier change that this
-    /// one comes after.
+    /// The entries to grant and revoke, including those that change nothing here: another node may have an earlier
+    /// change that this one must override.
     fn entries(&self, user: Option<&User>) -> Result<BTreeMap<Grant, Option<u64>>, AccessError> {
         let right = |right: &Right| Grant::Right(right.clone());
         let mut entries: BTreeMap<Grant, Option<u64>> = self.revoke.iter().map(|one| (right(one), None)).collect();
@@ -454,7 +456,7 @@ impl AccessTable {
         Ok(())
     }
 
-    /// Says whether a user must show a token. Once this was called, only nodes with
+    /// Sets whether a user must present a token. After this call, only nodes with
     /// [`Feature::TokenOnlyUsers`](crate::upgrade::Feature::TokenOnlyUsers) can read the table.
     pub fn set_token_only(
         &mut self,
@@ -524,7 +526,7 @@ impl AccessTable {
         self.commits.get(&epoch_key(epoch))?.value.as_deref()
     }
 
-    /// Takes over what is later in another table.
+    /// Merges another table, keeping the later version of each entry.
     pub fn join(&mut self, other: &Self) {
         self.is_causal |= other.is_causal;
         self.opening = self.opening.max(other.opening);

@@ -1,11 +1,13 @@
 //! The autopilot: decides which ring change to commit without an operator, or why to wait.
 //!
-//! In each round the driver collects reports, calls [`Autopilot::decide`] and carries out the [`Decision`]. A decision to
-//! commit contains the plan that passed the guards, so nothing that is staged later can become part of it. There is no
-//! election: if two nodes lead at once, Paxos still decides one layout per epoch.
+//! In each round, the caller collects status reports from the nodes, calls [`Autopilot::decide`] and executes the
+//! [`Decision`]. A decision to commit contains the exact plan that passed the safety checks, so changes that are staged
+//! later can't become part of it. There is no leader election: if two nodes lead at once, Paxos still decides one
+//! layout per epoch.
 //!
-//! The autopilot never force-removes or locks out a node, because either can lose writes. It forgets a replaced node once
-//! that node has handed over its data, or the reaper or an operator has locked it out.
+//! The autopilot never force-removes a node or locks one out (rejects its data permanently), because either can lose
+//! writes. It forgets a replaced node once that node has handed over its data, or once tombstone reaping or an operator
+//! has locked it out.
 
 mod guards;
 mod requests;
@@ -152,7 +154,7 @@ pub fn leader(layout: &Layout, is_up: impl Fn(NodeId) -> bool) -> Option<&Member
     acceptors(layout).find(|member| is_up(member.id))
 }
 
-/// How many of so many nodes may be down without it being worth waiting for all of them: in a large ring, some always are.
+/// How many of `nodes` may be down without it being worth waiting for all of them. In a large ring, some always are.
 pub fn routinely_down(nodes: usize) -> usize {
     nodes * DEAD_PERCENT_MAX / 100
 }

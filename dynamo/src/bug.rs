@@ -1,13 +1,13 @@
-//! The bug bank: mistakes that stores of this kind have made, each behind a failpoint at the place where it would be
-//! made, so that the simulator can show that it catches every one. A check that cannot fail is worth nothing.
+//! The bug bank: known bugs of replicated stores, which tests can inject. Each is behind a failpoint at the place in
+//! the code where it would occur. The simulator turns them on one at a time, to show that its checks catch every one.
 //!
-//! Without the feature `bug-bank`, which only the simulator and tests turn on, every failpoint is the constant `false`
-//! and costs nothing. This crate's own unit tests have them always.
+//! Without the feature `bug-bank`, which only the simulator and tests enable, every failpoint is the constant `false`
+//! and costs nothing. The failpoints are always available in this crate's own unit tests.
 
-/// Defines the bugs, one line each: its name in code, what goes wrong.
+/// Defines the bugs. Each has a name, and a doc comment that describes what goes wrong.
 macro_rules! bugs {
     ($($(#[doc = $what:literal])+ $name:ident,)+) => {
-        /// A known mistake that can be switched on.
+        /// A known bug that can be switched on.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[repr(u16)]
         pub enum Bug {
@@ -20,35 +20,35 @@ macro_rules! bugs {
 }
 
 bugs! {
-    /// A replica goes on counting under its actor after it forgot a record.
+    /// A replica keeps creating versions under the same actor ID after it has lost a record.
     ReuseDotAfterForgetting,
-    /// An attempt is minted although its limit has passed.
+    /// An attempt of a write creates a version although its clock limit has passed.
     LateAttemptMinted,
-    /// A retry does not name its earlier attempts, so only clocks stop them, and nothing pins their twins.
+    /// A retry does not name its earlier attempts, so only clocks stop them, and nothing pins their duplicates.
     RetrySetsNoFence,
     /// A retry is remembered only as long as any overwritten operation.
     RetryNotPinned,
-    /// A retry that its replica recognizes sets no fence and no pin.
+    /// A retry that its replica recognizes sets no write fence and no pin.
     RecognizedRetrySetsNoFence,
-    /// A merge ignores the other side's fence.
+    /// A merge ignores the other side's write fence.
     FenceNotMerged,
-    /// A version's clock may be below the fence.
+    /// A version's clock may be below the write fence.
     ClockBelowFence,
     /// A delete without a context does not merge the record that it has read.
     DeleteDropsFence,
-    /// A write with a context does not take over the fence and pins that its read has seen.
+    /// A write with a context does not take over the write fence and pins that its read has seen.
     ContextSkipsGuard,
-    /// A record is reaped together with its fence.
+    /// A record is reaped together with its write fence.
     ReapForgetsFence,
     /// A tombstone is reaped without being demoted, so another owner's copy hides a write with a slow clock.
     ClockBelowReaped,
-    /// A merge drops every twin of an overwritten operation, even the newest version.
+    /// A merge drops every duplicate of an overwritten operation, even the newest version.
     DuplicatesCancelEachOther,
     /// A client accepts the acknowledgement of an attempt although it has sent another since.
     EarlierAttemptAcknowledged,
     /// A first owner that was away coordinates puts without reading from the other owners.
     ReturnedOwnerTrustsItself,
-    /// Another owner than the first coordinates puts without reading from the other owners.
+    /// An owner other than the first coordinates puts without reading from the other owners.
     StandInTrustsItself,
     /// A sync that began before a node fell behind counts as catching up.
     OldSyncCounts,
@@ -138,7 +138,7 @@ bugs! {
     RepairWithFirst,
     /// Replies given under another view count.
     CountOtherView,
-    /// A replica accepts a request whose view is below its fence.
+    /// A replica accepts a request whose view is below its view fence.
     AcceptOldView,
     /// A replica accepts a request whose sender does not know yet that configurations were retired.
     AcceptRetiredConfiguration,
@@ -146,7 +146,7 @@ bugs! {
     ViewWithoutBits,
     /// A partition is deleted although a configuration that this node belongs to may be active.
     EarlyDeletion,
-    /// A partition that was moved away and deleted leaves no row that says so.
+    /// A partition that was moved away and deleted leaves no metadata row that records this.
     MovedRowForgotten,
     /// An error of a replica is read as absence.
     ErrorReadAsAbsent,
@@ -190,19 +190,19 @@ bugs! {
     AcceptorForgets,
     /// An acceptor accepts what is below the ballot it promised.
     AcceptBelowPromise,
-    /// A new owner becomes complete without fencing the older configurations.
+    /// A new owner becomes complete without setting the view fence on the older configurations.
     NoFence,
     /// A new owner counts as complete after it has merged one of the older owners.
     FullWithOne,
     /// The older configurations are retired as soon as one of the new owners is complete.
     RetireOnOneFull,
-    /// A new owner merges the older ones first and fences them after it.
+    /// A new owner merges from the older owners first, and sets the view fence afterward.
     SyncBeforeFence,
     /// Owners that belong to every active configuration count as complete although the number of owners changes.
     RetireWithoutAllWhenNChanges,
     /// A node deletes a partition that it no longer owns without handing over what only it has.
     LeaverDeletesBeforeHandover,
-    /// A new owner counts as complete after its first copy, before it has fenced the older configurations.
+    /// A new owner counts as complete after its first copy, before it has set the view fence.
     CopyCountsAsFull,
     /// A majority is counted among the owners that were not force-removed alone, however many there were before.
     MajorityOfTheRest,
@@ -216,7 +216,8 @@ bugs! {
     QuorumLossCountsAsRetired,
     /// An owner counts as complete although it became so before force-removals took the majority of a configuration, and may lack what the remaining owners have.
     FullBeforeLoss,
-    /// An owner that belongs to every active configuration need not become complete although so many others were force-removed that it answers alone.
+    /// An owner that belongs to every active configuration need not become complete, although force-removals have left
+    /// it to answer alone.
     KeptCountsAlone,
     /// A read at the level `atomic` is answered although too few owners have what it returns.
     AtomicReadNotWrittenBack,
@@ -226,7 +227,7 @@ bugs! {
     AcceptBelowRegisterPromise,
     /// An acceptor of a register does not store what it promised.
     RegisterPromiseForgotten,
-    /// A retry of a register's write is carried out a second time.
+    /// A retry of a register's write is executed a second time.
     RegisterRetryAppliedTwice,
     /// A register is written although its value is not the one that the write was to replace.
     RegisterIgnoresContext,
@@ -294,7 +295,7 @@ bugs! {
     OlderSiblingNotLogged,
     /// A watch of strong keys continues although another region has decided them meanwhile.
     WatchIgnoresPromotion,
-    /// The cluster version rises although a member was not heard from.
+    /// The cluster version rises although a member has not reported its version.
     FinalizeSkipsAbsentNode,
     /// A node uses a cluster version before its data directory refuses older programs.
     EnableBeforeFormat,
@@ -333,9 +334,9 @@ bugs! {
     AuditWithoutFence,
     /// A node raises its mark before its running work has ended.
     MarkBeforeDrain,
-    /// An audit notes only the hints that exist at its fence.
+    /// An audit notes only the hints that exist when it sets the audit fence.
     OnlyPresentHintsNoted,
-    /// An audit confirms its records after it has looked for older copies.
+    /// An audit confirms its records after it has checked for older copies.
     ConfirmAfterFence,
     /// An audit continues although the layout has changed.
     AuditSpansEpochs,
@@ -371,7 +372,7 @@ bugs! {
     LaneContinuesAfterRetry,
     /// Marks are evicted before they have cancelled their pending retries.
     MarksEvictedBeforeSettling,
-    /// Of two pending twins, each writer keeps its own.
+    /// Of two pending duplicates, each writer keeps its own.
     PendingDuplicatesDropEachOther,
     /// An update is sent to peers before its local commit.
     UpdateSentBeforeCommit,
@@ -383,7 +384,7 @@ bugs! {
     HandoverKeepsWriter,
     /// A writer that finds none of its dots in a state goes on as if it had written none.
     WriterNotReborn,
-    /// A removed share returns when its writer adds to it before it hears of the removal.
+    /// A removed share returns when its writer adds to it before it learns of the removal.
     RemovedShareReturns,
     /// A removal forgets a pending retry, so that a late attempt of it counts again.
     RemovedRetryForgotten,
@@ -545,7 +546,7 @@ bugs! {
     ServesNewerEpoch,
     /// A clearance omits the hints and partitions that the node has outside its custody.
     ClearedWithStrays,
-    /// A fence admits the calls that an absent node sent before it was cleared.
+    /// An audit fence admits the calls that an absent node sent before it was cleared.
     ClearedWithoutNumber,
     /// A leader relies on clearances from a later epoch than its own.
     LeaderBehindClearance,
@@ -553,7 +554,7 @@ bugs! {
     LeaderBehindAcceptors,
     /// A node's mark starts again from zero after a restart.
     MarkNotStored,
-    /// A fence admits calls of an absent node that the previous fence refused.
+    /// An audit fence admits calls of an absent node that the previous one refused.
     FenceLowered,
     /// A put that gave up catching up ignores the sibling that an owner then reports.
     AbandonedCatchUpCounts,
@@ -565,7 +566,7 @@ bugs! {
     WatchNeedsFinishedLog,
     /// A retry that finds its write overwritten dooms its other attempts, although no later write has replaced them.
     PinSpentBelowFence,
-    /// An audit releases the pin that keeps a value from being dropped as a twin.
+    /// An audit releases the pin that keeps a value from being dropped as a duplicate.
     NeededPinReleased,
     /// A scan or a list counts an owner that was force-removed.
     RangeReadCountsForceRemoved,
@@ -575,7 +576,7 @@ bugs! {
     HintedSiblingNotLogged,
     /// A sweep does not report that it has left hidden records or pins for the next audit.
     SweepForgetsUnlisted,
-    /// A write spends every pin below the fence that it has read.
+    /// A write spends every pin below the write fence that it has read.
     UnreadPinSpent,
     /// A retry gives way to an overwrite that only looks later, because a clock was once fast.
     RaisedClockRemovesDuplicate,
@@ -660,7 +661,7 @@ mod bank {
     use super::Bug;
 
     std::thread_local! {
-        /// Of each thread, because unit tests run beside each other.
+        /// Thread-local, because unit tests run in parallel.
         static ON: Cell<Option<Bug>> = const { Cell::new(None) };
     }
 

@@ -1,12 +1,12 @@
-//! Cluster time: the median of a node's system clock and those of its peers, so that one wrong clock decides no expiry
-//! (`docs/design/clocks.md`). This is no replacement for NTP: a system clock near the median is used as it is.
+//! Cluster time: the median of a node's system clock and those of its peers, so that a single wrong clock can't make
+//! values expire (`docs/design/clocks.md`). It does not replace NTP: a system clock near the median is used as it is.
 //!
-//! A clock is represented by its *origin*, the time that it implies for tick 0. Samples are thus carried forward by the
-//! monotonic clock, and a step of the system clock does not move them. Peers report their system clocks, never corrected
-//! times: those would feed back, and the cluster would ignore NTP forever.
+//! A clock is represented by its *origin*: the time that it implies for tick 0 of this node's monotonic clock. Samples
+//! therefore advance with the monotonic clock, and a step of the system clock does not move them. Peers report their
+//! system clocks, never corrected times: those would create a feedback loop, and the cluster would ignore NTP forever.
 //!
-//! Three cases remain exposed: a ring of one or two nodes, a node that has not reached two peers since it started, and a
-//! resumed virtual machine, whose monotonic clock has stopped too, until it notices.
+//! Three cases remain unprotected: a ring of one or two nodes, a node that has not reached two peers since it started,
+//! and a resumed virtual machine, whose monotonic clock was also stopped, until it detects the pause.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -45,7 +45,7 @@ pub struct Reading {
     pub system_ms: u64,
 }
 
-/// Converts readings to cluster time. Threads can copy it, and so tell the time without a lock.
+/// Converts readings to cluster time. Threads can copy it, and so read the time without a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeBase {
     /// The origin of the median.
@@ -179,7 +179,7 @@ impl ClusterTime {
         self.take_median();
     }
 
-    /// Notices a jump of the system clock. Only peers can tell a wrong step from the end of a suspension.
+    /// Detects a jump of the system clock. Only peers can distinguish a wrong step from the end of a suspension.
     pub fn observe(&mut self, now: Reading) {
         if now.has_jumped(mem::replace(&mut self.system_origin, now.origin())) {
             self.doubted_since = None;

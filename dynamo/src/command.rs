@@ -1,4 +1,9 @@
-//! What a node executes: one attempt of an operation (`docs/concepts/protocol.md`, "Late attempts").
+//! Commands: one attempt of a client operation, as a node executes it. Also the caller's retry logic, which keeps a
+//! delayed attempt from undoing later writes (`docs/concepts/protocol.md`, "Late attempts").
+//!
+//! Each attempt of a write has a *limit*: the highest clock (write timestamp) that its version may get. A retry raises
+//! the record's *write fence*, the lower bound for new clocks, above the limits of its earlier attempts, so replicas
+//! refuse those.
 
 use core::{
     ops::Deref,
@@ -13,11 +18,12 @@ use crate::{
 };
 
 /// How long an attempt may take to reach its coordinator's replica, not counting known delays. With less, clocks that
-/// are ahead by an accepted amount would cause refusals. With more, fences would lie further in the future.
+/// are ahead by an accepted amount would cause refusals. With more, write fences would lie further in the future.
 pub const MARGIN_MS: u64 = hlc::AHEAD_MS_MAX;
 
-/// How far a limit exceeds a fence that is in the future, in ticks of the clock's counter: room for other writes of the
-/// key. The limit may become the next fence, so with milliseconds, quick failures would outrun the wall clock.
+/// How far a limit exceeds a write fence that is in the future, in ticks of the clock's counter. This leaves space for
+/// other writes of the key. The limit may become the next write fence, so with milliseconds, quick failures would
+/// outrun the wall clock.
 const SLACK: u64 = 256;
 
 /// Margins stop doubling at about a minute, the longest that a node works on an operation.
@@ -48,14 +54,14 @@ pub struct Attempt {
 }
 
 /// Chooses the limits of one write. Only the caller that waits for the write may do that: a late attempt has no such
-/// caller, and so can't get past a fence.
+/// caller, and so can't get past a write fence.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Attempts {
     last: Attempt,
     last_sent_ms: u64,
     refusal: Option<StaleStamp>,
     refusals: u8,
-    /// Refusals because of the time, not because of a fence.
+    /// Refusals because of the time, not because of a write fence.
     delays: u8,
     /// The widest margin of its attempts.
     margin_ms: u64,
@@ -65,8 +71,8 @@ pub struct Attempts {
 #[derive(Debug, Default)]
 pub struct SeenClocks {
     lww: AtomicU64,
-    /// In other buckets a retry does not wait for its fence, so this can be in the future. In an `lww` bucket, such a
-    /// clock would beat the later writes of other callers.
+    /// In other buckets a retry does not wait for its write fence, so this can be in the future. In an `lww` bucket,
+    /// such a clock would beat the later writes of other callers.
     other: AtomicU64,
 }
 
@@ -183,9 +189,9 @@ pub fn margin_reduction_ms(operation: &Operation, layout: &Layout, left_ms: u64)
 
 fn retry_must_wait(operation: &Operation, layout: &Layout) -> bool {
     match operation.action {
-        // Its clock is above its fence, and a clock in the future would beat later writes.
+        // Its clock is above its write fence, and a clock in the future would beat later writes.
         Action::Put { .. } | Action::Delete { .. } => is_lww(&operation.address, layout),
-        // It stores no fence, so only time keeps its earlier attempts from extending a later value.
+        // It stores no write fence, so only time keeps its earlier attempts from extending a later value.
         Action::Touch { .. } => true,
         Action::Get { .. } | Action::PutIfAbsent { .. } | Action::Increment { .. } | Action::Update { .. } => false,
     }

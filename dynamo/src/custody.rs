@@ -1,12 +1,14 @@
-//! Custodians: the nodes that may hold a partition's records, so that reaping need not wait for any other node. They are
-//! its owners and its first fallbacks, chosen from the layout alone.
+//! Limits which nodes may hold a partition's records, so that purging its tombstones need not wait for any other node.
+//! These nodes are the partition's *custodians*: its owners and its first few fallbacks, computed from the layout
+//! alone.
 //!
-//! Only a custodian keeps a hint or coordinates as a fallback. An owner under an older configuration needs no check:
-//! audits see its partition until that is handed over, and what it sends later carries a view that the owners refuse.
+//! Only a custodian stores a hint or coordinates as a fallback. A former owner needs no such check. *Audits*, the
+//! cluster-wide checks that precede a purge, see its copy until it is handed over, and the owners reject anything that
+//! it sends later, because those requests assume an outdated set of owners.
 //!
-//! The setting changes in two phases, because an absent node may learn of a change before an audit does. A node that
-//! stores the requested value stops relying on custodians in audits. Requests follow the value only once an owner of
-//! every partition has stored it.
+//! The number of fallbacks is a setting that changes in two phases, because an absent node may learn of a change before
+//! an audit does. First, a node that stores the requested value stops relying on custodians in audits. Requests use the
+//! new value only once an owner of every partition has stored it.
 
 use alloc::{string::ToString, vec::Vec};
 
@@ -26,7 +28,7 @@ pub const SETTING_FALLBACKS: &str = "ring.fallbacks";
 /// A copy of that entry once it is in effect.
 const SETTING_ENFORCED: &str = "ring.fallbacks.enforced";
 
-/// As many as one operation tries, so this is also the maximum.
+/// The number of fallbacks that one operation tries, so this is also the maximum.
 pub const FALLBACKS_DEFAULT: u8 = FALLBACKS_MAX as u8;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -122,8 +124,8 @@ impl Custody {
         layout.fallbacks(partition, fits).take(count)
     }
 
-    /// Fails unless this node has been a custodian ever since a peer sent a hint. Otherwise an audit may have gone on
-    /// without this node, and so without a fence here, while the hint was in flight.
+    /// Fails unless this node has been a custodian ever since a peer sent a hint. Otherwise an audit may have continued
+    /// without this node, and so without an audit fence here, while the hint was in flight.
     pub fn check_hint(
         self,
         ring: &Ring,

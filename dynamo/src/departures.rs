@@ -1,14 +1,16 @@
-//! Nodes that no other node needs any more although the layout still lists them (paper, section 4.8.1).
+//! Tracks nodes that have left or were replaced, but that the layout still lists (paper, section 4.8.1).
 //!
-//! A node that leaves is [`MemberState::Leaving`] until the next change of the ring, and is switched off long before.
-//! By then it can't be asked whether it had handed over everything. So it announces that while it runs, and the others
-//! store it. A node that was replaced announces nothing, because it is dead: that it does not come back is the
-//! operator's word. If it comes back all the same, it hands over what only it has, until something was removed for good
-//! that it may still have: from then on its records are rejected, or deleted data would return. In a ring with
-//! custodians, that happens partition by partition ([`lock_out`]).
+//! A decommissioned node stays [`MemberState::Leaving`] until the next ring change, and is usually shut down long
+//! before. By then it can't be asked whether it has handed over all its data. So it announces that while it still runs,
+//! and the other nodes store the announcement.
 //!
-//! Nodes join their sets when they have the same layout. Nothing here decides about a quorum: whether a configuration
-//! is retired is the business of [`crate::rebalance`].
+//! A replaced node is dead and announces nothing; only the operator asserts that it will not return. If it does return,
+//! it hands over any data that only it has. That ends once something that it may still hold has been purged: from then
+//! on its records are rejected, or deleted data would come back. In a ring that limits which nodes may hold a partition
+//! ([`crate::custody`]), this happens one partition at a time ([`lock_out`]).
+//!
+//! Nodes merge their sets of departures when they have the same layout. Departures do not affect quorums:
+//! [`crate::rebalance`] decides when former owners stop counting.
 
 pub mod lock_out;
 
@@ -20,13 +22,13 @@ use crate::{
     layout::{Layout, MemberState, NODES_MAX},
 };
 
-/// Bytes of an entry: the node, and how it departed.
+/// The size of an encoded entry: the node, and how it departed.
 const ENTRY_BYTES: usize = 17;
 
-/// Longest encoded set: every node of the largest ring.
+/// The maximum size of an encoded set, which lists every node of the largest ring.
 pub const DEPARTURES_BYTES_MAX: usize = 8 + ENTRY_BYTES * NODES_MAX;
 
-/// How a node departed. Of two reports the later in this order counts.
+/// How a node departed. If two reports differ, the later variant wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Departure {
     /// Another node replaced it. It has not announced that it handed over everything, and may still do so.

@@ -1,11 +1,11 @@
-//! Sync of one partition with one other owner: anti-entropy over Merkle trees (paper, section 4.7).
+//! Anti-entropy repair: syncs one partition with one other owner by comparing Merkle trees (paper, section 4.7).
 //!
-//! The sums of both sides are compared from the partition downwards: its sum, the sums of its 256 child ranges, those
-//! of each child range that differs, and, at a leaf, its keys with their digests. So a partition
-//! in sync costs one sum, and a difference costs one path down. Differences are checked again a moment later, because a
-//! write may have been in progress. Then records that the other side has are read from it and merged here, and records
-//! that it lacks are sent to it and merged there. Nothing is ever overwritten or deleted: a key that only one side has
-//! was not deleted on the other, or the other would have its tombstone.
+//! The trees' hashes, called *sums*, are compared from the top down: first the partition's, then those of its 256 child
+//! ranges, then those below each child that differs, and, at a leaf, the keys with their digests. So a partition in
+//! sync costs one sum, and a difference costs one path down the tree. Differences are checked again a moment later,
+//! because a write may have been in flight. Then the peer's records are read and merged here, and the records that it
+//! lacks are sent to it and merged there. Nothing is ever overwritten or deleted: a key that only one side has was not
+//! deleted on the other, or the other would have its tombstone.
 //!
 //! A range that mostly differs is streamed first ([`Exchange::streaming`]), and then compared again.
 //!
@@ -39,14 +39,14 @@ use transfer::{Difference, Transfer};
 /// The value of [`Exchange::uncovered`] at the start.
 pub(crate) const WHOLE_PARTITION: u64 = 1 << 24;
 
-/// Most ranges compared in one round.
+/// The maximum number of ranges compared in one round.
 const RANGES_PER_ROUND: usize = 64;
 
 /// A round lists this many keys for each record of its [`RoundSize`].
 const KEYS_PER_RECORD: usize = 4;
 
-/// After so many differing keys, these are checked and merged before more are looked for, which bounds the memory of an
-/// exchange.
+/// After this many differing keys, they are checked and merged before the comparison continues. This bounds the memory
+/// of an exchange.
 const DIFFERING_MAX: usize = 1024;
 
 /// A sync of one partition with one other owner.

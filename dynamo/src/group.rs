@@ -1,8 +1,9 @@
-//! Ordered groups: the items of a group lie side by side in one partition.
+//! Listing of groups. Like a Cassandra partition, a group is a set of *items* that are stored together and listed in
+//! the order of their sort keys.
 //!
-//! Each owner that is asked makes a [`Selection`] from its records or its index, and one of them adds what a get of each
-//! item would return. The client combines their lists in a [`Merge`], and reads only the items on which they disagree.
-//! [`crate::range_read`] chooses the owners.
+//! Each owner that is asked builds a [`Selection`] from its records or its index, and one of them adds what a get of
+//! each item would return. The client combines their lists in a [`Merge`], and reads only the items on which they
+//! disagree. [`crate::range_read`] chooses the owners.
 
 pub mod ranking;
 pub mod score;
@@ -21,7 +22,7 @@ use crate::{
     record::{self, Summary},
 };
 
-/// Most items of a page: with the longest keys they take 1 MiB.
+/// The maximum number of items in a page. With the longest keys, they take 1 MiB.
 pub const PAGE_ITEMS_MAX: usize = 1_000;
 
 /// A request for the first items of a range of sort keys.
@@ -41,7 +42,7 @@ pub struct Query {
     /// `start` is then ignored.
     pub by_score: bool,
     pub detail: Detail,
-    /// Asks to [`skip`] up to so many items instead of listing any. Nodes before 0.4.0 ignore it.
+    /// Asks to [`skip`] at most this many items instead of listing any. Nodes before 0.4.0 ignore it.
     pub skip: usize,
 }
 
@@ -309,7 +310,7 @@ impl Merge {
 }
 
 impl Merged {
-    /// The sort key for [`Query::resume_after`], once the read has found so many of the items; `None` at the end of the
+    /// The sort key for [`Query::resume_after`], once the read has found `found` of the items; `None` at the end of the
     /// range. It does not depend on which were found: a page of deleted items is empty, but not the last.
     pub fn next(&self, found: usize) -> Option<Bytes> {
         self.last.clone().filter(|_| found > 0 || !bug::is_on(Bug::EmptyPageEndsList))

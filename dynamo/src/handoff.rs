@@ -1,9 +1,9 @@
 //! Hinted handoff (paper, section 4.6): delivers the hints that this node has for one owner.
 //!
-//! Hints are sent to their target page by page. A hint that is durable there is deleted here, if it is still the same
-//! object. If the target no longer owns a hint's partition, every present owner must have acknowledged the hint,
-//! because it may be the only copy. Delivery stops when the target fails, without loss: the next delivery finds the
-//! remaining hints. Hints never expire.
+//! Hints are sent to their target page by page. Once a hint is durable there, it is deleted here, unless it has changed
+//! in the meantime. If the target no longer owns a hint's partition, every current owner must acknowledge the hint,
+//! because it may be the only copy. Delivery stops when the target fails. Nothing is lost, because the next delivery
+//! finds the remaining hints. Hints never expire.
 
 use alloc::vec::Vec;
 use core::mem;

@@ -1,14 +1,16 @@
-//! When clients and coordinators hedge a read, and how often (`docs/concepts/protocol.md`, "Silent nodes").
+//! The policy for hedged reads (speculative retry): when clients and coordinators send an extra request because a node
+//! is slow, and how often (`docs/concepts/protocol.md`, "Silent nodes"). A node is *silent* while its response is
+//! overdue.
 //!
-//! A hedge is an additional request. When all nodes are slow because all are overloaded, hedges would make them slower
-//! still. So reads earn them, one for every twenty.
+//! When all nodes are slow because all are overloaded, hedges would make them slower still. So hedges have a budget,
+//! which grows by one for every twenty reads.
 
 use crate::tick::Tick;
 
-/// No shorter silence counts: schedulers delay healthy processes this long.
+/// The minimum wait before a node counts as silent. Schedulers can delay healthy processes this long.
 const SILENCE_MS_MIN: u64 = 5;
 
-/// Nor does less than this fraction of the timeout, so a patient caller also hedges later.
+/// The wait is also at least the timeout divided by this, so a caller with a long timeout hedges later.
 const TIMEOUT_DIVISOR: u64 = 100;
 
 /// Writes avoid a node only after it has been silent this long, so that the node itself can notice the stall.
@@ -17,8 +19,8 @@ pub const WRITE_SILENCE_MS: u64 = 50;
 /// Reads that earn one hedge: extra requests are at most 5 % in the long run.
 const READS_PER_HEDGE: u32 = 20;
 
-/// Most hedges that can be saved up: what two full batches need when a node stops and its circuit breaker has not
-/// opened yet.
+/// The maximum number of hedges that can be saved up: enough for two full batches when a node stops and its circuit
+/// breaker has not opened yet.
 const SAVED_MAX: u32 = 512;
 
 /// The hedges that reads have earned and not spent.

@@ -1,10 +1,10 @@
-//! Hybrid logical clocks: one number that is the wall time where clocks agree, and still grows along every chain of
-//! writes where they do not. They order *concurrent* versions in buckets where the last writer wins, and serve expiry.
-//! No rule may depend on them for safety.
+//! Hybrid logical clocks: timestamps that equal the wall time where system clocks agree, and still increase along every
+//! chain of causally related writes where they do not. They order *concurrent* versions in last-writer-wins buckets,
+//! and are used for expiry. No rule may depend on them for safety.
 //!
-//! There is no clock state: a new clock is derived from the wall time and from the clocks in the object that is being
-//! written. So a wrong clock can't spread from key to key inside a node, and the highest clock that a client has seen,
-//! which it carries from key to key, is used only within [`AHEAD_MS_MAX`].
+//! A node keeps no clock state: a new timestamp is derived from the wall time and from the timestamps in the object
+//! that is being written. So a wrong timestamp can't spread from key to key inside a node. A client does carry the
+//! highest timestamp that it has seen from key to key, but that is used only within [`AHEAD_MS_MAX`] of the wall time.
 
 /// How far ahead of the wall time a clock may be for new clocks to be derived from it. Clocks kept by NTP differ by
 /// milliseconds; a node whose clock is half a second off needs attention.

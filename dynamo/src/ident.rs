@@ -14,10 +14,10 @@ use core::fmt;
 use bytes::Bytes;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_128};
 
-/// Longest key in bytes. A longer "key" is data and belongs in the value.
+/// The maximum length of a key in bytes. Anything longer is data, and belongs in the value.
 pub const KEY_BYTES_MAX: usize = 1024;
 
-/// Longest bucket name in bytes: enough for a dotted path of names, short enough to sit in every record.
+/// The maximum length of a bucket name in bytes: enough for a dotted path, and short enough to store in every record.
 pub const BUCKET_BYTES_MAX: usize = 64;
 
 /// The bucket used when an application names none.
@@ -229,7 +229,7 @@ pub fn check_names(bucket: &[u8], key: &[u8]) -> Result<(), NameError> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NameError {
     Bucket,
-    /// The bucket's name leaves no room for the mark of items.
+    /// The bucket's name is too long to append the suffix for items.
     BucketWithGroups,
     Group,
     EmptyKey,
@@ -360,7 +360,7 @@ impl fmt::Debug for OpId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteId {
     pub clock: u64,
-    /// Tells it from concurrent writes with the same clock.
+    /// Distinguishes it from concurrent writes with the same clock.
     pub hash: u64,
 }
 
@@ -369,7 +369,7 @@ pub struct WriteId {
 pub struct OpTag(core::num::NonZeroU64);
 
 impl OpTag {
-    /// What a saved watch log has room for.
+    /// The number of bits that a saved watch log has space for.
     pub(crate) const BITS: u32 = 43;
 
     pub fn of(op_id: OpId) -> Option<Self> {

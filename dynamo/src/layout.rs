@@ -1,9 +1,10 @@
-//! The layout (paper, section 4.2 and strategy 3 of 6.2): which nodes own which partition, as plain data with an epoch.
-//! A layout is planned once, checked by every node and client that receives it, and never recomputed by clients.
+//! The layout: a versioned table of which nodes own which partition (paper, section 4.2 and strategy 3 of 6.2). Its
+//! version number is the *epoch*, and each partition has N *slots*, one for each owner. A layout is planned once,
+//! validated by every node and client that receives it, and never recomputed by clients.
 //!
-//! This file says what a layout *is* and how it is read; beneath it are the rules it must keep ([`check`]), its bytes
-//! ([`codec`]), the pages it travels in ([`pages`]), its difference to an earlier one ([`delta`]) and the fallbacks of
-//! an owner that is unreachable ([`fallbacks`]). How a good layout is found is [`crate::planner`]'s business.
+//! This file defines the data and its accessors. Submodules have the validation ([`check`]), the encoding ([`codec`]),
+//! the pages in which it is transferred ([`pages`]), the difference from an earlier layout ([`delta`]) and the
+//! fallbacks for an unreachable owner ([`fallbacks`]). [`crate::planner`] computes new layouts.
 
 pub mod check;
 pub mod codec;
@@ -23,17 +24,17 @@ use crate::{
 };
 use spans::Spans;
 
-/// Most nodes of one layout: a slot is a `u16`, and the last value marks an empty slot.
+/// The maximum number of nodes in a layout. A slot is a `u16`, and the last value marks an empty slot.
 pub const NODES_MAX: usize = 65_535;
 
-/// Most replicas of a partition. More copies than seven buy no durability that other failures do not eat up.
+/// The maximum replication factor. Beyond seven copies, other failures outweigh any gain in durability.
 pub const REPLICAS_MAX: u8 = 7;
 
-/// Most bits of a partition number: 2^20 partitions give each of 50,000 nodes some 60 slots at N = 3, enough for an
-/// even load.
+/// The maximum number of bits in a partition number. 2^20 partitions give each of 50,000 nodes about 60 slots at N = 3,
+/// enough for an even load.
 pub const PARTITION_BITS_MAX: u8 = 20;
 
-/// Most buckets of a cluster: their properties travel with the layout to every client.
+/// The maximum number of buckets in a cluster. Their properties are sent to every client with the layout.
 pub const BUCKETS_MAX: usize = 10_000;
 
 /// A slot without an owner: there are fewer active nodes than replicas.
@@ -128,9 +129,9 @@ pub struct BucketProperties {
     pub conflict_rule: ConflictRule,
 }
 
-/// What a request works under: the configurations of a partition that are active, as a sender assumes or a replica
-/// knows them, which are all from epoch `lo` to epoch `hi`. The number of prefix bits belongs to it, so that after the
-/// number of partitions doubled a view of a partition can't be taken for one of its halves.
+/// The sets of owners (configurations) of a partition that are active, as a sender assumes them or a replica knows
+/// them: all from epoch `lo` to epoch `hi`. Every request is executed under a view. It includes the number of prefix
+/// bits, so that after a split a partition's view can't be mistaken for that of one of its halves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct View {
     /// The partition: the first `bits` bits of the identifiers in it.
@@ -144,8 +145,8 @@ pub struct View {
 }
 
 impl View {
-    /// The first key of the partition, whether or not there is such a record: it tells which shard has the partition's
-    /// row.
+    /// The first key of the partition, whether or not there is such a record. It determines which shard has the
+    /// partition's metadata row.
     pub fn first_key(&self) -> StoreKey {
         let mut key = StoreKey([0; 32]);
         let aligned = self.prefix.checked_shl(32 - u32::from(self.bits.min(32))).unwrap_or(0);

@@ -49,9 +49,9 @@
 //!
 //! # Purity
 //!
-//! Nothing in this crate performs I/O, reads a clock, or draws entropy. The caller, or *driver*, passes in the time as a
-//! [`tick::Tick`] and randomness as arguments, and executes the *effects* that a state machine returns. The server, the
-//! client, the simulator and the tests drive the same machines.
+//! Nothing in this crate performs I/O, reads a clock, or draws entropy. The caller, or *driver*, passes in the time as
+//! a [`tick::Tick`] and randomness as arguments, and executes the *effects* that a state machine returns. The server,
+//! the client, the simulator and the tests drive the same machines.
 //!
 //! # Layering
 //!

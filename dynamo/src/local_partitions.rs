@@ -1,8 +1,9 @@
-//! The partitions of one node, as its background maintenance knows them: the rows that the store reported, and newer
-//! views that peers reported. A request to a peer about a partition takes its view from here, not from a layout alone,
-//! which knows nothing of fences.
+//! The state of this node's partitions, as background maintenance sees it. It combines the store's metadata *row* for
+//! each partition with any newer *view* that peers have reported. A view identifies the sets of owners that are active
+//! for a partition. Requests to peers take their view from here, because a layout alone does not show how far a move
+//! has progressed.
 //!
-//! It decides nothing: the next step of a partition that moves is [`crate::rebalance`]'s business.
+//! This module makes no decisions: [`crate::rebalance`] chooses the next step for a moving partition.
 
 use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 
@@ -23,7 +24,7 @@ pub struct LocalPartitions {
     reported_views: BTreeMap<u32, View>,
 }
 
-/// A layout is missing that is needed to go on.
+/// A layout that is needed to continue is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MissingLayout {
     pub epoch: u64,

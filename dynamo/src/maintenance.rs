@@ -1,15 +1,14 @@
-//! The scheduler of a node's background maintenance (paper, sections 4.6 and 4.7). It decides when a partition is
-//! synced with which peer ([`crate::exchange`]), when hints are delivered to which node ([`crate::handoff`]), when an
-//! unreadable record is rebuilt ([`crate::rebuild`]), and when the next step of a partition that moves is taken
-//! ([`crate::rebalance`]).
+//! The scheduler of a node's background maintenance (paper, sections 4.6 and 4.7). It decides when to sync a partition
+//! with which peer ([`crate::exchange`]), when to deliver hints ([`crate::handoff`]), when to rebuild a corrupt record
+//! ([`crate::rebuild`]), and when to take the next step in moving a partition ([`crate::rebalance`]).
 //!
-//! It is a state machine like the coordinator: [`MaintenanceScheduler::step`] takes one input and appends effects,
-//! [`MaintenanceScheduler::next_deadline`] says when it has to be called again. It keeps no clock and draws no randomness of its
-//! own. The number of tasks that run at once is limited, and they pause between rounds as the [`RateLimiter`] of
-//! this node or of a peer requires: background work yields to clients, but never stops.
+//! It is a state machine like the coordinator: [`MaintenanceScheduler::step`] takes one input and appends effects, and
+//! [`MaintenanceScheduler::next_deadline`] returns when it must be called again. It has no clock or entropy of its own.
+//! The number of concurrent tasks is limited, and they pause between rounds of requests as the [`RateLimiter`] of this
+//! node or of a peer requires. Background work thus yields to clients, but never stops.
 //!
-//! Everything here is safe to lose and to repeat: the records it moves are merged, and all it deletes itself are hints
-//! that their owners acknowledged.
+//! All of this work is safe to interrupt and to repeat: the records that it moves are merged, and the scheduler itself
+//! deletes only hints that their owners have acknowledged.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -60,7 +59,7 @@ use schedule::Schedule;
 use sync_peers::SyncPeers;
 use task::{RunningTask, Task};
 
-/// Bits of a call's id that say which request of its round it answers.
+/// The number of bits in a call's id that identify the request within its round.
 const ASK_BITS: u32 = ROUND_ASKS_MAX.ilog2();
 
 /// The settings and the initial state of a [`MaintenanceScheduler`].
@@ -70,16 +69,16 @@ pub struct MaintenanceConfig {
     pub me: Option<NodeIndex>,
     pub ring: Arc<Ring>,
     pub rows: Vec<PartitionStatus>,
-    /// Any number: it seeds the choice of the next peer to sync with, and of the time of the first sync.
+    /// A random seed for the choice of the next peer to sync with, and of the time of the first sync.
     pub seed: u64,
-    /// Whether the process before this one did not shut down in order: then every partition is synced at once.
+    /// Whether the previous process failed to shut down gracefully. Every partition is then synced at once.
     pub is_unclean: bool,
     /// How often every partition is synced with one other owner, in milliseconds; 0 for only on request.
     pub exchange_every_ms: u64,
     /// How long a write may take to reach all owners without counting as a difference.
     pub confirm_after_ms: u64,
-    /// The same while a partition moves: a write that is still on its way is merged twice at worst, and the move waits
-    /// for this.
+    /// The same while a partition moves. It delays the move, and a write that is still in flight is at worst merged
+    /// twice.
     pub confirm_move_after_ms: u64,
     pub hints_every_ms: u64,
     /// How long after a peer came back all partitions shared with it are synced, whether or not hints were kept for it
@@ -209,7 +208,7 @@ pub enum TransferState {
     Merging,
     /// The copy here is complete; the move waits for other owners.
     Full,
-    /// The owners are told that the older configurations are retired.
+    /// The owners are notified that the older configurations are retired.
     Retiring,
     /// Records that only this node may have are sent to the new owners.
     HandingOver,
@@ -244,7 +243,7 @@ pub struct TransferTotals {
     pub unstable: u32,
     /// Bytes of records received for moves since the start.
     pub bytes_in: u64,
-    /// Bytes received per second of late.
+    /// The recent rate of received bytes per second.
     pub bytes_per_second: u64,
     /// This node's store is full, and copies wait for space.
     pub waits_for_space: bool,
@@ -293,7 +292,7 @@ pub enum Input {
     Deadline,
 }
 
-/// A request to carry out; the answer comes back with its id.
+/// A request to execute; the answer comes back with its id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Effect {
     /// Comes back with the answer.
@@ -301,7 +300,7 @@ pub struct Effect {
     pub ask: RoundRequest,
 }
 
-/// The round that a call belongs to: the requests of one round are best carried out together, and apart from others.
+/// The round that a call belongs to. The requests of one round are best executed together, and apart from others.
 pub fn round_of(call: CallId) -> u64 {
     call.0 >> ASK_BITS
 }
@@ -411,7 +410,7 @@ impl MaintenanceScheduler {
         behind
     }
 
-    /// Takes what a peer said with its answer to a call. It must precede that [`Input::Answer`].
+    /// Records the backpressure that a peer reported with its answer to a call. It must precede that [`Input::Answer`].
     pub fn backpressure(&mut self, now: Tick, call: CallId, backpressure: Backpressure) {
         if let Some(work) = self.rounds.get(&round_of(call)).and_then(|number| self.work.get_mut(number)) {
             work.pace.apply(now, backpressure);

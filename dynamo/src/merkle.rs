@@ -1,11 +1,11 @@
-//! Merkle trees (paper, section 4.7): one for each partition of a replica, so that two owners find their differences by
-//! comparing sums instead of keys.
+//! Merkle trees (paper, section 4.7). A replica has one for each partition, so that two owners can find their
+//! differences by comparing hashes instead of keys.
 //!
-//! Each record is represented by a hash of its key and its digest, which covers versions and context. The sum of a
-//! range is the sum of these hashes: unlike a hash of hashes, it can be updated by adding and subtracting, in any
-//! order, without reading the neighbours. A node of the tree has the sums of the 256 ranges that the next byte of the
-//! identifier distinguishes. The root is always in memory. A range gets its own node when it has more keys than one
-//! short scan reads; whatever is not in memory is computed from the keys ([`answer_of`]).
+//! Each record is represented by a hash of its key and its digest, which covers its versions and causal context. The
+//! hash of a range is the *sum* of these hashes. Unlike a hash of hashes, it can be updated by adding and subtracting,
+//! in any order, without reading neighboring records. A tree node holds the sums of 256 ranges, one for each value of
+//! the next byte of the key's hash. The root is always in memory. A range gets its own node when it has more keys than
+//! one short scan reads; whatever is not in memory is computed from the keys ([`answer_of`]).
 //!
 //! Trees use neither the store nor the network: they are updated with the changes that the replica reports
 //! ([`crate::replica::Rows::changed`]). [`crate::exchange`] compares them.

@@ -1,5 +1,5 @@
-//! The requests that nodes send to each other about whole partitions, and their answers: the schema's `Peer` in the
-//! protocol's own types. Those about single keys are [`crate::replica::ReplicaRequest`].
+//! The requests and responses that nodes exchange about whole partitions, for anti-entropy and rebalancing. They mirror
+//! the `Peer` interface of the RPC schema. Requests about single keys are [`crate::replica::ReplicaRequest`].
 
 use alloc::vec::Vec;
 
@@ -37,11 +37,11 @@ pub enum TreeQuery {
     Sum,
     /// The same for each of its 256 parts, which have 8 bits more.
     Children,
-    /// The keys with the digests of their records, at most so many.
+    /// The keys with the digests of their records, at most this many.
     Keys(u32),
 }
 
-/// The content of a range in brief.
+/// A summary of a range's content.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TreeSum {
     pub count: u64,
@@ -65,12 +65,12 @@ pub enum TreeAnswer {
     Failed(Failure),
 }
 
-/// The state of a partition at one replica, as its row says, for other nodes.
+/// The state of a partition at one replica, from its metadata row, as reported to other nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionStatus {
     pub view: View,
     /// The epoch for which the replica is complete (FULL): it has merged a majority of every older active
-    /// configuration, each read after its fence. 0 for none.
+    /// configuration, each read after its view fence. 0 for none.
     pub full_epoch: u64,
     /// Whether it has handed the partition over and deleted it.
     pub is_moved: bool,
@@ -101,7 +101,7 @@ impl PartitionStatus {
             }
         };
         let (id, layout) = (self.view.first_key().id(), ring.newest());
-        // Clients count the newest owners, even before a fence has added them to this view.
+        // Clients count the newest owners, even before a view fence has added them to this view.
         let view = View { hi: self.view.hi.max(layout.settled_view(layout.partition(&id)).hi), ..self.view };
         !self.is_moved && (self.full_epoch >= view.hi || ring.configurations(&id, &view).is_some_and(is_kept))
     }
@@ -118,16 +118,16 @@ pub struct MoveRequest {
 pub enum MoveQuery {
     /// Return the state of the partition: `Status`, or `Unknown` if the replica never held it.
     Status,
-    /// Store at least the view of the request, raising `hi` (the fence) and `lo` (which retires older configurations)
-    /// independently. Answered by `Status` after the commit. A replica that lacks the layouts of that view fetches
-    /// them first.
+    /// Store at least the view of the request, raising `hi` (the view fence) and `lo` (which retires older
+    /// configurations) independently. Answered by `Status` after the commit. A replica that lacks the layouts of that
+    /// view fetches them first.
     Adopt,
     /// Return records in the order of their store keys, for a first copy or a stream. No quorum relies on it, so any view is
     /// accepted. Answered by `Range`.
     Range {
         /// Return only records after this key.
         after: Option<StoreKey>,
-        /// Return at most so many bytes of records, unless the first alone is longer.
+        /// Return at most this many bytes of records, unless the first alone is longer.
         bytes_max: u32,
     },
 }
@@ -138,7 +138,7 @@ pub enum MoveAnswer {
     /// The replica has never held the partition.
     Unknown,
     Range {
-        /// In the order of their keys. Damaged records are left out; the sync after the fence finds them.
+        /// In the order of their keys. Corrupt records are left out; the sync after the view fence finds them.
         records: Vec<(StoreKey, Bytes)>,
         more: bool,
     },

@@ -1,15 +1,15 @@
-//! The circuit breaker for one peer: a failure detector (paper, section 4.8.3) that uses nothing but the calls of the
-//! component that runs it. Each worker of a node has one for every other node, each client one for every node; the
-//! simulator runs the same machine. It decides when to stop sending and when to try again. It neither connects nor
-//! queues.
+//! The circuit breaker for one peer: a failure detector (paper, section 4.8.3) that observes only its user's own calls.
+//! Each worker of a node has one for every other node, and each client has one for every node; the simulator runs the
+//! same code. It decides when to stop sending and when to try again. It neither connects nor queues.
 //!
-//! It opens for two reasons. *Slow*: several calls in a row are overdue, or half of at least [`Settings::calls_min`]
-//! within ten seconds; nothing is sent for a while, then one trial decides. *Silent*: neither a call nor the ping that
-//! was sent because of it is answered, and nothing else arrives; that is detected within a fraction of a second however
-//! slow the disk is, because a ping needs no disk, and the first message from the peer closes the breaker again.
+//! It opens for two reasons. The peer is *slow* if several calls in a row are overdue, or half of at least
+//! [`Settings::calls_min`] calls within ten seconds. Nothing is then sent for a while, and one trial call decides
+//! whether to resume. The peer is *silent* if it answers neither a call nor the ping that follows it, and sends nothing
+//! else. A ping needs no disk, so this is detected within a fraction of a second however slow the disk is. The first
+//! message from a silent peer closes the breaker again.
 //!
-//! While there is no connection, one attempt at a time (connect and introduce) probes the peer, with growing pauses and
-//! jitter, so that a peer that returns does not get all connections in the same instant.
+//! While there is no connection, one attempt at a time (connect and handshake) probes the peer, with exponential
+//! backoff and jitter, so that a returning peer does not get all connections at the same instant.
 
 use core::time::Duration;
 
@@ -21,10 +21,10 @@ const WINDOW_MS: u64 = 10_000;
 /// How long a peer stays suspect after an overdue call if no other call is answered.
 const SUSPICION_MS: u64 = 3_000;
 
-/// Pauses stop doubling after so many: by then each of them has reached its maximum.
+/// Pauses stop doubling after this many, by which time each has reached its maximum.
 const DOUBLINGS_MAX: u32 = 10;
 
-/// What makes a breaker open, and how long its pauses are.
+/// The thresholds at which a breaker opens, and the lengths of its pauses.
 #[derive(Debug)]
 pub struct Settings {
     /// Overdue calls in a row that open the breaker.
@@ -85,7 +85,7 @@ impl Settings {
 }
 
 impl Pauses {
-    /// The pause after so many others.
+    /// The pause that follows `earlier` others.
     fn after(self, earlier: u32) -> u64 {
         (self.first_ms << earlier.min(DOUBLINGS_MAX)).min(self.longest_ms)
     }

@@ -1,12 +1,13 @@
-//! The planner: computes the next layout from the present one and the nodes that are wanted (paper, sections 4.2, 4.9
-//! and 6.2).
+//! The planner: computes the next layout (the assignment of partitions to nodes) from the current one and the desired
+//! members (paper, sections 4.2, 4.9 and 6.2).
 //!
-//! A pure function. Any node may run it, and the others check the resulting layout instead of planning it again. It
-//! works on two levels: which zones hold a partition, never two replicas in one zone while there are N zones; then
-//! which node inside each zone. Both divide the slots by weight, and move only what must move to get there.
+//! It is a pure function. Any node may run it, and the others validate the result instead of planning again. It assigns
+//! *slots*, each of which is one replica of one partition, on two levels. First it chooses the zones that hold a
+//! partition, never putting two replicas in one zone if there are at least N zones. Then it chooses a node within each
+//! zone. Both levels divide the slots by weight, and move only what is necessary.
 //!
-//! It decides where data belongs. Acceptors decide whether its layout becomes the next one, and a rebalance moves the
-//! data.
+//! The planner only decides where data belongs. The Paxos acceptors decide whether its layout becomes the next one, and
+//! rebalancing moves the data.
 
 mod apportion;
 mod bins;
@@ -45,13 +46,13 @@ use draft::{Draft, Targets};
 use members::InheritedSlots;
 use summary::QuorumLoss;
 
-/// Fewest partition bits that the planner chooses: 256 partitions divide evenly among the first handful of nodes.
+/// The fewest partition bits that the planner chooses: 256 partitions divide evenly among the first handful of nodes.
 pub const PARTITION_BITS_MIN_CHOSEN: u8 = 8;
 
-/// The fewest slots of an average node, so that rounding to whole slots costs little balance: 1.3 %, and somewhat more
-/// in a zone that holds less than its weight. With four times as many partitions at each step this gives 2^8 for 5
-/// nodes, 2^10 for 10, 2^12 for 100, 2^16 for 1,000 and 2^18 for 10,000. Dividing partitions moves no data, but every
-/// client has to fetch the larger layout; therefore large steps, taken seldom.
+/// The minimum number of slots of an average node, so that rounding to whole slots costs little balance: 1.3 %, and
+/// somewhat more in a zone that holds less than its weight. With four times as many partitions at each step, this gives
+/// 2^8 for 5 nodes, 2^10 for 10, 2^12 for 100, 2^16 for 1,000 and 2^18 for 10,000. Splitting partitions moves no data,
+/// but every client has to fetch the larger layout, so the steps are large and rare.
 pub const SLOTS_PER_NODE_MIN: u64 = 78;
 
 /// The largest store whose partitions are split without an operator's request. A split stalls writes on all nodes at

@@ -1,10 +1,10 @@
-//! The proposer of single-decree Paxos about the next layout: proposes one layout to the acceptors of the present one
-//! until it, or another one that they had accepted before, is decided (`docs/concepts/protocol.md`, "Changing the ring").
+//! The Paxos proposer for ring changes. It proposes the next layout to the acceptors of the current one, until either
+//! that layout or one that they had already accepted is decided (`docs/concepts/protocol.md`, "Changing the ring").
 //!
-//! Any node may run it, and several may at once: one wins, and the others finish the winner's attempt and report the
-//! conflict. It holds nothing durable. Proposing the same layout again does no harm, however the first attempt ended: a
-//! layout is named by its hash, and being decided twice is being decided. It does not plan a layout, and it does not
-//! apply the decided one: its driver does that.
+//! Any node may run it, and several may do so at once: one wins, and the others complete the winner's proposal and
+//! report the conflict. It has no durable state. Proposing the same layout again is safe however the first attempt
+//! ended, because a layout is identified by its hash and deciding it is idempotent. The caller plans the layout, and
+//! applies the one that is decided.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::fmt;
@@ -19,17 +19,17 @@ use crate::{
     tick::Tick,
 };
 
-/// After this time an acceptor that has not replied is asked again: a few round trips and writes to a disk.
+/// An acceptor that has not replied is asked again after this time, which allows a few round trips and disk writes.
 pub const RESEND_MS: u64 = 250;
 
-/// The longest pause after the first attempt that a higher ballot overruled; it doubles with each. Two proposers that
-/// pause for different times do not overrule each other for ever.
+/// The maximum backoff after the first attempt that a higher ballot preempts; it doubles with each attempt. Two
+/// proposers that back off for different times do not preempt each other forever.
 pub const PAUSE_MS: u64 = 60;
 
 /// The pause does not grow beyond this, or a proposer would wait long after the others are done.
 pub const PAUSE_MS_MAX: u64 = 2_000;
 
-/// Low bits of a round that are drawn at random, so that a node that starts anew, or makes two attempts at once, makes
+/// The number of random low bits in a round, so that a node that restarts, or makes two attempts at once, uses
 /// different ballots. Two proposals under one ballot could both be decided.
 const ROUND_RANDOM_BITS: u32 = 32;
 

@@ -1,6 +1,6 @@
-//! Arbitrary numbers that are the same for the same seed, which the caller gives: SplitMix64 (Steele, Lea and Flood,
-//! OOPSLA 2014), a counter and three multiplications. The planner breaks ties with them, maintenance spreads its work,
-//! and simulations, tests and benchmarks draw what they do. They are not for secrets.
+//! A seeded, deterministic pseudorandom number generator: SplitMix64 (Steele, Lea and Flood, OOPSLA 2014). The planner
+//! uses it to break ties, maintenance to spread its work, and simulations, tests and benchmarks to generate their
+//! inputs. It is not cryptographically secure.
 
 use alloc::vec::Vec;
 
@@ -21,7 +21,7 @@ impl Random {
         (self.next_u64() >> 32) as u32
     }
 
-    /// A number below `end`; 0 if `end` is 0. Its bias, below `end` / 2^64, matters to none of the callers.
+    /// A number below `end`; 0 if `end` is 0. The bias is below `end` / 2^64, which is negligible for all callers.
     pub fn below(&mut self, end: u64) -> u64 {
         ((u128::from(self.next_u64()) * u128::from(end)) >> 64) as u64
     }
@@ -51,7 +51,7 @@ impl Random {
         order
     }
 
-    /// So many bytes, which no compression can shrink.
+    /// Returns `length` incompressible bytes.
     pub fn bytes(&mut self, length: usize) -> Vec<u8> {
         (0..length).map(|_| (self.next_u64() >> 56) as u8).collect()
     }

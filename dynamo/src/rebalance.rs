@@ -1,16 +1,18 @@
-//! Rebalancing: moving a partition to new owners while it serves requests (paper, sections 4.8 and 4.9). This file
-//! derives the next step of one of a node's partitions; beneath it are the tasks that carry the steps out
-//! (`docs/concepts/protocol.md`, "Rebalancing").
+//! Rebalancing: moves a partition to new owners while it serves requests (paper, sections 4.8 and 4.9). This file
+//! chooses a node's next step for a partition, and the submodules execute the steps (`docs/concepts/protocol.md`,
+//! "Rebalancing").
 //!
-//! A new owner copies the partition from an owner ([`copy`]); then it fences the older configurations and merges a
-//! majority of each of them ([`fill`]), after which it is complete, "FULL" in the code. Any node that sees that all new
-//! owners are FULL, or belonged to every active configuration, retires the older configurations ([`retire`]). A node
-//! that belongs to no active configuration any more hands over what only it has, and deletes the partition ([`hand_over`]).
+//! A *configuration* is a partition's set of owners. During a move, both the old and the new one are active. A new
+//! owner first copies the partition ([`copy`]). It then sets a *view fence*, which makes the old owners reject requests
+//! that ignore the new configuration, and merges the records of a majority of each old configuration ([`fill`]). It is
+//! then complete, or "FULL" in the code. Any node that sees that each new owner is FULL, or belongs to every active
+//! configuration, retires the old configurations ([`retire`]). A node that is no longer in any active configuration
+//! hands over the data that only it has, and deletes the partition ([`hand_over`]).
 //!
-//! Which of these is next follows from this node's row and the ring alone ([`step`]), so no progress is lost with a
-//! process, and there are no special cases: a node that joins, one that replaces a dead one, an abort, a change on top
-//! of another, another number of replicas take the same steps. When a step is taken is the
-//! [`maintenance`](crate::maintenance)'s business.
+//! The next step follows from the ring and from the partition's stored metadata (its *row*) alone ([`step`]). So a
+//! crash loses no progress, and there are no special cases: a join, the replacement of a dead node, an abort,
+//! overlapping changes and a change of the replication factor all take the same steps.
+//! [`maintenance`](crate::maintenance) decides when each step runs.
 
 mod active;
 pub mod copy;
@@ -31,7 +33,7 @@ use crate::{
     round::{RoundAnswer, RoundRequest},
 };
 
-/// What a node has to do next about a partition.
+/// A node's next step for a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RebalanceStep {
     /// Nothing: one configuration is active, and the node belongs to it; or it has nothing to do with the partition, or
@@ -43,7 +45,7 @@ pub enum RebalanceStep {
     RecreateRow,
     /// Copy the partition from an owner.
     Copy(ActiveConfigurations),
-    /// Fence the older configurations and become FULL.
+    /// Set the view fence on the older configurations, and become FULL.
     Fill(ActiveConfigurations),
     /// Retire the older configurations, if all new owners are ready.
     Retire(ActiveConfigurations),
@@ -61,7 +63,7 @@ pub enum MoveActivity {
     Merging(NodeIndex),
     /// Asking the new owners whether they are FULL.
     Asking,
-    /// Telling all owners that the older configurations are retired.
+    /// Notifying all owners that the older configurations are retired.
     Retiring,
     /// Handing over to this peer what only this node may have.
     HandingOver(NodeIndex),
@@ -79,7 +81,7 @@ pub enum MoveError {
     PeerStoresFull(Vec<NodeIndex>),
     /// This node's row has changed since the step began: the next attempt starts from the new row.
     Changed,
-    /// This node's store did not carry out a write of the step.
+    /// This node's store did not execute a write of the step.
     Refused,
     /// Too few owners of a configuration could be asked, or be read from in full.
     NoMajority { epoch: u64, missing: Vec<NodeIndex> },

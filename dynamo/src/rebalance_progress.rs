@@ -1,9 +1,9 @@
-//! How far a rebalance is confirmed to be when the next layout is planned: which partitions are stable, so that their
-//! older configurations are retired, and which leaving nodes have handed over everything. This is confirmed partition
-//! by partition and node by node, so that one that can't finish does not hold up the others.
+//! Collects the confirmed progress of a rebalance, as input for planning the next layout: which partitions are *stable*
+//! (their old owners are retired), and which leaving nodes have handed over all their data. Each partition and node is
+//! confirmed separately, so one that can't finish does not hold up the others.
 //!
-//! A node reports what it durably knows ([`RebalanceReport`]); the planner uses what the reports confirm ([`RebalanceProgress`]). How a
-//! partition becomes stable is the business of [`crate::rebalance`].
+//! Each node reports what it knows durably ([`RebalanceReport`]), and the planner uses what the reports confirm
+//! ([`RebalanceProgress`]). [`crate::rebalance`] moves the partitions.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -15,10 +15,11 @@ use crate::{
     peer::PartitionStatus,
 };
 
-/// Most runs in a report: more than a node of any balanced ring owns partitions. A report leaves out what does not fit.
+/// The maximum number of runs in a report, which exceeds a node's partitions in any balanced ring. A report leaves out
+/// what does not fit.
 pub const RUNS_MAX: usize = 4_096;
 
-/// Neighbouring partitions.
+/// A range of consecutive partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Run {
     pub first: u32,

@@ -1,19 +1,19 @@
-//! Rebuilds an unreadable record from the records of the other owners.
+//! Rebuilds a corrupt (unreadable) record from the other owners' copies.
 //!
-//! One owner is not enough: a write that W owners acknowledged, this one among them, may be missing at N − W of the
-//! others. So N − W + 1 of them must answer successfully, W being a majority. All are asked. An owner that can't be
-//! reached, or whose own record is unreadable, does not count as an answer, and never as one that has no record. With
-//! too few answers, nothing is changed.
+//! One copy is not enough: a write that W owners acknowledged, including this one, may be missing at N − W of the
+//! others. So N − W + 1 of them must respond successfully, where W is a majority. All are asked. An owner that is
+//! unreachable, or whose own record is unreadable, counts as no response, never as an owner without the record. With
+//! too few responses, nothing is changed.
 //!
-//! While a partition moves, only the owners of its oldest active configuration count: every write that was acknowledged
-//! at `quorum` is at a majority of them. The owners of newer configurations are also asked, and their records are
-//! merged, but nothing relies on them.
+//! While a partition moves, only its oldest active set of owners counts, because every write acknowledged at `quorum`
+//! is on a majority of them. Newer owners are also asked, and their records are merged, but nothing relies on them.
 //!
-//! The record may have held a write that its coordinator has counted, and that has yet to reach the others. So the
-//! scheduler waits for [`REBUILD_DELAY_MS`] first. Draining the coordinators instead would need all of them to respond.
+//! The record may have held a write that its coordinator has already counted, but that has yet to reach the other
+//! owners. So the scheduler waits for [`REBUILD_DELAY_MS`] first. Draining the coordinators instead would need all of
+//! them to respond.
 //!
-//! A register may have held a vote that its proposer still counts. So the other owners first promise a higher ballot:
-//! each has then accepted that proposal already, or never will.
+//! The record of a strong key may have held a Paxos vote that its proposer still counts. So the other owners first
+//! promise a higher ballot: each has then either accepted that proposal already, or never will.
 //!
 //! If there can never be enough answers, because the partition has one owner or the others were force-removed, the
 //! record stays unreadable until an operator accepts the loss ([`Rebuild::accepting_loss`]). It is then replaced by

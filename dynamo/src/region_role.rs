@@ -1,14 +1,17 @@
-//! What the list of regions means for the coordinators and audits of one ring. [`control::regions`] derives it.
+//! The role of one ring in a multi-region cluster, as its coordinators and its tombstone purging need to know it:
+//! whether it serves clients, and whether it decides strong keys. `control::regions` derives it from the list of
+//! regions.
 
 use crate::{
     operation::{ErrorCode, Failure},
     version::register::Ballot,
 };
 
-/// The cluster setting with the takeovers that preceded a restore, in decimal.
+/// The cluster setting that counts the takeovers (forced removals of a primary region) before a restore, in decimal.
 pub const SETTING_TAKEOVERS: &str = "lock.takeovers";
 
-/// What a takeover adds to the tokens of locks: 34 years of clock. Over 120 takeovers fit in a signed 64-bit integer.
+/// What each takeover adds to the fencing tokens of locks: 34 years of clock. Over 120 takeovers fit in a signed 64-bit
+/// integer.
 const TOKENS_PER_TAKEOVER: u64 = 1 << 56;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,8 +1,8 @@
 //! The operation types that the Rust client exports, and their conversions to and from [`crate::operation`].
 //!
-//! Applications match on them exhaustively, so they never change. Newer actions are puts with a reserved context, which
-//! begins with zero, as no token does. Newer levels are reserved values of `r` and `w`, as in the schema. Regions also
-//! forward operations in this form.
+//! Applications match on these types exhaustively, so they never change. Newer actions are encoded as puts with a
+//! reserved context that begins with a zero byte, which no real context token does. Newer consistency levels are
+//! reserved values of `r` and `w`, as in the RPC schema. Regions also forward operations in this form.
 
 use bytes::{Buf, Bytes};
 
@@ -47,8 +47,7 @@ pub enum Action {
         /// Identifies the write across retries.
         op_id: OpId,
         seen_clock: u64,
-        /// The value expires after so many milliseconds; 0 for never. From 2^56 on, the clock at which
-        /// it expires.
+        /// The value expires after this many milliseconds; 0 for never. From 2^56 on, the clock at which it expires.
         ttl_ms: u64,
     },
     /// Write a tombstone. With [`Basis::Local`] the coordinator reads at the operation's level first.

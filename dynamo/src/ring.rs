@@ -1,8 +1,8 @@
-//! The ring as a node knows it while it changes (paper, sections 4.8 and 4.9): the decided layouts, as far back as a
-//! configuration of any partition may still be active.
+//! A node's history of the ring (paper, sections 4.8 and 4.9): the newest decided layout and its predecessors, back to
+//! the oldest one whose owners may still be active for some partition.
 //!
-//! A node index means the same node in all of them: it is given to another node only when no active configuration
-//! refers to it any more ([`crate::layout::MemberState::Gone`]).
+//! A node index means the same node in all of these layouts. It is reused only when no active set of owners
+//! (*configuration*) refers to it any more ([`crate::layout::MemberState::Gone`]).
 
 pub mod topology;
 

@@ -1,9 +1,10 @@
-//! Rounds: how maintenance tasks send requests to stores, Merkle trees, hints and other nodes.
+//! The requests and responses of maintenance tasks, which address stores, Merkle trees, hints and other nodes in
+//! batches called *rounds*.
 //!
-//! [`exchange`](crate::exchange), [`handoff`](crate::handoff) and [`rebuild`](crate::rebuild) are tasks that work in
-//! rounds: a task issues all requests of its next round at once, and continues when each of them was answered or has
-//! failed. So requests of one round are sent together, only the [`maintenance`](crate::maintenance) tracks answers, and it can
-//! throttle by rounds.
+//! [`exchange`](crate::exchange), [`handoff`](crate::handoff) and [`rebuild`](crate::rebuild) are such tasks. A task
+//! issues all requests of a round at once, and continues when each has been answered or has failed. So the requests of
+//! a round are sent together, and only the [`maintenance`](crate::maintenance) scheduler has to track responses. It can
+//! also throttle tasks between rounds.
 
 use alloc::vec::Vec;
 
@@ -53,7 +54,7 @@ pub enum RoundRequest {
         target: NodeId,
         after: Option<HintKey>,
         records_max: u32,
-        /// Return at most so many bytes of records, unless the first alone is longer.
+        /// Return at most this many bytes of records, unless the first alone is longer.
         bytes_max: u32,
     },
     /// A write to this node's hints: [`RoundAnswer::Written`] after the commit.
@@ -70,7 +71,7 @@ pub enum RoundAnswer {
     Hints(HintPage),
     /// It was not sent, so nothing was done.
     NotSent,
-    /// It was sent and no answer will come, so it is unknown whether it was carried out.
+    /// It was sent and no answer will come, so it is unknown whether it was executed.
     Unanswered,
 }
 
@@ -105,7 +106,7 @@ pub enum TaskStep {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TaskResult {
     Complete,
-    /// A node could not be reached, or could not carry out a request: try again later.
+    /// A node could not be reached, or could not execute a request: try again later.
     Failed,
     /// A part of one side's store can't take part until an operator intervenes. Other tasks with the same node are not
     /// affected, and retrying soon would only delay them.
@@ -121,7 +122,7 @@ pub(crate) enum MergeResult {
     /// This object was refused; others may be accepted.
     Refused,
     Full,
-    /// The node can't carry out merges at present.
+    /// The node can't execute merges at present.
     Failed,
 }
 

@@ -1,8 +1,9 @@
-//! Cluster settings: a small table that every node stores and passes on, for state that has no place in the frozen formats
-//! of layouts, gossip and contexts.
+//! Cluster settings: a small key-value table that every node stores and passes on. It holds state that does not fit
+//! into the frozen formats of layouts, gossip and contexts.
 //!
-//! Merging is commutative, associative and idempotent. Of each entry the later write wins; the cluster version merges by
-//! maximum, so that no clock can lower it. Values are opaque here, so a node keeps and passes on entries that it does not know.
+//! Merging is commutative, associative and idempotent. For each entry, the last writer wins. The cluster version merges
+//! by maximum, so that no clock can lower it. Values are opaque here, so a node keeps and passes on entries that it
+//! does not know.
 //!
 //! ```text
 //! format u8 = 1 | version u16 | count u32, { name text, clock u64, node u128, length u32, value }, ascending by name
@@ -23,7 +24,7 @@ use crate::{
 /// The format, as the first byte. New state goes into new entries, never into a new format.
 const FORMAT: u8 = 1;
 
-/// The fewest bytes of an entry: an empty name, a stamp and an empty value.
+/// The minimum size of an entry: an empty name, a timestamp and an empty value.
 const ENTRY_BYTES_MIN: usize = 4 + 8 + 16 + 4;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,14 +33,14 @@ pub struct Settings {
     entries: BTreeMap<String, Entry>,
 }
 
-/// Ordered by the stamp; the value breaks a tie, so that merging stays commutative for any input.
+/// Ordered by the timestamp; the value breaks a tie, so that merging stays commutative for any input.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Entry {
     timestamp: Timestamp,
     value: Vec<u8>,
 }
 
-/// Why bytes are not a table of settings.
+/// An error in decoding a table of settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SettingsDecodeError {
     /// The first byte names a format that this program does not know.
@@ -65,7 +66,7 @@ impl Settings {
         self.entries.get(name).map(|entry| entry.timestamp)
     }
 
-    /// Copies an entry with its stamp, so that copies merge in the same order as their originals.
+    /// Copies an entry with its timestamp, so that copies merge in the same order as their originals.
     pub(crate) fn copy(&mut self, from: &str, to: &str) {
         if let Some(entry) = self.entries.get(from).max(self.entries.get(to)).cloned() {
             self.entries.insert(to.into(), entry);
@@ -132,7 +133,7 @@ impl Settings {
         writer.0
     }
 
-    /// The table that `bytes` stand for. Total: any bytes give a table or an error.
+    /// Decodes a table. Any input gives a table or an error, never a panic.
     pub fn decode(bytes: &[u8]) -> Result<Self, SettingsDecodeError> {
         let mut reader = Reader(bytes);
         match reader.u8()? {

@@ -1,10 +1,11 @@
-//! Staged changes: what operators want of the next layout (paper, section 4.8.1). Any node takes them and passes them
-//! on, so it does not matter which node an operator talks to.
+//! Staged changes: ring changes that operators have requested for the next layout (paper, section 4.8.1). Any node
+//! accepts them and passes them on, so it does not matter which node an operator talks to.
 //!
-//! A [`StagedChanges`] is a map from what a change is about to the latest entry on it, ordered by stamps. Joining two such
-//! maps is commutative, associative and idempotent, so nodes exchange them in any order and agree in the end. Nothing
-//! here takes effect: [`crate::planner`] turns it into a layout, and only a layout that the acceptors decide is
-//! applied. A change that the layout has already stays in the map without effect; [`StagedChanges::pending`] leaves it out.
+//! [`StagedChanges`] is a last-writer-wins map from the subject of a change to its latest entry, ordered by timestamps.
+//! Joining two maps is commutative, associative and idempotent, so nodes can exchange them in any order and still
+//! converge. Staging has no effect by itself: [`crate::planner`] turns the changes into a layout, which applies only
+//! once the Paxos acceptors have decided it. A change that the layout already includes stays in the map, but
+//! [`StagedChanges::pending`] leaves it out.
 
 mod codec;
 mod error;
@@ -26,8 +27,8 @@ use crate::{
     layout::{BucketProperties, Layout, Member, MemberState},
 };
 
-/// Most entries that are kept, completed and undone ones included: a tenth more nodes for the largest cluster, and as
-/// many changes of other kinds. When two maps together have more, the oldest are dropped.
+/// The maximum number of entries, including completed and undone ones: enough to grow the largest cluster by a tenth,
+/// with as many changes of other kinds. When two maps together have more, the oldest are dropped.
 pub const STAGED_CHANGES_MAX: usize = 4096;
 
 /// A change of the ring that an operator wants.
@@ -67,7 +68,7 @@ pub enum Change {
     Replicas(u8),
     /// The number of partitions becomes 2^bits.
     PartitionBits(u8),
-    /// What was staged about this subject is withdrawn.
+    /// Cancels what was staged about this subject.
     Undo(Subject),
 }
 
@@ -79,8 +80,8 @@ pub enum Subject {
     PartitionBits,
 }
 
-/// When an entry was made: the later one counts. Clocks need not be right, because a node's next stamp is above all it
-/// has received.
+/// When an entry was made; the later one wins. Clocks need not be right, because a node's next timestamp is above all
+/// that it has received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Timestamp {
     /// A hybrid logical clock ([`crate::hlc`]).
@@ -117,22 +118,22 @@ struct StagedEntry {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StagedChanges {
     entries: BTreeMap<Key, StagedEntry>,
-    /// Entries up to this stamp are dropped, here and on every node that joins this map.
+    /// Entries up to this timestamp are dropped, here and on every node that joins this map.
     cleared: Option<Timestamp>,
 }
 
 impl StagedChanges {
-    /// A stamp above all in the map, for a change that a node takes at this time.
+    /// A timestamp above all in the map, for a change that a node accepts at this time.
     pub fn next_timestamp(&self, wall_ms: u64, node: NodeId) -> Timestamp {
         let highest = self.entries.values().map(|entry| entry.timestamp).chain(self.cleared).max();
         let above = highest.map_or(0, |timestamp| timestamp.clock.saturating_add(1));
         Timestamp { clock: hlc::clock_of(wall_ms).max(above), node }
     }
 
-    /// Stages a change. Each gets a stamp of its own, in the order in which they were requested.
+    /// Stages a change. Each gets its own timestamp, in the order in which they were requested.
     ///
-    /// Only what could be part of no layout is refused here; what does not fit the present one,
-    /// [`crate::planner::plan_change`] reports.
+    /// Only a change that is invalid for any layout is refused here. [`crate::planner::plan_change`] reports those that
+    /// do not fit the current one.
     pub fn stage(&mut self, change: Change, timestamp: Timestamp) -> Result<(), StagingError> {
         change.check()?;
         match change {
@@ -177,7 +178,7 @@ impl StagedChanges {
         *self != before
     }
 
-    /// Drops everything that was staged up to a stamp.
+    /// Drops everything that was staged up to a timestamp.
     pub fn clear(&mut self, timestamp: Timestamp) {
         self.cleared = self.cleared.max(Some(timestamp));
         let cleared = self.cleared;
@@ -244,7 +245,7 @@ impl StagedChanges {
         }
     }
 
-    /// The later entry counts. Two with one stamp, which only a faulty node makes, are ordered by their content.
+    /// The later entry wins. Two with the same timestamp, which only a faulty node makes, are ordered by their content.
     fn put(&mut self, key: Key, timestamp: Timestamp, change: Option<Change>) {
         if Some(timestamp) <= self.cleared {
             return;

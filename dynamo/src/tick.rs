@@ -1,5 +1,5 @@
-//! Time for the state machines: a number that the driver passes in. This crate reads no clock, so a simulator can run
-//! an hour in a second and replay it exactly.
+//! Monotonic time for the state machines, as a number that the caller (the *driver*) passes in. This crate reads no
+//! clock, so a simulator can run an hour in a second and replay it exactly.
 
 /// Milliseconds on the driver's monotonic clock, counted from an arbitrary instant. Only differences are meaningful.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

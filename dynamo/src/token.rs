@@ -1,13 +1,17 @@
-//! Context tokens: the causal context of a read, authenticated, which a client sends back with the put that replaces
-//! what it read.
+//! Context tokens: the authenticated causal context (Dynamo's vector clock) of a read. A client sends the token back
+//! with the put that replaces what it read.
 //!
-//! A token is valid for one key: it ends in a keyed BLAKE3 tag over the store key and its content. On another key the
-//! same context would cover writes that are still in progress, because an actor's counter runs over all keys of a
-//! partition; so would a forged one. A token is authenticated but not encrypted; clients must treat it as opaque.
+//! A token is valid for one key: it ends in a keyed BLAKE3 tag over the store key and its content. An actor's version
+//! counter runs over all keys of a partition, so on another key the same context would cover writes that are still in
+//! flight. So would a forged one. A token is not encrypted, but clients must treat it as opaque.
 //!
-//! Format, integers little-endian: `version u8 = 1 | entries u16 | (actor u64, seq u64)… | spent u16 | hash u64… | tag
-//! 16`. The hashes may begin with [`GUARD_MARK`], a fence and a digest, and then end with [`PINS_MARK`] and pins. Older
-//! nodes take all of these for fingerprints.
+//! Format, integers little-endian:
+//! `version u8 = 1 | entries u16 | (actor u64, seq u64)… | spent u16 | hash u64… | tag 16`.
+//!
+//! The hashes are fingerprints of operations, by which retries are recognized. They may also carry the record's
+//! protection against delayed attempts of retried writes ([`crate::version::guard`]). They then begin with
+//! [`GUARD_MARK`], the *write fence* (a lower bound for new clocks) and a digest, and may end with [`PINS_MARK`] and
+//! the *pins* (entries that identify retried writes). Older nodes treat all of these as fingerprints.
 
 use alloc::{borrow::Cow, vec::Vec};
 use core::fmt;
@@ -25,8 +29,8 @@ use crate::{
     },
 };
 
-/// The context of a key without a value, as clients write it: a condition that only strong buckets can keep. No token
-/// begins with zero.
+/// The context that clients send to require that a key has no value. Only strong buckets can enforce this condition. No
+/// token begins with zero.
 pub const ABSENT: [u8; 1] = [0];
 
 /// Precedes the clock in [`expired_at`]. The lower kinds belong to [`crate::released`].
@@ -38,7 +42,8 @@ const UNDELETE: [u8; 2] = [0, 7];
 /// Precedes a [`GuardSummary`].
 const GUARD_MARK: u64 = u64::from_le_bytes(*b"guarded:");
 
-/// Most pins in a token. HTTP responses have it in two headers, and proxies often allow 4 KiB for all.
+/// The maximum number of pins in a token. HTTP responses have the token in two headers, and proxies often allow 4 KiB
+/// for all headers.
 pub(crate) const LISTED_PINS_MAX: usize = 32;
 
 /// Precedes [`GuardSummary::unspent`], unless that is empty. By itself, it means that the pins did not fit.
@@ -253,7 +258,7 @@ fn parse(content: &[u8]) -> Result<ReadContext, TokenError> {
     })
 }
 
-/// Splits a count and so many chunks from the front of `bytes`.
+/// Splits a count, and that many chunks, from the front of `bytes`.
 fn counted<const SIZE: usize>(bytes: &[u8]) -> Result<(&[[u8; SIZE]], &[u8]), TokenError> {
     let (count, rest) = bytes.split_first_chunk::<2>().ok_or(TokenError::UnknownFormat)?;
     let count = usize::from(u16::from_le_bytes(*count));
@@ -354,7 +359,7 @@ mod tests {
             guard.unspent = Some((1..=count).map(|at| [1_000 + at, at]).collect());
             let token = seal(&KEY, &store_key(), &ReadContext { guard: Some(guard.clone()), ..seen(full, full) });
             assert_eq!(token.len(), 5 + 24 * SEEN_ENTRIES_MAX + TAG_BYTES);
-            // The two marks, the fence and the digest take four words.
+            // The two marks, the write fence and the digest take four words.
             let words = if is_listed { 4 + 2 * count } else { 4 };
             guard.unspent = guard.unspent.filter(|_| is_listed);
             let expected = ReadContext { guard: Some(guard), ..seen(full, full - words) };

@@ -1,12 +1,13 @@
-//! Rolling upgrades. One cluster version says what nodes may store and send; a node that does not support it is refused.
+//! The rules for rolling upgrades. A single *cluster version* determines what nodes may store and send, and a node that
+//! does not support it is refused.
 //!
-//! Each node *supports* versions up to that of its program, and its data directory is *prepared* for one of them: programs
-//! that lack this version refuse the directory. The cluster version is the lowest that the members are prepared for. It
-//! rises as soon as a node has heard from all of them, and never falls. Starting a newer program prepares nothing, so
-//! there is a way back until an operator finalizes the upgrade, which asks every member to prepare. With regions,
-//! only finalization raises the version, after it has prepared the members of all rings.
+//! Each node *supports* the versions up to that of its binary, and its data directory is *prepared* for one of them:
+//! binaries that lack this version refuse to open the directory. The cluster version is the lowest that the members are
+//! prepared for. It rises as soon as a node has received the versions of all members, and never falls. Starting a newer
+//! binary prepares nothing, so a rollback is possible until an operator finalizes the upgrade, which asks every member
+//! to prepare. With regions, only finalization raises the version, after it has prepared the members of all rings.
 //!
-//! This module has the rules. It keeps no state: the version is in [`crate::settings`].
+//! This module keeps no state: the version is stored in [`crate::settings`].
 
 #[cfg(test)]
 mod tests;
@@ -16,11 +17,11 @@ use core::fmt;
 
 use crate::bug::{self, Bug};
 
-/// What all nodes of a cluster understand. `docs/guides/upgrading.md` lists the versions.
+/// The feature level that all nodes of a cluster support. `docs/guides/upgrading.md` lists the versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterVersion(pub u16);
 
-/// What only clusters of some version can do.
+/// A feature that needs a minimum cluster version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
     StrongBuckets,
@@ -40,7 +41,7 @@ pub enum Feature {
     Autopilot,
     /// Regions: older nodes would neither stream their writes nor leave strong keys to the primary.
     Regions,
-    /// Fences and pins in records, and canceled updates in counters, sets and maps: older nodes can't read them.
+    /// Write fences and pins in records, and canceled updates in counters, sets and maps: older nodes can't read them.
     Fences,
     /// Eviction, compression and a bucket's own quota: older nodes can't read a table that has them.
     StorageOptions,
@@ -130,8 +131,9 @@ impl NodeVersions {
         Self { supported, prepared: supported, cluster: ClusterVersion::FIRST }
     }
 
-    /// The version that a peer must be prepared for before this node exchanges data with it. Members are prepared before the cluster
-    /// version rises. Other nodes are not asked, and this node may get data of a version before it hears of the version.
+    /// The version that a peer must be prepared for before this node exchanges data with it. Members are prepared
+    /// before the cluster version rises. Other nodes are not asked, and this node may receive data of a version before
+    /// it learns of the version.
     pub fn required_of(self, is_member: bool) -> ClusterVersion {
         if is_member || bug::is_on(Bug::NewcomerNotPrepared) { self.cluster } else { self.prepared }
     }
@@ -153,7 +155,7 @@ impl NodeVersions {
     }
 }
 
-/// The version that all members are prepared for; `None` stands for a member that was not heard from.
+/// The version that all members are prepared for; `None` stands for a member that has not reported its versions.
 pub fn agreed(members: impl IntoIterator<Item = Option<NodeVersions>>) -> ClusterVersion {
     let counted = members.into_iter().filter(|member| member.is_some() || !bug::is_on(Bug::FinalizeSkipsAbsentNode));
     let prepared = counted.map(|member| member.map_or(ClusterVersion::FIRST, |versions| versions.prepared));

@@ -1,5 +1,5 @@
-//! The properties of single machines can fail: each breaks with the failpoints that concern its machine. The simulator
-//! finds the same failpoints with a whole cluster.
+//! Checks that the property tests of the individual state machines can fail: each property must break when a bug is
+//! injected into its machine. The simulator detects the same injected bugs (failpoints) with a whole cluster.
 
 #[path = "it/agreement/world.rs"]
 mod agreement;
@@ -26,10 +26,10 @@ use proptest::{
 
 use self::support::{hints, moves, node};
 
-/// The most random cases, or schedules, for one failpoint.
+/// The maximum number of random cases, or schedules, for one failpoint.
 const CASES: u32 = 2_000;
 
-/// A property that holds without failpoints breaks with each of these.
+/// Asserts that a property holds without failpoints, and breaks with each of these.
 fn breaks_with<S: Strategy>(bugs: &[Bug], cases: &S, holds: impl Fn(&S::Value) -> Result<(), String>) {
     let run = |bug| {
         switch(bug);

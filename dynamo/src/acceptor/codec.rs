@@ -1,5 +1,5 @@
-//! The bytes of what an acceptor has promised and accepted, with a checksum: a promise that was read wrongly is worse
-//! than none.
+//! Encodes the durable state of a Paxos acceptor: what it has promised and accepted. The format has a checksum, because
+//! a misread promise is worse than a lost one.
 //!
 //! ```text
 //! version u8 = 1, xxh3-128 of what follows
@@ -17,13 +17,13 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::{AcceptedLayout, Acceptor, Ballot};
 use crate::layout::codec::{DecodeError, Reader, Writer};
 
-/// The format, as the first byte.
+/// The format version, stored as the first byte.
 const ACCEPTOR_FORMAT: u8 = 1;
 
 /// Where the checksummed bytes begin.
 const BODY_AT: usize = 1 + 16;
 
-/// Why bytes are no acceptor's state. The acceptor must not vote about the epoch at hand; it may about the next one.
+/// An error in decoding an acceptor's state. The acceptor must not vote on the current epoch, but may vote on the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AcceptorDecodeError {
     /// The first byte names a format this program does not know.
@@ -53,7 +53,7 @@ impl Acceptor {
         bytes
     }
 
-    /// The state that `bytes` stand for. Total: any bytes give a state or an error.
+    /// Decodes an acceptor's state. Any input gives a state or an error, never a panic.
     pub fn decode(bytes: &[u8]) -> Result<Self, AcceptorDecodeError> {
         let mut reader = Reader(bytes);
         let format = reader.u8()?;

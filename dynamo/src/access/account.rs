@@ -1,4 +1,5 @@
-//! The entries of one user, and how concurrent changes of them merge (`docs/design/security.md`).
+//! A user's entries in the access control table, and the rules for merging concurrent changes to them
+//! (`docs/design/security.md`).
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
@@ -9,11 +10,11 @@ use crate::{
     staging::Timestamp,
 };
 
-/// What a user can be given and lose again. The derived order is part of the format.
+/// Something that can be granted to a user and revoked. The derived order is part of the format.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Grant {
     Right(Right),
-    /// By its hash.
+    /// A token, identified by its hash.
     Token([u8; 32]),
     /// See [`User::is_token_only`].
     TokenOnly,
@@ -21,9 +22,9 @@ pub(super) enum Grant {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct GrantState {
-    /// With the time until when it counts, in milliseconds since 1970; 0 for ever.
+    /// The value is the expiry, in milliseconds since 1970; 0 for never.
     pub(super) entry: Entry<u64>,
-    /// Outranks the stamp, so that a revocation beats a concurrent grant whatever the clocks say.
+    /// Takes precedence over the timestamp, so that a revocation beats a concurrent grant regardless of clocks.
     pub(super) revocations: u64,
     /// A version vector of the account when this was granted. Empty if the table did not track causality.
     pub(super) seen: BTreeMap<NodeId, u64>,
@@ -32,10 +33,10 @@ pub(super) struct GrantState {
 /// The entries of a user, who may have been deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Account {
-    /// When the user was made or deleted: what was granted before that does not count.
+    /// When the user was created or deleted. Earlier grants do not count.
     pub(super) since: Timestamp,
     pub(super) limits: Entry<Limits>,
-    /// What was taken away stays here, so that it does not come back from a node that has not heard of it.
+    /// Revoked grants stay here, so that a node that has missed the revocation can't bring them back.
     pub(super) grants: BTreeMap<Grant, GrantState>,
 }
 
@@ -122,7 +123,7 @@ impl Account {
         self.current().filter_map(restrict).collect()
     }
 
-    /// Gives something, or takes it away.
+    /// Grants or revokes something.
     pub(super) fn set(&mut self, grant: Grant, entry: Entry<u64>, is_causal: bool) {
         // Certificates are accepted by default, with all rights.
         let is_default = grant == Grant::TokenOnly && entry.value.is_none() && !self.grants.contains_key(&grant);
@@ -138,7 +139,7 @@ impl Account {
         } else if is_revocation {
             *state = GrantState { revocations: state.revocations.saturating_add(1), ..entry.into() };
         } else {
-            // A repeated grant keeps its stamp, which concurrently added tokens have seen.
+            // A repeated grant keeps its timestamp, which concurrently added tokens have seen.
             if state.entry.value != entry.value || state.entry.timestamp < self.since {
                 state.entry = entry;
             }

@@ -1,4 +1,5 @@
-//! The bytes of a table, as it is stored and sent between nodes.
+//! Encodes and decodes the access control table, for storage and for exchange between nodes. Below, `stamp` is the
+//! timestamp of an entry's last change.
 //!
 //! ```text
 //! version u8 = 3
@@ -11,9 +12,10 @@
 //! limits    operations u32, bytes u64, stored u64
 //! ```
 //!
-//! In version 2 the limits of users end before `stored`. It is written as long as no user has such a limit, so that nodes which know
-//! no later version go on exchanging tables during an upgrade. In version 1 a user had one stamp for everything ([`first`]).
-//! The grant without content marks a token-only user. It is written only from cluster version 3 on.
+//! In version 2, the limits of users end before `stored`. That version is written as long as no user has such a limit,
+//! so that nodes that know no later version can still exchange tables during an upgrade. In version 1, a user had one
+//! timestamp for all its entries ([`first`]). The grant without content marks a token-only user. It is written only
+//! from cluster version 3 on.
 //!
 //! Version 4 is written from cluster version 4 on. It appends to each grant, and to the table:
 //!
@@ -52,7 +54,7 @@ const KIND_RIGHT: u8 = 0;
 const KIND_TOKEN: u8 = 1;
 const KIND_TOKEN_ONLY: u8 = 2;
 
-/// The fewest bytes of an entry and of a grant: a table that announces more than follow is refused.
+/// The minimum size of an entry and of a grant. A table whose counts exceed the remaining bytes is rejected.
 const ENTRY_BYTES_MIN: usize = 4 + STAMP_BYTES + 1;
 const GRANT_BYTES_MIN: usize = 1 + STAMP_BYTES + 1;
 const STAMP_BYTES: usize = 8 + 16;
@@ -107,7 +109,7 @@ impl AccessTable {
         writer.0
     }
 
-    /// The table that `bytes` stand for. Total: any bytes give a table or an error.
+    /// Decodes a table. Any input gives a table or an error, never a panic.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader(bytes);
         let mut table = match reader.u8()? {

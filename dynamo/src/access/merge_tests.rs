@@ -1,4 +1,4 @@
-//! A merge of user tables grants no access that neither side granted.
+//! Tests that merging two access control tables grants no access that neither of them granted.
 
 use alloc::{collections::BTreeSet, format, vec, vec::Vec};
 

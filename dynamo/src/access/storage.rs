@@ -1,7 +1,7 @@
-//! The storage options of buckets: a quota of their own, eviction, compression, a change feed and deletion protection.
+//! The storage options of buckets: a bucket's own quota, eviction, compression, a change feed and deletion protection.
 //!
-//! Eviction destroys data, so only a change that names it turns it on. Each option therefore has its own stamp: a change
-//! of another option or of the limits, on a node with an outdated table, does not carry it along.
+//! Eviction destroys data, so only an explicit change may turn it on. Each option therefore has its own timestamp.
+//! Otherwise a node with an outdated table could turn eviction back on by changing another option or a limit.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! What users may do, and that tables join in any order and survive their encoding.
+//! Tests for the access control table: permission checks, merging in any order, and encoding round trips.
 
 use alloc::{format, string::ToString, vec, vec::Vec};
 

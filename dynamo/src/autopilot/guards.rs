@@ -1,4 +1,5 @@
-//! The conditions under which the autopilot leaves a change to an operator. Timers are in the parent module.
+//! The autopilot's safety checks: the conditions under which it leaves a ring change to an operator. Its timers are in
+//! the parent module.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
@@ -14,7 +15,7 @@ use crate::{
 /// How full a plan may make a store: a margin below the 85 % at which it refuses values from clients.
 pub(super) const DISK_PERCENT_MAX: u128 = 80;
 
-/// The conditions that hold up every change.
+/// Checks the conditions that block every change.
 pub(super) fn check_cluster(seen: &Observation<'_>, requests: &Requests<'_>) -> Result<(), Wait> {
     if seen.reports.values().any(|report| report.epoch > seen.layout().epoch) {
         return Err(Wait::Behind);
@@ -56,7 +57,7 @@ pub(super) fn check_size(layout: &Layout, policy: &Policy, changes: &[Change]) -
     if leaving > 0 && remaining < minimum { Err(Wait::MinNodes { remaining, minimum }) } else { Ok(()) }
 }
 
-/// The guards on the very plan that is proposed.
+/// Checks the exact plan that will be proposed.
 pub(super) fn check_plan(seen: &Observation<'_>, plan: &Plan) -> Result<(), Wait> {
     if !bug::is_on(Bug::AutopilotAcceptsLoss) {
         check_quorums(seen, plan)?;

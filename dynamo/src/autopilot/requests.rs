@@ -1,7 +1,9 @@
-//! Separates the changes that nodes staged for themselves from those of operators.
+//! Separates the ring changes that nodes staged for themselves, which the autopilot may commit, from those of
+//! operators.
 //!
-//! A node's own join, replacement or address carries that node's stamp. The autopilot acts on it only while the node
-//! answers, so a request that its node has abandoned neither gets committed nor blocks other changes.
+//! When a node stages its own join, replacement or address, the change's timestamp includes that node's ID. The
+//! autopilot acts on the change only while the node responds, so an abandoned request is neither committed nor blocks
+//! other changes.
 
 use alloc::{string::String, vec::Vec};
 

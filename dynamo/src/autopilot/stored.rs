@@ -1,4 +1,5 @@
-//! The autopilot's entries in the cluster settings. Values are decimal numbers separated by spaces, or `off`.
+//! Reads and writes the autopilot's entries in the cluster settings. Values are decimal numbers separated by spaces, or
+//! `off`. A *mark* is an operator's instruction about one node: that it is to leave, or is under maintenance.
 //!
 //! | entry | value |
 //! |---|---|
@@ -9,7 +10,7 @@
 //! | `autopilot.removal.SLOT` | node id, wall time of its removal |
 //! | `autopilot.commit.SLOT` | hash of a layout that the autopilot committed |
 //!
-//! Settings can't be deleted, so entries are named by node indexes and slots, which are reused, and not by node ids.
+//! Settings can't be deleted, so entry names use node indexes and slot numbers, which are reused, rather than node ids.
 
 use alloc::{
     format,
@@ -32,10 +33,11 @@ pub const JOIN_DELAY_MS_DEFAULT: u64 = 30_000;
 /// The period of the limit on removals: an operator gets a day to notice a fault that kills one node after another.
 pub(super) const REMOVAL_PERIOD_MS: u64 = 86_400_000;
 
-/// An older reservation is renewed before it is used, so that the period counts from the removal. Longer than a round.
+/// A removal is reserved against the daily limit before it is proposed. A reservation older than this is renewed first,
+/// so that the period counts from the removal. Longer than a round.
 pub(super) const RESERVATION_MS: u64 = 60_000;
 
-/// For how many epochs the author of a layout is known at least; a few kilobytes of settings.
+/// The minimum number of epochs for which a layout's author is remembered; a few kilobytes of settings.
 pub(super) const COMMITS_KEPT: u64 = 64;
 
 const MIN_NODES: &str = "autopilot.min_nodes";
@@ -136,7 +138,7 @@ impl Entry {
     }
 }
 
-/// The entry that names the autopilot as the author of a decided layout, whose own format has no room for that.
+/// The entry that names the autopilot as the author of a decided layout, whose own format has no field for that.
 pub fn authorship(layout: &Layout) -> Entry {
     let name = format!("autopilot.commit.{}", layout.epoch % COMMITS_KEPT);
     Entry::new(&name, Some([u128::from_be_bytes(layout.hash())]))

@@ -1,4 +1,4 @@
-//! Each rule of the autopilot at and just past its bound. The simulator covers faults and concurrency.
+//! Tests each rule of the autopilot at and just past its threshold. The simulator covers faults and concurrency.
 
 use alloc::{collections::BTreeMap, format, string::ToString, sync::Arc, vec, vec::Vec};
 
@@ -132,7 +132,7 @@ impl Cluster {
         }
     }
 
-    /// Carries out the next decision, and returns the code of its action or reason.
+    /// Executes the next decision, and returns the code of its action or reason.
     fn round(&mut self) -> &'static str {
         for _ in 0..4 {
             match self.decide() {

@@ -1,4 +1,5 @@
-//! Why the autopilot commits nothing: a stable code for metrics, and a sentence for `quorate autopilot status`.
+//! The reasons for which the autopilot waits instead of committing a ring change. Each has a stable code for metrics,
+//! and a message for `quorate autopilot status`.
 
 use alloc::{format, string::String, vec::Vec};
 use core::fmt;

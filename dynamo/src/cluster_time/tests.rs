@@ -1,4 +1,4 @@
-//! Starts, steps, partitions and suspensions, as one node sees them.
+//! Tests for one node's cluster time across startup, clock steps, network partitions and virtual machine suspensions.
 
 use super::{ClusterTime, Reading, VOTERS_MAX, WAIT_MS};
 use crate::{

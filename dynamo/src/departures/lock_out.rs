@@ -1,9 +1,10 @@
-//! Locks a replaced node out one partition at a time (`docs/design/reaping.md`, `tests/models/lock_out.pml`).
+//! Locks out a replaced node one partition at a time. A lock-out rejects the node's data permanently, so that
+//! tombstones can be purged without waiting for it (`docs/design/reaping.md`, `tests/models/lock_out.pml`).
 //!
-//! An acknowledged write may be on just the replaced node and one other custodian. So a partition is first *checked*: it
-//! is stable, and every other node that may hold it responds. It is locked out once the replaced node is overdue and that
-//! is still so. A node that was checked for the partition need not respond, or two replaced nodes would wait for each
-//! other forever.
+//! An acknowledged write may exist only on the replaced node and one other node. So a partition is first *checked*: it
+//! must not be moving, and every other node that may hold it must respond. The replaced node is locked out of the
+//! partition once it is overdue and these conditions still hold. A node for which the partition was already checked
+//! need not respond, or two replaced nodes would wait for each other forever.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -20,8 +21,8 @@ use crate::{
 pub(super) const UNCHECKED: u8 = 4;
 pub(super) const ACCEPTED: u8 = 5;
 
-/// Most partitions that all lock-outs list together, since every audit sends them to every node. Further lock-outs wait
-/// until fewer nodes are absent.
+/// The maximum number of partitions that all lock-outs list together, since every audit sends them to every node.
+/// Further lock-outs wait until fewer nodes are absent.
 const LISTED_MAX: usize = 16_384;
 
 /// What is left to do for one node. Both sets only shrink.

@@ -1,4 +1,5 @@
-//! Compares two Merkle trees: from a range that differs to its child ranges, and finally to keys.
+//! Compares two replicas' Merkle trees for anti-entropy. It descends from each range that differs to its child ranges,
+//! and finally to the keys.
 
 use alloc::vec::Vec;
 
@@ -10,15 +11,15 @@ use crate::{
     peer::{TreeAnswer, TreePath, TreeQuery, TreeSum},
 };
 
-/// A partition with at most so many keys on either side is compared by its keys. A key takes 64 bytes in a message, and the
-/// sums of 256 ranges 4 KiB, so below that a further level of sums would cost more than it could save.
+/// A partition with at most this many keys on either side is compared by its keys. A key takes 64 bytes in a message,
+/// and the sums of 256 ranges 4 KiB, so below that a further level of sums would cost more than it could save.
 const KEYS_FEW: u64 = 64;
 
 /// Extra keys requested for a range, which may have grown since it was counted.
 const KEYS_SLACK: u32 = 64;
 
-/// Keys requested for a range that can't be divided further. So many identifiers with 64 bits in common are constructed
-/// on purpose.
+/// Keys requested for a range that can't be divided further. This many identifiers share 64 bits only if they were
+/// constructed on purpose.
 const KEYS_DEEPEST_MAX: u32 = 1024;
 
 /// A range of identifiers and the query for it.
@@ -127,7 +128,8 @@ impl Comparison<'_> {
         }
     }
 
-    /// Whether a stream is worth trying. Sums cannot tell one difference in a child from many, but a stream's first page can.
+    /// Whether a stream is worth trying. Sums cannot distinguish one difference in a child from many, but a stream's
+    /// first page can.
     fn may_mostly_differ(&self, here: &[TreeSum], there: &[TreeSum]) -> bool {
         let occupied = here.iter().zip(there).filter(|(here, there)| here.count > 0 || there.count > 0);
         let differing = occupied.clone().filter(|(here, there)| differ(**here, **there));

@@ -1,8 +1,10 @@
-//! Streams a range that mostly differs. Both replicas are read page by page in key order, and each record that differs is
-//! merged into the replica that lacks it. At most one page of each replica is buffered.
+//! Streams a key range in which two replicas mostly differ, which is cheaper than comparing its keys first. Both
+//! replicas are read page by page in key order, and each record that differs is merged into the replica that lacks it.
+//! At most one page of each replica is buffered.
 //!
-//! A stream proves nothing: range reads check no view and skip unreadable records, and the stream stops as soon as most
-//! records turn out to be equal. The range must be compared again afterward.
+//! A stream does not guarantee that the range is in sync: its reads do not check the partition's ownership and skip
+//! unreadable records, and it stops as soon as most records turn out to be equal. The range must be compared again
+//! afterward.
 
 use alloc::{collections::VecDeque, vec::Vec};
 use core::mem;

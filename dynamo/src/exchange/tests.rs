@@ -1,4 +1,5 @@
-//! Syncs between two owners, answered from plain maps of records: what each of them has afterwards, and what it cost.
+//! Tests for anti-entropy between two owners, whose stores are in-memory maps. They check what each owner has
+//! afterward, and how many requests the sync took.
 
 use std::{collections::BTreeMap, format, mem, vec, vec::Vec};
 
@@ -27,7 +28,7 @@ const CONFIRM_MS: u64 = 250;
 
 type Records = BTreeMap<StoreKey, Bytes>;
 
-/// The two sides, and what was asked of the other one.
+/// The two replicas, and a log of the requests to the remote one.
 #[derive(Debug, Default)]
 struct Owners {
     here: Records,
@@ -99,14 +100,14 @@ fn page(records: &Records, after: Option<StoreKey>, bytes_max: u32) -> (Vec<(Sto
 }
 
 impl Owners {
-    /// Both sides with so many equal records.
+    /// Two replicas with this many equal records.
     fn in_sync(keys: usize) -> Self {
         let addresses = (0..keys).map(address);
         let here: Records = addresses.map(|address| (address.store_key, record_by(&address, &[1]))).collect();
         Self { there: here.clone(), here, ..Self::default() }
     }
 
-    /// Syncs them. `meanwhile` happens between the comparison and the second look at what differs.
+    /// Syncs the replicas. `meanwhile` runs between the comparison and the second check of the differences.
     fn sync(&mut self, meanwhile: impl FnOnce(&mut Self)) -> ExchangeReport {
         let mut exchange = Exchange::new(VIEW, PEER, CONFIRM_MS).streaming(if self.streams { 64 } else { u64::MAX });
         let (mut now, mut answers, mut meanwhile) = (Tick(0), Vec::new(), Some(meanwhile));

@@ -1,6 +1,6 @@
-//! Transfers the records of keys that differed twice: those of the other side are read and merged here, then what it
-//! lacks is sent to it and merged there; or only one of the two. Records are sent in batches of bounded size, whatever
-//! their number and length.
+//! The last phase of anti-entropy: transfers the records of keys that still differed when they were checked again. The
+//! peer's records are read and merged here, and then whatever the peer lacks is sent to it and merged there. A one-way
+//! sync does only one of the two. Records are sent in batches of bounded size, whatever their number and length.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -18,13 +18,13 @@ use crate::{
     round::{MergeResult, RoundAnswer, RoundRequest, TaskResult, TaskStep, merge_result},
 };
 
-/// Keys of the first batch, when the length of their records is unknown: acceptable even if all are of the longest
-/// kind.
+/// The number of keys in the first batch, when the size of their records is unknown. It is acceptable even if all have
+/// the maximum size.
 const PIECE_FIRST: usize = 8;
 
 const PIECE_MAX: usize = 512;
 
-/// The bytes of records that a batch should have: little enough to wait for, and enough to be worth a round.
+/// The target size of a batch in bytes: small enough to wait for, and large enough to be worth a round.
 const PIECE_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

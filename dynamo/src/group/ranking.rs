@@ -1,4 +1,5 @@
-//! Rankings: groups that owners list by [score](super::score).
+//! Rankings: groups of keys that are listed in order of their [scores](super::score), like Redis sorted sets. This
+//! module encodes positions in a ranking, and builds a page from the members that the owners list.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 use core::cmp::Ordering;
@@ -7,14 +8,14 @@ use bytes::Bytes;
 
 use super::Query;
 
-/// A place in a ranking: the highest score first, then by name. Its encoding sorts the same way.
+/// A position in a ranking: the highest score first, then by name. Its encoding sorts the same way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position<'m> {
     pub order: u64,
     pub member: &'m [u8],
 }
 
-/// One owner's counts.
+/// One owner's counts of a ranking's members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
     pub members: u64,
@@ -22,8 +23,8 @@ pub struct Standing {
     pub ahead: u64,
 }
 
-/// Collects a page from the members that owners nominate. A stale owner nominates a member at a wrong position, so each
-/// takes its place by the score that was read.
+/// Builds a page from the members that owners list. A stale owner may list a member at the wrong position, so each
+/// member is ordered by the score that was then read for it.
 #[derive(Debug, Default)]
 pub struct TopPage {
     range: Query,

@@ -1,4 +1,5 @@
-//! The score of a ranking's member: a counter, or plain versions that say how concurrent ones are resolved.
+//! Reads the score of a member of a ranking (a sorted set). A score is either a CRDT counter, or a plain JSON value
+//! whose field name selects how concurrent writes are resolved.
 
 use alloc::format;
 

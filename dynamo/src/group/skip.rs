@@ -1,5 +1,6 @@
-//! Counts the first items of a range without transferring them. Owners whose checksums are equal have the same live
-//! versions of the same items, so a list would find exactly those.
+//! Skips the first items of a range in a group, counting them without transferring them. Each owner returns a count and
+//! a checksum. Owners with equal checksums have the same live versions of the same items, so a listing would find
+//! exactly those.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;

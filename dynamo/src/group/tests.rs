@@ -1,4 +1,5 @@
-//! Listing against a sorted set as the oracle, and the rule that each failpoint breaks.
+//! Tests for listing groups. They compare the results with a sorted set, and check that each injected listing bug is
+//! detected.
 
 use alloc::{boxed::Box, collections::BTreeSet, format, sync::Arc, vec::Vec};
 

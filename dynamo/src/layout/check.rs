@@ -1,7 +1,7 @@
-//! The rules a layout must keep, and the check of them. Every layout is checked wherever it arrives: by the planner
-//! after planning, by an acceptor before it votes, by a node that reads its disk, by a client that receives one.
+//! Validates a layout. Every layout is checked wherever it arrives: by the planner after planning, by an acceptor
+//! before it votes, by a node that reads it from disk, and by a client that receives it.
 //!
-//! The check says whether a layout is *safe* to follow. How well balanced it is, is in the planner's summary.
+//! The check decides only whether a layout is *safe* to use. The planner's summary reports how well balanced it is.
 
 use alloc::{
     string::{String, ToString},
@@ -15,20 +15,21 @@ use super::{
 };
 use crate::ident::{NodeId, is_bucket_name};
 
-/// Longest name of a node or a zone in bytes: a host name label or a path of short words. Names are printed in tables.
+/// The maximum length of a node or zone name in bytes: enough for a host name label or a short path. Names are printed
+/// in tables.
 pub const NAME_BYTES_MAX: usize = 64;
 
-/// Most addresses of a node: a few networks, each with a few protocols.
+/// The maximum number of addresses of a node: a few networks, each with a few protocols.
 pub const ADDRESSES_MAX: usize = 8;
 
-/// Longest address in bytes: a DNS name of 253, brackets or a final dot, a colon and a port.
+/// The maximum length of an address in bytes: a DNS name of 253, brackets or a final dot, a colon and a port.
 pub const ADDRESS_BYTES_MAX: usize = 261;
 
-/// From this many nodes on a layout may have seven acceptors instead of five: losing three of so many at once is no
-/// longer unlikely, and two more promises cost nothing beside what the ring change itself moves.
+/// From this many nodes on, a layout may have seven acceptors instead of five. Losing three nodes at once is then no
+/// longer unlikely, and two more votes cost little compared with the data that a ring change moves.
 pub const NODES_FOR_SEVEN_ACCEPTORS: usize = 1000;
 
-/// The most acceptors of any layout.
+/// The maximum number of acceptors of any layout.
 pub const ACCEPTORS_MAX: usize = 7;
 
 /// A rule that a layout breaks. Nothing was changed; the layout must not be used, and has to be planned again.

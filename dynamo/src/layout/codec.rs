@@ -1,5 +1,5 @@
-//! The canonical bytes of a layout: one sequence for one layout, so that a hash of them names it. They are what is
-//! stored on disk and hashed by [`Layout::hash`]; what travels to clients is the schema's `Ring`.
+//! The canonical encoding of a layout. Each layout has exactly one, so its hash identifies the layout. It is stored on
+//! disk and hashed by [`Layout::hash`]; clients receive the schema's `Ring` instead.
 //!
 //! ```text
 //! version u8 = 2
@@ -12,9 +12,10 @@
 //! text = length u32, UTF-8;  integers are big-endian
 //! ```
 //!
-//! [`Layout::decode`] takes bytes from anywhere: it allocates no more than a small multiple of what it was given, and
-//! what it accepts has passed [`Layout::check`] and, if it is of this version, encodes to the same bytes again. Version
-//! 1 has no spans: it is read as a layout all of whose partitions have had their owners since its epoch.
+//! [`Layout::decode`] is safe for untrusted input: it allocates at most a small multiple of the input's size. Whatever
+//! it accepts has passed [`Layout::check`] and, in the current version, encodes to the same bytes again. Version 1 has
+//! no spans, which record since which epoch each partition has had its owners. It is read as if every partition had got
+//! its owners in the layout's own epoch.
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use core::fmt;
@@ -36,15 +37,16 @@ const SPAN_BYTES: usize = 4 + 8 + 8;
 
 pub(super) const SLOT_BYTES: usize = 2;
 
-/// The fewest bytes a member can take, all its texts empty. Counts are checked against it before anything is allocated.
+/// The minimum size of an encoded member, with all texts empty. Counts are checked against it before anything is
+/// allocated.
 const MEMBER_BYTES_MIN: usize = 16 + 1 + 4 + 4 + 4 + 4;
 
 const TEXT_BYTES_MIN: usize = 4;
 
 const BUCKET_BYTES_MIN: usize = TEXT_BYTES_MIN + 4;
 
-/// Why bytes are no layout. Nothing was changed. Bytes from a disk: restore the layout from another node. Bytes from a
-/// network: ask another node.
+/// An error in decoding a layout. Nothing was changed. If the bytes came from disk, restore the layout from another
+/// node. If they came from the network, ask another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DecodeError {
     /// The first byte names a format this program does not know; a newer one may.
@@ -100,7 +102,7 @@ impl Layout {
         writer.0
     }
 
-    /// The layout that `bytes` are the canonical bytes of. Total: any bytes give a checked layout or an error.
+    /// Decodes a layout from its canonical bytes. Any input gives a validated layout or an error, never a panic.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader(bytes);
         let format = reader.u8()?;
@@ -205,7 +207,7 @@ impl Writer {
     }
 }
 
-/// Reads what [`Writer`] wrote, and says what is wrong with damaged bytes.
+/// Reads what [`Writer`] wrote, and reports what is wrong with corrupt input.
 pub(crate) struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {

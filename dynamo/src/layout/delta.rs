@@ -1,9 +1,10 @@
-//! The difference of a layout to an earlier one: all that a client or node that has the earlier one must receive. A
-//! change of the ring touches few partitions, so the delta stays small however large the layout is.
+//! Layout deltas: the difference between a layout and an earlier one, which is all that a client or node with the
+//! earlier one needs to receive. A ring change affects few partitions, so the delta stays small however large the
+//! layout is.
 //!
-//! A delta is not trusted more than a layout: what comes out of [`Delta::apply`] has the hash that the delta names and
-//! keeps the rules of [`Layout::check`]. There is no delta between layouts that differ in more than members, owners and
-//! buckets, such as the number of partitions or N.
+//! A delta is validated like a layout: the result of [`Delta::apply`] must have the hash that the delta names, and pass
+//! [`Layout::check`]. There is no delta between layouts that differ in their cluster, generation, number of partitions
+//! or replication factor.
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use core::fmt;
@@ -15,15 +16,15 @@ use super::{
     spans::{Span, Spans},
 };
 
-/// Bytes of what is in every delta and every layout, roughly: epochs, hashes, counts.
+/// The approximate size of the fields that every delta and layout has: epochs, hashes and counts.
 const HEAD_BYTES: usize = 128;
 
-/// Bytes of a member beside its texts, roughly.
+/// The approximate size of a member, without its strings.
 const MEMBER_BYTES: usize = 64;
 
 const PARTITION_BYTES: usize = 4;
 
-/// Bytes of a run of spans: where it begins and which of the kinds it is.
+/// The size of a run of spans: its first partition, and the index of its span among the distinct ones.
 const RUN_BYTES: usize = 6;
 
 /// The difference of two layouts of one cluster that have the same number of partitions and replicas.

@@ -1,21 +1,22 @@
-//! The fallbacks for an owner that is unreachable (paper, section 4.6): the nodes that would come next on the ring.
+//! Chooses the fallbacks for an unreachable owner: the nodes that store hints in its place, like the next nodes on the
+//! ring in the paper (section 4.6).
 //!
-//! No node keeps state about it. Every node and client computes the same fallbacks: from the partition it walks the
-//! layout in strides, which differ from partition to partition so that the work of one dead node is spread over many,
-//! and takes the owners it meets. An owner is replaced from its own zone first, because nodes of the others may hold a
-//! replica already.
+//! The choice needs no state, and every node and client computes the same result. Starting at the partition, it steps
+//! through the layout with a fixed stride, and takes the owners of the partitions that it visits. The stride differs
+//! between partitions, so the load of one dead node is spread over many. A fallback comes from the owner's own zone if
+//! possible, because the other zones may already hold a replica.
 
 use alloc::vec::Vec;
 
 use super::{Layout, NodeIndex, REPLICAS_MAX};
 
-/// Partitions looked at in search of one fallback. In a layout of that many partitions or fewer, every node is met; in
-/// a larger one a zone with one node in a hundred is found all but surely, and a smaller one is not worth a longer
-/// walk.
+/// The maximum number of partitions visited in search of one fallback. In a layout with at most this many, every node
+/// is found. In a larger one, a zone with 1 % of the nodes is almost certainly found, and a smaller zone is not worth a
+/// longer search.
 pub const FALLBACK_STEPS_MAX: u32 = 1024;
 
-/// Most fallbacks of one partition: two for each replica it can have. If so many refuse, the cluster has lost more than
-/// other nodes can make good, and longer walks would only cost time.
+/// The maximum number of fallbacks of a partition: two for each replica that it can have. If this many refuse, the
+/// cluster has lost more than other nodes can compensate for, and a longer search would only cost time.
 pub const FALLBACKS_MAX: usize = 2 * REPLICAS_MAX as usize;
 
 /// The fallbacks of one partition; see [`Layout::fallbacks`].

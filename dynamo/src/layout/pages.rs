@@ -1,9 +1,11 @@
-//! The slots of a layout in pages of 4,096 partitions, each with a hash of its own, so that a client fetches only the pages
-//! it lacks; and the hash of a whole layout, by which the next one names its parent.
+//! Divides a layout's table of owners into pages of 4,096 partitions, each with its own hash, so that a client fetches
+//! only the pages that it lacks. Also computes the hash of a whole layout, by which the next layout identifies its
+//! parent.
 
 use super::{Layout, codec::SLOT_BYTES, spans::SpanRun};
 
-/// Partitions of a page: 24 KiB of slots at N = 3, small beside a frame and large beside its hash.
+/// The number of partitions in a page. At N = 3 that is 24 KiB, which is small for a frame and large compared with its
+/// hash.
 pub const PAGE_PARTITIONS: u32 = 4096;
 
 /// A page's slots pass through a buffer of this many slots on their way into the hash: large enough for the hash function

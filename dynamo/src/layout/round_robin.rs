@@ -1,5 +1,5 @@
-//! A layout whose owners are known without planning, and what tests let a planner plan with, for tests and fake
-//! clusters. Real rings come from [`crate::planner`].
+//! Sample members and round-robin layouts for tests and fake clusters, whose owners are predictable without planning.
+//! Real rings get their layouts from [`crate::planner`].
 
 use alloc::{collections::BTreeMap, format, vec, vec::Vec};
 

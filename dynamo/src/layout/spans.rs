@@ -1,16 +1,17 @@
-//! Since which epoch each partition has had its owners: this names the partition's configurations.
+//! Records since which epoch (layout version) each partition has had its owners, in run-length encoded form.
 //!
-//! A configuration of a partition is its set of owners, named by the epoch of the layout that introduced it. A layout
-//! that changes other partitions only leaves the name as it is, so a change of the ring concerns only the partitions
-//! whose data moves.
+//! A *configuration* is a partition's set of owners, identified by the epoch of the layout that introduced it. A
+//! partition's *span* gives its newest configuration, and the oldest that may still be active. A layout that changes
+//! only other partitions keeps the configuration's epoch, so a ring change affects only the partitions whose data
+//! moves.
 
 use alloc::{vec, vec::Vec};
 
-/// Most configurations that may be active for a partition: one being left, one being entered, its abort, and one of
-/// slack for a replacement decided before that was finished everywhere. The planner refuses a fifth.
+/// The maximum number of active configurations of a partition: the old one, the new one, one for aborting the move, and
+/// a spare for a replacement that is decided before the abort has finished everywhere. The planner refuses a fifth.
 pub const CONFIGURATIONS_MAX: usize = 4;
 
-/// What a layout knows of a partition's configurations.
+/// The range of a partition's configurations that may be active, according to one layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Span {
     /// The epoch of the layout that gave the partition the owners it has under this one.
@@ -97,7 +98,7 @@ impl Spans {
         self.are_stable()
     }
 
-    /// Whether these can be the spans of so many partitions under a layout of this epoch.
+    /// Whether these are valid spans for this many partitions, in a layout of this epoch.
     pub(super) fn check(&self, partitions: u32, epoch: u64) -> bool {
         let starts = self.0.first().is_some_and(|run| run.first == 0);
         let ordered = self.0.windows(2).all(|pair| pair[0].first < pair[1].first && pair[0].span != pair[1].span);

@@ -1,5 +1,6 @@
-//! Which layout may follow another: the rules between two layouts, as [`super::check`] has those within one. An
-//! acceptor checks them before it accepts a layout, a node before it adopts one, and the planner after it planned one.
+//! Checks that a layout is a valid successor of another, whereas [`super::check`] validates a single layout. An
+//! acceptor runs this check before it accepts a layout, a node before it adopts one, and the planner after it has
+//! planned one.
 
 use alloc::string::String;
 use core::fmt;

@@ -1,5 +1,5 @@
-//! Failure domains: which zone each node is in, as small numbers, and how many replicas of one partition a zone may
-//! hold. The rule is one number for the planner, which keeps it, and for the check, which demands it.
+//! Numbers the zones (failure domains) of a layout, and computes how many replicas of one partition a zone may hold.
+//! The planner and the layout's validation both use this limit.
 
 use alloc::{collections::BTreeMap, vec, vec::Vec};
 

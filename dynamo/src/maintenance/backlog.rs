@@ -1,4 +1,4 @@
-//! The work that waits on this node: records that can't be verified, and nodes for which it keeps hints.
+//! A node's queue of pending repair work: corrupt records to rebuild, and nodes to which it must deliver hints.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +14,7 @@ use crate::{
     tick::Tick,
 };
 
-/// Most unreadable records that are remembered: 8 MB of keys. A node with more of them finds the rest by its next scrub.
+/// The maximum number of unreadable records that are remembered: 8 MB of keys. The next scrub finds any others.
 pub const UNREADABLE_MAX: usize = 100_000;
 
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(super) struct Backlog {
     delayed_until: Tick,
     forgotten: u64,
     targets: BTreeMap<NodeId, Target>,
-    /// When to look for hints again; `None` while a task does so.
+    /// When to check for hints again; `None` while a task does so.
     look_at: Option<Tick>,
     /// How long after one search for hints the next is due.
     looks_every_ms: u64,
@@ -111,7 +111,7 @@ impl Backlog {
         self.unreadable.remove(store_key);
     }
 
-    /// A rebuild failed; it is tried again, ever more rarely.
+    /// Schedules the retry of a failed rebuild, with backoff.
     pub(super) fn rebuild_failed(&mut self, now: Tick, store_key: StoreKey, config: &MaintenanceConfig) {
         let Some(Unreadable { failures, .. }) = self.unreadable.get_mut(&store_key) else { return };
         let wait_ms = (config.retry_min_ms << (*failures).min(16)).min(config.retry_max_ms);
@@ -129,7 +129,7 @@ impl Backlog {
         self.look_now(now);
     }
 
-    /// Looks for hints at once, unless a task does so already.
+    /// Checks for hints at once, unless a task does so already.
     pub(super) fn look_now(&mut self, now: Tick) {
         self.look_at = self.look_at.map(|look_at| look_at.min(now));
     }
@@ -138,7 +138,7 @@ impl Backlog {
         self.look_at
     }
 
-    /// Whether to look for hints now; to be followed by [`Backlog::looked`].
+    /// Whether to check for hints now; to be followed by [`Backlog::looked`].
     pub(super) fn take_look(&mut self, now: Tick) -> bool {
         self.look_at.take_if(|look_at| *look_at <= now).is_some()
     }

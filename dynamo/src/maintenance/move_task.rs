@@ -1,4 +1,5 @@
-//! A running step of a partition's move, whichever it is.
+//! [`MoveTask`] wraps the running step of a partition's move, so that the scheduler can drive every kind of step in the
+//! same way.
 
 use alloc::vec::Vec;
 

@@ -1,6 +1,6 @@
-//! The partitions that move to or from this node, and when the next step of each is taken. Steps wait in lanes, so that
-//! quick ones do not wait for slow ones; a step that failed is delayed before it is tried again, unless something has
-//! changed.
+//! Tracks the partitions that move to or from this node, and schedules the next step of each. Steps wait in separate
+//! queues by kind ([`Lane`]), so that quick ones do not wait for slow ones. A failed step is retried after a delay, or
+//! at once if something has changed.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -22,24 +22,25 @@ use crate::{
     tick::Tick,
 };
 
-/// Most partitions that become FULL at once: each of them needs quorums in more than one configuration meanwhile, for
-/// some round trips.
+/// The maximum number of partitions that are being completed (made FULL) at once. For a few round trips, each of them
+/// needs quorums among both its old and its new owners.
 const FILLS_MAX: isize = 16;
 
-/// Most checks at once of whether configurations can be retired: one small request to each owner.
+/// The maximum number of concurrent checks of whether old owners can be retired. Each sends one small request to each
+/// owner.
 const LOOKS_MAX: isize = 64;
 
-/// Most partitions that are handed over and deleted at once: deleting holds up the store's writers, which clients wait
-/// for too.
+/// The maximum number of partitions that are handed over and deleted at once. Deleting occupies the store's writers,
+/// which clients also wait for.
 const LEAVES_MAX: isize = 4;
 
-/// Attempts in a row that must fail before the reason is shown: by then it has lasted for a quarter of a minute.
+/// The number of consecutive failures before the reason is shown. By then the problem has lasted about 15 seconds.
 const FAILURES_REPORTED_MIN: u32 = 5;
 
 /// The reason that is shown while this node's store is full.
 pub(super) const NO_SPACE: &str = "the move is waiting for space on this node; free disk space or raise max_bytes";
 
-/// The lanes, in the order in which their steps are started: quick steps that let other nodes continue come first.
+/// The queues of steps, in the order in which they are served. Quick steps that unblock other nodes come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lane {
     Look,

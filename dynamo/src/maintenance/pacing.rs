@@ -1,5 +1,6 @@
-//! Paces tasks: after each round, a task pauses for as long as this node or a peer requires, and its next round shrinks
-//! or grows accordingly. Pauses fall between rounds, so they cause no timeouts.
+//! Throttles maintenance tasks. After each round of requests, a task pauses for as long as the rate limit of this node
+//! or a peer requires, and its next round shrinks or grows accordingly. Pauses fall between rounds, so they cause no
+//! timeouts.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::mem;

@@ -1,4 +1,4 @@
-//! The recent rate of sync, hinted handoff and moves, and estimates of the work that remains.
+//! Measures the recent rates of anti-entropy, hinted handoff and rebalancing, and estimates the work that remains.
 
 use super::{MaintenanceScheduler, move_task::MoveTask, rate::Rate, task::Task};
 use crate::{exchange::WHOLE_PARTITION, tick::Tick};

@@ -1,5 +1,6 @@
-//! Finds a node's spare capacity (paper, section 6.5). The work limit rises while the p99 latency of foreground requests
-//! stays near its baseline, which is measured while no repair runs, and is halved when it does not.
+//! Adapts the rate limit of repair to a node's spare capacity (paper, section 6.5). The limit rises while the p99
+//! latency of foreground requests stays near its baseline, and is halved when it does not. The baseline is measured
+//! while no repair runs.
 
 use alloc::{collections::VecDeque, vec::Vec};
 

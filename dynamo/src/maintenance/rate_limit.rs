@@ -1,6 +1,7 @@
-//! The rate limit of a node's repair and moves, which covers its own tasks and the requests that it serves for its peers'
-//! tasks. It uses virtual scheduling (GCRA): work is charged after it is done, and its task then pauses until everything
-//! charged so far has been paid for. Tasks therefore take turns, and no round is too large to start.
+//! The rate limiter for a node's repair and rebalancing. It covers the node's own tasks, and the requests that it
+//! serves for its peers' tasks. It uses virtual scheduling (GCRA): work is charged after it is done, and its task then
+//! pauses until everything charged so far has been paid for. Tasks therefore take turns, and no round of requests is
+//! too large to start.
 
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

@@ -1,5 +1,6 @@
-//! How maintenance follows changes: of the ring, of this node's rows, and of the views that peers report. Every step of
-//! a partition that moves starts here; the progress of all moves is reported here, too.
+//! Updates the maintenance scheduler when the ring changes, when this node's partition metadata changes, or when a peer
+//! reports newer owners for a partition. These events trigger the steps of a partition's move. This module also reports
+//! the progress of all moves.
 
 use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 use core::mem;

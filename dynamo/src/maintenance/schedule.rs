@@ -1,11 +1,12 @@
-//! Which partition is synced with which owner next: requested syncs first, then every partition in its turn.
+//! The anti-entropy schedule, which chooses the next partition to sync and the owner to sync it with. Requested syncs
+//! come first; otherwise each partition is synced once per period.
 
 use alloc::collections::BTreeSet;
 
 use super::{MaintenanceConfig, sync_peers::SyncPeers};
 use crate::{layout::NodeIndex, local_partitions::LocalPartitions, random::Random, tick::Tick};
 
-/// The turns of all partitions.
+/// The time at which each partition's periodic sync is due.
 #[derive(Debug)]
 pub(super) struct Schedule {
     every_ms: u64,

@@ -1,5 +1,5 @@
-//! The peers of this node: which can be reached, which failed lately and are left alone for a while, and which
-//! partitions are to be synced with them as soon as possible.
+//! Tracks this node's peers for anti-entropy: which are reachable, which failed recently and are in backoff, and which
+//! partitions must be synced with each as soon as possible.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! A running task, and the round whose answers it waits for.
+//! A running maintenance task (such as a sync, a hint delivery or a rebuild), and the responses that it is waiting for.
 
 use alloc::vec::Vec;
 use core::mem;

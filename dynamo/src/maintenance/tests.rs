@@ -1,4 +1,4 @@
-//! Scheduling around owners that were force-removed or absent.
+//! Tests for scheduling rebalancing and repair when owners were force-removed or have been down.
 
 use std::{sync::Arc, vec, vec::Vec};
 
@@ -28,7 +28,7 @@ fn ring_of(layouts: impl IntoIterator<Item = Layout>) -> Arc<Ring> {
     Arc::new(ring)
 }
 
-/// What a node has to do about its row, after a layout that replaced the first owners and force-removed some nodes.
+/// A node's next step for its partition, after a layout that replaced the first owners and force-removed some nodes.
 fn next(me: u16, [before, after]: [&[u16]; 2], removed: &[u16], view: View) -> RebalanceStep {
     let first = one_partition(1, None, before, &[], Span { since: 1, oldest: 1 });
     let second = one_partition(2, Some(&first), after, removed, Span { since: 2, oldest: 1 });
@@ -46,8 +46,7 @@ fn next_of_complete([before, after]: [&[u16]; 2], removed: &[u16]) -> RebalanceS
     next_step(&LocalPartitions::new(Some(NodeIndex(3)), ring_of([first, second, third]), vec![row]), 0)
 }
 
-/// A new owner copied first, from nobody, failed, and tried again for ever: the ring never became stable. Found by seed
-/// 104 of the simulator's rings that change.
+/// A new owner must not retry a copy forever when no source is left, or the ring never becomes stable.
 #[test]
 fn a_new_owner_does_not_wait_for_a_copy_that_nobody_is_left_to_give() {
     let orphaned = next(1, [&[0], &[1]], &[0], view(1, 1));
@@ -90,8 +89,8 @@ fn owners_that_count_although_they_lack_what_others_had_are_noticed() {
     assert_noticed(Bug::FullBeforeLoss, rule);
 }
 
-/// A force-removed node came back and gave the new owners what it had: a value that had been deleted meanwhile, and its
-/// tombstone reaped. Found by seed 39 of the simulator's rings that change.
+/// A force-removed node that returns must not send its data to the new owners. It may hold a value that was deleted in
+/// the meantime, and whose tombstone was reaped.
 #[test]
 fn a_force_removed_node_neither_hands_over_nor_deletes_what_it_has() {
     for view in [view(1, 1), view(1, 2), view(2, 2)] {
@@ -125,8 +124,8 @@ fn a_force_removed_node_that_hands_over_is_noticed() {
     assert_noticed(Bug::ForceRemovedHandsOver, a_force_removed_node_hands_nothing_over_when_it_is_gone_either);
 }
 
-/// A node was away when it was force-removed, and the new node that got its index was taken for away, too: hints for it
-/// were never delivered. Found by seed 933 of the simulator's rings that change.
+/// A new node may get the index of one that was down when it was force-removed. It must not count as down too, or its
+/// hints would never be delivered.
 #[test]
 fn a_new_node_is_not_taken_for_the_one_whose_index_it_got() {
     let first = one_partition(1, None, &[0, 1, 2], &[], Span { since: 1, oldest: 1 });

@@ -1,4 +1,4 @@
-//! Answers queries to a tree: from memory, or from the keys of ranges that have no node.
+//! Answers queries to a Merkle tree: from memory, or from a listing of the keys if the range has no tree node.
 
 use alloc::{vec, vec::Vec};
 
@@ -11,7 +11,7 @@ use crate::{
     replica::{PartitionRow, Refusal, check_read},
 };
 
-/// Most keys in one answer: what one chunk of a scan reads.
+/// The maximum number of keys in one answer: what one chunk of a scan reads.
 pub const KEYS_MAX: u32 = 1_000;
 
 /// The range that [`Bug::SkipTreeBucket`] omits.

@@ -1,5 +1,5 @@
-//! Encodes the nodes of a tree, for stored copies from which a restart continues. A copy names the position of the log
-//! that it includes; later changes are applied again.
+//! Encodes the nodes of a Merkle tree for storage, so that a restart need not rebuild the tree. Each stored node
+//! includes a position in the log of tree changes; a restart replays the changes after it.
 //!
 //! Format, integers little-endian: `format u8 = 1 | xxh3-128 over the rest, seeded by the range | position u64 | 256 ×
 //! { count u32, sum u64 }`.

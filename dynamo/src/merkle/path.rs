@@ -1,4 +1,5 @@
-//! Ranges of identifiers, given by their common first bits.
+//! Operations on paths in a Merkle tree. A path is a bit prefix, and stands for the range of key hashes that begin with
+//! it.
 
 use crate::{ident::StoreKey, peer::TreePath};
 

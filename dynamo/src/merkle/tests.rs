@@ -1,4 +1,4 @@
-//! Tests trees against a map from which every sum is recomputed.
+//! Tests Merkle trees against a plain map of records, from which every range's hash is recomputed.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 use std::vec;

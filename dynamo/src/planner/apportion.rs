@@ -1,9 +1,10 @@
-//! How many slots each party (a zone, a node) gets: shares by weight, none above its cap, in whole slots.
+//! Divides slots (partition replicas) among zones or nodes in proportion to their weights, in whole numbers and without
+//! exceeding any party's cap.
 //!
-//! The whole numbers are those of D'Hondt's divisor method, for two reasons. It makes the fullest party, measured by
-//! its weight, as empty as whole numbers allow, and the fullest node is the one that fills up first. And when a party
-//! comes or goes, all other numbers move in the same direction, so rounding never causes a move of its own; the method
-//! of largest remainders has neither property. Its price: a party whose share is below one slot may get none.
+//! Rounding uses D'Hondt's divisor method, for two reasons. It minimizes the highest load relative to weight, and the
+//! most loaded node is the one that fills up first. And when a party joins or leaves, all other shares move in the same
+//! direction, so rounding alone never moves data. The method of largest remainders has neither property. The drawback
+//! is that a party whose share is below one slot may get none.
 
 use alloc::{vec, vec::Vec};
 
@@ -24,7 +25,7 @@ const PRICE_FRACTION_BITS: u32 = 56;
 /// Bits of the largest total: seven replicas of 2^20 partitions are below 2^23.
 const TOTAL_BITS: u32 = 23;
 
-/// Divides `total` slots, which the caps have room for, into whole numbers.
+/// Divides `total` slots into whole numbers. The caps must add up to at least `total`.
 pub(super) fn whole(total: u32, parties: &[Claimant]) -> Vec<u32> {
     debug_assert!(u64::from(total) <= parties.iter().map(|party| u64::from(party.cap)).sum());
     let at = |price: u128, party: &Claimant| {

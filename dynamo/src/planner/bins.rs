@@ -1,11 +1,12 @@
-//! What slots are placed in: zones on the first level of planning, nodes on the second. Counts and targets only;
-//! [`super::placement`] has which slot is in which bin.
+//! The *bins* into which the planner places slots (partition replicas): zones on the first level of planning, and nodes
+//! on the second. This module keeps only each bin's count and target; [`super::placement`] tracks which slot is in
+//! which bin.
 
 use alloc::{collections::BinaryHeap, vec, vec::Vec};
 
 use crate::random::Random;
 
-/// No bin: the slot is empty. As a group: the bin takes no slots.
+/// As a bin: the slot is empty. As a group: the bin takes no slots.
 pub(super) const NONE: u16 = u16::MAX;
 
 /// The bins of a level, by number.

@@ -1,13 +1,13 @@
-//! Chains of moves, for slots that no single cheap move brings to where they are wanted: a bin above its target gives a
-//! slot to one that is at its target, which passes another slot on, until a bin below its target has one more. Needed
-//! where few zones leave little choice.
+//! Balances the planner's bins (zones or nodes) by chains of moves, where no single cheap move can. A bin above its
+//! target gives a slot (a partition replica) to one that is at its target, which passes another slot on, until a bin
+//! below its target gains one. This is needed when there are few zones, which leaves little choice.
 
 use alloc::{vec, vec::Vec};
 
 use super::{bins::NONE, placement::Placement};
 
-/// Most chains of one plan; after that it stays as balanced as it is. Clusters of any likely shape need fewer than ten;
-/// the bound keeps a contrived one from costing more than seconds.
+/// The maximum number of chains in one plan; any imbalance after that remains. Realistic clusters need fewer than ten,
+/// and the limit keeps a contrived one from taking more than seconds.
 const CHAINS_MAX: usize = 256;
 
 impl Placement<'_> {

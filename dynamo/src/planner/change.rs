@@ -1,4 +1,4 @@
-//! Planning staged changes: what the next layout is to be, from the ring as it is and the changes that operators want.
+//! Plans the next layout from the current ring and the changes that operators have staged.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 

@@ -1,20 +1,22 @@
-//! How often a partition may be moved before it is stable. An operation needs a quorum of each configuration that may
-//! be active, so there may be [`CONFIGURATIONS_MAX`] of them, and each move that is decided before the one before it is
-//! complete adds one.
+//! Limits how often a partition may be reassigned before its earlier moves have finished. Each unfinished move adds a
+//! *configuration* (a set of owners), and an operation needs a quorum in every configuration that may be active. So
+//! there may be at most [`CONFIGURATIONS_MAX`] of them.
 //!
-//! The last of them is reserved for owners that must go: because they are replaced, because they leave and do not
-//! answer, or because they were force-removed. Where any other change would need it, the planner leaves the partition
-//! to its present owners, or, if that is not possible, refuses. A force-removal is never refused, so there is always a
-//! way out: a configuration whose owners are all force-removed does not count; and where the last one is used up, the
-//! force-removed owners keep their slots, which no quorum counts. Then the owners that remain can complete the moves,
-//! and the next plan gives the partition to active nodes.
+//! The last one is reserved for owners that must go: those that are replaced, are leaving and unresponsive, or were
+//! force-removed. If any other change would need it, the planner leaves the partition with its current owners or, if
+//! that is not possible, refuses the plan.
+//!
+//! A force-removal is never refused, so there is always a way out. A configuration whose owners are all force-removed
+//! does not count toward the limit. If the limit is reached anyway, the force-removed owners stay in the layout, but no
+//! quorum counts them. The remaining owners can then complete the moves, and the next plan gives the partition to
+//! active nodes.
 
 use alloc::vec::Vec;
 
 use super::{Desired, PlanError, RingHistory};
 use crate::layout::{Layout, MemberState, NodeIndex, SLOT_EMPTY, spans::CONFIGURATIONS_MAX, zones::Zones};
 
-/// The decision about a partition that would get other owners.
+/// What to do with a partition whose owners would change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum MoveDecision {
     Move,

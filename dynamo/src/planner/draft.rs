@@ -1,4 +1,5 @@
-//! The slots while they are being planned: what is kept of the old ones, then zones, then nodes, then coordinators.
+//! The planner's working copy of the slots (one for each replica of each partition). It keeps the old owners that can
+//! stay, then assigns zones, then nodes, and finally each partition's default coordinator.
 
 use alloc::{vec, vec::Vec};
 

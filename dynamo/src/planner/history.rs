@@ -1,4 +1,4 @@
-//! What a plan starts from: the newest layout, and where partitions still move the layouts before it.
+//! The layouts that the planner starts from: the newest one and, while partitions are still moving, its predecessors.
 
 use alloc::{collections::BTreeSet, sync::Arc, vec::Vec};
 

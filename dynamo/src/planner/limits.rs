@@ -1,5 +1,5 @@
-//! What one ring supports, which is less than what the layout format can express. These limits apply only to new
-//! plans: a layout beyond them stays valid.
+//! Limits on the size and the number of changes of one ring, which are lower than what the layout format can express.
+//! They apply only to new plans: an existing layout beyond them stays valid.
 
 use core::fmt;
 

@@ -1,11 +1,13 @@
-//! The members of the next layout and their node indexes, and which of the old slots carry over to it.
+//! Computes the members of the next layout and their node indexes, and which partition assignments carry over to it.
 //!
-//! A node index means the same node in every layout of a ring for as long as any of them may be needed, so indexes are
-//! given up in steps. A member that is removed first stays as leaving or force-removed. It becomes gone in the next
-//! layout after two things: no configuration that may be active has it, so no node asks it; and it has handed over its
-//! records or was force-removed, so it asks no other node. Only the layout after that gives its index to a new node, or
-//! cuts it off at the end: a node with that layout has rows in which no configuration is active that had the member,
-//! because rows adopt what layouts say is retired.
+//! A node index must mean the same node in every layout that may still be needed, so indexes are released in steps. A
+//! removed member first stays listed as *leaving* or *force-removed*. It becomes *gone* in the next layout once two
+//! things hold. It is in no set of owners that may still be active, so no node sends it requests. And it has handed
+//! over its records or was force-removed, so it sends none itself.
+//!
+//! Only the layout after that gives the index to a new node, or drops it from the end of the list. A node with that
+//! layout no longer treats any set of owners that included the member as active, because its partition metadata adopts
+//! the retirements that layouts record.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},

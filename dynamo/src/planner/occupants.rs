@@ -1,13 +1,14 @@
-//! The nodes in the slots while the zones of the slots are being decided. A node whose slot goes to another zone loses
-//! it, so the first level of placement asks here which slots are free to take, and which nodes wait for one.
+//! Tracks which node holds each slot (partition replica) while the planner assigns slots to zones. A node loses a slot
+//! that goes to another zone. So the planner checks here which slots it can reassign without an extra move, and which
+//! nodes are waiting for more slots.
 
 use alloc::{vec, vec::Vec};
 
 use super::bins::{Bins, NONE};
 use crate::random::Random;
 
-/// How many waiting nodes are compared when one gets a slot: all in a small zone, and in a large one enough to find an
-/// empty one, without looking at thousands for every slot.
+/// How many waiting nodes are compared to fill a slot. That is all of them in a small zone, and in a large one enough
+/// to find a lightly loaded node without examining thousands for every slot.
 const SEAT_CHOICES: usize = 8;
 
 /// The nodes in the slots, and those that wait for slots.

@@ -1,10 +1,10 @@
-//! One level of placement: which bin holds each slot. The planner runs it twice, first with zones as the bins, then with
-//! nodes as the bins inside the zone that each slot was given.
+//! Assigns slots (partition replicas) to *bins*. The planner runs this twice: first with zones as the bins, then with
+//! the nodes of each slot's zone as the bins.
 //!
-//! Every bin has a target. Empty slots are *filled* from the bins below their targets; then slots are *shifted* from bins
-//! above to bins below; and where no such shift fits, because the partition holds the receiver already, slots are passed
-//! along a *chain* of bins that does fit (in [`super::chain`]). A slot that is not touched does not move: that keeps plans
-//! cheap.
+//! Every bin has a target number of slots. First, empty slots are *filled* from the bins below their targets. Then
+//! slots are *shifted* from bins above their targets to bins below. Where no shift is possible, because the receiving
+//! bin already holds that partition, slots are passed along a *chain* of bins ([`super::chain`]). All other slots stay
+//! where they are, so a plan moves little data.
 
 use core::ops::Range;
 
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::random::Random;
 
-/// One level of placement at work.
+/// The state of one level of placement.
 pub(super) struct Placement<'a> {
     /// Slots of a partition.
     pub owners: usize,

@@ -1,9 +1,9 @@
-//! Whether every partition keeps a majority of owners during a change from one layout to the next, while some nodes do
-//! not answer.
+//! Counts the partitions that lack a quorum before or during a ring change, given the nodes that are unresponsive
+//! (*silent*).
 //!
-//! While a partition moves, an operation at `quorum` needs a majority of every configuration that may be active: of
-//! those it moves from and, before they are retired, of the one it moves to. A node that does not answer still counts
-//! towards their size; a force-removed one does not.
+//! While a partition moves, an operation at `quorum` needs a majority of every set of owners that may be active: the
+//! old ones until they are retired, and the new one. An unresponsive node still counts toward the size of a set; a
+//! force-removed node does not.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 

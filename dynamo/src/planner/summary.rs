@@ -1,5 +1,5 @@
-//! What a plan does, in numbers for the operator who decides about it: what moves, how even the loads become, what the
-//! zones cost, and whether any partition is left with too few owners during the change.
+//! The statistics of a plan, for the operator who reviews it: how much data moves, how even the load becomes, how much
+//! imbalance the zones cause, and whether any partition is left with too few owners during the change.
 
 use alloc::vec::Vec;
 

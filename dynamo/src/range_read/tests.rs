@@ -1,4 +1,5 @@
-//! Range reads against every write quorum, with owners that refuse by the same rule as a node.
+//! Tests for range reads, including that a completed read overlaps every possible write quorum. The simulated owners
+//! refuse requests by the same rule as real nodes.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::iter::from_fn;

@@ -1,5 +1,5 @@
-//! The active configurations of a partition that moves, and the majorities that the steps need of them. A force-removed
-//! node belongs to none of them: no quorum waits for it.
+//! The sets of owners (*configurations*) that are active while a partition moves, and the majorities of them that each
+//! rebalancing step needs. A force-removed node belongs to none of them, so no quorum waits for it.
 
 use alloc::vec::Vec;
 
@@ -82,9 +82,8 @@ impl ActiveConfigurations {
     }
 
     /// Whether a node need not become FULL, because it belongs to every active configuration: a majority of such nodes
-    /// alone meets every earlier majority. When the number of owners changes, so does the size of a majority, and then
-    /// that is not enough; nor is it when so many owners of the newest configuration were force-removed that fewer make
-    /// a majority there.
+    /// overlaps every earlier majority. That is not enough if the number of owners changes, and with it the size of a
+    /// majority. Nor is it enough if force-removals have made the majority of the newest configuration smaller.
     pub fn was_always_owner(&self, node: NodeIndex) -> bool {
         let is_resized = self.is_resized && !is_on(Bug::RetireWithoutAllWhenNChanges);
         let is_small = self.is_newest_bereft() && !is_on(Bug::KeptCountsAlone);

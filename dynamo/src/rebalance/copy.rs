@@ -1,9 +1,9 @@
-//! The first copy of a partition at a new owner: page by page from an owner that has it, in the order of the keys. No
-//! quorum counts it; it only leaves little to be merged once the partition is fenced ([`super::fill`]).
+//! The first step of rebalancing: a new owner copies a partition from an existing owner, page by page in key order. No
+//! quorum counts this copy. It only reduces what remains to be merged in the next step ([`super::fill`]).
 //!
-//! When a source fails, the copy continues from another one where it stopped. How far it has come is stored in the row,
-//! so it also continues after a restart. While the store here is full, what was fetched waits in memory: nothing is
-//! sent twice, and no further page is requested.
+//! When a source fails, the copy resumes from another one. Its progress is stored in the partition's metadata row, so
+//! it also resumes after a restart. While the local store is full, fetched records wait in memory: nothing is sent
+//! twice, and no further page is requested.
 
 use alloc::{collections::VecDeque, vec::Vec};
 use core::mem;
@@ -22,11 +22,11 @@ use crate::{
     tick::Tick,
 };
 
-/// Records merged in one round: a few of a store's group commits.
+/// The maximum number of records merged in one round: a few of the store's group commits.
 const MERGES_MAX: usize = 1024;
 
-/// How often a full store is tried again, with one record: disk space is not freed by the second, and a refusal costs
-/// next to nothing.
+/// The interval at which a full store is retried, with one record. Disk space is not freed more quickly than that, and
+/// a refusal costs almost nothing.
 const SPACE_PAUSE_MS: u64 = 1_000;
 
 /// The first copy of one partition.
@@ -199,7 +199,7 @@ impl CopyStep {
                 MergeResult::Refused if answer == RoundAnswer::Written(ReplicaReply::Corrupt) => {
                     self.report.corrupt.push(store_key);
                 }
-                // The store rejects this record as invalid; the sync after the fence asks for it again.
+                // The store rejects this record as invalid; the sync after the view fence asks for it again.
                 MergeResult::Refused => {}
                 MergeResult::Full => left.push((store_key, record)),
                 // The row's view may have changed; the next attempt goes on here.

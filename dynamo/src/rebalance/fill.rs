@@ -1,10 +1,12 @@
-//! How a new owner becomes complete (FULL): it fences the older configurations, so that no write is acknowledged any
-//! more by their owners alone, and then merges a majority of each of them, read after the fence. Every write that was
-//! acknowledged before is in one of the copies it has merged; every later one needs the new owners too.
+//! The rebalancing step in which a new owner becomes complete (FULL). It first sets a *view fence* on the old owners,
+//! after which they can't acknowledge a write without the new owners. It then merges the records of a majority of each
+//! old set of owners. Every write acknowledged before the fence is in one of those copies, and every later write needs
+//! the new owners too.
 //!
-//! The order matters: what was read before the fence may miss a write that was acknowledged after the reading. So only
-//! nodes that confirmed the fence are read from, and they are read under the fenced view, which they check. Their floors, which
-//! stand for the registers they have reaped, come with their confirmations: nothing is reaped after the fence.
+//! The order matters: a read before the fence could miss a write that is acknowledged after the read. So only nodes
+//! that have confirmed the fence are read, and each read names the fenced sets of owners, which they check. Each
+//! confirmation also includes the node's *floor*, the highest clock among the records that it has purged, which the new
+//! owner takes over. Nothing is purged after the fence.
 
 use alloc::{boxed::Box, vec::Vec};
 use core::mem;

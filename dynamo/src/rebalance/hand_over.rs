@@ -1,11 +1,11 @@
-//! How a node hands over a partition when it belongs to no active configuration any more: it gives the new owners what
-//! they lack of its records, and then deletes the partition, some records at a time. The new owners have everything
-//! that a majority acknowledged; but they may lack a write that only this node took.
+//! The last step of rebalancing: a former owner sends the new owners any records that they lack, and then deletes the
+//! partition in batches. The new owners already have every write that a majority acknowledged, but may lack one that
+//! only this node accepted.
 //!
-//! A majority of the new owners must have merged all of it; those that can't be reached get it from them by sync.
+//! A majority of the new owners must merge everything. Unreachable owners get it from them later by anti-entropy.
 //!
-//! A sole owner has no peer to rebuild a record from, so it must also verify its copies. If one is corrupt, this node
-//! keeps the partition until an operator discards that record, and then sends its own.
+//! A sole new owner has no peer to rebuild a record from, so it must also verify its copies. If one is corrupt, this
+//! node keeps the partition until an operator discards that record, and then sends its own copy.
 
 use alloc::{boxed::Box, vec::Vec};
 use core::mem;

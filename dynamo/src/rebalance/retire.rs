@@ -1,9 +1,10 @@
-//! Retiring the older configurations of a partition: when every owner under the newest one is FULL, or belongs to every
-//! active configuration, only the newest one stays active. Any owner that sees this may declare it, and it stays true;
-//! so no node is special, and if one dies in between, the next one that checks continues.
+//! The rebalancing step that retires a partition's old sets of owners (*configurations*), so that quorums need only the
+//! newest. That is allowed once every new owner is complete (FULL), or belongs to every active configuration. The
+//! condition stays true once it holds, and any owner that observes it may announce the retirement. So no node is
+//! special: if one dies midway, the next one that checks continues.
 //!
-//! Owners that do not check learn it from the announcement, from an answer, or when a replica refuses a request under
-//! the older view.
+//! The other owners learn of the retirement from the announcement, from a response, or when a replica refuses a request
+//! that still assumes the old owners.
 
 use alloc::vec::Vec;
 use core::mem;

@@ -1,5 +1,6 @@
-//! Who talks to whom. A small ring is a full mesh. In a large one, a node stays connected only to its *partners*, and
-//! the work that concerns all members is paced by their number. This module only computes; the server connects.
+//! Decides which nodes stay connected to each other. A small ring is a full mesh. In a large one, a node stays
+//! connected only to its *partners*, mainly the nodes with which it shares a partition, and pings and requests to all
+//! members are paced by the ring's size. This module only computes the topology; the server makes the connections.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 use core::time::Duration;
@@ -10,8 +11,8 @@ use crate::{
     upgrade::ClusterVersion,
 };
 
-/// Most nodes of a small ring. Even with 64 workers, a full mesh then takes under a quarter of the default connection
-/// limit.
+/// The maximum number of nodes in a small ring. Even with 64 workers, a full mesh then takes under a quarter of the
+/// default connection limit.
 pub const SMALL_RING_NODES_MAX: usize = 16;
 
 /// A node with more peers than this reports only those with problems, and only this many of them. Otherwise the

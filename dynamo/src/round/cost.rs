@@ -1,4 +1,5 @@
-//! What rounds cost, and how large they may be. Both ends of a transfer count each record once.
+//! The cost model for rate-limiting maintenance tasks, and the size limits of their rounds (batches of requests). Each
+//! end of a transfer counts a record once.
 
 use core::{iter::Sum, ops::Add};
 
@@ -18,7 +19,8 @@ const RECORD_WORK: u64 = 2_048;
 const SUM_BYTES: u64 = 16;
 const KEY_BYTES: u64 = 64;
 
-/// Control messages, such as fences and root sums, are free, so that they never wait behind bulk data.
+/// The cost of a request or response. Control messages, such as view fences and root sums, are free, so that they never
+/// wait behind bulk data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cost {
     /// The load on a node, in bytes plus a fixed amount per record.

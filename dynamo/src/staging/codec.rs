@@ -1,4 +1,4 @@
-//! The bytes of staged changes, as they are stored and sent between nodes.
+//! Encodes and decodes staged ring changes, for storage and for exchange between nodes.
 //!
 //! ```text
 //! version u8 = 1
@@ -17,11 +17,11 @@ use crate::layout::codec::{DecodeError, Reader, Writer};
 /// The format, as the first byte.
 const STAGED_FORMAT: u8 = 1;
 
-/// The fewest bytes of an entry: a key without a name, a stamp, and no change.
+/// The minimum size of an entry: a key without a name, a timestamp, and no change.
 const ENTRY_BYTES_MIN: usize = 1 + 8 + 16 + 1;
 
-/// Why bytes are no staged changes. Nothing was changed. Bytes from a disk: what other nodes know of staged changes
-/// comes back with the next exchange; what only this node knew has to be staged again.
+/// An error in decoding staged changes. Nothing was changed. If the bytes came from disk, the next exchange restores
+/// the changes that other nodes know; those that only this node knew must be staged again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StagedDecodeError {
     /// The first byte names a format this program does not know; a newer one may.
@@ -51,7 +51,7 @@ impl StagedChanges {
         writer.0
     }
 
-    /// The changes that `bytes` stand for. Total: any bytes give changes or an error.
+    /// Decodes staged changes. Any input gives changes or an error, never a panic.
     pub fn decode(bytes: &[u8]) -> Result<Self, StagedDecodeError> {
         let mut reader = Reader(bytes);
         let format = reader.u8()?;
@@ -78,7 +78,7 @@ impl StagedChanges {
     }
 }
 
-/// The bytes of a change, nothing for none: they order two entries with one stamp.
+/// The encoding of a change, empty for none. It orders two entries with the same timestamp.
 pub(super) fn change_bytes(change: Option<&Change>) -> Vec<u8> {
     let mut writer = Writer(Vec::new());
     if let Some(change) = change {

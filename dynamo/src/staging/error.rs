@@ -1,4 +1,4 @@
-//! Errors of a change by itself, and of staged changes that can't become a layout.
+//! Validates a ring change before it is staged, and defines the errors of staging and of planning staged changes.
 
 use alloc::{
     borrow::ToOwned,
@@ -19,7 +19,7 @@ use crate::{
 /// Why a change can't be staged, or the staged changes can't be planned. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StagingError {
-    /// The change could be part of no layout.
+    /// The change is invalid for any layout.
     Unsound(LayoutError),
     /// A node that has left or was force-removed can't come back: no quorum waited for what it has, so that may be out
     /// of date unnoticed.

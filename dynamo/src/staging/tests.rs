@@ -1,4 +1,5 @@
-//! Staged changes: joins in any order agree, the latest entry counts, and any bytes are read or refused.
+//! Tests for staged ring changes: merges converge in any order, the latest entry wins, and decoding handles arbitrary
+//! bytes.
 
 use std::{format, string::String, vec, vec::Vec};
 
@@ -65,7 +66,7 @@ fn any_change() -> impl Strategy<Value = Change> {
     ]
 }
 
-/// The changes that one node took, with its own stamps, and perhaps that all before was cleared.
+/// The changes that one node accepted, with its own timestamps, and possibly a clearing of all earlier ones.
 fn any_staged() -> impl Strategy<Value = StagedChanges> {
     let change = (any_change(), 0..40_u64, 0..3_u8);
     let clear = prop_oneof![3 => Just(None), 1 => (0..40_u64).prop_map(Some)];

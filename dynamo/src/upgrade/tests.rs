@@ -1,5 +1,5 @@
-//! Random schedules of a rolling upgrade: nodes stop and start with the old or the new program, greet each other, write
-//! settings, and crash between two durable writes, while an operator finalizes and newcomers connect.
+//! Tests rolling upgrades under random schedules. Nodes restart with the old or the new binary, exchange handshakes,
+//! write settings, and crash between two durable writes, while an operator finalizes the upgrade and new nodes connect.
 
 use alloc::{collections::BTreeMap, format, vec, vec::Vec};
 
@@ -26,7 +26,7 @@ struct Node {
     settings: Settings,
     /// The newest version whose data the directory has.
     data: ClusterVersion,
-    /// What the process has heard from other nodes.
+    /// The versions that other nodes have reported to this process.
     heard: BTreeMap<usize, NodeVersions>,
 }
 

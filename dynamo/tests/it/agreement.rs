@@ -1,12 +1,13 @@
-//! Agreement on the next layout under random faults: no epoch ever has two layouts, nobody is told that nothing was done when
-//! something was, and once the faults are over an administrator gets an answer. Also each acceptor by itself.
+//! Tests Paxos agreement on the next layout under random faults. No epoch may ever have two layouts, no proposal may be
+//! reported as not applied when it was, and an operator must get an answer once the faults are over. A submodule tests
+//! a single acceptor.
 
 mod acceptors;
 mod world;
 
 use world::{Plans, World};
 
-/// Runs of the random schedules: a few seconds.
+/// The number of random schedules, which take a few seconds together.
 const SEEDS: u64 = 1_500;
 
 #[test]

@@ -1,17 +1,17 @@
-//! The counter-examples that shaped the rules of versions, each told twice: with the rule kept, through the real code, and
-//! with the rule taken away, through the nearest wrong program. The first telling must end well, so the test fails when
-//! somebody takes the rule out of the code; the second must end badly, so the story is known to be one in which the rule
-//! matters.
+//! Counterexamples that show why each versioning rule is needed. Each scenario runs twice: on the real code, and on the
+//! closest faulty variant that lacks the rule. The first run must give the correct result, so the test fails if the
+//! rule is removed from the code. The second must give a wrong result, which proves that the scenario needs the rule.
 //!
-//! Riak's own tests of the same family and where each is told here:
-//! * kv679_dataloss, _fb, _fb2, a clock that starts again after the coordinator forgot: `a_process_start_takes_new_actors`,
-//!   `an_aborted_transaction_ends_the_actors_it_minted_under`, `an_unreadable_record_is_corrupt_and_ends_the_actor`,
-//!   `a_wiped_owner_counts_anew_and_serves_nothing_it_was_not_given`, `an_old_copy_put_back_counts_anew`, and for a fallback
-//!   `a_fallback_whose_hints_were_delivered_takes_a_new_actor`. That such nodes are refused as owners at all is told with real
-//!   processes: `tests/e2e/faults/amnesia.rs` (old copies) and `failures.rs` (an emptied directory).
+//! Riak's tests of the same kind, and their counterparts here (an *actor* is the ID under which a node numbers writes):
+//! * kv679_dataloss, _fb, _fb2, a vector clock that restarts after the coordinator lost its data:
+//!   `a_process_start_takes_new_actors`, `an_aborted_transaction_ends_the_actors_it_minted_under`,
+//!   `an_unreadable_record_is_corrupt_and_ends_the_actor`,
+//!   `a_wiped_owner_counts_anew_and_serves_nothing_it_was_not_given`, `an_old_copy_put_back_counts_anew`, and for a
+//!   fallback `a_fallback_whose_hints_were_delivered_takes_a_new_actor`. Tests with real processes show that such nodes
+//!   are refused as owners: `tests/e2e/faults/amnesia.rs` (old copies) and `failures.rs` (an emptied directory).
 //! * kv679_tombstone, tombstone2: `tombstones_are_counted_and_not_reaped`.
 //! * kv679_uid, one identity twice: actors are drawn at random at each process start; two processes on copies of one
-//!   directory are noticed and refused, `server/src/membership/known_peers.rs` and `tests/e2e/faults/amnesia.rs`.
+//!   directory are detected and refused, `server/src/membership/known_peers.rs` and `tests/e2e/faults/amnesia.rs`.
 //! * sibling_explosion: `replica.rs`, `a_put_beyond_128_siblings_is_refused_and_one_that_replaces_is_not`.
 //! * verify_aae: `src/exchange/tests.rs`, and with a whole cluster the simulator.
 //! * expiry against anti-entropy: `expiry_is_decided_at_read_only`.
@@ -31,14 +31,14 @@ use crate::support::node::{
     value, view, write,
 };
 
-/// Whether a story is told with its rule or without.
+/// Whether a scenario runs with its rule or without.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rule {
     Kept,
     Removed,
 }
 
-/// Tells a story twice. It returns the values a reader is shown at the end.
+/// Runs a scenario with and without its rule. The scenario returns the values that a reader sees at the end.
 #[track_caller]
 fn both_ways(story: impl Fn(Rule) -> Vec<String>, with_rule: &[&str], without: &[&str]) {
     assert_eq!(story(Rule::Kept), with_rule, "the rule is in force");
@@ -49,7 +49,8 @@ fn seen_in(minted: &Minted, address: &Address) -> ReadContext {
     record::decode_of(address, &minted.record).unwrap().seen()
 }
 
-/// Client one's "a" stands at a replica. Client two, who never read, adds "b" and then puts "c" with what it was given.
+/// A replica has client one's "a". Client two, who never read, adds "b" and then puts "c" with the context of its
+/// reply.
 #[test]
 fn a_puts_reply_has_a_context_only_for_a_sole_live_version() {
     let story = |rule| {
@@ -95,8 +96,8 @@ fn a_process_start_takes_new_actors() {
     both_ways(story, &["x", "y"], &["y"]);
 }
 
-/// The same without a crash: the commit fails, the peers have acknowledged, and the process goes on to coordinate "y". The
-/// wrong program forgets to tell the replica that the transaction is gone.
+/// The same without a crash: the commit fails, the peers have acknowledged, and the process goes on to coordinate "y".
+/// The faulty variant does not notify the replica that the transaction was aborted.
 #[test]
 fn an_aborted_transaction_ends_the_actors_it_minted_under() {
     let story = |rule| {
@@ -121,8 +122,9 @@ fn an_aborted_transaction_ends_the_actors_it_minted_under() {
     both_ways(story, &["x", "y"], &["y"]);
 }
 
-/// No owner can be reached, and a fallback coordinates "x". It delivers its hint, deletes it, and, the owners being gone again,
-/// coordinates "y" on nothing. The wrong program deletes the hint without telling the hint table.
+/// No owner can be reached, and a fallback coordinates "x". It delivers its hint and deletes it. With the owners down
+/// again, it coordinates "y" without any record of the key. The faulty variant deletes the hint without notifying the
+/// hint table.
 #[test]
 fn a_fallback_whose_hints_were_delivered_takes_a_new_actor() {
     let story = |rule| {
@@ -143,8 +145,8 @@ fn a_fallback_whose_hints_were_delivered_takes_a_new_actor() {
     both_ways(story, &["x", "y"], &["y"]);
 }
 
-/// "x" is on the owner and on one peer. The owner's record rots; the other peer never had it. The owner takes the first
-/// peer's answer, "nothing", for the truth and coordinates "y".
+/// "x" is on the owner and on one peer. The owner's record becomes corrupt; the other peer never had it. The owner
+/// trusts the first peer to respond, which has nothing, and coordinates "y".
 #[test]
 fn an_unreadable_record_is_corrupt_and_ends_the_actor() {
     let story = |rule| {
@@ -233,8 +235,8 @@ fn an_old_copy_put_back_counts_anew() {
     both_ways(story, &["x", "y"], &["y"]);
 }
 
-/// A write passes a check of its view, waits in the writer's queue while the partition is fenced, and is applied. The
-/// wrong program trusts the first check: it hands the writer the view that the row has by then.
+/// A write passes a check of its view, waits in the writer's queue while the partition's view fence is raised, and is
+/// applied. The faulty variant trusts the first check: it hands the writer the view that the row has by then.
 #[test]
 fn the_view_is_checked_in_the_writers_transaction() {
     let story = |rule| {
@@ -288,8 +290,8 @@ fn a_read_fetches_the_data_first_and_the_view_after() {
     both_ways(story, &["stale"], &["a written key is absent"]);
 }
 
-/// A put is retried on a second, cut-off coordinator, which mints a twin. The client reads the first and deletes. Then the
-/// link heals.
+/// A put is retried on a second, isolated coordinator, which creates a duplicate. The client reads the first version
+/// and deletes it. Then the link heals.
 #[test]
 fn the_duplicate_of_a_deleted_version_does_not_come_back() {
     let story = |rule| {
@@ -315,7 +317,7 @@ fn the_duplicate_of_a_deleted_version_does_not_come_back() {
     both_ways(story, &[], &["a"]);
 }
 
-/// Collapsing twins *in merge* instead: three replicas, and the order of meetings decides what is left.
+/// If a *merge* collapsed duplicates instead, the result among three replicas would depend on the order of the merges.
 #[test]
 fn duplicates_are_not_collapsed_in_merge() {
     let duplicate = |actor| version(Dot { actor: Actor(actor), seq: 1 }, 1, 10, "a");

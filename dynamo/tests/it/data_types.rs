@@ -1,4 +1,5 @@
-//! Counters at replicas, under plain writes, touches, stripping and changes of the conflict rule.
+//! Tests CRDT counters on replicas, in combination with plain writes, TTL extensions (touches), the freeing of expired
+//! values (stripping), and changes of the bucket's conflict rule.
 
 use bytes::Bytes;
 use dynamo::{

@@ -1,4 +1,5 @@
-//! Differences of layouts: whatever an administrator changes, what a delta leads to is the layout itself; and no delta leads anywhere else.
+//! Tests for layout deltas. After any ring change, applying the delta must give exactly the new layout, and a corrupt
+//! delta must never give a different one.
 
 use dynamo::{
     layout::{
@@ -20,7 +21,7 @@ fn desired(members: Vec<Member>, bits: u8) -> Desired {
     Desired { cluster: 7, partition_bits: Some(bits), progress, ..Desired::of(members) }
 }
 
-/// What an administrator may change.
+/// A change that an operator may make.
 #[derive(Clone, Debug)]
 enum Change {
     Join,
@@ -78,7 +79,7 @@ proptest! {
         let mut known = vec![plan(None, &desired).unwrap().layout];
         for changes in epochs {
             changes.iter().for_each(|change| change.apply(&mut desired));
-            // Where partitions would have too many owners to ask, those before are done with first.
+            // If partitions would have too many active configurations, the earlier moves are completed first.
             let planned = plan(known.last(), &desired).or_else(|_| plan(known.last(), &Desired { progress: RebalanceProgress::Complete, ..desired.clone() }));
             let next = planned.unwrap().layout;
             for old in &known {

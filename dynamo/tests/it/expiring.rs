@@ -1,4 +1,4 @@
-//! `expire` of a plain value, against the writes that its coordinator has missed.
+//! Tests for `expire`, which sets the TTL of a plain value, when its coordinator has missed other writes of the key.
 
 use dynamo::{
     hlc,

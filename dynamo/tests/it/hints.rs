@@ -1,4 +1,5 @@
-//! What a fallback keeps (paper, section 4.6): one rule a test, and all of them together against an oracle of plain lists.
+//! Tests for the hints that a fallback node stores (paper, section 4.6). There is one test for each rule, and a
+//! property test of all rules against a simple reference model.
 
 use bytes::Bytes;
 use dynamo::{
@@ -318,7 +319,7 @@ fn a_fallback_mints_on_what_it_kept_before_the_partition_was_divided() {
         other => panic!("{other:?}"),
     };
     let bits = view(&address).bits;
-    // Whoever does not know yet that it was divided has to see what came since, too.
+    // A node that does not know of the split yet must also see the later hints.
     for (bits, texts) in [(bits + 2, 1), (bits, 1)] {
         let minted = node.mint(mint(bits));
         let object = record::decode_of(&address, &minted.record).unwrap();
@@ -334,7 +335,7 @@ fn a_fallback_mints_on_what_it_kept_before_the_partition_was_divided() {
             )
         );
     }
-    // What can't be read of it stands in the way, as ever.
+    // An unreadable hint from before the split blocks the write, like any other.
     let mut rotten = node.disk.hints[&name(A, &address)].to_vec();
     *rotten.last_mut().unwrap() ^= 1;
     node.disk.hints.insert(name(A, &address), rotten.into());

@@ -1,4 +1,4 @@
-//! The topology of large rings, and the limits of one ring.
+//! Tests for the connection topology of large rings, and for the limits on one ring's size and number of changes.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -1,4 +1,5 @@
-//! The layout as data: every rule of the check, the canonical bytes, the pages, the fallbacks. Paper, sections 4.2 and 4.6.
+//! Tests for layouts: every validation rule, the canonical encoding, paging and the choice of fallbacks (paper,
+//! sections 4.2 and 4.6).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +20,7 @@ use dynamo::{
 };
 use proptest::prelude::{ProptestConfig, any, prop_assert, prop_assert_eq, proptest};
 
-/// A layout with something in every field: right, though not what a planner makes.
+/// A valid layout with something in every field, though not one that the planner would make.
 fn layout(nodes: u16, replicas: u8, partition_bits: u8) -> Layout {
     let bucket = BucketProperties { level: Level::One, r: 1, w: 1, conflict_rule: ConflictRule::LastWriterWins };
     Layout {
@@ -33,7 +34,7 @@ fn layout(nodes: u16, replicas: u8, partition_bits: u8) -> Layout {
     }
 }
 
-/// What the check says after `change` was made to a right layout of five nodes, N = 3.
+/// The validation error after `change` is applied to a valid layout of five nodes with N = 3.
 fn broken(change: impl FnOnce(&mut Layout)) -> LayoutError {
     let mut layout = layout(5, 3, 4);
     assert_eq!(layout.check(), Ok(()));
@@ -220,7 +221,7 @@ proptest! {
         prop_assert!(named.len() <= FALLBACKS_MAX);
         prop_assert_eq!(named.iter().collect::<BTreeSet<_>>().len(), named.len());
         prop_assert!(named.iter().all(|&node| alive(node) && !layout.owners(partition).any(|owner| owner == node)));
-        // In a small map everybody who owns anything is found.
+        // In a small layout, every node that owns anything is found.
         let mut others: BTreeSet<u16> = layout.slots.iter().copied().filter(|&slot| slot != SLOT_EMPTY).collect();
         others.retain(|&node| layout.owners(partition).all(|owner| owner.0 != node));
         let wanted = others.iter().filter(|&&node| alive(NodeIndex(node))).count();

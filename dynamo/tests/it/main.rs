@@ -1,4 +1,5 @@
-//! The protocol's machines through their public interface: rules, models and counter-examples.
+//! Integration tests of the protocol's state machines through their public API: tests of single rules, randomized tests
+//! against reference models, and counterexamples.
 
 mod agreement;
 mod answers;

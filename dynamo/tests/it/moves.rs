@@ -1,5 +1,6 @@
-//! A replica whose partitions move: random layouts, views, drops, splits and aborted transactions against an oracle of lists
-//! (`docs/concepts/protocol.md`, "Rebalancing"), and the rules one by one.
+//! Tests for a replica whose partitions move (`docs/concepts/protocol.md`, "Rebalancing"). A property test runs random
+//! ownership changes, partition deletions, splits and aborted transactions against a reference model. The other tests
+//! cover one rule each.
 
 use dynamo::{
     layout::View,

@@ -1,4 +1,5 @@
-//! The planner: its figures, its distance from the best plans there are, and what every plan keeps.
+//! Tests for the layout planner: its balance and data movement, its distance from optimal plans, and the invariants of
+//! every plan.
 
 mod ageing;
 mod changes;

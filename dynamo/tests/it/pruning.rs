@@ -1,4 +1,5 @@
-//! Versions that no read shows never make a replica refuse a write, and dropping them changes no read.
+//! Tests for pruning versions that no read returns. Such versions must never make a replica refuse a write, and
+//! dropping them must not change any read.
 
 use dynamo::{
     hlc,
@@ -10,7 +11,7 @@ use dynamo::{
 
 use crate::support::node::{key_and_node, key_and_two_nodes, mint, named, shown, value, write};
 
-/// One more write than a key has room for.
+/// One more write than a key's limit on siblings.
 const PAST_LIMIT: u64 = SIBLINGS_MAX as u64 + 1;
 
 /// A write that replaces nothing, as one with an old context does.
@@ -94,7 +95,7 @@ fn tombstones_and_expired_values_give_way_but_visible_siblings_do_not() {
 #[test]
 fn replicas_that_prune_concurrently_converge_and_keep_every_value() {
     let (address, mut here, mut there) = key_and_two_nodes();
-    // Both mint every operation, so each version has a twin.
+    // Both create a version for every operation, so each version has a duplicate.
     for at in 1..=SIBLINGS_MAX as u64 / 2 {
         here.mint(named(mint(&address, beside(value("old"), Siblings, at)), at));
         there.mint(named(mint(&address, beside(value("old"), Siblings, 100 - at)), at));

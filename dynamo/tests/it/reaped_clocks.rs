@@ -1,4 +1,4 @@
-//! Writes to an `lww` key that only some owners have reaped.
+//! Tests for writes to a last-writer-wins key whose tombstone only some of the owners have purged (reaped).
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ fn write_at(wall_ms: u64, content: Content) -> Write {
     Write { wall_ms, rule: LWW, ..write(content, MintBasis::Local) }
 }
 
-/// What an audit without a grace period does at one owner.
+/// Reaps a key at one owner, as an audit without a grace period does.
 fn audit(node: &mut Node, key: &Address) {
     let (mut layout, horizon) = (Layout::round_robin(3, 2, 3), Horizon::agreed(vec![NOW_MS], 0));
     let properties = BucketProperties { conflict_rule: LWW, ..BucketProperties::default() };

@@ -1,4 +1,4 @@
-//! One replica, rule by rule: views, dots, retries, limits, damage, rebuilds, reaping.
+//! Tests for one replica: ownership checks, version IDs, retries, limits, corruption, rebuilds and tombstone purging.
 
 use bytes::Bytes;
 use dynamo::{
@@ -31,7 +31,7 @@ fn refused(outcome: ReplicaReply) -> ErrorCode {
     }
 }
 
-/// A record of one version, which a peer stamped with `clock`.
+/// A record of one version, to which a peer gave this `clock`.
 fn stamped(address: &Address, clock: u64) -> Bytes {
     let dot = Dot { actor: Actor(3), seq: 1 };
     let version = Version { dot, op_id: OpId::NONE, clock, expires: 0, content: value("theirs") };
@@ -332,7 +332,7 @@ fn clocks_follow_the_object_and_the_client_but_not_into_the_future() {
     assert_eq!(node.mint(at(900, 0)).clock, hlc::clock_of(1_000) + 1);
     assert_eq!(node.mint(at(900, hlc::clock_of(1_300))).clock, hlc::clock_of(1_300) + 1);
     assert_eq!(node.mint(at(1_100, hlc::clock_of(1_700))).clock, hlc::clock_of(1_300) + 2);
-    // Nor does a version that a peer stamped an hour ahead pull later writes with it.
+    // Nor does a peer's version with a clock an hour ahead pull later writes with it.
     let ahead = stamped(&address, hlc::clock_of(3_600_000));
     assert_eq!(node.merge(&address, &ahead), ReplicaReply::Stored);
     assert_eq!(node.mint(at(2_000, 0)).clock, hlc::clock_of(2_000));

@@ -1,10 +1,11 @@
-//! Three replicas under random writes, retries, lost, late and doubled messages, aborted transactions, crashes, a wiped
-//! directory and a rotten record, against an oracle that remembers everything.
+//! A property test of three replicas against a reference model. It runs random writes and retries, with lost, late and
+//! duplicated messages, aborted transactions, crashes, a wiped data directory and a corrupt record.
 //!
-//! The oracle knows, for every dot, which dots its write was based on, and for every object, read and message, exactly
-//! which dots were ever known there and which operations were known to be overwritten. From that it judges, after every step and at the end: every acknowledged write is
-//! visible or causally covered, nothing overwritten comes back, dots are unique for ever, contexts claim exactly what was
-//! known, rows count what is there, and all replicas end with the same bytes.
+//! The model records which dots (version IDs) each write was based on. For every object, read and message, it also
+//! records exactly which dots were ever known there, and which operations were known to be overwritten. After every
+//! step and at the end, it checks that every acknowledged write is visible or causally superseded, that nothing
+//! overwritten comes back, that dots are never reused, that contexts cover exactly what was known, and that partition
+//! metadata counts the stored records. Finally, all replicas must have the same bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +27,8 @@ const NODES: usize = 3;
 /// How many nodes make a write durable before it is acknowledged.
 const W: usize = 2;
 
-/// Operations with an id, per key and run: no more than an object remembers, so that no twin may ever come back.
+/// The number of operations with an id, per key and run. An object remembers at least this many, so no duplicate may
+/// ever come back.
 const NAMED: u64 = 8;
 
 const TOKEN_KEY: TokenKey = TokenKey([3; 32]);
@@ -255,7 +257,7 @@ impl World {
 
     fn reading(&self, key: usize, token: Bytes, known: &Known) -> Reading {
         let mut seen = reading_of(&self.mintings, key, known);
-        // A twin that stayed as the last version.
+        // A duplicate that stayed as the last version.
         let named = token::open(&TOKEN_KEY, &self.keys[key].store_key, &token).unwrap().spent;
         seen.spent.extend(named.iter().filter(|fingerprint| known.spent.contains(fingerprint)));
         Reading { key, token, known: seen }
@@ -370,7 +372,7 @@ impl World {
         let found: BTreeSet<Dot> = object.versions.iter().map(|version| version.dot).collect();
         let mut expected = surviving(&self.mintings, key, known);
         if expected.is_empty() {
-            // Twins that have overwritten each other leave one version.
+            // Duplicates that have overwritten each other leave one version.
             let duplicates = surviving(&self.mintings, key, &Known { spent: BTreeSet::new(), ..known.clone() });
             expected.extend(found.intersection(&duplicates).next());
         }
@@ -416,7 +418,7 @@ impl World {
     }
 }
 
-/// The dots that nothing known has overwritten, neither them nor a twin of theirs.
+/// The dots that no known write has overwritten, either directly or through a duplicate.
 fn surviving(mintings: &BTreeMap<Dot, Minting>, key: usize, known: &Known) -> BTreeSet<Dot> {
     let is_overwritten = |dot: &Dot| {
         known.dots.iter().any(|later| mintings[later].based_on.contains(dot))

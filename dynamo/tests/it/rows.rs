@@ -1,5 +1,5 @@
-//! The bytes of a partition's row: what is written is read again, what was damaged is noticed, and rows that older versions of the
-//! software wrote say what was true then.
+//! Tests the encoding of a partition's metadata row: it round-trips, corruption is detected, and rows in older formats
+//! are read with their original meaning.
 
 use dynamo::{
     layout::View,
@@ -27,7 +27,7 @@ fn full_row() -> PartitionRow {
     }
 }
 
-/// The row as a version of the software wrote it that knew only so many bytes of its body.
+/// Encodes the row in an older format, whose body had only `body_bytes` bytes.
 fn in_format(format: u8, row: &PartitionRow, body_bytes: usize) -> Vec<u8> {
     let mut bytes = row.encode()[..17 + body_bytes].to_vec();
     bytes[0] = format;

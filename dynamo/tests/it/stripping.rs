@@ -1,4 +1,5 @@
-//! Stripped versions: they converge with full ones, hide what they hid before, and still recognize their retries.
+//! Tests for stripped versions: expired values whose bytes were freed, leaving a tombstone. They must converge with
+//! unstripped copies, keep hiding the versions that they hid, and still recognize retries of their writes.
 
 use dynamo::{
     hlc::clock_of,

@@ -1,5 +1,5 @@
-//! A fallback for tests: a hint table over an in-memory store with transactions, and a world around it with an oracle that
-//! keeps plain lists.
+//! A test fixture for hinted handoff: a fallback node's hint table over an in-memory transactional store, and a driver
+//! that checks random steps against a reference model of plain lists.
 
 // Each test program uses its own part of this.
 #![allow(dead_code)]
@@ -25,10 +25,10 @@ use xxhash_rust::xxh3::xxh3_128;
 
 pub(crate) use hint_store::HintStore;
 
-/// How many bits the partitions of these tests have: few, so that keys share actors.
+/// The number of partition bits in these tests. It is small, so that keys share actors.
 pub(crate) const BITS: u8 = 1;
 
-/// Bounds that are not reached unless a test means to.
+/// Limits that are not reached unless a test intends it.
 pub(crate) const WIDE: HintBounds = HintBounds { target_bytes_max: 1 << 30, total_bytes_max: 1 << 30 };
 
 #[derive(Debug)]
@@ -83,7 +83,7 @@ impl FallbackNode {
         }
     }
 
-    /// What a peer is told of a key.
+    /// The response to a peer's read of a key.
     pub(crate) fn read(&self, address: &Address) -> ReplicaReply {
         let (view, store_key) = (view(address), address.store_key);
         self.disk.read(&ReplicaRequest { view, store_key, action: ReplicaAction::ReadHint })
@@ -171,7 +171,7 @@ pub(crate) enum Step {
     Deliver { key: u8, target: u8 },
     /// The hint is sent, changes, and is then acknowledged.
     DeliverLate { key: u8, target: u8 },
-    /// The hint rots after it was sent, and before it is acknowledged.
+    /// The hint becomes corrupt after it was sent, and before it is acknowledged.
     Rot { key: u8, target: u8, byte: u16 },
     /// The process ends and another one starts.
     Restart,
@@ -294,7 +294,7 @@ impl World {
         Some(sent)
     }
 
-    /// The target says that it has what was sent.
+    /// The target acknowledges what was sent.
     fn acknowledge(&mut self, key: u8, target: u8, sent: &Bytes) -> Result<(), String> {
         let list = self.kept.entry((key, target)).or_default();
         if record::encode(&address_of(key), &merged(list)) == *sent {

@@ -1,6 +1,7 @@
-//! One replica under a ring that changes at random: layouts that give partitions away and back, that double their number, views old and
-//! new, drops in pieces, aborted transactions and restarts. Beside it stands an oracle that knows nothing but lists: which configurations
-//! a partition had, which of them this node is in, and what is on the disk.
+//! A randomized model test of one replica in a changing ring. Layouts take partitions away, give them back and split
+//! them. Requests assume outdated or newer owners, partitions are deleted in batches, transactions abort and the
+//! process restarts. A reference model of plain lists tracks each partition's successive sets of owners, which of them
+//! include this node, and what is on disk.
 
 // Each test program uses its own part of this.
 #![allow(dead_code)]
@@ -32,7 +33,7 @@ use super::node::{Node, address, merge, mint, put, put_beside, value, write};
 
 const ME: NodeIndex = NodeIndex(0);
 
-/// What came of a run, so that a test can see that it tried something.
+/// The outcomes of a run, so that a test can check its coverage.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Seen {
     pub(crate) splits: u64,
@@ -134,7 +135,7 @@ impl World {
     fn adopt(&mut self, is_aborted: bool) {
         let (rows, ring) = (self.rows(), self.ring.clone());
         let (bits, partitions) = (ring.newest().partition_bits, ring.newest().partitions());
-        // Everything is looked at here, so that what was not told to be due shows if it is.
+        // Checks every partition, to detect one that is due but was not reported as such.
         let everything: Vec<(u8, u32)> = rows
             .keys()
             .copied()
@@ -350,7 +351,8 @@ impl World {
             }
             self.seen.dropped += dropped as u64;
             let last = self.dots.iter().map(|dot| dot.actor);
-            // Which of them was the partition's is not known here; those of others may go on, so only its own row's is looked at.
+            // The model does not know which actor was the partition's. Those of others may continue, so only the one in
+            // its own row is checked.
             let own: Option<Actor> = row.last.map(|dot| dot.actor);
             self.retired.extend(last.filter(|actor| Some(*actor) == own));
         }

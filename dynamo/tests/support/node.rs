@@ -23,7 +23,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 pub(crate) use disk::Disk;
 
-/// How many bits the partitions of these tests have.
+/// The number of partition bits in these tests.
 pub(crate) const BITS: u8 = 4;
 
 #[derive(Debug)]
@@ -125,7 +125,7 @@ impl Node {
         self.disk.row_of(store_key, BITS)
     }
 
-    /// Changes the view of a key's partition, as the fence of a layout change will.
+    /// Changes the view of a key's partition, as the view fence of a ring change does.
     pub(crate) fn fence(&mut self, address: &Address, lo: u64, hi: u64) {
         let mut row = self.row(address);
         (row.view.lo, row.view.hi) = (lo, hi);

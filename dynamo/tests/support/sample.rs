@@ -1,15 +1,15 @@
-//! Members and plans for the tests of layouts and of the planner.
+//! Sample members and plans for the tests of layouts and of the planner.
 
 use dynamo::{
     layout::{Layout, Member},
     planner::{Desired, Plan, plan},
 };
 
-/// The weights of nodes, in turn.
+/// Node weights, assigned in rotation.
 pub(crate) const EQUAL: &[u32] = &[1];
 pub(crate) const MIXED: &[u32] = &[1, 2, 4];
 
-/// Nodes out of a hundred by zone.
+/// The percentage of nodes in each zone.
 pub(crate) const EVEN: &[usize] = &[20, 20, 20, 20, 20];
 pub(crate) const UNEVEN: &[usize] = &[40, 25, 15, 12, 8];
 

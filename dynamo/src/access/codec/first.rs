@@ -1,4 +1,5 @@
-//! Version 1 of a table, in which a change of a user replaced all that it had.
+//! Decodes version 1 of the access control table, in which a change to a user replaced all of that user's entries.
+//! Below, `stamp` is the timestamp of an entry's last change.
 //!
 //! ```text
 //! users     count u32, { name text, stamp, present u8, then the user }, ascending by name

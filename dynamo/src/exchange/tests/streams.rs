@@ -1,4 +1,5 @@
-//! What streaming transfers, what it costs, and what it leaves to the comparison.
+//! Tests for streaming during anti-entropy: which records it transfers, how many requests it takes, and which
+//! differences it leaves to the Merkle tree comparison.
 
 use std::vec::Vec;
 

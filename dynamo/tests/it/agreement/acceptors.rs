@@ -1,4 +1,4 @@
-//! One acceptor by itself: what it promises, what it accepts, what it refuses, and what survives its bytes.
+//! Tests for a single Paxos acceptor of layouts: its promises, acceptances and refusals, and the encoding of its state.
 
 use std::sync::Arc;
 

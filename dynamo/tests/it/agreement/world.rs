@@ -1,5 +1,6 @@
-//! Acceptors and proposers over a network that loses, repeats and reorders, with crashes that keep what is durable and wipes that
-//! keep nothing, not even the identity. The oracle is one line: no epoch ever has two layouts.
+//! A simulation of Paxos acceptors and proposers on a network that loses, duplicates and reorders messages. A crashed
+//! node keeps its durable state; a wiped node loses everything, including its identity. The main invariant is that no
+//! epoch ever has two layouts.
 
 use std::{
     collections::{BTreeMap, BTreeSet, BinaryHeap},
@@ -19,13 +20,13 @@ use dynamo::{
 
 use crate::support::sample::member;
 
-/// How long an administrator waits.
+/// How long an operator waits for the outcome of a proposal.
 const PROPOSAL_TIMEOUT_MS: u64 = 6_000;
 
-/// Epochs that a run decides at most.
+/// The maximum number of epochs that a run decides.
 const EPOCHS_MAX: u64 = 4;
 
-/// What was planned before: many runs ask for the same.
+/// A cache of planned layouts, because many runs ask for the same ones.
 #[derive(Default)]
 pub(crate) struct Plans(BTreeMap<([u8; 16], u64), Arc<Layout>>);
 
@@ -47,7 +48,7 @@ impl Plans {
     }
 }
 
-/// A first layout of so many nodes, with identities from 1 on.
+/// A first layout of this many nodes, with identities from 1 on.
 pub(crate) fn first(nodes: u16) -> Layout {
     planned(None, (0..nodes).map(|number| member(number, 0, 1)).collect())
 }
@@ -95,7 +96,7 @@ enum Event {
         proposal: u64,
         layout: Arc<Layout>,
     },
-    /// A node hears what was decided.
+    /// A node learns what was decided.
     News {
         to: usize,
         layout: Arc<Layout>,
@@ -114,14 +115,14 @@ pub(crate) struct World<'a> {
     queue: BinaryHeap<std::cmp::Reverse<(u64, u64)>>,
     events: BTreeMap<u64, Event>,
     numbered: u64,
-    /// One message in so many is lost, and one in so many comes twice; 0 for none.
+    /// One message in this many is lost, and one in this many is duplicated; 0 for none.
     loss: u64,
     /// What was decided, by epoch.
     pub(crate) decided: BTreeMap<u64, [u8; 16]>,
     wanted: BTreeMap<[u8; 16], u64>,
-    /// Layouts that were wanted once, of which the proposer said that nothing was done.
+    /// Proposed layouts that their proposer reported as not applied.
     denied: BTreeSet<[u8; 16]>,
-    /// What went wrong, first of all.
+    /// The first violation of an invariant.
     pub(crate) violation: Option<String>,
 }
 
@@ -227,7 +228,7 @@ impl<'a> World<'a> {
         }
     }
 
-    /// Whoever lost its disk comes back as somebody else, with nothing but a layout it was given.
+    /// Wipes a node's disk. It returns with a new identity, and only a layout that it was given.
     fn wipe(&mut self, at: usize) {
         self.numbered += 1;
         let node = &mut self.nodes[at];
@@ -398,7 +399,7 @@ impl<'a> World<'a> {
         self.violation.get_or_insert(what);
     }
 
-    /// The network is well, and all are up: whoever asks now is told what was decided.
+    /// With the network healed and all nodes up, a proposer must learn what was decided.
     fn finish(&mut self) {
         if self.violation.is_some() {
             return;

@@ -1,5 +1,6 @@
-//! A ring through long random histories of changes: balance and moves do not wear out, places stay, and spans say what a plain
-//! record of every partition's owners says.
+//! Tests the planner over long random histories of ring changes. Balance and data movement must not degrade, nodes must
+//! keep their indexes, and the epochs that layouts record for each partition's owners (spans) must match a full
+//! history.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +19,7 @@ use proptest::prelude::{ProptestConfig, Strategy, any, prop_assert, prop_assert_
 
 use super::changes::{first, member, staged};
 
-/// A change by dice: who it concerns is a number to be divided by how many there are.
+/// A random change. Its number selects the affected node, modulo the number of nodes.
 #[derive(Clone, Debug)]
 enum Event {
     Join { zone: u16, weight: u32 },
@@ -65,7 +66,7 @@ fn changes(event: &Event, layout: &Layout, number: u16) -> Vec<Change> {
     }
 }
 
-/// The owners of one partition by every layout, and which of them may be active, written down without any thought of spans.
+/// The owners of one partition in every layout, and which of them may be active, recorded independently of spans.
 #[derive(Clone)]
 struct Record {
     owners: Vec<(u64, BTreeSet<NodeId>)>,
@@ -101,7 +102,7 @@ proptest! {
         let mut records: Vec<Record> = (0..layout.partitions())
             .map(|partition| Record { owners: vec![(1, owners(&layout, partition))], oldest: 1 })
             .collect();
-        // Whose place somebody may still look for: by position, the identity that has been there since it was last free.
+        // By node index: the node that has had it since it was last free, and that others may still refer to.
         let mut places: BTreeMap<usize, NodeId> = BTreeMap::new();
         for ((event, is_settled), number) in history.iter().zip(100..) {
             let proven = if *is_settled { &Complete } else { &Unknown };

@@ -1,5 +1,5 @@
-//! Single changes of a ring, from what is staged to the layout: replacements, aborts, growth from one node, doubled partitions,
-//! and changes on top of changes. Paper, sections 4.8 and 4.9.
+//! Tests the planning of staged ring changes: replacements, aborts, growth from one node, partition splits, and
+//! overlapping changes (paper, sections 4.8 and 4.9).
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -18,7 +18,7 @@ pub(crate) fn first(members: Vec<Member>, replicas: u8) -> Layout {
     plan(None, &Desired { cluster: 7, replicas, ..Desired::of(members) }).expect("a first layout").layout
 }
 
-/// The first layout of so many equal nodes in one zone.
+/// The first layout of this many equal nodes in one zone.
 pub(crate) fn first_of(nodes: u16) -> Layout {
     first((0..nodes).map(|number| member(number, 0, 1)).collect(), 3)
 }
@@ -230,7 +230,7 @@ fn a_partition_that_was_moved_too_often_is_not_moved_again_before_it_is_settled(
     let refused = replaced(&layouts, &Unknown).expect_err("five are not");
     assert_eq!(refused, PlanError::StillMoving { partition: 0, partitions: 256 });
     assert!(refused.to_string().contains("quorate ring transfers"));
-    // What moves nothing is allowed all the same, and once everything is settled everything is.
+    // A change that moves nothing is still allowed, and any change is once the ring is stable.
     let all: Vec<&Layout> = layouts.iter().collect();
     let doubled = plan_change(&ring(&all), &staged([Change::PartitionBits(9)]), &Unknown).unwrap().layout;
     assert_eq!(doubled.spans.of(511), Span { since: 4, oldest: 1 });
@@ -271,7 +271,7 @@ fn staged_changes_stay_in_the_map_after_they_are_done_and_are_not_done_again() {
         staged([Change::Join(member(4, 0, 2)), Change::Leave(id(1)), Change::Reweight { node: id(2), weight: 3 }]);
     let next = plan_change(&old, &all, &Complete).unwrap().layout;
     assert_eq!(all.pending(&next), []);
-    // The newcomer leaves, another takes its place, and the first word about it does not bring it back.
+    // The new node leaves and another takes its index. Its original join entry does not bring it back.
     let timestamp = all.next_timestamp(0, NodeId(9));
     all.stage(Change::Join(Member { weight: 0, zone: String::new(), ..member(5, 0, 1) }), timestamp).unwrap();
     let timestamp = all.next_timestamp(0, NodeId(9));

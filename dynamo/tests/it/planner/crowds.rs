@@ -1,5 +1,5 @@
-//! Changes decided before the ones before them are done: what the planner does where a partition has nearly as many configurations as
-//! it may have, and the way out where it has as many.
+//! Tests the planner with ring changes that are decided before earlier ones have finished. They cover a partition that
+//! is close to its limit of active owner sets (configurations), and the way out once it has reached the limit.
 
 use dynamo::{
     layout::{Layout, MemberState, NodeIndex, spans::Span},
@@ -14,7 +14,7 @@ use dynamo::{
 
 use super::changes::{first_of, id, member, owners, replace, ring, staged};
 
-/// A ring of four nodes, of which one place was filled so often, the newcomers in it having numbers from 10 on.
+/// A ring of four nodes, one of which was replaced `changes` times in a row. The new nodes have numbers from 10 on.
 fn crowded(changes: u16) -> Ring {
     let mut layouts = vec![first_of(4)];
     for number in 0..changes {
@@ -70,7 +70,8 @@ fn giving_a_node_up_is_never_refused_and_lets_the_rest_come_to_rest() {
         (newest.spans.clone(), owners(newest)),
         "no configuration is added"
     );
-    // While nothing is proven it stays so; once the others have come to rest, the next plan needs no change to move it.
+    // It stays so while no progress is confirmed. Once the other partitions are stable, the next plan moves it without
+    // a staged change.
     let mut ring = ring;
     ring.push(lost.clone().into()).unwrap();
     let moved = plan_change(&ring, &StagedChanges::default(), &Complete).expect("something is to be done").layout;
@@ -98,7 +99,7 @@ fn one_partition_that_can_not_come_to_rest_does_not_hold_up_the_others() {
     }
     // The first one that was replaced may still be asked for the partition that is stuck.
     assert_eq!(next.members[0].state, MemberState::Leaving);
-    // What has come to rest between a look at the plan and its commit is no part of its name.
+    // Partitions that become stable between the review of a plan and its commit do not change its hash.
     let later = plan_change(&ring, &staged(replace(10, 11)), &Unknown).unwrap().layout;
     assert_ne!(later.hash(), next.hash());
     assert_eq!(plan_hash(old, &later), plan_hash(old, &next));
@@ -138,7 +139,7 @@ fn the_plan_warns_of_what_is_lost_with_owners_that_a_partition_is_only_leaving()
     let summary = |proven: &RebalanceProgress| plan_change(&past, &lost(), proven).expect("never refused").summary;
     assert_eq!((summary(&Unknown).below_quorum, summary(&Unknown).orphaned), (256, 0));
     assert_eq!(summary(&Complete).below_quorum, 0, "the newcomers have it all");
-    // What was given up was agreed to; another plan does not ask for it again.
+    // The loss was accepted with the force-removal, so a later plan does not report it again.
     let after_removal = plan_change(&past, &lost(), &Unknown).expect("never refused").layout;
     let more = plan_change(&ring(&[&before, &after, &after_removal]), &staged([Change::Replicas(2)]), &Unknown);
     assert_eq!(more.map(|plan| plan.summary.below_quorum), Ok(0));

@@ -1,5 +1,5 @@
-//! The planner's figures, from 3 to 10,000 nodes: how even the maps are, how little they move, and that neither grows worse
-//! with age. Paper, section 6.2.
+//! Measures the planner on rings of 3 to 10,000 nodes: how evenly layouts spread the load, how much data each change
+//! moves, and that neither degrades over time (paper, section 6.2).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ const MOVED_MAX: f64 = 1.2;
 /// partition, even the best plan moves up to half more than what nodes lack.
 const MOVED_MAX_OF_BEST: f64 = 1.05;
 
-/// Nodes out of a hundred by zone.
+/// The percentage of nodes in each zone.
 const MANY: &[usize] = &[5; 20];
 
 /// The slots that moved, counted with sets of identities instead of the planner's own arrays.
@@ -181,7 +181,7 @@ fn a_node_shares_its_partitions_with_many() {
     for slots in layout.slots.chunks_exact(3) {
         slots.iter().for_each(|&node| peers[usize::from(node)].extend(slots.iter().filter(|&&peer| peer != node)));
     }
-    // 197 partitions with two others each: in a map without a pattern, some 310 of the 800 nodes in other zones.
+    // 197 partitions with two other owners each: in a random layout, about 310 of the 800 nodes in other zones.
     let fewest = peers.iter().map(BTreeSet::len).min().unwrap();
     assert!(fewest > 250, "some node shares its partitions with {fewest} others only");
 }

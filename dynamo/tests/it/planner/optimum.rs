@@ -1,5 +1,6 @@
-//! The planner's moves against the true optimum: the same loads reached with the fewest moves that the rules allow, found
-//! by cancelling negative cycles in a flow network. The oracle is slow and knows nothing of how the planner works.
+//! Compares the data that the planner moves with the true optimum: the fewest moves that reach the same loads within
+//! the placement rules. The optimum is a minimum-cost flow, found by canceling negative cycles. That is slow, but
+//! independent of the planner's algorithm.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
-//! What a plan keeps and what it says: positions, acceptors, coordinators, empty slots, divided partitions, and the rules for
-//! any set of nodes whatever. Paper, sections 4.2, 4.8 and 6.2.
+//! Tests the invariants and the summary of a plan: node indexes, acceptors, default coordinators, rings with fewer
+//! nodes than replicas, partition splits, and the placement rules for arbitrary sets of nodes (paper, sections 4.2, 4.8
+//! and 6.2).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -99,7 +100,7 @@ fn a_node_keeps_its_position_while_it_is_a_member() {
     let leaving = planned(Some(&first), members).layout;
     assert_eq!(names(&leaving), ["n0", "n1", "n2", "n3", "n4"]);
     assert!(!leaving.slots.contains(&3) && leaving.members[3].state == Leaving);
-    // A member that is not desired any more leaves too. Its place stays until nothing asks for it.
+    // A member that is no longer desired leaves too. Its index stays reserved until nothing refers to it.
     let mut members = leaving.members.clone();
     members.retain(|member| member.name != "n4");
     let states = |layout: &Layout| -> Vec<MemberState> { layout.members.iter().map(|member| member.state).collect() };
@@ -108,7 +109,8 @@ fn a_node_keeps_its_position_while_it_is_a_member() {
     let waiting =
         plan(Some(&leaving), &Desired { progress: RebalanceProgress::Unknown, ..desired(members) }).unwrap().layout;
     assert_eq!(states(&waiting), [Active, Active, Active, Leaving, Leaving]);
-    // Newcomers take places that were gone before, no others; what is gone at the end is cut off.
+    // New nodes take only the indexes of members that were already gone. Gone members at the end of the list are
+    // dropped.
     let mut members = gone.members.clone();
     members.extend([member(8, 8, 1), member(9, 9, 1)]);
     let grown = planned(Some(&gone), members.clone()).layout;

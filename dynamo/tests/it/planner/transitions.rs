@@ -1,4 +1,5 @@
-//! Whether partitions keep a majority on the way to the next layout while nodes are silent: by hand, and against counting owner by owner.
+//! Tests the count of partitions that lose their quorum during a ring change while some nodes are unresponsive
+//! (*silent*). It uses hand-written cases, and a comparison with a brute-force count.
 
 use std::collections::BTreeSet;
 
