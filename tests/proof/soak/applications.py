@@ -1,4 +1,4 @@
-"""Python, Node and HTTP applications under a paced random load, and the history of their calls on one clock."""
+"""Python, Node, HTTP and Redis applications under a paced random load, and the history of their calls on one clock."""
 
 import json
 import os
@@ -38,6 +38,9 @@ KINDS = REGISTERS + COLLECTIONS + COUNTERS + SEQUENCES
 # Release 0.2.0 has no rankings.
 OLD_KINDS = tuple(kind for kind in KINDS if kind != "ranking")
 HTTP_KINDS = (*REGISTERS, "set", "map", "counter", "ticket")
+REDIS_KINDS = ("strong", "ticket")
+# The commit and the cluster version of each release that is upgraded.
+RELEASES = {"0.2.0": ("bab6b04b", 3), "0.3.0": ("5880542b", 4)}
 # Timeouts for loads in which no call may fail, even on a busy machine.
 PATIENT = "timeout=60s&attempt_timeout=10s&connect_timeout=30s"
 
@@ -51,7 +54,7 @@ _ids = count(1)
 class Application:
     """A client process in a region. `release` is a folder of `tests/compat/build-releases`.
 
-    The language `http` needs a region with a `proxy`.
+    The language `http` needs a region with a `proxy`, and `redis` one with a `redis_proxy`.
     """
 
     def __init__(
@@ -65,6 +68,8 @@ class Application:
         command = {"python": [sys.executable, HERE / "client.py"], "node": ["node", HERE / "client.mjs", package]}
         if language == "http":
             command["http"] = [sys.executable, HERE / "http_client.py", region.proxy.address]
+        if language == "redis":
+            command["redis"] = [sys.executable, HERE / "redis_client.py", str(region.redis_proxy.port)]
         with region.network():
             self.process = subprocess.Popen(
                 command[language], env=variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE
@@ -147,7 +152,7 @@ def load(
         start, names = len(history), [region.name for region in regions]
         steps = [lambda each=each: history.extend(_burst(each, kinds, names)) for each in running]
         stack.enter_context(repeating(steps * WORKERS, TICK_SECONDS))
-        stack.enter_context(stepping(history, map(_retire, running)))
+        stack.enter_context(stepping(history, (_retire(each, kinds) for each in running)))
         wait_for(lambda: {call.client for call in history[start:]} >= {each.name for each in running})
         yield running
 
@@ -177,11 +182,12 @@ def _burst(application: Application, kinds: Sequence[str], regions: Sequence[str
             return
 
 
-def _retire(application: Application) -> Iterator[Call]:
+def _retire(application: Application, kinds: Sequence[str]) -> Iterator[Call]:
     """Deletes each key for good a while after writing it, so that no later write can hide its return."""
     keys = []
+    choices = [kind for kind in ("plain", "lww", "strong") if kind in kinds]
     while True:
-        keys.append((random.choice(["plain", "lww", "strong"]), f"once/{next(_ids)}"))
+        keys.append((random.choice(choices), f"once/{next(_ids)}"))
         yield application.call(*keys[-1], "put")
         yield application.call(*random.choice(keys), "get")
         if len(keys) > COLD_KEYS:
@@ -211,10 +217,10 @@ def create_buckets(region: Region) -> None:
             db.ensure_bucket(kind, conflict_rule="strong" if kind in STRONG else "last-writer-wins")
 
 
-def old_release() -> Path:
+def old_release(version: str) -> Path:
     folder = Path(os.environ.get("QUORATE_RELEASES") or Path(binary()).resolve().parents[1] / "releases")
     subprocess.run([ROOT / "tests/compat/build-releases", folder], check=True)
-    return folder / "bab6b04b"
+    return folder / RELEASES[version][0]
 
 
 def upgrade(region: Region, node: Node) -> None:

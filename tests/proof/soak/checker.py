@@ -78,7 +78,9 @@ def check(history: Iterable[Call]) -> list[str]:
             rule = _check_values if kind in REGISTERS + COLLECTIONS else _check_totals
             violations += rule(writes, visible, reads)
         if kind in SEQUENCES:
-            violations += _check_sequence([write for write in writes if write.outcome == "ok"])
+            # A lock that is taken with Redis's `SET NX` has no fencing token.
+            numbered = [write for write in writes if not (write.op == "lease" and write.client.endswith(" redis"))]
+            violations += _check_sequence([write for write in numbered if write.outcome == "ok"])
         final = [call for call in calls if call.is_final]
         if len({read.found for read in final}) > 1:
             violations.append(f"diverged: {final}")

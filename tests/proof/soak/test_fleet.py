@@ -99,7 +99,7 @@ def test_disk_use_levels_off_while_nodes_are_always_down_and_disks_are_replaced(
 
 
 def test_a_large_ring_upgrades_under_load_and_then_reaps_with_a_node_down():
-    release = old_release()
+    release = old_release("0.2.0")
     with Regions() as world:
         cluster = StaggeredCluster(40 if IS_FULL else 21, zones=ZONES, program=release / "quorate")
         ring = start(world, cluster, version=3)

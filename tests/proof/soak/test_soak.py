@@ -1,7 +1,8 @@
-"""All features at once: two regions upgrade from 0.2.0, serve through faults, and are restored from their last backup.
+"""All features at once: two regions upgrade, serve through faults, and are restored from their last backup.
 
 The faults last for QUORATE_SOAK_SECONDS, and until each kind has occurred. Every node, and each region's clients, have
-a network namespace of their own, so this needs root. HTTP clients go through HAProxy.
+a network namespace of their own, so this needs root. HTTP clients go through HAProxy, and Redis clients through
+`quorate redis` in the primary region.
 """
 
 import json
@@ -21,10 +22,13 @@ from pathlib import Path
 from statistics import median
 
 import pytest
+import redis_proxy
 from applications import (
     HTTP_KINDS,
     KINDS,
     OLD_KINDS,
+    REDIS_KINDS,
+    RELEASES,
     SCALE,
     Application,
     create_buckets,
@@ -39,7 +43,7 @@ from applications import (
     upgrade,
     wait_for_handoff,
 )
-from checker import SESSION_TTL_SECONDS, TOLERANCE_SECONDS, by_score, check
+from checker import SESSION_TTL_SECONDS, STRONG, TOLERANCE_SECONDS, by_score, check
 from cluster import Cluster, FakeClock, binary, skewed_clock
 from distant_sites import BridgedSites, SiteNode
 from haproxy import HAProxy
@@ -69,6 +73,8 @@ EXPECTED = (
     "connection_lost",
     "overloaded",
     "request_timeout",
+    "TRYAGAIN",
+    "INDOUBT",
 )
 # From the second to the last quarter of a run, a resource may grow by this factor, plus an allocation step.
 GROWTH_MAX, STEPS = 1.15, {"memory": 4 << 20, "descriptors": 8, "disk": 2 << 20}
@@ -108,6 +114,16 @@ class SecureRegion(Region):
 
     def network(self):
         return self.sites.inside(self.name)
+
+    def start_redis_proxy(self, world, token):
+        token_file = self.cluster.folder / "proxy.token"
+        token_file.write_text(token)
+        options = [f"--database={number}={bucket}" for number, bucket in enumerate(STRONG)]
+        options += [f"--tls-ca={self.credentials['tls_ca']}", f"--token-file={token_file}"]
+        endpoints = ",".join(node.address for node in self.nodes)
+        with self.network():
+            self.redis_proxy = world.enter_context(redis_proxy.Proxy(endpoints, *options, timeout="4s"))
+        self.redis_proxy.name = f"{self.name} Redis proxy"
 
 
 class WrongClock:
@@ -175,8 +191,9 @@ class Mirror:
         return [replace(read, client=f"{self.region.name} feed", found=self.values.get(read.key, ())) for read in plain]
 
 
-def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_restore(tmp_path):
-    release, certs, location = old_release(), tmp_path / "certs", tmp_path / "backups"
+@pytest.mark.parametrize("version", RELEASES)
+def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_restore(tmp_path, version):
+    release, certs, location = old_release(version), tmp_path / "certs", tmp_path / "backups"
     subprocess.run(
         [binary(), "certs", "create-ca", "--dir", certs], env=backdating(tmp_path), check=True, capture_output=True
     )
@@ -184,8 +201,8 @@ def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_rest
         world.sites = world.enter_context(BridgedSites([*NODES, *NODES["eu"], *NODES["us"]]))
         eu, us = regions = [SecureRegion(name, world, certs, release / "quorate") for name in NODES]
         history = world.enter_context(recording("soak", regions))
-        token = link(eu, us)
-        with load(history, regions, OLD_KINDS, release=release, token=token):
+        token = link(eu, us, cluster_version=RELEASES[version][1])
+        with load(history, regions, OLD_KINDS if version == "0.2.0" else KINDS, release=release, token=token):
             for region in regions:
                 for node in region.nodes:
                     upgrade(region, node)
@@ -196,20 +213,23 @@ def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_rest
                 eu.run(f"bucket set {options}")
             eu.run("bucket set cache --max-bytes 128KiB --when-full evict --compression zstd")
         assert not errors(history)
+        eu.start_redis_proxy(world, token)
 
         mirrors, samples, start = [Mirror(region) for region in regions], defaultdict(list), len(history)
         with backing_up(eu, location):
             with (
                 load(history, regions, KINDS, query="timeout=4s", token=token) as native,
                 load(history, regions, HTTP_KINDS, ["http"], token=token) as proxied,
-                stepping(history, [*map(lease, native), *map(outwait, proxied * 2)]),
+                load(history, [eu], REDIS_KINDS, ["redis"], token=token) as redis,
+                stepping(history, [*map(lease, native + redis), *map(outwait, proxied * 2)]),
                 repeating([mirror.catch_up for mirror in mirrors], 2),
-                repeating([lambda: sample(samples, regions, native)], 5),
+                repeating([lambda: sample(samples, regions, [*native, eu.redis_proxy])], 5),
                 repeating([lambda each=each: sample_gauges(samples, each) for each in regions], 5),
             ):
                 inject_faults(regions)
             succeeded = {(call.client, call.kind) for call in history[start:] if not call.error}
-            assert len(succeeded) == len(native) * len(KINDS) + len(proxied) * len(HTTP_KINDS)
+            expected = [(native, KINDS), (proxied, HTTP_KINDS), (redis, (*REDIS_KINDS, "lock"))]
+            assert succeeded == {(each.name, kind) for group, kinds in expected for each in group for kind in kinds}
             assert {call.client for call in history[start:] if call.held} == {each.name for each in native}
             assert {call.client.split()[1] for call in history if call.standings} == {"python", "node"}
             # Each of the three restored nodes holds more than one of these four, and would evict.
@@ -247,9 +267,9 @@ def backdating(folder):
     return {"LD_PRELOAD": skewed_clock(folder, -2 * YEAR)}
 
 
-def link(eu, us):
+def link(eu, us, cluster_version):
     """Configures the regions as far as 0.2.0 allows. Returns the applications' token."""
-    wait_for(lambda: all(region.metric("cluster_version") == 3 * len(region.nodes) for region in (eu, us)))
+    wait_for(lambda: all(region.metric("cluster_version") == cluster_version * len(region.nodes) for region in (eu, us)))
     create_buckets(eu)
     eu.add(us)
     for region in (eu, us):
