@@ -9,11 +9,11 @@
 //! Reading order: [`workload`] (the parameters), [`keys`] (the choice of keys), [`slots`] (a thousand requests in
 //! flight on one thread), [`load`] (closed and open loop), [`measure`] (the counters), [`report`] (the result).
 
+pub mod cpu;
 pub mod keys;
 pub mod limits;
 pub mod load;
 pub mod measure;
-pub mod processor;
 pub mod report;
 pub mod slots;
 pub mod target;

@@ -45,7 +45,7 @@ pub fn preload(target: &impl Target, workload: &Workload, keys: &Keys) -> Result
                 while failed.borrow().is_none() {
                     let Some(number) = next.borrow_mut().next() else { break };
                     match target.write(slot, keys.key(number), value.clone()).await {
-                        OperationResult::Well => {}
+                        OperationResult::Success => {}
                         ended @ (OperationResult::Wrong(_) | OperationResult::Failed(_)) => {
                             *failed.borrow_mut() = Some(ended)
                         }

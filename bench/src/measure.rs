@@ -19,7 +19,7 @@ const DIGITS: u8 = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OperationResult {
     /// It succeeded.
-    Well,
+    Success,
     /// A read returned something other than what was written: no value, or one of another length.
     Wrong(&'static str),
     /// An error of this kind.
@@ -29,7 +29,7 @@ pub enum OperationResult {
 impl fmt::Display for OperationResult {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Well => formatter.write_str("well"),
+            Self::Success => formatter.write_str("well"),
             Self::Wrong(kind) => write!(formatter, "wrong answer ({kind})"),
             Self::Failed(kind) => formatter.write_str(kind),
         }
@@ -91,7 +91,7 @@ impl Measure {
             return;
         }
         match how {
-            OperationResult::Well => {
+            OperationResult::Success => {
                 let histogram = match operation {
                     Operation::Read => &mut self.reads,
                     Operation::Write => &mut self.writes,
@@ -202,7 +202,7 @@ mod tests {
         let at = |ms| start + Duration::from_millis(ms);
         let mut measure = Measure::new(at(1_000), at(3_000));
         for (began, ended) in [(900, 950), (990, 1_010), (2_000, 2_005), (2_999, 3_001)] {
-            measure.count(Operation::Read, at(began), at(ended), at(ended), OperationResult::Well);
+            measure.count(Operation::Read, at(began), at(ended), at(ended), OperationResult::Success);
         }
         measure.count(Operation::Write, at(2_000), at(2_001), at(2_001), OperationResult::Failed("unavailable"));
         measure.count(Operation::Read, at(2_000), at(2_001), at(2_001), OperationResult::Wrong("not_found"));

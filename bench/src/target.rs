@@ -157,7 +157,7 @@ impl Target for ClusterTarget {
             // time.
             Ok(Reply { outcome: Outcome::Found { siblings, .. }, .. }) => {
                 if siblings.iter().all(|sibling| sibling.value.len() == value_bytes) {
-                    OperationResult::Well
+                    OperationResult::Success
                 } else {
                     OperationResult::Wrong("length")
                 }
@@ -176,7 +176,7 @@ impl Target for ClusterTarget {
             None => Action::put(value, Basis::Local, 0),
         };
         match self.submit(key, action).await {
-            Ok(Reply { outcome: Outcome::Stored { .. }, .. }) => OperationResult::Well,
+            Ok(Reply { outcome: Outcome::Stored { .. }, .. }) => OperationResult::Success,
             Ok(Reply { .. }) => OperationResult::Failed("internal"),
             Err(error) => OperationResult::Failed(error.code()),
         }

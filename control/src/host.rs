@@ -168,7 +168,7 @@ pub trait Replica {
     /// Whether the store is nearly full, and smaller caches would help.
     fn is_store_crowded(&self) -> bool;
     /// By how many bytes the tombstones of all caches may still grow, if they now take `tombstone_bytes`.
-    fn room_for_tombstones(&self, tombstone_bytes: u64) -> u64;
+    fn tombstone_budget(&self, tombstone_bytes: u64) -> u64;
     /// In the order of their names.
     fn caches(&self) -> Vec<Cache>;
     /// Schedules anti-entropy.

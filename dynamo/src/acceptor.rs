@@ -78,20 +78,21 @@ pub struct Acceptor {
     promised: Ballot,
     accepted: Option<AcceptedLayout>,
     /// Whether it may have made a promise whose stored record is corrupt.
-    is_forgetful: bool,
+    has_lost_promises: bool,
 }
 
 impl Acceptor {
     /// An acceptor that has promised nothing yet about the epoch after `newest`.
     pub fn new(newest: u64) -> Self {
-        Self { epoch: newest.saturating_add(1), promised: Ballot::NONE, accepted: None, is_forgetful: false }
+        Self { epoch: newest.saturating_add(1), promised: Ballot::NONE, accepted: None, has_lost_promises: false }
     }
 
     /// The state that the node had made durable, under the newest layout it has; `None` if there is none. When the
     /// bytes are damaged, the acceptor does not vote about this epoch.
     pub fn restore(newest: u64, bytes: Option<&[u8]>) -> Self {
         let Some(bytes) = bytes.filter(|_| !is_on(Bug::AcceptorForgets)) else { return Self::new(newest) };
-        let mut acceptor = Self::decode(bytes).unwrap_or_else(|_| Self { is_forgetful: true, ..Self::new(newest) });
+        let mut acceptor =
+            Self::decode(bytes).unwrap_or_else(|_| Self { has_lost_promises: true, ..Self::new(newest) });
         acceptor.decided(newest);
         acceptor
     }
@@ -148,7 +149,7 @@ impl Acceptor {
         if epoch > newest.epoch.saturating_add(1) || self.epoch != epoch {
             return Some(AcceptorReply::Behind(newest.epoch));
         }
-        if self.is_forgetful {
+        if self.has_lost_promises {
             return Some(AcceptorReply::Failed(AcceptorError::PromisesLost));
         }
         let mut acceptors = newest.electors.iter().filter_map(|&acceptor| newest.member(acceptor));

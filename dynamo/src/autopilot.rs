@@ -147,7 +147,7 @@ pub enum Action {
 struct Timers(BTreeMap<NodeId, Tick>);
 
 /// The outcome of considering one action; `None` if there is no call for it.
-type Considered = Result<Option<Decision>, Wait>;
+type ActionOutcome = Result<Option<Decision>, Wait>;
 
 /// The node that runs the autopilot: the first acceptor that is up. Other nodes need not collect reports.
 pub fn leader(layout: &Layout, is_up: impl Fn(NodeId) -> bool) -> Option<&Member> {
@@ -236,7 +236,7 @@ impl Autopilot {
         stored::served_leaves(seen).map(Update::Setting).chain(removed.map(Update::Replaced)).collect()
     }
 
-    fn replace(&self, seen: &Observation<'_>, policy: &Policy, requests: &Requests<'_>) -> Considered {
+    fn replace(&self, seen: &Observation<'_>, policy: &Policy, requests: &Requests<'_>) -> ActionOutcome {
         let (mut changes, mut replaced, mut wait) = (Vec::new(), Vec::new(), None);
         for (old, new) in &requests.replacements {
             let remaining = |timers: &Timers, id| timers.remaining_ms(id, seen.now, policy.join_delay_ms);
@@ -262,7 +262,7 @@ impl Autopilot {
         self.propose(seen, policy, Action::Replace, changes)
     }
 
-    fn join(&self, seen: &Observation<'_>, policy: &Policy, requests: &Requests<'_>) -> Considered {
+    fn join(&self, seen: &Observation<'_>, policy: &Policy, requests: &Requests<'_>) -> ActionOutcome {
         let remaining = |new: &Member| self.answering.remaining_ms(new.id, seen.now, policy.join_delay_ms);
         match requests.joins.iter().map(remaining).max() {
             None => return Ok(None),
@@ -272,7 +272,7 @@ impl Autopilot {
         self.propose(seen, policy, Action::Join, requests.joins.iter().cloned().map(Change::Join).collect())
     }
 
-    fn leave(&self, seen: &Observation<'_>, policy: &Policy) -> Considered {
+    fn leave(&self, seen: &Observation<'_>, policy: &Policy) -> ActionOutcome {
         let leaving = || active(seen.layout()).filter(|member| seen.has(Mark::Leave, member)).map(|member| member.id);
         if leaving().next().is_none() {
             return Ok(None);
@@ -285,7 +285,7 @@ impl Autopilot {
         self.propose(seen, policy, Action::Leave, leaving().map(Change::Leave).collect())
     }
 
-    fn remove_dead(&self, seen: &Observation<'_>, policy: &Policy) -> Considered {
+    fn remove_dead(&self, seen: &Observation<'_>, policy: &Policy) -> ActionOutcome {
         let Some(after_ms) = policy.remove_dead_after_ms else { return Ok(None) };
         if seen.is_outage() {
             return Err(Wait::Outage(names(seen.silent(MemberState::Active))));
@@ -307,7 +307,7 @@ impl Autopilot {
     }
 
     /// A node that has left stays listed while it runs, so that `status` can say that it may be stopped.
-    fn forget(&self, seen: &Observation<'_>, policy: &Policy) -> Considered {
+    fn forget(&self, seen: &Observation<'_>, policy: &Policy) -> ActionOutcome {
         let is_empty = |id| matches!(seen.departures.of(id), Some(Departure::Left | Departure::Rejected));
         if !seen.silent(MemberState::Leaving).any(|member| is_empty(member.id)) {
             return Ok(None);
@@ -316,7 +316,7 @@ impl Autopilot {
         self.propose(seen, policy, Action::Forget, Vec::new())
     }
 
-    fn propose(&self, seen: &Observation<'_>, policy: &Policy, action: Action, changes: Vec<Change>) -> Considered {
+    fn propose(&self, seen: &Observation<'_>, policy: &Policy, action: Action, changes: Vec<Change>) -> ActionOutcome {
         guards::check_size(seen.layout(), policy, &changes)?;
         if matches!(action, Action::Leave | Action::RemoveDead) {
             guards::check_releases(seen)?;

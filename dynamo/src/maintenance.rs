@@ -513,7 +513,7 @@ impl MaintenanceScheduler {
 
     /// Starts the tasks that are due, up to the limits.
     fn begin_work(&mut self, now: Tick) {
-        if self.backlog.take_look(now) {
+        if self.backlog.take_hint_check(now) {
             self.begin(Task::Survey);
         }
         let hands_over = !self.holdings.is_force_removed();

@@ -143,7 +143,7 @@ impl Rebuild {
         let good = answered.filter_map(|(other, answer)| Some((other.counts, holding(answer)?)));
         let (counting, good): (Vec<bool>, Vec<Option<&Bytes>>) = good.unzip();
         let are_enough = counting.into_iter().filter(|counts| *counts).count() >= self.need;
-        let is_loss_accepted = self.accepts_loss && have_all_spoken(answers);
+        let is_loss_accepted = self.accepts_loss && have_all_responded(answers);
         if !(are_enough || is_loss_accepted) {
             return TaskStep::End(TaskResult::Failed);
         }
@@ -178,7 +178,7 @@ fn need(owners: usize, lost: usize) -> usize {
 }
 
 /// Whether every owner has answered, if only that its own record is unreadable, too. Waiting would bring nothing more.
-fn have_all_spoken(answers: &[RoundAnswer]) -> bool {
+fn have_all_responded(answers: &[RoundAnswer]) -> bool {
     let has_spoken =
         |answer: &RoundAnswer| *answer == RoundAnswer::Peer(ReplicaReply::Corrupt) || holding(answer).is_some();
     is_on(Bug::AcceptLossWithOwnerAway) || answers.iter().all(has_spoken)

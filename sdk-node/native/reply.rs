@@ -16,7 +16,7 @@ use crate::codes::Kind;
 const VALUE_BYTES_WITHIN: usize = 4096;
 
 /// A sentinel in a length field, for a value that is passed separately or for absent text.
-const NOT_HERE: u32 = u32::MAX;
+const ABSENT_LENGTH: u32 = u32::MAX;
 
 /// The header of an answer: its length, its token, the number of separate values, its kind.
 const HEADER_BYTES: usize = 17;
@@ -206,7 +206,7 @@ impl Writer {
     /// A value, or the mark that it is passed separately.
     fn value(&mut self, value: &Bytes) {
         if value.len() > VALUE_BYTES_WITHIN {
-            self.bytes.put_u32_le(NOT_HERE);
+            self.bytes.put_u32_le(ABSENT_LENGTH);
             self.apart.push_back(value.clone());
             self.apart_count += 1;
         } else {
@@ -221,7 +221,7 @@ impl Writer {
                 self.count(text.len());
                 self.bytes.put_slice(text.as_bytes());
             }
-            None => self.bytes.put_u32_le(NOT_HERE),
+            None => self.bytes.put_u32_le(ABSENT_LENGTH),
         }
     }
 

@@ -19,7 +19,7 @@ use crate::{
     Stored,
     deadline::Until,
     handle::Handle,
-    many::running::Terms,
+    many::running::BatchOptions,
     request::{self, Defaults, Request},
     submission::Started,
 };
@@ -317,9 +317,9 @@ impl Bucket {
         Batch::new(self.batch_terms(Until::After(self.defaults.timeout)), operations.collect(), read)
     }
 
-    pub(crate) fn batch_terms(&self, until: Until) -> Terms {
+    pub(crate) fn batch_terms(&self, until: Until) -> BatchOptions {
         let (trace, order) = (self.defaults.trace.map(Into::into), self.defaults.order());
-        Terms { handle: Arc::clone(&self.handle), until, trace, order }
+        BatchOptions { handle: Arc::clone(&self.handle), until, trace, order }
     }
 
     /// A request that fails at once if its action could not be made.

@@ -55,7 +55,7 @@ use crate::{
     trace::Trace,
 };
 use backlog::Backlog;
-use large::{has_room, large_bytes, time_to_carry};
+use large::{has_room, large_bytes, transfer_time};
 use link::{Link, LinkId};
 use locality::{Locality, may_forward};
 use order::KeyQueues;
@@ -68,9 +68,9 @@ use updates::Updates;
 
 /// A queue may have this many calls in flight, however small they are. The node works on one while the client handles
 /// the other's replies and submits new operations.
-const CALLS_BESIDE: u32 = 2;
+const CALLS_IN_FLIGHT_MIN: u32 = 2;
 
-/// Once `CALLS_BESIDE` calls are in flight, another batch is sent when it has this many operations: enough to amortize
+/// Once `CALLS_IN_FLIGHT_MIN` calls are in flight, another batch is sent when it has this many operations: enough to amortize
 /// the call's overhead, but few enough that the node always has the next batch while it works on one.
 const BATCH_WANTED: usize = 128;
 
@@ -291,7 +291,7 @@ impl Engine {
 
     /// Records in each span of a call's operations that they are being sent. Returns the trace context for the call:
     /// that of its first traced operation.
-    pub(crate) fn leave_in_trace(&self, call: u64, link: LinkId) -> Option<TraceContext> {
+    pub(crate) fn record_send_in_spans(&self, call: u64, link: LinkId) -> Option<TraceContext> {
         let mut contexts = Vec::new();
         for trace in self.submissions(call).filter_map(|submission| submission.trace.as_ref()) {
             // The operations of a batch follow each other.
@@ -520,7 +520,7 @@ impl Engine {
             // The circuit breaker needs calls to notice a frozen node.
             && (!queue.window.is_full() || now >= queue.last_sent.max(queue.last_answered) + self.attempt_timeout() / 2)
             && queue.calls < traffic.calls_max(link.calls_max)
-            && (queue.calls < CALLS_BESIDE || worth_a_call || waited_enough())
+            && (queue.calls < CALLS_IN_FLIGHT_MIN || worth_a_call || waited_enough())
     }
 
     /// Sends one call with the operations that wait in a queue.
@@ -588,7 +588,7 @@ impl Engine {
             trace = entry.submission.trace.as_ref().map(Trace::application);
             (bytes, large) = (bytes + more, large + more_large);
             first.get_or_insert(this);
-            let left = (timeout + time_to_carry(carried + large)).min(until_deadline);
+            let left = (timeout + transfer_time(carried + large)).min(until_deadline);
             entry.due = now + left;
             budget = budget.max(left);
             tickets.push(ticket);
@@ -608,7 +608,7 @@ impl Engine {
         if tickets.is_empty() {
             return;
         }
-        self.set_limits(now, link, &tickets, time_to_carry(carried + large), budget);
+        self.set_limits(now, link, &tickets, transfer_time(carried + large), budget);
         self.note(now + self.settings.attempt_timeout);
         self.calls_made += 1;
         self.counts.calls += 1;

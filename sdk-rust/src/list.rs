@@ -22,7 +22,7 @@ use crate::{
     request::Defaults,
     scan::{
         check_bound,
-        reading::{ListedKey, Reading},
+        reading::{ListedKey, ListingReader},
     },
     types::Value,
 };
@@ -204,7 +204,7 @@ impl List {
         shared.ready(deadline).await?;
         let (asked, client) = (self.defaults.consistency, shared.config.level);
         let consistency = client_level::of_read(asked, client, &shared.layout(), self.bucket.name_bytes());
-        let mut reading = Reading::new(self.bucket.clone(), only.clone(), self.options.values, consistency)?;
+        let mut reading = ListingReader::new(self.bucket.clone(), only.clone(), self.options.values, consistency)?;
         let asked = Query { detail: reading.detail(), ..query.clone() };
         let merge = move |driver| async move {
             let merged = owners::merge(&driver, &mut reading, &asked, deadline).await?;
@@ -222,7 +222,7 @@ impl List {
         reading.bucket = self.bucket.clone().timeout(deadline.saturating_duration_since(Instant::now()));
         let mut items = reading.read(keys).await?;
         if !without_values.is_empty() {
-            let reading = Reading::new(reading.bucket.clone(), only, false, consistency)?;
+            let reading = ListingReader::new(reading.bucket.clone(), only, false, consistency)?;
             items.extend(reading.read(without_values).await?);
             items.sort_by(|one, other| if query.reverse { other.key.cmp(&one.key) } else { one.key.cmp(&other.key) });
         }

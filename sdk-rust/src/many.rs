@@ -17,14 +17,14 @@ use dynamo::{
 use tokio::sync::oneshot;
 
 use crate::{Error, Found, deadline::Until, found::Origin};
-use running::{Receiver, Replies, RunningBatch, Terms};
+use running::{BatchOptions, Receiver, Replies, RunningBatch};
 
 /// A batch of operations. Resolves to one result per operation, in input order. Each operation succeeds or fails
 /// independently. Those on the same key take effect in input order.
 #[must_use = "a request does nothing unless it is awaited"]
 pub struct Batch<T> {
     /// Taken, like the operations, when it is first polled.
-    terms: Option<Terms>,
+    terms: Option<BatchOptions>,
     operations: Vec<Result<Operation, Error>>,
     /// The receiver of the results, and the number of operations.
     replies: Option<(oneshot::Receiver<Replies>, usize)>,
@@ -38,7 +38,7 @@ struct Sender(Mutex<Option<oneshot::Sender<Replies>>>);
 
 impl<T> Batch<T> {
     pub(crate) fn new(
-        terms: Terms,
+        terms: BatchOptions,
         operations: Vec<Result<Operation, Error>>,
         read: fn(Reply) -> Result<T, Error>,
     ) -> Self {

@@ -42,7 +42,7 @@ use crate::{
     driver::jobs::{ScanPageError, ScanPageErrorReason},
 };
 use listing::PartitionListing;
-use reading::{ListedKey, Reading};
+use reading::{ListedKey, ListingReader};
 use window::Window;
 
 /// How long a scan waits before it checks the layout again.
@@ -258,7 +258,7 @@ impl Scan {
         check_bound("prefix", &self.prefix)?;
         let only = (!self.all_buckets).then(|| self.bucket.name().to_owned());
         Ok(Plan {
-            reading: Reading::new(self.bucket.clone(), only, self.values, self.consistency)?,
+            reading: ListingReader::new(self.bucket.clone(), only, self.values, self.consistency)?,
             deleted: self.deleted,
             with_losers: self.with_losers,
             with_groups: self.with_groups,
@@ -315,7 +315,7 @@ impl Stream for Scan {
 
 /// The options and the state of a scan.
 struct Plan {
-    reading: Reading,
+    reading: ListingReader,
     deleted: bool,
     with_losers: bool,
     with_groups: bool,
@@ -376,7 +376,7 @@ impl Plan {
         cursor: Bytes,
         limit: u32,
     ) -> BoxFuture<'static, Result<ScanPage, ScanPageError>> {
-        let Reading { bucket, only, layout, .. } = &self.reading;
+        let ListingReader { bucket, only, layout, .. } = &self.reading;
         let question = Question {
             bucket: only.clone(),
             partition,

@@ -28,7 +28,7 @@ use crate::{
 const ROUNDS_MAX: u32 = 5;
 
 /// The most updates that are combined into one write. The first of them waits until the last has merged.
-const TOGETHER_MAX: usize = 32;
+const COMBINED_UPDATES_MAX: usize = 32;
 
 /// The bounds on the limit of the random backoff after a conflict. The limit starts at twice `PAUSE_MIN` and doubles
 /// each time.
@@ -251,7 +251,7 @@ impl Update {
         let mut state = self.lock();
         let since = state.unwritten_since.unwrap_or_else(Instant::now);
         // Where merging is slow, the last of many updates would write only after the first has timed out.
-        if state.others.len() + 1 >= TOGETHER_MAX || since.elapsed() >= TURN_MAX {
+        if state.others.len() + 1 >= COMBINED_UPDATES_MAX || since.elapsed() >= TURN_MAX {
             return None;
         }
         let (position, seen) = (state.position.clone()?, state.seen.take()?);

@@ -56,7 +56,7 @@ pub use swim::{GossipEvent, GossipStats, Liveness, MemberAddresses, PACKET_BYTES
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often host names are resolved again: a name may come to mean another host.
-const LOCATE_EVERY: Duration = Duration::from_secs(60);
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Most packets that are read in a row: more than arrive in a second even while half of a large cluster fails.
 const PACKETS_AT_ONCE: usize = 1_024;
@@ -82,7 +82,7 @@ impl Gossip {
         let body = move |runtime: &runtime::LocalRuntime| {
             let running = WhileRunning(&node);
             running.0.view.set_running(true);
-            let serve = async { Conversation::new(&node, UdpSocket::from_std(socket)?, address).last().await };
+            let serve = async { GossipLoop::new(&node, UdpSocket::from_std(socket)?, address).last().await };
             if let Err(error) = runtime.block_on(serve) {
                 tracing::error!(%error, "gossip stopped; the node keeps running and detects failures only through its own calls");
             }
@@ -116,7 +116,7 @@ impl Drop for WhileRunning<'_> {
 }
 
 /// The driver of one node's gossip, with its socket and clock.
-struct Conversation<'n> {
+struct GossipLoop<'n> {
     node: &'n NodeParts,
     socket: UdpSocket,
     swim: Swim,
@@ -135,7 +135,7 @@ fn seal(membership: &Membership) -> Seal {
     seal.accept(secrets.others.iter().map(Secret::bytes))
 }
 
-impl<'n> Conversation<'n> {
+impl<'n> GossipLoop<'n> {
     fn new(node: &'n NodeParts, socket: UdpSocket, address: SocketAddr) -> Self {
         let config = &node.config.gossip;
         let known = node.membership.ring_snapshot();
@@ -342,7 +342,7 @@ fn locate(membership: &Arc<Membership>) -> mpsc::Receiver<(NodeId, SocketAddr)> 
                 }
             }
             tokio::select! {
-                () = tokio::time::sleep(LOCATE_EVERY) => {}
+                () = tokio::time::sleep(RESOLVE_INTERVAL) => {}
                 changed = changes.changed() => if changed.is_err() { return },
             }
         }

@@ -40,7 +40,7 @@ use crate::{
 
 pub use self::local_caller::{LocalCall, LocalCaller, WorkerHandle};
 pub(crate) use self::{
-    admission::Admitted, driver::Terms, intake::StartedOperations, pending_calls::Results,
+    admission::Admitted, driver::CallOptions, intake::StartedOperations, pending_calls::Results,
     replica_requests::ReplicaRequests,
 };
 pub use self::{

@@ -15,7 +15,7 @@ use std::{
 use quorate_bench::keys;
 
 use crate::{
-    Outcome, Subject,
+    Outcome, SystemUnderTest,
     driver::{Run, Tally},
     histogram::Histogram,
     workload::Operation,
@@ -47,7 +47,7 @@ impl Logs {
     }
 }
 
-impl Subject for Logs {
+impl SystemUnderTest for Logs {
     async fn load(&self, _grouped: bool) -> Outcome<()> {
         Ok(())
     }
@@ -95,7 +95,7 @@ fn append(log: &File, records: &[u8], duration: Duration) -> io::Result<Vec<Dura
 
 #[cfg(test)]
 mod tests {
-    use super::{Logs, Operation, Run, Subject};
+    use super::{Logs, Operation, Run, SystemUnderTest};
 
     #[tokio::test]
     async fn a_flush_counts_for_all_operations_in_flight() {

@@ -56,7 +56,7 @@ type Outcome<T> = Result<T, Box<dyn Error>>;
 
 /// The first input line, which selects the client and gives the parameters of the load.
 #[derive(Debug, Deserialize)]
-struct Opening {
+struct LoadSpec {
     client: ClientKind,
     /// Comma-separated addresses, prefixed with `key:secret@` for Garage. For the disk baseline, a folder.
     endpoint: String,
@@ -104,7 +104,7 @@ enum Command {
 }
 
 /// The system under test, on which commands are executed.
-trait Subject {
+trait SystemUnderTest {
     async fn load(&self, grouped: bool) -> Outcome<()>;
     async fn run(&self, run: &Run) -> Outcome<Tally>;
 }
@@ -121,7 +121,7 @@ async fn main() -> ExitCode {
 }
 
 async fn connect_and_serve() -> Outcome<()> {
-    let opening: Opening = read_line().await?.ok_or("no command arrived")?;
+    let opening: LoadSpec = read_line().await?.ok_or("no command arrived")?;
     let (endpoint, most) = (&opening.endpoint, opening.most.max(LOAD_IN_FLIGHT));
     let logs = |count| Logs::create(endpoint.as_ref(), count, KEY_BYTES + opening.value_bytes);
     match opening.client {
@@ -141,12 +141,12 @@ async fn connect_and_serve() -> Outcome<()> {
     }
 }
 
-async fn serve_store(store: impl Store, opening: &Opening) -> Outcome<()> {
+async fn serve_store(store: impl Store, opening: &LoadSpec) -> Outcome<()> {
     serve(Rc::new(Workload::new(store, opening.keys, opening.value_bytes, opening.seed)?)).await
 }
 
 /// Answers commands until there are no more.
-async fn serve(subject: impl Subject) -> Outcome<()> {
+async fn serve(subject: impl SystemUnderTest) -> Outcome<()> {
     answer(&json!({ "ready": true }))?;
     while let Some(command) = read_line().await? {
         match command {
@@ -186,7 +186,7 @@ fn answer(answer: &impl Serialize) -> Outcome<()> {
     Ok(output.flush()?)
 }
 
-impl<S: Store> Subject for Rc<Workload<S>> {
+impl<S: Store> SystemUnderTest for Rc<Workload<S>> {
     async fn load(&self, grouped: bool) -> Outcome<()> {
         let mut slots = JoinSet::new();
         for slot in 0..LOAD_IN_FLIGHT {

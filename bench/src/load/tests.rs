@@ -61,7 +61,7 @@ impl Target for Memory {
         self.reads.set(self.reads.get() + 1);
         self.pause().await;
         match self.values.borrow().get(&key[..]) {
-            Some(value) if value.len() == value_bytes => OperationResult::Well,
+            Some(value) if value.len() == value_bytes => OperationResult::Success,
             Some(_) => OperationResult::Wrong("length"),
             None => OperationResult::Wrong("not_found"),
         }
@@ -71,7 +71,7 @@ impl Target for Memory {
         self.writes.set(self.writes.get() + 1);
         self.pause().await;
         self.values.borrow_mut().insert(key.to_vec(), value);
-        OperationResult::Well
+        OperationResult::Success
     }
 }
 

@@ -21,7 +21,7 @@ impl Backlog {
     /// Publishes the state of these caches, which are all of the node's.
     pub(super) fn update(&mut self, host: &impl Host, caches: &[Cache]) {
         let bytes = caches.iter().map(|cache| cache.size.tombstone_bytes).sum();
-        let (room, can_reap) = (host.room_for_tombstones(bytes), host.reaping().can_reap());
+        let (room, can_reap) = (host.tombstone_budget(bytes), host.reaping().can_reap());
         // Between two audits, it is normal for tombstones to exceed the quota by a little.
         let is_behind = |Cache { size, bytes_max, .. }: &&Cache| match can_reap {
             true => size.entry_bytes <= *bytes_max && overflows(size.bytes(), *bytes_max, *bytes_max),

@@ -41,7 +41,7 @@ impl Acceptor {
         writer.bytes(&[0; BODY_AT - 1]);
         writer.bytes(&self.epoch.to_be_bytes());
         write_ballot(&mut writer, self.promised);
-        writer.u8(u8::from(self.is_forgetful));
+        writer.u8(u8::from(self.has_lost_promises));
         writer.u8(u8::from(self.accepted.is_some()));
         if let Some(accepted) = &self.accepted {
             write_ballot(&mut writer, accepted.ballot);
@@ -66,7 +66,7 @@ impl Acceptor {
         }
         let epoch = u64::from_be_bytes(reader.array()?);
         let promised = read_ballot(&mut reader)?;
-        let is_forgetful = reader.flag()?;
+        let has_lost_promises = reader.flag()?;
         let accepted = if reader.flag()? {
             let ballot = read_ballot(&mut reader)?;
             Some(AcceptedLayout { ballot, layout: Bytes::copy_from_slice(core::mem::take(&mut reader.0)) })
@@ -74,7 +74,7 @@ impl Acceptor {
             None
         };
         if reader.0.is_empty() {
-            Ok(Self { epoch, promised, accepted, is_forgetful })
+            Ok(Self { epoch, promised, accepted, has_lost_promises })
         } else {
             Err(AcceptorDecodeError::Damaged)
         }

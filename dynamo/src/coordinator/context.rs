@@ -9,11 +9,11 @@ use super::{
     call::{Ask, CallId, Calls, next_serial},
     consistency::ResolvedConsistency,
     distances::Distances,
-    reads::{digest_sample::RepairSamples, silence::Silences, write_back::ReadResult},
+    reads::{digest_sample::RepairSamples, silence::PeerResponsiveness, write_back::ReadResult},
     route::Route,
     strong::registers::Registers,
     view_cache::ViewCache,
-    writes::{absences::Absences, checkpoints::Checkpoints, slow_disks::Disks},
+    writes::{absences::MissedWrites, checkpoints::Checkpoints, slow_disks::Disks},
 };
 use crate::{
     bug::{self, Bug},
@@ -43,7 +43,7 @@ pub(super) struct Shared {
     /// By node index: whether the node is regarded as unreachable.
     unreachable: Vec<bool>,
     pub(super) disks: Disks,
-    pub(super) absences: Absences,
+    pub(super) absences: MissedWrites,
     /// Whether another region is unreachable, so that its clients may retry their writes here.
     pub(super) suspects_region: bool,
     /// The key that was last counted in [`Counters::pin_overflows`].
@@ -62,7 +62,7 @@ pub(super) struct Shared {
     requested_layout: (u64, Tick),
     pub(super) counters: Counters,
     pub(super) hedges: HedgeBudget,
-    pub(super) silences: Silences,
+    pub(super) silences: PeerResponsiveness,
     pub(super) registers: Registers,
     pub(super) role: RegionRole,
     /// The highest term of the regions that a replica has reported.
@@ -158,7 +158,7 @@ impl Shared {
             config,
             unreachable,
             disks,
-            absences: Absences::default(),
+            absences: MissedWrites::default(),
             suspects_region: false,
             overflowed: None,
             checkpoints: Checkpoints::default(),
@@ -167,7 +167,7 @@ impl Shared {
             fallbacks: BTreeMap::new(),
             counters: Counters::default(),
             hedges: HedgeBudget::default(),
-            silences: Silences::default(),
+            silences: PeerResponsiveness::default(),
             registers: Registers::default(),
             role: RegionRole::STANDALONE,
             reported_term: 0,

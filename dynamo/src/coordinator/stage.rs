@@ -11,7 +11,7 @@ use super::{
     route::Route,
     strong::{
         paxos_round::PaxosRound,
-        registers::{Notice, Place},
+        registers::{Place, QueueEvent},
     },
     writes::{
         catch_up::CatchUpStage,
@@ -80,7 +80,7 @@ impl PendingOperation {
         matches!(&self.stage, Stage::PaxosRound(round) if round.is_at(place))
     }
 
-    pub(super) fn on_notice(&mut self, notice: Notice, shared: &mut Shared) -> Transition {
+    pub(super) fn on_notice(&mut self, notice: QueueEvent, shared: &mut Shared) -> Transition {
         let Stage::PaxosRound(round) = &mut self.stage else { return Transition::Unmatched };
         round.on_notice(notice, &mut self.state, shared)
     }

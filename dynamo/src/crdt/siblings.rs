@@ -34,7 +34,7 @@ const EXPIRED_KEPT: usize = 3;
 
 /// The state of a key at one time.
 #[derive(Debug, Default)]
-pub struct Joined {
+pub struct JoinedState {
     pub state: State,
     /// The latest expiry of its live versions, with 0 for never; `None` without a live version.
     pub expires: Option<u64>,
@@ -74,7 +74,7 @@ impl Object {
         let mut siblings = Vec::with_capacity(shown.clone().count());
         let is_joined = self.versions.len() > 1 && shown.clone().any(Version::is_state);
         if is_joined {
-            siblings.extend(Joined::of(self, now).sibling());
+            siblings.extend(JoinedState::of(self, now).sibling());
         }
         for &Version { ref content, clock, expires, .. } in shown {
             let Content::Value { bytes, hash } = content else { continue };
@@ -96,7 +96,7 @@ impl Object {
     /// Makes every version of a hidden object dead, so that none can show once another is gone. Each state becomes the
     /// empty join, because a merge with the original object may restore any of the others.
     pub fn collapse(&mut self, now: u64) {
-        let joined = Joined::of(self, now);
+        let joined = JoinedState::of(self, now);
         let emptied = (!joined.is_live()).then(|| Updated::new(&joined.state, EXPIRES_EMPTIED).content);
         self.versions.retain_mut(|version| {
             if let Some(emptied) = emptied.as_ref().filter(|_| version.is_state() && !version.is_expired(now)) {
@@ -111,7 +111,7 @@ impl Object {
     pub(crate) fn has_state_to_extend(&self, now: u64, expires: u64) -> bool {
         let is_due =
             |version: &Version| version.is_state() && (EXPIRES_EMPTIED + 1..expires).contains(&version.expires);
-        self.versions.iter().any(is_due) && Joined::of(self, now).is_live()
+        self.versions.iter().any(is_due) && JoinedState::of(self, now).is_live()
     }
 
     /// One version for all of its states, unless the `last` one is enough or a plain value wins. It must be the same at
@@ -122,7 +122,7 @@ impl Object {
         if let Some(winner) = self.plain_winner() {
             return Some(winner.clone());
         }
-        let joined = Joined::of(self, last.clock.min(last_live).max(EXPIRES_EMPTIED));
+        let joined = JoinedState::of(self, last.clock.min(last_live).max(EXPIRES_EMPTIED));
         let Updated { content, expires, .. } = Updated::new(&joined.state, joined.expires.unwrap_or(EXPIRES_EMPTIED));
         let dot = Dot { actor: Actor((value_hash(content.bytes()?) as u64 ^ expires) | 1), seq: 1 };
         let is_new = content != last.content && !joined.state.seen.is_empty();
@@ -143,7 +143,7 @@ impl Updated {
     }
 }
 
-impl Joined {
+impl JoinedState {
     pub fn of(object: &Object, now: u64) -> Self {
         let mut joined = Self::default();
         for version in object.live() {

@@ -9,7 +9,7 @@ use super::{
     Kind, State, Value,
     codec::{MAGIC, append_changes},
     retention::{Bounds, Retention},
-    siblings::Joined,
+    siblings::JoinedState,
     update::{Attempt, CHANGES_MAX, Change, Update},
 };
 use crate::{
@@ -491,14 +491,14 @@ fn increment(object: &mut Object, replica: &mut Replica, by: i64, now: u64, expi
 fn mint(object: &mut Object, replica: &mut Replica, update: &Update, now: u64, expires: u64) {
     let clock = object.versions.iter().map(|version| version.clock + 1).fold(now, u64::max);
     let attempt = Attempt { clock, ..replica.attempt(OpId::NONE, false) };
-    let updated = Joined::of(object, now).update(update, &attempt, now, expires).unwrap();
+    let updated = JoinedState::of(object, now).update(update, &attempt, now, expires).unwrap();
     object.versions = updated.kept;
     let (expires, content) = (updated.expires, updated.content);
     object.add(Version { dot: attempt.dot, op_id: OpId::NONE, clock, expires, content });
 }
 
 fn total_at(object: &Object, now: u64) -> Option<(Value, u64)> {
-    let sibling = Joined::of(object, now).sibling()?;
+    let sibling = JoinedState::of(object, now).sibling()?;
     Some((State::decode(&sibling.value)?.value(Kind::Counter), sibling.expires))
 }
 
@@ -548,7 +548,7 @@ fn a_writer_whose_latest_state_was_dropped_does_not_cover_it() {
             (0..5).for_each(|_| increment(&mut object, &mut a, 10_000, 8_000, 0));
             object.merge(&extended);
             assert_eq!(total_at(&object, 8_000), Some((Value::Counter(51_111), 9_000)));
-            assert_eq!(Joined::of(&object, 8_000).state.seen.keys().filter(|writer| writer.id == a.id).count(), 2);
+            assert_eq!(JoinedState::of(&object, 8_000).state.seen.keys().filter(|writer| writer.id == a.id).count(), 2);
         }
     });
 }
@@ -676,6 +676,9 @@ fn a_concurrently_emptied_set_stays_empty_through_a_partial_collapse_or_removal(
         let mut reborn = Object::new();
         mint(&mut reborn, &mut a, &of_set(&[Change::Add(text("c"))]), 60, 0);
         collapsed.merge(&reborn);
-        assert_eq!(Joined::of(&collapsed, 70).state.value(Kind::Set), Joined::of(&reborn, 70).state.value(Kind::Set));
+        assert_eq!(
+            JoinedState::of(&collapsed, 70).state.value(Kind::Set),
+            JoinedState::of(&reborn, 70).state.value(Kind::Set)
+        );
     }
 }

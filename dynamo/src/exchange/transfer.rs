@@ -25,7 +25,7 @@ const PIECE_FIRST: usize = 8;
 const PIECE_MAX: usize = 512;
 
 /// The target size of a batch in bytes: small enough to wait for, and large enough to be worth a round.
-const PIECE_BYTES: usize = 1 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Difference {
@@ -217,7 +217,7 @@ impl Transfer {
 
     /// Whether the other side's record is to be merged here.
     fn takes(&self, difference: &Difference) -> bool {
-        difference.there.is_some() && self.direction != Direction::Give
+        difference.there.is_some() && self.direction != Direction::Eligibility
     }
 
     /// Sends requests, or continues at once if there are none.
@@ -236,7 +236,7 @@ impl Transfer {
     /// Adapts the number of keys of the next batch, so that it has the intended size if its records are like these. It
     /// is reduced at once if some records did not fit.
     fn fit_piece(&mut self, bytes: usize, left: usize) {
-        let fitting = (self.piece * PIECE_BYTES / bytes.max(1)).clamp(1, (self.piece * 2).min(PIECE_MAX));
+        let fitting = (self.piece * BATCH_BYTES / bytes.max(1)).clamp(1, (self.piece * 2).min(PIECE_MAX));
         self.piece = if left > 0 { fitting.min(self.piece.div_ceil(2)) } else { fitting };
     }
 }

@@ -139,7 +139,7 @@ impl Backlog {
     }
 
     /// Whether to check for hints now; to be followed by [`Backlog::looked`].
-    pub(super) fn take_look(&mut self, now: Tick) -> bool {
+    pub(super) fn take_hint_check(&mut self, now: Tick) -> bool {
         self.look_at.take_if(|look_at| *look_at <= now).is_some()
     }
 

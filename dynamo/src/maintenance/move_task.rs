@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use super::{
     Transfer, TransferState,
-    moves::{Lane, NO_SPACE, Shown},
+    moves::{NO_SPACE, StepProgress, StepQueue},
 };
 use crate::{
     ident::StoreKey,
@@ -47,12 +47,12 @@ impl MoveTask {
         }
     }
 
-    pub(super) fn lane(&self) -> Lane {
+    pub(super) fn lane(&self) -> StepQueue {
         match self {
-            Self::FetchLayout { .. } | Self::Retire(_) => Lane::Look,
-            Self::Copy(_) => Lane::Copy,
-            Self::Fill(_) => Lane::Fill,
-            Self::HandOver(_) => Lane::Leave,
+            Self::FetchLayout { .. } | Self::Retire(_) => StepQueue::Look,
+            Self::Copy(_) => StepQueue::Copy,
+            Self::Fill(_) => StepQueue::Fill,
+            Self::HandOver(_) => StepQueue::Leave,
         }
     }
 
@@ -127,7 +127,7 @@ impl MoveTask {
     }
 
     /// Its progress, as operators are shown it.
-    pub(super) fn shown(&self) -> Shown {
+    pub(super) fn shown(&self) -> StepProgress {
         let peer = match self.doing() {
             MoveActivity::Copying(peer) => peer,
             MoveActivity::Merging(peer) | MoveActivity::HandingOver(peer) => Some(peer),
@@ -139,7 +139,7 @@ impl MoveTask {
             Self::Fill(fill) => (fill.report.records, 0, fill.report.bytes),
             Self::HandOver(hand_over) => (hand_over.report.given, hand_over.report.records, 0),
         };
-        Shown { peer, records, records_total, bytes, error: self.error() }
+        StepProgress { peer, records, records_total, bytes, error: self.error() }
     }
 
     pub(super) fn transfer(&self, holdings: &LocalPartitions) -> Transfer {
@@ -153,7 +153,7 @@ impl MoveTask {
             MoveActivity::HandingOver(_) => TransferState::HandingOver,
             MoveActivity::Deleting => TransferState::Deleting,
         };
-        let Shown { peer, records, records_total, bytes, .. } = self.shown();
+        let StepProgress { peer, records, records_total, bytes, .. } = self.shown();
         // Any other reason is known only when the step has ended.
         let reason = self.is_waiting_for_space().then(|| NO_SPACE.into());
         Transfer { view: holdings.view(self.view().prefix), state, peer, records, records_total, bytes, reason }

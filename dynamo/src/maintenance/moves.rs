@@ -1,5 +1,5 @@
 //! Tracks the partitions that move to or from this node, and schedules the next step of each. Steps wait in separate
-//! queues by kind ([`Lane`]), so that quick ones do not wait for slow ones. A failed step is retried after a delay, or
+//! queues by kind ([`StepQueue`]), so that quick ones do not wait for slow ones. A failed step is retried after a delay, or
 //! at once if something has changed.
 
 use alloc::{
@@ -42,14 +42,14 @@ pub(super) const NO_SPACE: &str = "the move is waiting for space on this node; f
 
 /// The queues of steps, in the order in which they are served. Quick steps that unblock other nodes come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lane {
+pub(super) enum StepQueue {
     Look,
     Fill,
     Leave,
     Copy,
 }
 
-const LANES: [Lane; 4] = [Lane::Look, Lane::Fill, Lane::Leave, Lane::Copy];
+const LANES: [StepQueue; 4] = [StepQueue::Look, StepQueue::Fill, StepQueue::Leave, StepQueue::Copy];
 
 #[derive(Debug)]
 pub(super) struct Moves {
@@ -65,18 +65,18 @@ pub(super) struct Moves {
 
 #[derive(Debug)]
 struct Entry {
-    lane: Lane,
+    lane: StepQueue,
     /// When its next step is due; `None` while one runs.
     due: Option<Tick>,
     /// Its row or the ring changed while a step was running.
-    is_stirred: bool,
+    is_changed: bool,
     failures: u32,
     /// The result of the last attempt.
-    last: Shown,
+    last: StepProgress,
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Shown {
+pub(super) struct StepProgress {
     pub(super) peer: Option<NodeIndex>,
     pub(super) records: u64,
     pub(super) records_total: u64,
@@ -116,15 +116,15 @@ impl Moves {
     pub(super) fn reschedule(&mut self, holdings: &LocalPartitions, partition: u32, now: Tick) {
         let lane = lane(&next_step(holdings, partition));
         match (self.entries.get_mut(&partition), lane) {
-            (Some(entry), _) if entry.due.is_none() => entry.is_stirred = true,
+            (Some(entry), _) if entry.due.is_none() => entry.is_changed = true,
             (Some(_), None) => self.forget(partition),
             (Some(_), Some(lane)) => {
                 self.unschedule(partition);
                 self.schedule(partition, lane, now);
             }
             (None, Some(lane)) => {
-                let last = Shown::default();
-                let entry = Entry { lane, due: None, is_stirred: false, failures: 0, last };
+                let last = StepProgress::default();
+                let entry = Entry { lane, due: None, is_changed: false, failures: 0, last };
                 self.entries.insert(partition, entry);
                 self.schedule(partition, lane, now);
             }
@@ -134,7 +134,7 @@ impl Moves {
 
     /// Makes all waiting steps due at once: a node came back, or an operator asks for it.
     pub(super) fn hurry(&mut self, now: Tick) {
-        let waiting: Vec<(u32, Lane)> =
+        let waiting: Vec<(u32, StepQueue)> =
             self.entries.iter().filter(|(_, entry)| entry.due.is_some()).map(|(at, entry)| (*at, entry.lane)).collect();
         for (partition, lane) in waiting {
             self.unschedule(partition);
@@ -152,7 +152,7 @@ impl Moves {
     pub(super) fn take(&mut self, now: Tick, holdings: &LocalPartitions, sync_peers: &SyncPeers) -> Option<MoveTask> {
         let me = holdings.me()?;
         loop {
-            let is_next = |lane: &&Lane| {
+            let is_next = |lane: &&StepQueue| {
                 let first = self.due[**lane as usize].first();
                 self.free[**lane as usize] > 0 && first.is_some_and(|(due, _)| *due <= now)
             };
@@ -178,7 +178,7 @@ impl Moves {
             };
             let lane = next.lane();
             if let Some(entry) = self.entries.get_mut(&partition) {
-                (entry.due, entry.lane, entry.is_stirred) = (None, lane, false);
+                (entry.due, entry.lane, entry.is_changed) = (None, lane, false);
             }
             self.free[lane as usize] -= 1;
             return Some(next);
@@ -196,7 +196,7 @@ impl Moves {
             return;
         };
         // A step that succeeded and is needed again at once would loop.
-        let goes_on = entry.is_stirred || (end == TaskResult::Complete && lane != entry.lane);
+        let goes_on = entry.is_changed || (end == TaskResult::Complete && lane != entry.lane);
         let wait_ms = if goes_on {
             entry.failures = 0;
             0
@@ -218,7 +218,7 @@ impl Moves {
     }
 
     pub(super) fn waiting_copies(&self) -> usize {
-        self.due[Lane::Copy as usize].len()
+        self.due[StepQueue::Copy as usize].len()
     }
 
     /// Whether the last attempt of any of them failed because this node's store is full.
@@ -233,8 +233,8 @@ impl Moves {
         for (partition, entry) in &self.entries {
             unsettled += 1;
             match entry.lane {
-                Lane::Copy | Lane::Fill => coming += 1,
-                Lane::Leave | Lane::Look => going += u32::from(!owns(*partition)),
+                StepQueue::Copy | StepQueue::Fill => coming += 1,
+                StepQueue::Leave | StepQueue::Look => going += u32::from(!owns(*partition)),
             }
         }
         // The hints of a node must have reached their owners before it is removed.
@@ -260,7 +260,7 @@ impl Moves {
     ) -> impl Iterator<Item = Transfer> + 'm {
         let waiting = self.entries.iter().filter(|(_, entry)| entry.due.is_some());
         waiting.map(move |(partition, entry)| {
-            let Shown { peer, records, records_total, bytes, error } = entry.last.clone();
+            let StepProgress { peer, records, records_total, bytes, error } = entry.last.clone();
             let is_full =
                 holdings.row(*partition).is_some_and(|row| row.full_epoch >= row.view.hi && row.full_epoch > 0);
             Transfer {
@@ -275,7 +275,7 @@ impl Moves {
         })
     }
 
-    fn schedule(&mut self, partition: u32, lane: Lane, due: Tick) {
+    fn schedule(&mut self, partition: u32, lane: StepQueue, due: Tick) {
         if let Some(entry) = self.entries.get_mut(&partition) {
             if entry.lane != lane {
                 entry.failures = 0;
@@ -299,13 +299,15 @@ impl Moves {
     }
 }
 
-fn lane(step: &RebalanceStep) -> Option<Lane> {
+fn lane(step: &RebalanceStep) -> Option<StepQueue> {
     match step {
         RebalanceStep::Nothing => None,
-        RebalanceStep::FetchLayout { .. } | RebalanceStep::RecreateRow | RebalanceStep::Retire(_) => Some(Lane::Look),
-        RebalanceStep::Copy(_) => Some(Lane::Copy),
-        RebalanceStep::Fill(_) => Some(Lane::Fill),
-        RebalanceStep::HandOver(_) => Some(Lane::Leave),
+        RebalanceStep::FetchLayout { .. } | RebalanceStep::RecreateRow | RebalanceStep::Retire(_) => {
+            Some(StepQueue::Look)
+        }
+        RebalanceStep::Copy(_) => Some(StepQueue::Copy),
+        RebalanceStep::Fill(_) => Some(StepQueue::Fill),
+        RebalanceStep::HandOver(_) => Some(StepQueue::Leave),
     }
 }
 

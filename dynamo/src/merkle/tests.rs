@@ -23,7 +23,7 @@ const BITS: u8 = 4;
 const PREFIX: u32 = 9;
 
 /// A partition as a map and as a tree, with the log and copies that a store keeps.
-struct Duplicates {
+struct TreeModel {
     map: BTreeMap<StoreKey, u128>,
     tree: MerkleTree,
     log: Vec<Change>,
@@ -31,7 +31,7 @@ struct Duplicates {
     stored: BTreeMap<(u8, u64), Vec<u8>>,
 }
 
-impl Duplicates {
+impl TreeModel {
     fn new() -> Self {
         Self { map: BTreeMap::new(), tree: MerkleTree::new(PREFIX, BITS), log: vec![], stored: BTreeMap::new() }
     }
@@ -170,75 +170,74 @@ proptest! {
 
     #[test]
     fn a_tree_answers_at_every_depth_what_the_keys_say(steps in vec(step(), 1..60), probes in vec((0..4_000_u32, 0..60_u8), 12)) {
-        let mut duplicates = Duplicates::new();
+        let mut model = TreeModel::new();
         for step in steps {
             match step {
                 Step::Fill { first, count, spread } => {
                     for number in first..first + count {
                         // Not 0, which represents an unreadable record.
-                        duplicates.set(key(number, spread), Some(u128::from(number) + 1), true);
+                        model.set(key(number, spread), Some(u128::from(number) + 1), true);
                     }
                 }
-                Step::Set { number, spread, digest, is_known } => duplicates.set(key(number, spread), digest, is_known),
+                Step::Set { number, spread, digest, is_known } => model.set(key(number, spread), digest, is_known),
                 Step::Store { depth, number, spread } => {
                     let range = TreePath::around(&key(number, spread), BITS + 8 * depth);
-                    duplicates.store(&range);
+                    model.store(&range);
                 }
-                Step::Restart => duplicates.restart(),
+                Step::Restart => model.restart(),
             }
-            prop_assert_eq!(duplicates.tree.total(), duplicates.expected(&duplicates.tree.path()));
+            prop_assert_eq!(model.tree.total(), model.expected(&model.tree.path()));
         }
-        duplicates.check(&duplicates.tree.path());
+        model.check(&model.tree.path());
         for (number, bits) in probes {
             for spread in [0, 8, 30] {
-                duplicates.check(&TreePath::around(&key(number, spread), BITS + bits));
-                let (leaf, sum) = duplicates.tree.leaf(TreePath::around(&key(number, spread), 64).prefix);
-                prop_assert_eq!(sum, duplicates.expected(&leaf));
+                model.check(&TreePath::around(&key(number, spread), BITS + bits));
+                let (leaf, sum) = model.tree.leaf(TreePath::around(&key(number, spread), 64).prefix);
+                prop_assert_eq!(sum, model.expected(&leaf));
                 prop_assert!(sum.count <= u64::from(LEAF_KEYS_MAX));
             }
         }
-        prop_assert_eq!(duplicates.tree.crowded(), vec![]);
+        prop_assert_eq!(model.tree.crowded(), vec![]);
     }
 }
 
 #[test]
 fn leaves_in_their_order_hold_everything_once() {
-    let mut duplicates = Duplicates::new();
-    (0..5_000).for_each(|number| duplicates.set(key(number, [0, 30][number as usize % 2]), Some(1), true));
-    let (mut at, mut total, mut leaves) = (duplicates.tree.path().prefix, TreeSum::default(), 0);
+    let mut model = TreeModel::new();
+    (0..5_000).for_each(|number| model.set(key(number, [0, 30][number as usize % 2]), Some(1), true));
+    let (mut at, mut total, mut leaves) = (model.tree.path().prefix, TreeSum::default(), 0);
     loop {
-        let (leaf, sum) = duplicates.tree.leaf(at);
-        assert_eq!((leaf.prefix, sum), (at, duplicates.expected(&leaf)));
+        let (leaf, sum) = model.tree.leaf(at);
+        assert_eq!((leaf.prefix, sum), (at, model.expected(&leaf)));
         total = TreeSum { count: total.count + sum.count, sum: total.sum.wrapping_add(sum.sum) };
         leaves += 1;
         match leaf.behind() {
-            Some(next) if duplicates.tree.path().covers(&TreePath { prefix: next, bits: 64 }) => at = next,
+            Some(next) if model.tree.path().covers(&TreePath { prefix: next, bits: 64 }) => at = next,
             Some(_) | None => break,
         }
     }
-    assert_eq!(total, duplicates.tree.total());
+    assert_eq!(total, model.tree.total());
     assert!(leaves > FANOUT, "{leaves} leaves: no range was crowded");
 }
 
 #[test]
 fn a_lost_key_is_noticed_when_its_range_is_counted() {
-    let mut duplicates = Duplicates::new();
-    (0..100).for_each(|number| duplicates.set(key(number, 0), Some(1), true));
-    let (leaf, sum) = duplicates.tree.leaf(u64::from_be_bytes(key(3, 0).0[..8].try_into().unwrap()));
-    let mut keys: Vec<_> = duplicates.listed(&leaf).into_iter().map(|(key, digest)| (key, Some(digest))).collect();
+    let mut model = TreeModel::new();
+    (0..100).for_each(|number| model.set(key(number, 0), Some(1), true));
+    let (leaf, sum) = model.tree.leaf(u64::from_be_bytes(key(3, 0).0[..8].try_into().unwrap()));
+    let mut keys: Vec<_> = model.listed(&leaf).into_iter().map(|(key, digest)| (key, Some(digest))).collect();
     keys.pop().expect("there are keys in every part");
     let lost = KeyCountMismatch { counted: sum.count, found: sum.count - 1 };
-    assert_eq!(duplicates.tree.recount(&leaf, &keys, 100, &mut |_| {}), Err(lost));
-    assert_eq!(duplicates.tree.leaf(leaf.prefix).1, sum, "and nothing was changed");
+    assert_eq!(model.tree.recount(&leaf, &keys, 100, &mut |_| {}), Err(lost));
+    assert_eq!(model.tree.leaf(leaf.prefix).1, sum, "and nothing was changed");
 }
 
 #[test]
 fn listings_are_cut_and_incomplete_sums_refused() {
-    let mut duplicates = Duplicates::new();
-    (0..1_200).for_each(|number| duplicates.set(key(number, 0), Some(1), true));
-    let path = duplicates.tree.path();
-    let listing =
-        |count: usize, more| Listing { keys: duplicates.listed(&path).into_iter().take(count).collect(), more };
+    let mut model = TreeModel::new();
+    (0..1_200).for_each(|number| model.set(key(number, 0), Some(1), true));
+    let path = model.tree.path();
+    let listing = |count: usize, more| Listing { keys: model.listed(&path).into_iter().take(count).collect(), more };
     for (most, listed, more, length, has_more) in [
         (10, 11, false, 10, true),
         (10, 10, true, 10, true),
@@ -260,13 +259,13 @@ fn listings_are_cut_and_incomplete_sums_refused() {
 
 #[test]
 fn a_stored_node_survives_its_encoding_and_no_flipped_bit_does() {
-    let mut duplicates = Duplicates::new();
-    (0..100).for_each(|number| duplicates.set(key(number, 0), Some(1), true));
-    let path = duplicates.tree.path();
-    let bytes = duplicates.tree.encode(&path, 7).unwrap();
+    let mut model = TreeModel::new();
+    (0..100).for_each(|number| model.set(key(number, 0), Some(1), true));
+    let path = model.tree.path();
+    let bytes = model.tree.encode(&path, 7).unwrap();
     let mut tree = MerkleTree::new(PREFIX, BITS);
     assert_eq!(tree.restore(&path, &bytes), Ok(()));
-    assert_eq!(tree.total(), duplicates.tree.total());
+    assert_eq!(tree.total(), model.tree.total());
     for bit in (0..8 * bytes.len()).step_by(11) {
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);

@@ -31,7 +31,7 @@ pub(super) struct Placement<'a> {
 
 /// Which bins may be given one more slot of a partition, from the best to the least good.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd)]
-enum Give {
+enum Eligibility {
     /// Those that have none of its slots yet: replicas spread as wide as they can.
     Apart,
     /// Also those below their limit that have a node waiting which is not yet an owner. Without one, a node would have
@@ -59,7 +59,7 @@ impl Placement<'_> {
                     continue;
                 }
                 let group = self.group(slot);
-                let receiver = self.receiver(&mut open, group, partition, Give::Room);
+                let receiver = self.receiver(&mut open, group, partition, Eligibility::Room);
                 if let Some(bin) = receiver.or_else(|| self.least_full(group, partition)) {
                     let is_shared = self.held_in(partition, bin) > 0;
                     self.assign(slot, bin);
@@ -86,7 +86,7 @@ impl Placement<'_> {
                     continue;
                 }
                 let group = self.group(slot);
-                if let Some(receiver) = self.receiver(&mut open, group, partition, Give::Awaited) {
+                if let Some(receiver) = self.receiver(&mut open, group, partition, Eligibility::Awaited) {
                     self.assign(slot, receiver);
                     open.offer(self.bins, receiver, self.random);
                     self.seat(slot, receiver, partition);
@@ -97,9 +97,10 @@ impl Placement<'_> {
 
     /// Takes from `open` the emptiest bin of the group that may be given a slot of the partition, in the best way there is
     /// up to `worst`.
-    fn receiver(&self, open: &mut Open, group: u16, partition: u32, worst: Give) -> Option<u16> {
-        let ways = [Give::Apart, Give::Awaited, Give::Room].into_iter().filter(|&way| way <= worst);
-        ways.filter(|&way| way == Give::Apart || self.tenants.is_some())
+    fn receiver(&self, open: &mut Open, group: u16, partition: u32, worst: Eligibility) -> Option<u16> {
+        let ways =
+            [Eligibility::Apart, Eligibility::Awaited, Eligibility::Room].into_iter().filter(|&way| way <= worst);
+        ways.filter(|&way| way == Eligibility::Apart || self.tenants.is_some())
             .find_map(|way| open.take(group, |bin| self.may_give(bin, partition, way)))
     }
 
@@ -133,12 +134,12 @@ impl Placement<'_> {
         self.tenants.as_ref().is_none_or(|tenants| tenants.is_free(slot))
     }
 
-    fn may_give(&self, bin: u16, partition: u32, give: Give) -> bool {
+    fn may_give(&self, bin: u16, partition: u32, give: Eligibility) -> bool {
         let is_awaited = |tenants: &Occupants<'_>| tenants.is_awaited(bin, self.slots_of(partition));
         match give {
-            Give::Apart => self.held_in(partition, bin) == 0,
-            Give::Awaited => self.has_room(partition, bin) && self.tenants.as_ref().is_some_and(is_awaited),
-            Give::Room => self.has_room(partition, bin),
+            Eligibility::Apart => self.held_in(partition, bin) == 0,
+            Eligibility::Awaited => self.has_room(partition, bin) && self.tenants.as_ref().is_some_and(is_awaited),
+            Eligibility::Room => self.has_room(partition, bin),
         }
     }
 

@@ -42,7 +42,7 @@ impl ActiveConfigurations {
             let all = set.owners.len();
             let left = set.owners.iter().filter(|owner| !holdings.is_removed(**owner)).count();
             if left > 0 && 2 * left < all {
-                full_since = full_since.max(bereft_since(holdings.ring(), &set.owners, view.hi));
+                full_since = full_since.max(minority_since(holdings.ring(), &set.owners, view.hi));
             }
             set.owners.retain(|owner| !holdings.is_removed(*owner));
             lost.push(all - left);
@@ -86,12 +86,12 @@ impl ActiveConfigurations {
     /// majority. Nor is it enough if force-removals have made the majority of the newest configuration smaller.
     pub fn was_always_owner(&self, node: NodeIndex) -> bool {
         let is_resized = self.is_resized && !is_on(Bug::RetireWithoutAllWhenNChanges);
-        let is_small = self.is_newest_bereft() && !is_on(Bug::KeptCountsAlone);
+        let is_small = self.is_newest_minority() && !is_on(Bug::KeptCountsAlone);
         !is_resized && !is_small && self.sets.iter().all(|set| set.owners.contains(&node))
     }
 
     /// Whether fewer than half of the owners of the newest configuration remain.
-    fn is_newest_bereft(&self) -> bool {
+    fn is_newest_minority(&self) -> bool {
         self.sets.last().zip(self.lost.last()).is_some_and(|(set, lost)| set.owners.len() < *lost)
     }
 
@@ -134,7 +134,7 @@ impl ActiveConfigurations {
 }
 
 /// The first layout from this epoch on under which fewer than half of a configuration's owners remain.
-fn bereft_since(ring: &Ring, owners: &[NodeIndex], from: u64) -> u64 {
+fn minority_since(ring: &Ring, owners: &[NodeIndex], from: u64) -> u64 {
     let is_there = |layout: &Layout, owner: &NodeIndex| {
         layout.member(*owner).is_some_and(|member| matches!(member.state, MemberState::Active | MemberState::Leaving))
     };

@@ -58,7 +58,7 @@ enum Phase {
     /// This node and these were asked to store the view with the newest configuration.
     WriteFencing(Vec<NodeIndex>),
     /// The records of one of them are being merged.
-    Levelling(Box<Exchange>),
+    Syncing(Box<Exchange>),
     RaisingFloor,
     /// The row is being marked as FULL.
     Filling,
@@ -87,7 +87,7 @@ impl FillStep {
     pub fn doing(&self) -> MoveActivity {
         match &self.phase {
             Phase::Idle | Phase::WriteFencing(_) => MoveActivity::WriteFencing,
-            Phase::Levelling(exchange) => MoveActivity::Merging(exchange.peer()),
+            Phase::Syncing(exchange) => MoveActivity::Merging(exchange.peer()),
             Phase::RaisingFloor | Phase::Filling => MoveActivity::Merging(self.me),
         }
     }
@@ -101,7 +101,7 @@ impl FillStep {
             }
             Phase::Idle => self.raise_view_fence(),
             Phase::WriteFencing(asked) => self.on_view_fence_answers(now, &asked, &answers),
-            Phase::Levelling(exchange) => self.go_on(now, exchange, answers, size),
+            Phase::Syncing(exchange) => self.go_on(now, exchange, answers, size),
             Phase::RaisingFloor if answers.first().and_then(status_of).is_some() => self.fill(),
             Phase::RaisingFloor => self.fail(MoveError::Changed),
             Phase::Filling => match answers.first().and_then(status_of) {
@@ -200,7 +200,7 @@ impl FillStep {
                 self.level(now)
             }
             next @ (TaskStep::Ask(_) | TaskStep::Wait(_)) => {
-                self.phase = Phase::Levelling(exchange);
+                self.phase = Phase::Syncing(exchange);
                 next
             }
         }

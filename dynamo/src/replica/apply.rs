@@ -40,7 +40,7 @@ pub(super) struct Work<'w, R> {
 
 /// The facts about the previous record that are needed to update the partition's row.
 #[derive(Clone, Copy)]
-pub(super) struct Before {
+pub(super) struct PreviousRecord {
     pub(super) digest: u128,
     pub(super) is_deleted: bool,
 }
@@ -143,8 +143,13 @@ impl Replica {
 
 impl<R: Rows> Work<'_, R> {
     /// Stores a record and updates the partition's row; does nothing if the same record is stored already.
-    pub(super) fn store(&mut self, before: Option<Before>, object: &Object, encoded: Bytes) -> Result<(), R::Error> {
-        let after = Before { digest: record::digest(&encoded), is_deleted: is_deleted(object) };
+    pub(super) fn store(
+        &mut self,
+        before: Option<PreviousRecord>,
+        object: &Object,
+        encoded: Bytes,
+    ) -> Result<(), R::Error> {
+        let after = PreviousRecord { digest: record::digest(&encoded), is_deleted: is_deleted(object) };
         if before.is_some_and(|before| before.digest == after.digest) {
             return Ok(());
         }
@@ -197,7 +202,7 @@ impl<R: Rows> Work<'_, R> {
     }
 }
 
-impl Before {
+impl PreviousRecord {
     pub(super) fn of(stored: &StoredRecord) -> Self {
         Self { digest: stored.record.digest, is_deleted: is_deleted(&stored.record.object) }
     }

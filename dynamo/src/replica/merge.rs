@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{
     ReplicaReply, Rows,
-    apply::{Before, Work, is_deleted},
+    apply::{PreviousRecord, Work, is_deleted},
 };
 use crate::{
     bug::{self, Bug},
@@ -73,7 +73,7 @@ impl<R: Rows> Work<'_, R> {
             Ok(received) => received,
             Err(failure) => return Ok(ReplicaReply::Failed(failure)),
         };
-        let before = stored.as_ref().map(Before::of);
+        let before = stored.as_ref().map(PreviousRecord::of);
         let mut object = stored.map_or_else(Object::new, |stored| stored.record.object);
         self.replica.actors.detect_lost_state(self.partition, &object.context, &incoming.context);
         if is_import && bug::is_on(Bug::SkipEqualContext) && before.is_some() && object.context == incoming.context {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::{
     Limits, MintBasis, Minted, OBJECT_BYTES_MAX, Pinning, ReplicaReply, Rows, Write,
-    apply::{Before, Work},
+    apply::{PreviousRecord, Work},
     merge::StoredRecord,
     update::{self, Minter, ReplacedStates},
 };
@@ -43,7 +43,7 @@ impl<R: Rows> Work<'_, R> {
         address: &Address,
         write: Write,
     ) -> Result<ReplicaReply, R::Error> {
-        let before = stored.as_ref().map(Before::of);
+        let before = stored.as_ref().map(PreviousRecord::of);
         let row = self.replica.partitions.get(&self.partition);
         let (mut writer, floor) = row.map_or((None, 0), |row| (row.writer, row.floor.clock));
         let minter =

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::{
     ReplicaReply, Rows, StoredRecord,
-    apply::{Before, Work},
+    apply::{PreviousRecord, Work},
 };
 use crate::{
     bug::{self, Bug},
@@ -33,7 +33,7 @@ impl<R: Rows> Work<'_, R> {
         if stored.record.object.has_pins(digest) {
             return self.rewrite(stored, |object| object.release_pins(digest));
         }
-        let before = Before::of(&stored);
+        let before = PreviousRecord::of(&stored);
         // The sweep knows the conflict rule. Whatever is hidden under any rule is hidden under this one.
         let is_hidden = before.digest == !digest && stored.record.object.is_hidden(ConflictRule::LastWriterWins, clock);
         if is_hidden && !bug::is_on(Bug::ReapHiddenAtOnce) {
@@ -80,7 +80,7 @@ impl<R: Rows> Work<'_, R> {
     }
 
     fn rewrite(mut self, stored: StoredRecord, change: impl FnOnce(&mut Object)) -> Result<ReplicaReply, R::Error> {
-        let before = Before::of(&stored);
+        let before = PreviousRecord::of(&stored);
         let Record { bucket, key, mut object, .. } = stored.record;
         change(&mut object);
         let encoded = record::encode(&Address { store_key: self.store_key, bucket, key }, &object);

@@ -20,7 +20,7 @@ use crate::{
     crdt::{
         State,
         retention::{Bounds, Retained},
-        siblings::{Joined, Updated},
+        siblings::{JoinedState, Updated},
         update::{Attempt, Update},
     },
     hlc,
@@ -112,7 +112,7 @@ pub(super) fn mint(
         apply_write_fence(&mut object, after, &write)?;
     }
     let clock = clock_within_limit(&object, minter.floor, &write)?;
-    let joined = Joined::of(&object, now);
+    let joined = JoinedState::of(&object, now);
     if terms.is_touch && !joined.is_live() {
         // The state has ended since the touch read it. A new version would look like a delete.
         object.touch(now, write.expires);

@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::{
     ReplicaReply, Rows,
-    apply::{Before, Work},
+    apply::{PreviousRecord, Work},
     merge::{Received, StoredRecord, receive},
 };
 use crate::{
@@ -26,7 +26,7 @@ impl<R: Rows> Work<'_, R> {
             let message = "the record is not a valid register proposal; nothing was done. See the sender's log";
             return Ok(ReplicaReply::Failed(Failure::new(ErrorCode::InvalidRequest, message)));
         }
-        let before = stored.as_ref().map(Before::of);
+        let before = stored.as_ref().map(PreviousRecord::of);
         let floor = self.replica.partitions.get(&self.partition).map_or_else(Floor::default, |row| row.floor);
         let mut object = stored.map_or_else(Object::new, |stored| stored.record.object).into_register();
         object.raise_promise(&floor);

@@ -51,7 +51,7 @@ struct Lane {
 
 /// What a register knows of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Recall {
+pub enum RetryStatus {
     Applied {
         sum: Option<i64>,
     },
@@ -100,34 +100,36 @@ impl Applied {
         self.watermark.get_or_insert(if bug::is_on(Bug::FloorIsNoWatermark) { 0 } else { clock });
     }
 
-    pub fn recall(&self, op_id: OpId) -> Recall {
+    pub fn recall(&self, op_id: OpId) -> RetryStatus {
         // Also a stamped write, if it was applied before the cluster had lanes.
         if self.unstamped.contains(&op_id) {
-            return Recall::Applied { sum: None };
+            return RetryStatus::Applied { sum: None };
         }
         let Some(watermark) = self.watermark.filter(|_| op_id.is_stamped()) else {
             return self.recall_unstamped(op_id);
         };
         match self.lanes.iter().find(|lane| lane.last.client == op_id.client) {
-            Some(lane) if lane.last == op_id => Recall::Applied { sum: lane.sum },
-            Some(lane) if lane.last.sequence > op_id.sequence && !bug::is_on(Bug::OvertakenIsApplied) => Recall::TooOld,
-            _ if op_id.sequence == watermark && bug::is_on(Bug::StampAtWatermarkApplied) => Recall::NotApplied,
-            _ if op_id.sequence <= watermark => Recall::TooOld,
-            _ => Recall::NotApplied,
+            Some(lane) if lane.last == op_id => RetryStatus::Applied { sum: lane.sum },
+            Some(lane) if lane.last.sequence > op_id.sequence && !bug::is_on(Bug::OvertakenIsApplied) => {
+                RetryStatus::TooOld
+            }
+            _ if op_id.sequence == watermark && bug::is_on(Bug::StampAtWatermarkApplied) => RetryStatus::NotApplied,
+            _ if op_id.sequence <= watermark => RetryStatus::TooOld,
+            _ => RetryStatus::NotApplied,
         }
     }
 
     /// A client's writes are forgotten in their order, so a remembered one before it shows that it was not applied.
-    fn recall_unstamped(&self, op_id: OpId) -> Recall {
+    fn recall_unstamped(&self, op_id: OpId) -> RetryStatus {
         let of_client = || self.unstamped.iter().filter(|known| known.client == op_id.client);
         if of_client().any(|known| known.sequence < op_id.sequence) {
-            return Recall::NotApplied;
+            return RetryStatus::NotApplied;
         }
         match of_client().count() {
-            UNSTAMPED_BY_CLIENT_MAX.. if bug::is_on(Bug::OvertakenCountsAsDone) => Recall::Applied { sum: None },
-            UNSTAMPED_BY_CLIENT_MAX.. => Recall::TooOld,
-            _ if self.unstamped.len() >= UNSTAMPED_MAX => Recall::ProbablyNotApplied,
-            _ => Recall::NotApplied,
+            UNSTAMPED_BY_CLIENT_MAX.. if bug::is_on(Bug::OvertakenCountsAsDone) => RetryStatus::Applied { sum: None },
+            UNSTAMPED_BY_CLIENT_MAX.. => RetryStatus::TooOld,
+            _ if self.unstamped.len() >= UNSTAMPED_MAX => RetryStatus::ProbablyNotApplied,
+            _ => RetryStatus::NotApplied,
         }
     }
 

@@ -19,7 +19,7 @@ use crate::{
 const DELIVERED_MAX: usize = 200_000;
 
 #[derive(Debug, Default)]
-pub(super) struct Delivered {
+pub(super) struct DeliveryHistory {
     ids: BTreeSet<u64>,
     /// The hash of the key, the clock, the id and the operation of each change, oldest first.
     order: VecDeque<[u64; 4]>,
@@ -114,7 +114,7 @@ impl Latest {
     }
 }
 
-impl Delivered {
+impl DeliveryHistory {
     /// For a new watch, by the slowest and the fastest clock that it has seen.
     pub(super) fn begin(slowest: u64, fastest: u64) -> Self {
         Self { horizon: slowest, began: fastest, highest: fastest, ..Self::default() }
@@ -220,11 +220,11 @@ impl Delivered {
 
 #[cfg(test)]
 mod tests {
-    use super::{DELIVERED_MAX, Delivered, StoredChange};
+    use super::{DELIVERED_MAX, DeliveryHistory, StoredChange};
 
     #[test]
     fn a_forgotten_change_raises_the_horizon() {
-        let mut delivered = Delivered::default();
+        let mut delivered = DeliveryHistory::default();
         for number in 1..=DELIVERED_MAX as u64 + 1 {
             assert_eq!(delivered.horizon(), 0);
             let change = StoredChange { id: number, clock: 10 * number, ..StoredChange::default() };

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
-    crdt::{codec::for_clients, siblings::Joined},
+    crdt::{codec::for_clients, siblings::JoinedState},
     hint::HintOperation,
     hlc,
     ident::{OpTag, StoreKey, WriteId},
@@ -296,7 +296,8 @@ impl LoggedWrite {
         }
         let value = version.content.bytes().filter(|_| !version.is_emptied());
         // Concurrent updates are shown joined, as a read shows them.
-        let joined = (versions.len() > 1 && version.is_state()).then(|| Joined::of(object, newest.clock).sibling());
+        let joined =
+            (versions.len() > 1 && version.is_state()).then(|| JoinedState::of(object, newest.clock).sibling());
         let (value, expires) = match (joined.flatten(), value) {
             (Some(joined), _) => (Some(joined.value), joined.expires),
             (None, Some(value)) => (Some(for_clients(value).unwrap_or_else(|| value.clone())), version.expires),

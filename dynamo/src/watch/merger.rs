@@ -30,7 +30,7 @@ use super::{
     Announcement, Page, StoredChange, Token,
     announcement::IMPORT_MS,
     cursor::{Contact, Cursor, JOINED, Place, UNREAD},
-    delivered::Delivered,
+    delivered::DeliveryHistory,
     log::LATE_MS,
 };
 use crate::{
@@ -118,7 +118,7 @@ pub struct Merger {
     quiet_wanted: u64,
     probes: Vec<Probe>,
     probes_in_flight: usize,
-    delivered: Delivered,
+    delivered: DeliveryHistory,
     /// See [`Token::skipped`].
     skipped: u64,
     /// The nodes whose logs `skipped` does not cover yet. See [`Token::UNKNOWN`].
@@ -234,7 +234,7 @@ impl Merger {
             quiet_wanted: 0,
             probes: Vec::new(),
             probes_in_flight: 0,
-            delivered: Delivered::default(),
+            delivered: DeliveryHistory::default(),
             skipped: 0,
             unbounded: BTreeSet::new(),
             owed: BTreeMap::new(),
@@ -261,10 +261,10 @@ impl Merger {
             skipped => self.skipped = skipped,
         }
         if token.epoch == 0 {
-            self.delivered = Delivered::resume(hlc::clock_of(token.at_ms), token.recent);
+            self.delivered = DeliveryHistory::resume(hlc::clock_of(token.at_ms), token.recent);
             self.departed = departed(&layout);
         } else {
-            self.delivered = Delivered::resume(token.horizon, token.recent);
+            self.delivered = DeliveryHistory::resume(token.horizon, token.recent);
             (self.stable_epoch, self.majority) = (token.stable_epoch, token.majority as usize);
             if token.majority == 0 {
                 (self.majority, self.unseen) =
@@ -497,7 +497,7 @@ impl Merger {
         if is_ready && !mem::replace(&mut self.is_running, true) {
             let clocks = || self.live().map(|cursor| hlc::clock_of(cursor.now_ms));
             let fastest = clocks().chain(self.held.keys().map(|(clock, _)| *clock)).max();
-            self.delivered = Delivered::begin(clocks().min().unwrap_or(0), fastest.unwrap_or(0));
+            self.delivered = DeliveryHistory::begin(clocks().min().unwrap_or(0), fastest.unwrap_or(0));
         }
         is_ready
     }

@@ -2,7 +2,7 @@
 //! against reference models, and counterexamples.
 
 mod agreement;
-mod answers;
+mod counterexamples;
 mod data_types;
 mod delta;
 mod expiring;

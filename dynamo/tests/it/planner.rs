@@ -3,8 +3,8 @@
 
 mod ageing;
 mod changes;
-mod crowds;
 mod figures;
 mod optimum;
+mod overlapping_changes;
 mod rules;
 mod transitions;

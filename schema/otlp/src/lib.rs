@@ -33,7 +33,7 @@ const PATH: &str = "/v1/traces";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout of the final flush at shutdown, so that an unresponsive collector can't delay the exit.
-const LAST: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sends spans to a collector. When dropped, it flushes the remaining spans, waiting up to a second.
 #[derive(Debug)]
@@ -132,7 +132,7 @@ impl Exporter {
 
 impl Drop for Exporter {
     fn drop(&mut self) {
-        let _ = self.provider.shutdown_with_timeout(LAST);
+        let _ = self.provider.shutdown_with_timeout(SHUTDOWN_TIMEOUT);
     }
 }
 

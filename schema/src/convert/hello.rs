@@ -213,8 +213,8 @@ impl HelloReply {
 }
 
 /// Older nodes do not send this field.
-fn process(is_said: bool, data: capnp::Result<&[u8]>) -> Result<u128, Failure> {
-    if is_said { decode_u128("process", data) } else { Ok(0) }
+fn process(is_present_field: bool, data: capnp::Result<&[u8]>) -> Result<u128, Failure> {
+    if is_present_field { decode_u128("process", data) } else { Ok(0) }
 }
 
 fn introduction(wire: wire::peer_introduction::Reader<'_>) -> Result<PeerIntroduction, Failure> {

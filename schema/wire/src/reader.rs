@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::budget::Permit;
-use crate::calls::{Kind, built_upon, classify};
+use crate::calls::{Kind, classify, pipelined_on};
 use crate::cancel::Call;
 use crate::close_reason::CloseReason;
 use crate::connection_state::ConnectionState;
@@ -29,7 +29,7 @@ use crate::pool::{BUFFER_BYTES, Pool, READING};
 
 /// This many bytes of a large frame must arrive before its full length is claimed from the budget. Announcing a length
 /// costs the sender nothing, so it must not take memory from other connections.
-const EVIDENCE_BYTES: usize = 32 * 1024;
+const CLAIM_THRESHOLD_BYTES: usize = 32 * 1024;
 
 /// A frame's timeout restarts each time this much more of it has arrived, so that large frames pass slow links. It does
 /// not while the budget is exhausted, or slow senders could keep others waiting for memory.
@@ -206,7 +206,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                     self.start += frame_bytes;
                     return Poll::Ready(self.deliver(segments, permit).map(Some));
                 }
-                Some(table) if table.frame_bytes() > BUFFER_BYTES && available_bytes >= EVIDENCE_BYTES => {
+                Some(table) if table.frame_bytes() > BUFFER_BYTES && available_bytes >= CLAIM_THRESHOLD_BYTES => {
                     let permit = ready!(self.poll_claim(table.frame_bytes(), context));
                     self.start_body(table, permit);
                 }
@@ -238,7 +238,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         if capabilities as usize > limits.capabilities {
             return Err(CloseReason::TooManyCapabilities { count: capabilities as usize, limit: limits.capabilities });
         }
-        built_upon(root, |question| self.link.build_upon(question))?;
+        pipelined_on(root, |question| self.link.build_upon(question))?;
         let target = self.link.routes.target_of(root)?;
         if capabilities > 0 && matches!(kind, Kind::Answer { .. }) {
             let segments = message.into_segments();

@@ -134,7 +134,7 @@ struct Progress {
     /// The count of sent bytes that must be reached when the timer ends.
     target_bytes: u64,
     /// The timer is the last one.
-    is_farewell: bool,
+    is_closing_timer: bool,
 }
 
 impl Progress {
@@ -144,9 +144,9 @@ impl Progress {
         let sent_bytes = link.traffic.sent_bytes.get();
         let share_bytes = FAIR_PROGRESS_BYTES.min(link.outgoing.borrow().queued_bytes() as u64).max(1);
         let mut timer = match self.timer.take() {
-            Some(timer) if self.is_farewell == link.has_shut_down() => timer,
+            Some(timer) if self.is_closing_timer == link.has_shut_down() => timer,
             Some(_) | None => {
-                self.is_farewell = link.has_shut_down();
+                self.is_closing_timer = link.has_shut_down();
                 self.target_bytes = sent_bytes + share_bytes;
                 Box::pin(sleep_until(Instant::now() + period))
             }

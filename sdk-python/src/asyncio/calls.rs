@@ -9,7 +9,7 @@ use std::{
 use pyo3::{Bound, Py, PyAny, PyTraverseError, PyVisit};
 use quorate::bridge::{Ended, Ticket};
 
-use super::poller::Habit;
+use super::poller::CallLatency;
 use crate::{answer::Shape, bucket::AsyncBucket};
 
 /// A pending call.
@@ -28,21 +28,21 @@ pub(super) enum Purpose {
 #[derive(Default)]
 pub(super) struct Calls {
     last_token: u64,
-    by_token: HashMap<u64, Open, Quick>,
+    by_token: HashMap<u64, Open, FastHasher>,
     /// The tokens by the address of the future, which the entry in the first map keeps alive.
-    tokens: HashMap<u64, u64, Quick>,
+    tokens: HashMap<u64, u64, FastHasher>,
     /// Reused to avoid allocations.
     buffer: Vec<Ended>,
     /// Whether another call was open when the latest was made.
     was_concurrent: bool,
-    pub(super) habit: Habit,
+    pub(super) habit: CallLatency,
 }
 
 /// A fast hasher. It is safe here because an attacker can choose neither the sequential tokens nor the addresses.
-type Quick = BuildHasherDefault<Multiplied>;
+type FastHasher = BuildHasherDefault<MultiplyHasher>;
 
 #[derive(Default)]
-struct Multiplied(u64);
+struct MultiplyHasher(u64);
 
 impl Calls {
     /// A new token.
@@ -111,7 +111,7 @@ impl Calls {
     }
 }
 
-impl Hasher for Multiplied {
+impl Hasher for MultiplyHasher {
     fn finish(&self) -> u64 {
         self.0
     }

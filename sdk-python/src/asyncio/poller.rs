@@ -33,19 +33,19 @@ const PART: u32 = 4;
 static PAYS: LazyLock<bool> = LazyLock::new(|| thread::available_parallelism().is_ok_and(|count| count.get() > 1));
 
 /// The average duration of recent single calls.
-pub(super) struct Habit {
+pub(super) struct CallLatency {
     asked: Option<Instant>,
     usual: Duration,
     pub(super) looking: bool,
 }
 
-impl Default for Habit {
+impl Default for CallLatency {
     fn default() -> Self {
         Self { asked: None, usual: WAIT_MAX, looking: false }
     }
 }
 
-impl Habit {
+impl CallLatency {
     /// A call was made, and no other is open.
     pub(super) fn asked(&mut self) {
         self.asked = Some(Instant::now());
@@ -79,7 +79,7 @@ impl Poller {
         outbox.attend();
         let lease = ProcessBound::new(Mutex::new(lease));
         let poller = Bound::new(event_loop.py(), Self { mailbox, began: Instant::now(), lease })?;
-        look_again(event_loop, &poller)
+        schedule_poll(event_loop, &poller)
     }
 
     fn lease(&self) -> Option<MutexGuard<'_, Option<Lease>>> {
@@ -116,11 +116,11 @@ impl Poller {
             // The I/O thread may be scheduled on this CPU.
             thread::yield_now();
         }
-        look_again(&running(py)?.0, this)
+        schedule_poll(&running(py)?.0, this)
     }
 }
 
-fn look_again(event_loop: &Bound<'_, PyAny>, poller: &Bound<'_, Poller>) -> PyResult<()> {
+fn schedule_poll(event_loop: &Bound<'_, PyAny>, poller: &Bound<'_, Poller>) -> PyResult<()> {
     event_loop.call_method1(intern!(event_loop.py(), "call_soon"), (poller,)).map(drop)
 }
 

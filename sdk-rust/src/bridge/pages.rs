@@ -228,7 +228,7 @@ impl ScanPages {
                 };
             }
         };
-        let mut ending = Ending { pages: self, state: State::Over };
+        let mut ending = PageGuard { pages: self, state: State::Over };
         let mut page = Vec::new();
         ending.state = loop {
             // Waits for the first key only, and adds those that are already there.
@@ -249,7 +249,7 @@ impl ScanPages {
 
     async fn next_changes(&self, watch: Changes) -> Result<Vec<Scanned>, Error> {
         // While it waits, a page has taken nothing from the watch.
-        let mut ending = Ending { pages: self, state: State::Watching(watch) };
+        let mut ending = PageGuard { pages: self, state: State::Watching(watch) };
         let left = self.shown().1.clone();
         if !left.is_empty() {
             return Ok(left);
@@ -362,12 +362,12 @@ impl From<Vec<Scanned>> for Page {
 
 /// Sets the state after a page, unless the stream was ended meanwhile. A scan ends if one of its pages fails, is
 /// canceled or times out.
-struct Ending<'a> {
+struct PageGuard<'a> {
     pages: &'a ScanPages,
     state: State,
 }
 
-impl Drop for Ending<'_> {
+impl Drop for PageGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.pages.lock();
         if let State::Busy = *state {

@@ -106,7 +106,7 @@ impl Dispatcher {
         let header = RequestHeader {
             epoch: engine.layout().epoch,
             budget_ms: milliseconds(budget),
-            traceparent: engine.leave_in_trace(call, link).map(|trace| trace.to_string()),
+            traceparent: engine.record_send_in_spans(call, link).map(|trace| trace.to_string()),
             hops: 0,
         };
         let count = engine.operations(call).count();

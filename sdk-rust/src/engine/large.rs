@@ -57,7 +57,7 @@ pub(super) fn has_room(under_way: usize, more: usize) -> bool {
 }
 
 /// The extra time that attempts get while this many bytes of large operations are in flight.
-pub(super) fn time_to_carry(bytes: usize) -> Duration {
+pub(super) fn transfer_time(bytes: usize) -> Duration {
     Duration::from_millis((bytes / BYTES_PER_MS) as u64)
 }
 

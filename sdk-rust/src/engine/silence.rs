@@ -10,7 +10,7 @@ use dynamo::hedging::{ResponseTimes, WRITE_SILENCE_MS};
 
 use super::{
     Effect, Engine,
-    large::time_to_carry,
+    large::transfer_time,
     link::{LinkId, LinkState},
     table::{OperationTicket, Stage},
 };
@@ -66,7 +66,7 @@ impl Engine {
     /// Starts the silence timer unless it is running, and extends it by the transfer time of `large_bytes`.
     pub(super) fn await_response(&mut self, now: Instant, link: LinkId, large_bytes: usize) {
         let due = self.links[link.0].silence.due.unwrap_or_else(|| now + self.short_silence(link));
-        self.check_at(link, due + time_to_carry(large_bytes));
+        self.check_at(link, due + transfer_time(large_bytes));
     }
 
     /// A node has responded, or its connection has opened or failed.

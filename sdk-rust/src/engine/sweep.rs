@@ -25,7 +25,7 @@ const FORGET_LATENCY: Duration = Duration::from_secs(1);
 
 /// Beyond this many operations, each sweep delays the next in proportion, so that sweeps take a small share of the
 /// thread's time.
-const SWEPT_FREELY: usize = 2_048;
+const SWEEP_DELAY_THRESHOLD: usize = 2_048;
 const SWEPT_PER_MS: usize = 512;
 
 impl Engine {
@@ -37,7 +37,7 @@ impl Engine {
         }
         self.next_event = None;
         let (in_flight, waiting) = self.load();
-        let excess = (in_flight + waiting).saturating_sub(SWEPT_FREELY);
+        let excess = (in_flight + waiting).saturating_sub(SWEEP_DELAY_THRESHOLD);
         self.sweep_after = now + Duration::from_millis((excess / SWEPT_PER_MS) as u64);
         self.sweep_links(now);
         let mut due: Vec<_> = self

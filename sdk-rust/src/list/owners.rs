@@ -26,7 +26,7 @@ use crate::{
         Driver,
         jobs::{ScanPageError, ScanPageErrorReason},
     },
-    scan::reading::Reading,
+    scan::reading::ListingReader,
 };
 
 /// After this long without a reply, one more owner is queried. The largest page takes a fraction of this.
@@ -39,7 +39,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// Merges the lists of enough owners, or fails by the deadline. For a ranking, also returns the counts of one of them.
 pub(super) async fn merge(
     driver: &Rc<Driver>,
-    reading: &mut Reading,
+    reading: &mut ListingReader,
     query: &Query,
     deadline: Instant,
 ) -> Result<(Merged, Standing), Error> {
@@ -73,7 +73,7 @@ pub(super) async fn merge(
 /// Asks each owner at most once.
 async fn round<'r>(
     driver: &Rc<Driver>,
-    reading: &'r Reading,
+    reading: &'r ListingReader,
     query: &Query,
     deadline: Instant,
 ) -> Result<(Merged, Standing), Vec<ScanPageError>> {

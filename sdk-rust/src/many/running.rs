@@ -31,7 +31,7 @@ pub(crate) trait Receiver: Send + Sync + 'static {
 }
 
 /// What the entries of a batch have in common.
-pub(crate) struct Terms {
+pub(crate) struct BatchOptions {
     pub(crate) handle: Arc<Handle>,
     pub(crate) until: Until,
     pub(crate) trace: Option<Trace>,
@@ -40,7 +40,7 @@ pub(crate) struct Terms {
 
 pub(crate) struct RunningBatch<R> {
     pub(crate) receiver: R,
-    terms: Terms,
+    terms: BatchOptions,
     /// Its place among the client's batches.
     number: u64,
     /// Locked until an entry is submitted, so that two threads can't reorder entries.
@@ -70,7 +70,7 @@ struct Results {
 
 impl<R: Receiver> RunningBatch<R> {
     /// An operation that is already an error keeps that as its result. [`RunningBatch::advance`] must follow.
-    pub(crate) fn new(mut terms: Terms, operations: Vec<Result<Operation, Error>>, receiver: R) -> Arc<Self> {
+    pub(crate) fn new(mut terms: BatchOptions, operations: Vec<Result<Operation, Error>>, receiver: R) -> Arc<Self> {
         let (shared, count) = (Arc::clone(&terms.handle.shared), operations.len());
         let (trace, number) = (shared.with_batch_part(terms.trace.take(), &operations), shared.next_id().sequence);
         let unsent =

@@ -29,7 +29,7 @@ use crate::{
 
 /// Page sizes to try, one after another, where every owner has gaps: the smaller the page, the less likely it is that
 /// all owners have a gap in it.
-const PIECES: [u32; 3] = [SCAN_LIMIT_MAX, 16, 1];
+const PAGE_SIZES: [u32; 3] = [SCAN_LIMIT_MAX, 16, 1];
 
 /// The merged listing of one partition.
 pub(super) struct PartitionListing {
@@ -187,7 +187,7 @@ impl PartitionListing {
         let mut failure = NoOwner { with_gaps: Vec::new(), reasons: Vec::new(), error: None };
         let list = &mut self.lists[at];
         let mut current = Some(list.node);
-        for limit in PIECES {
+        for limit in PAGE_SIZES {
             // First all owners that are left; with smaller pages those that answered.
             failure.with_gaps.clear();
             while let Some(node) = current.take().or_else(|| self.owners.next_needed()) {

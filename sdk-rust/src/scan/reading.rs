@@ -13,7 +13,7 @@ use dynamo::{
 use super::Scanned;
 use crate::{Bucket, Error, Found, Lookup, found::Origin};
 
-pub(crate) struct Reading {
+pub(crate) struct ListingReader {
     pub(crate) bucket: Bucket,
     /// `None` for all buckets.
     pub(super) only: Option<String>,
@@ -31,7 +31,7 @@ pub(crate) struct ListedKey {
     pub(crate) result: Option<Box<Reply>>,
 }
 
-impl Reading {
+impl ListingReader {
     pub(crate) fn new(
         bucket: Bucket,
         only: Option<String>,

@@ -26,7 +26,7 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The most other members that are asked to lead if the first does not respond. Each may cost a timeout.
-const DEPUTIES_MAX: usize = 8;
+const BACKUP_LEADERS_MAX: usize = 8;
 
 /// Whether the cluster version has audits, as far as the nodes that respond know.
 pub async fn has_audits(connection: &ClusterConnection) -> bool {
@@ -54,7 +54,7 @@ pub async fn audit(
     let run = audit_at(connection, first, request.clone(), dry_run, &mut progress).await?;
     let is_unreached = |run: &ReapRun| run.id == 0 && !run.waiting_for.is_empty();
     if run.as_ref().is_some_and(|run| run.id == 0) {
-        for deputy in members.take(DEPUTIES_MAX) {
+        for deputy in members.take(BACKUP_LEADERS_MAX) {
             match audit_at(connection, deputy, request.clone(), dry_run, &mut progress).await {
                 Ok(Some(run)) if run.id != 0 => return Ok(Some(run)),
                 Ok(Some(run)) if is_unreached(&run) => {}

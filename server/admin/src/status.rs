@@ -60,7 +60,7 @@ pub struct ClusterReport {
 pub async fn query(connection: &ClusterConnection) -> ClusterReport {
     let overview = async { Some((connection.overview(&[]).await?, wall_ms())) };
     let (overview, staging, autopilot) =
-        join3(overview, connection.staging_soon(), autopilot::status_if_on(connection)).await;
+        join3(overview, connection.staging_hedged(), autopilot::status_if_on(connection)).await;
     let mut nodes = connection.status(&connection.present()).await;
     let layout = connection.layout();
     let mut apart = Isolation::of(&layout, &nodes);
@@ -141,7 +141,7 @@ pub async fn query_nodes(connection: &ClusterConnection, names: &[String]) -> Re
 
 /// Why the status of this node can't be requested: it waits to join, or the ring has no such node.
 async fn not_in_the_ring(connection: &ClusterConnection, name: &str) -> AdminError {
-    let staged = connection.staging_soon().await.map(|staging| staging.staged).unwrap_or_default();
+    let staged = connection.staging_hedged().await.map(|staging| staging.staged).unwrap_or_default();
     match staged.iter().any(|change| matches!(change, Change::Join(member) if member.name == name)) {
         true => AdminError::new(
             ErrorKind::Unavailable,

@@ -74,7 +74,7 @@ pub async fn finalize(connection: &ClusterConnection) -> Result<(ClusterVersion,
             Some(Ok(_)) | None => Err(AdminError::new(ErrorKind::Refused, message).next("upgrade every node first")),
         };
     };
-    match connection.patient_node(coordinator.index).finalize_upgrade().await {
+    match connection.node_with_long_timeout(coordinator.index).finalize_upgrade().await {
         Ok(version) => Ok((before.version(), version)),
         Err(error) if matches!(error.code(), "timeout" | "connection_lost") => {
             let message = format!(

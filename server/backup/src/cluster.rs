@@ -65,17 +65,21 @@ impl Cluster for ClusterConnection {
     }
 
     async fn export(&self, node: NodeIndex, request: ExportRequest) -> Result<ExportPage> {
-        self.patient_node(node).export_records(request).await.map_err(|error| of_node(self, node, error))
+        self.node_with_long_timeout(node).export_records(request).await.map_err(|error| of_node(self, node, error))
     }
 
     async fn changes(&self, node: NodeIndex, cursor: Vec<u64>) -> Result<LogPage> {
         let action = BackupAction::Changes { cursor };
-        let report: BackupReport = self.patient_node(node).call_serialized(JsonMethod::Backups, &action).await?;
+        let report: BackupReport =
+            self.node_with_long_timeout(node).call_serialized(JsonMethod::Backups, &action).await?;
         Ok(report.log)
     }
 
     async fn import(&self, node: NodeIndex, epoch: u64, records: Vec<Bytes>) -> Result<()> {
-        self.patient_node(node).import_records(epoch, records).await.map_err(|error| of_node(self, node, error))
+        self.node_with_long_timeout(node)
+            .import_records(epoch, records)
+            .await
+            .map_err(|error| of_node(self, node, error))
     }
 
     async fn read(&self, address: &Address) -> Result<Vec<Sibling>> {

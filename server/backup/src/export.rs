@@ -26,7 +26,7 @@ use crate::{
     manifest::{self, CHECKPOINT, Manifest, Range, Span},
     prune::{Access, sweep},
     scrub::scrub,
-    segment::Draft,
+    segment::SegmentBuilder,
 };
 
 /// A range ends once its records have this size: large enough for S3, small enough to hold several in memory.
@@ -171,7 +171,7 @@ impl<'a, C: Cluster> Export<'a, C> {
     async fn copy(&self) -> Result<Manifest> {
         // The positions must precede all reads, also for a walk.
         let Changes { keys, mut positions, logging, unreachable, records } =
-            Changes::read(self.reader.cluster, &self.base.positions, self.layer_room()).await;
+            Changes::read(self.reader.cluster, &self.base.positions, self.layer_capacity()).await;
         self.reader.suspects.borrow_mut().extend(unreachable);
         if let Some(keys) = keys {
             self.reader.witnesses.replace(positions.witnesses);
@@ -192,7 +192,7 @@ impl<'a, C: Cluster> Export<'a, C> {
     }
 
     /// How many more keys the layers may take; 0 if a walk is due.
-    fn layer_room(&self) -> u64 {
+    fn layer_capacity(&self) -> u64 {
         let Manifest { ranges, layers, walked_ms, .. } = &self.base;
         let files = || layers.iter().flat_map(|layer| &layer.files);
         let range_bytes: u64 = ranges.iter().flat_map(|range| &range.segments).map(|it| it.record_bytes).sum();
@@ -270,7 +270,7 @@ impl<'a, C: Cluster> Export<'a, C> {
         };
         // Increments may add up to half of the first segment, which bounds the memory and the work of a restore.
         let room = (first.record_bytes / 2).saturating_sub(increments.iter().map(|segment| segment.record_bytes).sum());
-        let (mut draft, mut is_kept) = (Draft::default(), vec![false; known.len()]);
+        let (mut draft, mut is_kept) = (SegmentBuilder::default(), vec![false; known.len()]);
         let is_old = |bytes: &[u8]| record::newest_clock(bytes) < Some(hlc::clock_of(self.base.summary.started_ms));
         while rest.after < rest.last {
             let (records, last) = self.reader.page(rest, &known).await?;
@@ -301,7 +301,7 @@ impl<'a, C: Cluster> Export<'a, C> {
 
     /// Copies all records of a span into as many ranges as they need.
     async fn rewrite(&self, mut rest: Span) -> Result<()> {
-        let (mut draft, mut after) = (Draft::default(), rest.after);
+        let (mut draft, mut after) = (SegmentBuilder::default(), rest.after);
         while rest.after < rest.last {
             let (records, last) = self.reader.page(rest, &[]).await?;
             for entry in records {

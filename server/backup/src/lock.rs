@@ -88,7 +88,7 @@ impl Repository {
             std::future::pending().await
         };
         let work = async {
-            self.outwait_rivals(&lock, observer).await?;
+            self.wait_for_other_leases(&lock, observer).await?;
             work(&lock).await
         };
         let result = tokio::select! { biased; result = work => result, result = renewals => result };
@@ -113,7 +113,7 @@ impl Repository {
     }
 
     /// Returns when all other leases are gone or have expired by the storage's clock, and fails if one is renewed.
-    async fn outwait_rivals(&self, lock: &Lock, observer: &dyn Observer) -> Result<()> {
+    async fn wait_for_other_leases(&self, lock: &Lock, observer: &dyn Observer) -> Result<()> {
         let (lease, mut first_seen) = (lock.lease, BTreeMap::new());
         loop {
             lock.check()?;

@@ -39,7 +39,7 @@ pub(crate) struct Segment {
 
 /// A segment that is being filled.
 #[derive(Default)]
-pub(crate) struct Draft {
+pub(crate) struct SegmentBuilder {
     pub(crate) index: Index,
     pub(crate) data: Data,
 }
@@ -61,7 +61,7 @@ pub(crate) struct Index {
 /// Verified records, in the order of their partitions.
 pub(crate) type Records = Vec<(StoreKey, Bytes)>;
 
-impl Draft {
+impl SegmentBuilder {
     pub(crate) fn add(&mut self, id: RecordId, record: &[u8]) {
         self.data.add(record);
         self.index.added.push(id);

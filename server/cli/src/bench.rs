@@ -13,8 +13,9 @@ use std::{
 use clap::Args;
 use daemon::signals::TerminationSignals;
 use quorate_bench::{
+    cpu,
     keys::Keys,
-    load, processor,
+    load,
     report::{Batches, Cost, Limits, Report, Stores},
     target::{Access, ClusterTarget},
     workload::{Distribution, Workload},
@@ -294,11 +295,7 @@ async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static)
 
 /// The total CPU time of these processes; `None` if there are none, or one can't be read.
 fn processor_time(processes: &[u32]) -> Option<Duration> {
-    processes
-        .iter()
-        .map(|process| processor::time_of(*process))
-        .sum::<Option<Duration>>()
-        .filter(|_| !processes.is_empty())
+    processes.iter().map(|process| cpu::time_of(*process)).sum::<Option<Duration>>().filter(|_| !processes.is_empty())
 }
 
 /// "3 timeout, 1 unavailable".

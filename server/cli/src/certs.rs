@@ -42,7 +42,7 @@ pub enum Certs {
 
 /// Where the files are, and how long a certificate is valid.
 #[derive(Clone, Debug, Args)]
-struct Place {
+struct CertificateOptions {
     /// Directory for certificates and keys.
     #[arg(long, value_name = "DIRECTORY", default_value = "certs")]
     dir: PathBuf,
@@ -66,7 +66,7 @@ pub struct CreateCa {
     valid: Duration,
 
     #[command(flatten)]
-    place: Place,
+    place: CertificateOptions,
 }
 
 /// Create a node certificate: NAME.crt and NAME.key.
@@ -88,7 +88,7 @@ pub struct CreateNode {
     valid: Duration,
 
     #[command(flatten)]
-    place: Place,
+    place: CertificateOptions,
 }
 
 /// Create a client certificate for the user NAME: NAME.crt and NAME.key.
@@ -106,7 +106,7 @@ pub struct CreateClient {
     valid: Duration,
 
     #[command(flatten)]
-    place: Place,
+    place: CertificateOptions,
 }
 
 impl Certs {
@@ -133,7 +133,7 @@ impl Certs {
     }
 }
 
-impl Place {
+impl CertificateOptions {
     fn create_ca(&self, valid: Duration) -> Result<(), CommandError> {
         let (key, mut parameters) = new("Quorate authority", Vec::new(), valid)?;
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -205,7 +205,7 @@ impl Place {
 /// Creates a CA in a folder, one certificate for the nodes on this machine, and one for a client with this name.
 pub fn create_local(folder: &Path, client: &str) -> Result<(), CommandError> {
     const VALID: Duration = Duration::from_secs(365 * 86_400);
-    let place = Place { dir: folder.to_owned(), renew: false };
+    let place = CertificateOptions { dir: folder.to_owned(), renew: false };
     place.create_ca(10 * VALID)?;
     let usages = [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     place.create("node", ["127.0.0.1", "::1", "localhost"].map(str::to_owned).to_vec(), &usages, VALID)?;
@@ -256,7 +256,7 @@ fn failed(error: rcgen::Error) -> CommandError {
 mod tests {
     use std::{fs, time::Duration};
 
-    use super::{Place, validity};
+    use super::{CertificateOptions, validity};
 
     #[test]
     fn a_certificate_is_valid_for_up_to_a_hundred_years() {
@@ -272,7 +272,8 @@ mod tests {
     #[test]
     fn renewing_never_replaces_a_key_of_another_kind() {
         let folder = tempfile::tempdir().unwrap();
-        let (place, valid) = (Place { dir: folder.path().to_owned(), renew: true }, Duration::from_secs(60));
+        let (place, valid) =
+            (CertificateOptions { dir: folder.path().to_owned(), renew: true }, Duration::from_secs(60));
         let node = |name: &str| place.create(name, vec!["127.0.0.1".to_owned()], &[], valid).is_ok();
         let client = |name: &str| place.create(name, Vec::new(), &[], valid).is_ok();
         assert!(place.create_ca(valid).is_ok() && node("n1") && client("ann"));

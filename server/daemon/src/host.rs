@@ -181,7 +181,7 @@ impl Replica for NodeHost {
             && self.caches().iter().map(|cache| cache.size.entry_bytes).sum::<u64>() > kept_bytes
     }
 
-    fn room_for_tombstones(&self, tombstone_bytes: u64) -> u64 {
+    fn tombstone_budget(&self, tombstone_bytes: u64) -> u64 {
         let status = self.node.store.status();
         let fullest = status.shards.iter().map(|shard| shard.used_percent).max().unwrap_or(0);
         if status.space_level() >= SpaceLevel::Low {
@@ -226,7 +226,7 @@ impl Replica for NodeHost {
     }
 
     async fn note_hints(&self, notes: Notes) -> Result<Notes, Failure> {
-        self.blocking(move |host| host.node.store.hints().start_noting(notes)).await
+        self.blocking(move |host| host.node.store.hints().start_key_tracking(notes)).await
     }
 
     async fn drain(&self) -> Result<(), Failure> {

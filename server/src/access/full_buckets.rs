@@ -24,7 +24,7 @@ use crate::membership::RingSnapshot;
 
 /// How long a quota check is cached. A bucket's result builds on the cached usage of the users who own it, so writes
 /// may exceed a limit for twice this time.
-const KNOWN_FOR: Duration = Duration::from_millis(50);
+const CACHE_TTL: Duration = Duration::from_millis(50);
 
 /// A result is cached for at least this many times as long as it took to compute: a user may own very many buckets.
 const KNOWN_TIMES: u32 = 20;
@@ -227,7 +227,7 @@ impl<T: Clone> Recent<T> {
         if known.len() >= ENTRIES_MAX {
             known.clear();
         }
-        known.insert(name.to_owned(), (began + KNOWN_FOR.max(began.elapsed() * KNOWN_TIMES), found.clone()));
+        known.insert(name.to_owned(), (began + CACHE_TTL.max(began.elapsed() * KNOWN_TIMES), found.clone()));
         found
     }
 

@@ -16,7 +16,7 @@ use super::{
 const MS: Duration = Duration::from_millis(1);
 
 /// A simulated cluster whose packets arrive after a millisecond.
-struct Village {
+struct SimulatedCluster {
     nodes: Vec<Swim>,
     now: Duration,
     underway: VecDeque<(Duration, usize, Vec<u8>)>,
@@ -54,7 +54,7 @@ fn seal() -> Seal {
     Seal::new(b"a secret of the village", 1)
 }
 
-impl Village {
+impl SimulatedCluster {
     fn new(nodes: usize) -> Self {
         let mut village = Self {
             nodes: (0..nodes).map(|at| swim(at, nodes, 100, seal())).collect(),
@@ -135,7 +135,7 @@ impl Village {
 #[test]
 fn all_members_learn_of_each_other_and_nobody_is_accused_while_all_is_well() {
     for nodes in [2, 3, 20] {
-        let mut village = Village::new(nodes);
+        let mut village = SimulatedCluster::new(nodes);
         village.pass(Duration::from_secs(60));
         assert!((0..nodes).all(|of| village.agree(of, Liveness::Alive)), "{nodes} nodes");
         assert_eq!(village.deaths(), 0);
@@ -145,7 +145,7 @@ fn all_members_learn_of_each_other_and_nobody_is_accused_while_all_is_well() {
 
 #[test]
 fn a_death_is_known_by_all_and_so_is_the_return() {
-    let mut village = Village::new(5);
+    let mut village = SimulatedCluster::new(5);
     village.pass(Duration::from_secs(5));
     village.cut_off.insert(4);
     village.stopped.insert(4);
@@ -162,7 +162,7 @@ fn a_death_is_known_by_all_and_so_is_the_return() {
 
 #[test]
 fn a_process_that_starts_with_its_clock_set_back_is_alive_within_seconds() {
-    let mut village = Village::new(3);
+    let mut village = SimulatedCluster::new(3);
     village.pass(Duration::from_secs(5));
     village.nodes[2] = swim(2, 3, 1, seal());
     village.nodes[2].join(village.now, 0);
@@ -174,7 +174,7 @@ fn a_process_that_starts_with_its_clock_set_back_is_alive_within_seconds() {
 
 #[test]
 fn a_stopped_process_that_goes_on_accuses_nobody_and_takes_another_life() {
-    let mut village = Village::new(3);
+    let mut village = SimulatedCluster::new(3);
     village.pass(Duration::from_secs(5));
     village.stopped.insert(2);
     village.pass(Duration::from_secs(30));
@@ -191,7 +191,7 @@ fn a_stopped_process_that_goes_on_accuses_nobody_and_takes_another_life() {
 
 #[test]
 fn a_node_that_hears_nobody_doubts_itself_first() {
-    let mut village = Village::new(3);
+    let mut village = SimulatedCluster::new(3);
     village.pass(Duration::from_secs(5));
     village.cut_off.insert(0);
     let (mut alone, mut others) = (None, None);
@@ -216,7 +216,7 @@ fn a_node_that_hears_nobody_doubts_itself_first() {
 #[ignore = "long"]
 fn a_cut_of_any_length_leaves_no_suspicion_behind() {
     for seconds in 1..=20 {
-        let mut village = Village::new(4);
+        let mut village = SimulatedCluster::new(4);
         village.pass(Duration::from_secs(5));
         village.cut_off.insert(0);
         village.pass(Duration::from_secs(seconds));
@@ -230,8 +230,8 @@ fn a_cut_of_any_length_leaves_no_suspicion_behind() {
 #[test]
 fn members_that_all_take_each_other_for_down_find_each_other_when_the_network_is_back() {
     for nodes in [2, 3] {
-        let mut village = Village::new(nodes);
-        let pass = |village: &mut Village, seconds| {
+        let mut village = SimulatedCluster::new(nodes);
+        let pass = |village: &mut SimulatedCluster, seconds| {
             for second in 0..seconds {
                 village.pass(Duration::from_secs(1));
                 for at in 0..nodes {
@@ -252,7 +252,7 @@ fn members_that_all_take_each_other_for_down_find_each_other_when_the_network_is
 
 #[test]
 fn news_ride_along_and_reach_every_member() {
-    let mut village = Village::new(5);
+    let mut village = SimulatedCluster::new(5);
     village.pass(Duration::from_secs(2));
     let report = NodeReport { process: 7, epoch: 3, layout_hash: [9; 16], positions: vec![5, 6] };
     village.nodes[1].set_report(report.clone());
@@ -264,7 +264,7 @@ fn news_ride_along_and_reach_every_member() {
 
 #[test]
 fn packets_that_are_forged_foreign_copied_or_too_long_are_dropped_and_counted() {
-    let mut village = Village::new(3);
+    let mut village = SimulatedCluster::new(3);
     village.pass(Duration::from_secs(10));
     let before = village.nodes[0].tally();
     let (_, copied) = village.kept.iter().rev().find(|(to, _)| *to == 0).cloned().expect("node 0 got packets");
@@ -296,7 +296,7 @@ fn packets_that_are_forged_foreign_copied_or_too_long_are_dropped_and_counted() 
 
 #[test]
 fn another_process_under_this_nodes_name_is_noticed() {
-    let mut village = Village::new(3);
+    let mut village = SimulatedCluster::new(3);
     village.pass(Duration::from_secs(2));
     let mut duplicate = swim(0, 3, 500, seal());
     // It reaches this node because it has this node's address for another member.

@@ -29,7 +29,7 @@ pub struct LatencyHistogram {
 
 /// The counts of all workers at one time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Counted([u64; BUCKETS]);
+pub(super) struct BucketCounts([u64; BUCKETS]);
 
 impl Default for LatencyHistogram {
     fn default() -> Self {
@@ -47,7 +47,7 @@ impl LatencyHistogram {
 
     /// The number of calls up to each of some durations, and the sum of all durations; for several workers together.
     pub fn add_up<'p>(all: impl Iterator<Item = &'p Self> + Clone) -> Distribution {
-        let counted = Counted::of(all.clone());
+        let counted = BucketCounts::of(all.clone());
         let up_to = |doublings: usize| counted.0[..doublings * STEPS].iter().sum();
         Distribution {
             counts: SHOWN.map(|doublings| (Duration::from_micros(1 << doublings), up_to(doublings))).collect(),
@@ -66,7 +66,7 @@ pub struct Distribution {
     pub sum: Duration,
 }
 
-impl Counted {
+impl BucketCounts {
     /// Adds up the calls of all workers.
     pub(super) fn of<'p>(pulses: impl Iterator<Item = &'p LatencyHistogram>) -> Self {
         let mut counted = [0; BUCKETS];
@@ -113,7 +113,7 @@ fn upper_bound(bucket: usize) -> u64 {
 mod tests {
     use std::time::Duration;
 
-    use super::{Counted, LatencyHistogram, bucket, upper_bound};
+    use super::{BucketCounts, LatencyHistogram, bucket, upper_bound};
 
     #[test]
     fn every_duration_has_a_bucket_whose_bound_is_at_most_a_quarter_above() {
@@ -141,12 +141,12 @@ mod tests {
     fn the_slowest_hundredth_of_a_window_is_found_over_all_workers() {
         let pulses = [LatencyHistogram::default(), LatencyHistogram::default()];
         pulses[0].note(Duration::from_secs(1));
-        let before = Counted::of(pulses.iter());
+        let before = BucketCounts::of(pulses.iter());
         for call in 0..1_000 {
             let duration = if call < 985 { Duration::from_millis(2) } else { Duration::from_millis(90) };
             pulses[call % 2].note(duration);
         }
-        let after = Counted::of(pulses.iter());
+        let after = BucketCounts::of(pulses.iter());
         let p99 = after.p99_since(&before, 1).unwrap();
         assert!((Duration::from_millis(90)..Duration::from_millis(120)).contains(&p99), "{p99:?}");
         assert_eq!(after.p99_since(&after, 1), None, "no calls say nothing");

@@ -15,7 +15,7 @@ use dynamo::maintenance::{RateController, max_rate};
 
 use super::{
     Driver,
-    latency::{CALLS_MIN, Counted},
+    latency::{BucketCounts, CALLS_MIN},
 };
 
 /// How often the rate limit is adjusted, if there are enough calls for a p99.
@@ -73,12 +73,14 @@ pub(super) async fn control_rate(driver: Rc<Driver>) {
     let (node, limiter) = (&driver.node, &driver.node.maintenance.limiter);
     let target = Duration::from_millis(u64::from(node.config.background.target_ms));
     let mut controller = RateController::new(target.as_micros() as u64);
-    let (mut began, mut calls_before, mut work_before) = (Instant::now(), Counted::of(node.client_latencies.iter()), 0);
+    let (mut began, mut calls_before, mut work_before) =
+        (Instant::now(), BucketCounts::of(node.client_latencies.iter()), 0);
     loop {
         limiter.set_ceiling(max_rate(&node.membership.state().settings.get()));
         driver.publish_progress();
         tokio::time::sleep(SAMPLE_MIN).await;
-        let (elapsed, calls, work) = (began.elapsed(), Counted::of(node.client_latencies.iter()), limiter.work_total());
+        let (elapsed, calls, work) =
+            (began.elapsed(), BucketCounts::of(node.client_latencies.iter()), limiter.work_total());
         let p99_of = |calls_min| calls.p99_since(&calls_before, calls_min);
         let p99 = if elapsed < SAMPLE_MAX {
             p99_of(CALLS_MIN)
@@ -97,10 +99,10 @@ pub(super) async fn control_rate(driver: Rc<Driver>) {
 pub(super) async fn control_share(driver: Rc<Driver>) {
     let target = Duration::from_millis(u64::from(driver.node.config.background.target_ms));
     let mut throttle = Throttle::new(target);
-    let mut window = VecDeque::from([Counted::of(driver.node.client_latencies.iter())]);
+    let mut window = VecDeque::from([BucketCounts::of(driver.node.client_latencies.iter())]);
     loop {
         tokio::time::sleep(EVERY).await;
-        let now = Counted::of(driver.node.client_latencies.iter());
+        let now = BucketCounts::of(driver.node.client_latencies.iter());
         let share = throttle.decide(window.front().and_then(|earlier| now.p99_since(earlier, CALLS_MIN)));
         window.push_back(now);
         if window.len() > WINDOW {

@@ -26,7 +26,7 @@ use schema::{
 use wire::ConnectionHandle;
 
 use super::{Arrival, changes, feed, list_length, listing, rules};
-use crate::worker::{AdmissionLimit, Intake, Kind, NodeParts, RangeRead, StartedOperations, Target, Terms};
+use crate::worker::{AdmissionLimit, CallOptions, Intake, Kind, NodeParts, RangeRead, StartedOperations, Target};
 
 /// Cap'n Proto counts sizes in words.
 const BYTES_PER_WORD: u64 = 8;
@@ -67,7 +67,7 @@ impl Kv {
         let begun = RequestHeader::decode(header).and_then(|header| {
             arrival.lifecycle().check_welcome()?;
             let trace = header.traceparent.as_deref().and_then(TraceContext::parse);
-            let terms = Terms {
+            let terms = CallOptions {
                 hops: header.hops,
                 deadline: arrival.driver.deadline(header.budget_ms),
                 trace,

@@ -45,7 +45,7 @@ use crate::{
 };
 
 /// How long Merkle tree queries may run before they yield to the worker's other tasks.
-const STRETCH: Duration = Duration::from_millis(1);
+const TREE_TIME_SLICE: Duration = Duration::from_millis(1);
 
 /// The `Peer` interface of one connection.
 struct Peer {
@@ -244,7 +244,7 @@ impl Peer {
             };
             keys += tree_answer_keys(&answer);
             answers.push(if keys > TREE_KEYS_MAX { TreeAnswer::Failed(left_behind()) } else { answer });
-            if began.elapsed() > STRETCH {
+            if began.elapsed() > TREE_TIME_SLICE {
                 tokio::task::yield_now().await;
                 began = Instant::now();
             }

@@ -8,19 +8,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-use store::{POLL_WINDOW, UsualGap, yield_processor};
+use store::{AverageGap, POLL_WINDOW, yield_cpu};
 use tokio::{sync::Notify, task::yield_now, time::sleep};
 
 pub(super) struct BusyPoll {
     event_at: Cell<Instant>,
-    usual_gap: Cell<UsualGap>,
+    usual_gap: Cell<AverageGap>,
     is_wanted: Cell<bool>,
     wanted: Notify,
 }
 
 impl BusyPoll {
     pub(super) fn new(is_on: bool) -> Self {
-        let (event_at, usual_gap) = (Cell::new(Instant::now()), Cell::new(UsualGap::new(is_on)));
+        let (event_at, usual_gap) = (Cell::new(Instant::now()), Cell::new(AverageGap::new(is_on)));
         Self { event_at, usual_gap, is_wanted: Cell::new(false), wanted: Notify::new() }
     }
 
@@ -60,7 +60,7 @@ impl BusyPoll {
             if event_at.elapsed() >= POLL_WINDOW {
                 return None;
             }
-            if let Some(rest) = yield_processor() {
+            if let Some(rest) = yield_cpu() {
                 return Some(rest);
             }
         }

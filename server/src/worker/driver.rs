@@ -108,7 +108,7 @@ struct Client {
 
 /// The parameters of a request beside its operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Terms {
+pub struct CallOptions {
     /// How many nodes have forwarded the request.
     pub(crate) hops: u8,
     /// The deadline of the request.
@@ -323,7 +323,7 @@ impl Driver {
     fn execute_here(
         self: &Rc<Self>,
         mut operations: Vec<Result<Command, Failure>>,
-        terms: Terms,
+        terms: CallOptions,
         began: Instant,
         mut admitted: Option<Admitted>,
         identity: Option<Arc<Identity>>,
@@ -366,7 +366,7 @@ impl Driver {
         call: PendingCallId,
         first: usize,
         operations: impl IntoIterator<Item = Result<Command, Failure>>,
-        terms @ Terms { hops, deadline, is_unrouted, .. }: Terms,
+        terms @ CallOptions { hops, deadline, is_unrouted, .. }: CallOptions,
     ) {
         let (now_wall_ms, known) = (wall_ms(), Arc::clone(&self.ring_snapshot()));
         let mut for_others = proposers::ForOthers::new();
@@ -376,7 +376,7 @@ impl Driver {
                 state.coordinator.set_version(state.version);
             }
             state.coordinator.set_custody(self.node.membership.custody());
-            self.look_at_disk(state);
+            self.report_disk_wait(state);
             if let Some(client) = state.clients.companion(call.ticket(first)) {
                 client.started = Some(now);
                 if client.write_call.is_some() {

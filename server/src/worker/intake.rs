@@ -10,7 +10,7 @@ use dynamo::{
 };
 use schema::convert::{found_bytes, operation_bytes};
 
-use super::{ConnectionQuota, Driver, Kind, RangeRead, Results, Target, Terms};
+use super::{CallOptions, ConnectionQuota, Driver, Kind, RangeRead, Results, Target};
 use crate::access::Caller;
 
 /// The entry point for the operations of one connection.
@@ -35,7 +35,7 @@ impl Intake {
     /// and is not counted yet.
     pub(crate) fn begin(
         &self,
-        terms: Terms,
+        terms: CallOptions,
         count: usize,
         decode: impl FnOnce(usize) -> Result<Vec<Result<Command, Failure>>, Failure>,
     ) -> Result<StartedOperations, Failure> {

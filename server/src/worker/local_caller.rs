@@ -24,7 +24,9 @@ use tokio::{
 };
 use wire::Certificate;
 
-use super::{ConnectionQuota, Driver, Intake, Results, StartedOperations, Terms, local_writes::Tracked, refusal};
+use super::{
+    CallOptions, ConnectionQuota, Driver, Intake, Results, StartedOperations, local_writes::TrackedOperation, refusal,
+};
 use crate::{
     access::{Caller, Origin, audit},
     process::clock::wall_ms,
@@ -246,7 +248,7 @@ impl LocalCaller {
             self.driver.node.seen_clocks.apply_to(&mut tracked.operation, &layout);
             (index, tracked)
         };
-        let mut pending: Vec<(usize, Tracked)> = operations.iter().enumerate().map(track).collect();
+        let mut pending: Vec<(usize, TrackedOperation)> = operations.iter().enumerate().map(track).collect();
         let mut finished = Vec::with_capacity(pending.len());
         let (mut attempts_in_doubt, mut pause) = (0_u32, Duration::ZERO);
         loop {
@@ -256,7 +258,8 @@ impl LocalCaller {
             // Later attempts get more time, for a cluster that is slow rather than broken.
             let deadline = call.deadline.min(Instant::now() + ATTEMPT_TIMEOUT * (1 + attempts_in_doubt / 3));
             let replies = self.attempt(LocalCall { deadline, ..call }, sent, attempts_in_doubt).await;
-            let wait_of = |tracked: &Tracked| Duration::from_millis(tracked.wait_ms(&layout, wall_ms())).max(pause);
+            let wait_of =
+                |tracked: &TrackedOperation| Duration::from_millis(tracked.wait_ms(&layout, wall_ms())).max(pause);
             let mut retried = Vec::new();
             for ((index, mut tracked), reply) in pending.into_iter().zip(replies) {
                 if matches!(&reply.outcome, Outcome::Failed(failure) if tracked.should_retry(failure))
@@ -328,7 +331,7 @@ impl LocalCaller {
         if call.time_left().is_zero() {
             return Err(Failure::new(ErrorCode::QuorumTimeout, "the request timed out; nothing was done"));
         }
-        let terms = Terms {
+        let terms = CallOptions {
             hops: 0,
             deadline: driver.deadline(u32::MAX).min(driver.node.clock.tick_of(call.deadline).after(1)),
             trace: call.traceparent.and_then(TraceContext::parse),

@@ -33,7 +33,7 @@ pub(crate) struct WriteIds {
 }
 
 /// An operation from its first attempt to its last. Reads pass through unchanged.
-pub(super) struct Tracked {
+pub(super) struct TrackedOperation {
     pub(super) operation: Operation,
     /// Whether an attempt may have been applied.
     pub(super) is_in_doubt: bool,
@@ -52,7 +52,7 @@ impl WriteIds {
     }
 
     /// Gives a write its id, which in a strong bucket is stamped with the clock `now`.
-    pub(super) fn begin(&self, mut operation: Operation, is_strong: bool, now: u64) -> Tracked {
+    pub(super) fn begin(&self, mut operation: Operation, is_strong: bool, now: u64) -> TrackedOperation {
         let mut lane = None;
         if operation.action.is_write() && !operation.action.is_update() {
             lane = is_strong.then(|| self.take_lane(now));
@@ -60,11 +60,11 @@ impl WriteIds {
             operation.action.set_op_id(lane.unwrap_or_else(plain));
         }
         let limits = (!is_strong && Attempt::applies_to(&operation.action)).then(Attempts::default);
-        Tracked { operation, is_in_doubt: false, lane, limits, attempts: 0, position: 0 }
+        TrackedOperation { operation, is_in_doubt: false, lane, limits, attempts: 0, position: 0 }
     }
 
     /// Returns the reply for the caller, which reports whether any attempt may have been applied.
-    pub(super) fn finish(&self, tracked: &Tracked, reply: Reply) -> Reply {
+    pub(super) fn finish(&self, tracked: &TrackedOperation, reply: Reply) -> Reply {
         if let Some(lane) = tracked.lane {
             self.free_lanes.lock().unwrap_or_else(PoisonError::into_inner).push(lane);
         }
@@ -82,7 +82,7 @@ impl WriteIds {
     }
 }
 
-impl Tracked {
+impl TrackedOperation {
     /// Its next attempt, in a ring whose longest round trip takes `distance_ms`, for a call that has time `left`.
     pub(super) fn command(&mut self, layout: &Layout, wall_ms: u64, distance_ms: u32, left: Duration) -> Command {
         let margin_ms = MARGIN_MS - margin_reduction_ms(&self.operation, layout, left.as_millis() as u64);
@@ -149,17 +149,19 @@ mod tests {
         token,
     };
 
-    use super::{ATTEMPTS_MAX, ErrorCode, Failure, OpId, Operation, Outcome, Reply, STAMP_MIN, Tracked, WriteIds};
+    use super::{
+        ATTEMPTS_MAX, ErrorCode, Failure, OpId, Operation, Outcome, Reply, STAMP_MIN, TrackedOperation, WriteIds,
+    };
 
     const NOW: u64 = STAMP_MIN + 1_000;
 
-    fn begin(ids: &WriteIds, basis: Basis) -> Tracked {
+    fn begin(ids: &WriteIds, basis: Basis) -> TrackedOperation {
         let address = Address::new(Bytes::from_static(b"b"), Bytes::from_static(b"k"));
         let action = Action::Delete { basis, op_id: OpId::NONE, seen_clock: 0 };
         ids.begin(Operation { address, consistency: Consistency::default(), action }, true, NOW)
     }
 
-    fn id(tracked: &Tracked) -> OpId {
+    fn id(tracked: &TrackedOperation) -> OpId {
         let Action::Delete { op_id, .. } = &tracked.operation.action else { panic!("no delete") };
         *op_id
     }

@@ -15,7 +15,7 @@ use dynamo::{
 };
 use tokio::time::sleep;
 
-use super::{ConnectionQuota, Driver, Intake, Results, Terms, local_writes::Tracked, refusal};
+use super::{CallOptions, ConnectionQuota, Driver, Intake, Results, local_writes::TrackedOperation, refusal};
 use crate::process::clock::wall_ms;
 
 /// The timeout of one attempt. Pacing may delay a batch by a part of it.
@@ -60,7 +60,7 @@ impl OwnOperations {
             tracked.position = position;
             tracked
         };
-        let mut pending: Vec<Tracked> = (0..).zip(operations).map(track).collect();
+        let mut pending: Vec<TrackedOperation> = (0..).zip(operations).map(track).collect();
         let mut finished = Vec::with_capacity(pending.len());
         while !pending.is_empty() {
             let (now_ms, distance_ms) = (wall_ms(), self.0.driver.distance_ms());
@@ -91,7 +91,7 @@ impl OwnOperations {
     /// the owners that they would choose.
     pub async fn attempt(&self, operations: Vec<impl Into<Command>>, deadline: Tick, is_awaited: bool) -> Vec<Reply> {
         let (terms, count) = (
-            Terms { hops: 0, deadline, trace: None, is_unrouted: is_awaited, is_background: !is_awaited },
+            CallOptions { hops: 0, deadline, trace: None, is_unrouted: is_awaited, is_background: !is_awaited },
             operations.len(),
         );
         let operations = operations.into_iter().map(|operation| Ok(operation.into())).collect();

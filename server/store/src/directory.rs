@@ -403,7 +403,7 @@ impl Directory {
         let node = self.node.current();
         let write = || {
             audit(&node)?;
-            self.make_room(bytes)?;
+            self.ensure_space(bytes)?;
             let mut transaction = node.env.write_txn()?;
             change(&node.metadata, &mut transaction)?;
             transaction.commit()
@@ -420,7 +420,7 @@ impl Directory {
     }
 
     /// Reserves disk space for a transaction before it begins, as for those of a shard ([`crate::lmdb::space`]).
-    fn make_room(&self, bytes: u64) -> heed::Result<()> {
+    fn ensure_space(&self, bytes: u64) -> heed::Result<()> {
         let node = self.node.current();
         let page_bytes = u64::from(node.env.unnamed_database_stat().page_size);
         let end = (node.env.info().last_page_number as u64 + 1 + NODE_OVERHEAD_PAGES) * page_bytes + bytes;

@@ -77,7 +77,7 @@ pub use disk::{
 pub use error::OpenError;
 pub use group_commit::{
     completion::{Completion, CompletionQueue, Progress},
-    polling::{POLL_WINDOW, UsualGap, yield_processor},
+    polling::{AverageGap, POLL_WINDOW, yield_cpu},
     queue::{Flow, QUEUE_BYTES_MAX, QUEUE_WRITES_MAX, Rejected, SHORT_WRITES, Submission},
 };
 pub use hints::{

@@ -100,7 +100,7 @@ pub(crate) fn put(store: &Store, numbers: std::ops::Range<u64>, at_once: usize) 
 }
 
 fn sum(store: &Store, prefix: u32) -> TreeAnswer {
-    store.answer_tree_question(&TreeRequest {
+    store.handle_tree_request(&TreeRequest {
         view: view(prefix),
         path: TreePath::of_partition(prefix, BITS),
         ask: TreeQuery::Sum,

@@ -20,12 +20,12 @@ use quorate_tests::{
 };
 
 /// A cluster with TLS, its files in a folder, and an operator's token.
-struct Guarded {
+struct TlsCluster {
     nodes: Vec<Node>,
     folder: tempfile::TempDir,
 }
 
-impl Guarded {
+impl TlsCluster {
     /// Nodes that run with TLS, and an operator.
     fn start(count: usize) -> Self {
         let mut guarded = Self::prepare(count);
@@ -176,7 +176,7 @@ const CERTIFICATES_CACHED: Duration = Duration::from_millis(1_100);
 
 #[test]
 fn everything_that_proves_anything_is_replaced_under_load_and_nothing_fails() {
-    let cluster = Guarded::start(3);
+    let cluster = TlsCluster::start(3);
     cluster.as_root(&["auth", "add", "app", "--read", "load", "--write", "load", "--no-token"]);
     let token = cluster.as_root(&["auth", "token", "app"]);
     let file = cluster.path("app");
@@ -230,7 +230,7 @@ fn everything_that_proves_anything_is_replaced_under_load_and_nothing_fails() {
 
 #[test]
 fn the_secret_file_alone_is_replaced_on_one_node_at_a_time_and_nothing_fails() {
-    let mut cluster = Guarded::prepare(3);
+    let mut cluster = TlsCluster::prepare(3);
     for number in 0..3 {
         let file = cluster.path(&format!("secret{number}"));
         fs::copy(cluster.path("secret"), &file).unwrap();
@@ -260,8 +260,8 @@ fn the_secret_file_alone_is_replaced_on_one_node_at_a_time_and_nothing_fails() {
 
 #[test]
 fn a_cluster_changes_over_to_tls_one_node_after_the_other() {
-    let mut cluster = Guarded::prepare(2);
-    let plain = |cluster: &Guarded, arguments: &[&str]| ask(&addresses(&cluster.nodes), arguments);
+    let mut cluster = TlsCluster::prepare(2);
+    let plain = |cluster: &TlsCluster, arguments: &[&str]| ask(&addresses(&cluster.nodes), arguments);
     for number in 0..2 {
         let settings = cluster.settings();
         cluster.start_node(number, &settings);

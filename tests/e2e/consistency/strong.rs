@@ -51,12 +51,12 @@ async fn clients(endpoints: &str) -> Vec<Client> {
 
 /// Kills or freezes one node after the other for a moment.
 #[derive(Default)]
-struct Storm {
+struct FaultInjector {
     struck: AtomicU64,
     is_over: AtomicBool,
 }
 
-impl Storm {
+impl FaultInjector {
     /// At least two kills and a pause.
     fn has_struck_enough(&self) -> bool {
         self.struck() >= 3
@@ -242,7 +242,7 @@ fn all_operations_have_one_order_while_nodes_are_killed_and_frozen() {
     let cluster = cluster();
     let clients = run(clients(&cluster.endpoints()));
     let history = History::default();
-    let (storm, until) = (Storm::default(), Instant::now() + Duration::from_secs(15).mul_f64(times()));
+    let (storm, until) = (FaultInjector::default(), Instant::now() + Duration::from_secs(15).mul_f64(times()));
     let is_over = || Instant::now() > until && storm.has_struck_enough() && history.is_long_enough();
     storm.during(cluster, work_together(&clients, &history, is_over));
     judge(&checker, &history, storm.struck());
@@ -315,7 +315,7 @@ impl Checker {
 fn of_many_writers_of_a_new_key_exactly_one_wins_while_nodes_die() {
     let cluster = cluster();
     let clients = run(clients(&cluster.endpoints()));
-    let storm = Storm::default();
+    let storm = FaultInjector::default();
     let winners = storm.during(cluster, async {
         let mut winners = Vec::new();
         for name in storm.steps(scaled(400)) {
@@ -350,7 +350,7 @@ fn of_many_writers_of_a_new_key_exactly_one_wins_while_nodes_die() {
 fn a_lock_has_one_holder_at_a_time_and_higher_tokens_each_time_while_nodes_die() {
     let cluster = cluster();
     let clients = run(clients(&cluster.endpoints()));
-    let storm = Storm::default();
+    let storm = FaultInjector::default();
     let (holders, last_token) = (AtomicU64::new(0), AtomicU64::new(0));
     storm.during(cluster, async {
         let take_turns = |client: &Client| {
@@ -377,7 +377,7 @@ fn a_lock_has_one_holder_at_a_time_and_higher_tokens_each_time_while_nodes_die()
 fn no_increment_is_lost_or_made_twice_while_nodes_die() {
     let cluster = cluster();
     let clients = run(clients(&cluster.endpoints()));
-    let (storm, made) = (Storm::default(), AtomicU64::new(0));
+    let (storm, made) = (FaultInjector::default(), AtomicU64::new(0));
     let found = storm.during(cluster, async {
         let count = |client: &Client| {
             let (strong, steps, made) = (client.bucket("strong"), storm.steps(scaled(250)), &made);

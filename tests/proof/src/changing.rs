@@ -19,7 +19,7 @@ use tokio::task::block_in_place;
 use crate::load::{connect, unhurried};
 
 /// A cluster of processes that can grow and shrink.
-pub struct Changing {
+pub struct ResizableCluster {
     pub cluster: Cluster,
 }
 
@@ -34,7 +34,7 @@ pub struct Change {
     hash: String,
 }
 
-impl Changing {
+impl ResizableCluster {
     /// Starts the first nodes.
     pub fn start(options: &Options) -> Self {
         Self { cluster: Cluster::start_with(&crate::proxied::as_in_production(options.clone())) }

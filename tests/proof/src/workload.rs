@@ -22,7 +22,7 @@ use crate::{recorder::Recorder, values};
 pub const BUCKET: &str = "default";
 
 /// How many failures are kept as text: they mostly repeat.
-const TOLD_MAX: usize = 5;
+const ERROR_SAMPLES_MAX: usize = 5;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Habits {
@@ -254,7 +254,7 @@ impl Process {
             Some(error) => {
                 *self.tally.failed.lock().unwrap_or_else(PoisonError::into_inner).entry(error.code()).or_default() += 1;
                 let mut told = self.tally.told.lock().unwrap_or_else(PoisonError::into_inner);
-                if told.len() < TOLD_MAX {
+                if told.len() < ERROR_SAMPLES_MAX {
                     told.push(error.to_string());
                 }
             }

@@ -29,7 +29,7 @@ use crate::{
 use expiries::Expiries;
 use history::History;
 use losses::Losses;
-use reaping::Witnesses;
+use reaping::ConfirmedTime;
 use registers::Registers;
 use revisions::Revision;
 use rings::Ownership;
@@ -112,7 +112,7 @@ pub struct Written {
 }
 
 #[derive(Clone, Debug)]
-struct Minting {
+struct MintedVersion {
     dot: Dot,
     op: OpNumber,
     /// `None` for a tombstone.
@@ -144,7 +144,7 @@ struct KeyTruth {
     rule: ConflictRule,
     /// Its owners, and what nodes know of them.
     ownership: Ownership,
-    minted: Vec<Minting>,
+    minted: Vec<MintedVersion>,
     numbers: HashMap<Dot, usize>,
     /// The highest counter of each actor in any context.
     claimed: BTreeMap<Actor, u64>,
@@ -199,7 +199,7 @@ pub struct Oracle {
     dots: HashMap<Dot, (KeyNumber, usize)>,
     calls: Calls,
     losses: Losses,
-    witnesses: Witnesses,
+    witnesses: ConfirmedTime,
     /// If all keys are in a strong bucket: what was seen of them. Then there are no siblings to judge.
     registers: Option<Registers>,
     /// The same by key, if they hold numbers.
@@ -260,7 +260,7 @@ impl Oracle {
             dots: HashMap::new(),
             calls: Calls::default(),
             losses: Losses::default(),
-            witnesses: Witnesses::default(),
+            witnesses: ConfirmedTime::default(),
             strong: (0..count).map(|_| StrongHistory::default()).collect(),
             registers: is_strong.then_some(Registers::new(count)),
             violation: None,

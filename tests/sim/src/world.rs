@@ -145,7 +145,7 @@ pub struct World {
     /// The largest error of a clock so far that the oracles allow for.
     excused_error_ms: u64,
     /// Whether faults still happen.
-    is_stormy: bool,
+    has_active_faults: bool,
 }
 
 impl World {
@@ -189,7 +189,7 @@ impl World {
             begun: 0,
             next_outage_us: 0,
             excused_error_ms: 0,
-            is_stormy: true,
+            has_active_faults: true,
             plan,
         };
         world.declare_kinds();

@@ -24,7 +24,7 @@ const AVOID_MS: u64 = 1_000;
 /// The response history of each peer, by node index. If a new node inherits an index, its responses soon correct the
 /// entry.
 #[derive(Debug, Default)]
-pub(in crate::coordinator) struct Silences {
+pub(in crate::coordinator) struct PeerResponsiveness {
     peers: Vec<Peer>,
     /// The latest `silent_until`.
     until: Tick,
@@ -38,7 +38,7 @@ struct Peer {
     silent_until: Tick,
 }
 
-impl Silences {
+impl PeerResponsiveness {
     fn peer(&mut self, node: NodeIndex) -> &mut Peer {
         let at = usize::from(node.0);
         if at >= self.peers.len() {

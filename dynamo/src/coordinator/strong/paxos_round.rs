@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     proposal::{Change, Decision, Mutation, Round, Rules},
-    registers::{Accepted, Lead, Notice, Place},
+    registers::{Accepted, Lead, Place, QueueEvent},
     replies,
 };
 use crate::{
@@ -188,25 +188,25 @@ impl PaxosRound {
 
     pub(in crate::coordinator) fn on_notice(
         &mut self,
-        notice: Notice,
+        notice: QueueEvent,
         state: &mut OperationState,
         shared: &mut Shared,
     ) -> Transition {
-        if let (Notice::Turn, Err(failure)) = (&notice, state.check_term(shared)) {
+        if let (QueueEvent::Turn, Err(failure)) = (&notice, state.check_term(shared)) {
             return self.abandon(failure, state, shared);
         }
         match notice {
-            Notice::Decided { decision, is_in_doubt, accepted } => {
+            QueueEvent::Decided { decision, is_in_doubt, accepted } => {
                 self.place = None;
                 return self.answer((decision, is_in_doubt), &accepted.value, accepted.receipt.clone(), state, shared);
             }
             // A read is repeated first: the concurrent write that it saw may have finished.
-            Notice::Turn
+            QueueEvent::Turn
                 if self.is_plain_read(state) && shared.registers.is_alone(&state.operation.address.store_key) =>
             {
                 self.read(state, shared);
             }
-            Notice::Turn => self.propose_or_prepare(state, shared),
+            QueueEvent::Turn => self.propose_or_prepare(state, shared),
         }
         Transition::Wait
     }

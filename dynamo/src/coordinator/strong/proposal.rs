@@ -16,7 +16,7 @@ use crate::{
     operation::{ErrorCode, Failure, Increment, StaleStamp, Waiter, inherited_expiry, value_hash},
     version::{
         CausalContext, Content, Object, Version,
-        applied::{Applied, Recall},
+        applied::{Applied, RetryStatus},
         register::{Ballot, Register},
     },
 };
@@ -125,18 +125,18 @@ impl Round {
         }
         let stamp = Some(change.op_id.sequence).filter(|_| change.op_id.is_stamped() && self.applied.has_lanes());
         let is_certain = match self.applied.recall(change.op_id) {
-            Recall::Applied { sum: Some(_) } if bug::is_on(Bug::RetryGetsPresentSum) => {
+            RetryStatus::Applied { sum: Some(_) } if bug::is_on(Bug::RetryGetsPresentSum) => {
                 let present = Increment::default().apply(self.live_bytes());
                 return Some(Decision::Applied { sum: present.ok() });
             }
-            Recall::Applied { .. } if bug::is_on(Bug::RegisterRetryAppliedTwice) => true,
-            Recall::Applied { sum } => return Some(Decision::Applied { sum }),
-            Recall::TooOld => return Some(Decision::Refused(stamp.map(|_| self.stale_stamp()))),
-            Recall::NotApplied if stamp.is_some_and(|stamp| self.is_ahead(stamp)) => {
+            RetryStatus::Applied { .. } if bug::is_on(Bug::RegisterRetryAppliedTwice) => true,
+            RetryStatus::Applied { sum } => return Some(Decision::Applied { sum }),
+            RetryStatus::TooOld => return Some(Decision::Refused(stamp.map(|_| self.stale_stamp()))),
+            RetryStatus::NotApplied if stamp.is_some_and(|stamp| self.is_ahead(stamp)) => {
                 return Some(Decision::Refused(Some(self.stale_stamp())));
             }
-            Recall::ProbablyNotApplied => false,
-            Recall::NotApplied => true,
+            RetryStatus::ProbablyNotApplied => false,
+            RetryStatus::NotApplied => true,
         };
         match &change.mutation {
             Mutation::Set(_, expected) if is_behind_waiter || !self.has(expected) => {

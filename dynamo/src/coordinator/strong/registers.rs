@@ -63,7 +63,7 @@ pub(in crate::coordinator) struct Place {
 
 /// A notification from a queue to one of its operations.
 #[derive(Debug)]
-pub(in crate::coordinator) enum Notice {
+pub(in crate::coordinator) enum QueueEvent {
     Turn,
     Decided { decision: Decision, is_in_doubt: bool, accepted: Arc<Accepted> },
 }
@@ -78,7 +78,7 @@ pub(in crate::coordinator) struct Accepted {
 #[derive(Debug, Default)]
 pub(in crate::coordinator) struct Registers {
     queues: BTreeMap<StoreKey, Queue>,
-    notices: VecDeque<(Place, Notice)>,
+    notices: VecDeque<(Place, QueueEvent)>,
     pub(in crate::coordinator) locks: LockQueue,
     leads: BTreeMap<StoreKey, Lead>,
     lead_bytes: usize,
@@ -142,7 +142,7 @@ impl Registers {
         });
         let place = Place { order, serial: self.next_serial(), slot };
         let queue = self.queues.entry(store_key).or_insert_with(|| {
-            self.notices.push_back((place, Notice::Turn));
+            self.notices.push_back((place, QueueEvent::Turn));
             Queue { waiting: BTreeMap::new(), turn: place }
         });
         queue.waiting.insert(place, Queued { change, deadline, is_in_doubt: false });
@@ -205,7 +205,8 @@ impl Registers {
             if let (Some(waiter), Decision::Applied { .. }) = (change.and_then(|change| change.waiter()), &decision) {
                 self.locks.leave(store_key, waiter);
             }
-            self.notices.push_back((place, Notice::Decided { decision, is_in_doubt, accepted: Arc::clone(&accepted) }));
+            self.notices
+                .push_back((place, QueueEvent::Decided { decision, is_in_doubt, accepted: Arc::clone(&accepted) }));
         }
         self.pass_turn(store_key);
     }
@@ -216,13 +217,13 @@ impl Registers {
         match queue.waiting.iter().rev().take(CANDIDATES_MAX).max_by_key(|(_, queued)| queued.deadline) {
             Some((place, _)) => {
                 queue.turn = *place;
-                self.notices.push_back((*place, Notice::Turn));
+                self.notices.push_back((*place, QueueEvent::Turn));
             }
             None => drop(self.queues.remove(&store_key)),
         }
     }
 
-    pub(in crate::coordinator) fn next_notice(&mut self) -> Option<(Place, Notice)> {
+    pub(in crate::coordinator) fn next_notice(&mut self) -> Option<(Place, QueueEvent)> {
         self.notices.pop_front()
     }
 

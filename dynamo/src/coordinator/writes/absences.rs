@@ -49,7 +49,7 @@ pub struct Heartbeat {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::coordinator) struct Absences {
+pub(in crate::coordinator) struct MissedWrites {
     /// The time of the last input; `None` before the first heartbeat.
     awake: Option<Tick>,
     /// The start and the end of the last stall.
@@ -113,7 +113,7 @@ impl Coordinator {
     }
 }
 
-impl Absences {
+impl MissedWrites {
     pub(in crate::coordinator) fn fall_behind(&mut self, node: NodeIndex, now: Tick) {
         self.behind.insert(node, now);
     }

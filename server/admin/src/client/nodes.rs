@@ -90,7 +90,7 @@ impl ClusterConnection {
     }
 
     /// One node, for a request that it passes on to all others.
-    pub fn patient_node(&self, index: NodeIndex) -> quorate::Node {
+    pub fn node_with_long_timeout(&self, index: NodeIndex) -> quorate::Node {
         self.client.node(index).timeout(self.timeout.max(TIMEOUT_MIN))
     }
 
@@ -214,7 +214,7 @@ impl ClusterConnection {
         // One node goes first, because only a node that lacks the lock-out asks the acceptors. That fails while they decide
         // a ring change, or if the node has missed one.
         for index in self.asked().into_iter().cycle() {
-            let first = self.patient_node(index);
+            let first = self.node_with_long_timeout(index);
             let failed = self.failures(&[index], async |_| first.forget(node).await).await;
             let Some(NodeReply { answer: Err(error), .. }) = failed.first() else {
                 // The plan's survey spreads the lock-out. A node that misses it asks the acceptors itself.
@@ -264,7 +264,7 @@ impl ClusterConnection {
 
     /// The staged changes, from the first node that answers: for a command that shows more than these, and must not
     /// wait long for a node that hangs.
-    pub async fn staging_soon(&self) -> Option<StagedPlan> {
+    pub async fn staging_hedged(&self) -> Option<StagedPlan> {
         self.ask_hedged(async |node| node.plan().await).await
     }
 
@@ -274,7 +274,7 @@ impl ClusterConnection {
         let hedge_after = HEDGE_AFTER + HEDGE_PER_MEMBER * waiting.len() as u32;
         loop {
             match waiting.next() {
-                Some(index) => asked.push(question(self.patient_node(index))),
+                Some(index) => asked.push(question(self.node_with_long_timeout(index))),
                 None if asked.is_empty() => return None,
                 None => {}
             }
@@ -334,7 +334,7 @@ impl ClusterConnection {
     ) -> Result<T, RingRequestError> {
         let (mut last, mut maybe_applied) = (None, false);
         for index in nodes {
-            let error = match question(self.patient_node(index)).await {
+            let error = match question(self.node_with_long_timeout(index)).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };

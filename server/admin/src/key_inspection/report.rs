@@ -22,7 +22,7 @@ pub fn as_json(name: KeyName<'_>, layout: &Layout, partition: u32, inspection: &
         "agree": !matches!(inspection.agreement(), Agreement::Different(_)),
         "silent_owners": silent.map(|holder| &*holder.node.name).collect::<Vec<_>>(),
         "not_reaped_because": inspection.reap_blockers(now),
-        "nodes": inspection.nodes.iter().map(|holder| holder_json(layout, holder, now)).collect::<Vec<_>>(),
+        "nodes": inspection.nodes.iter().map(|holder| node_inspection_json(layout, holder, now)).collect::<Vec<_>>(),
     });
     insert_name(&mut answer, name);
     answer
@@ -43,7 +43,7 @@ pub fn kind(version: &Version, now: u64) -> &'static str {
     }
 }
 
-fn holder_json(layout: &Layout, holder: &NodeInspection, now: u64) -> Value {
+fn node_inspection_json(layout: &Layout, holder: &NodeInspection, now: u64) -> Value {
     let NodeInspection { is_owner, node } = holder;
     match &node.answer {
         Err(reason) => json!({"node": node.name, "owner": is_owner, "error": reason.to_string()}),

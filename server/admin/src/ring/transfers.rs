@@ -36,7 +36,7 @@ impl TransfersReport {
     pub async fn query(connection: &ClusterConnection) -> Self {
         let answers = connection.transfers(&connection.present()).await;
         let departed = departed(connection, &answers).await;
-        Self { answers, bytes_each: bytes_of_a_copy(connection).await, departed }
+        Self { answers, bytes_each: average_replica_bytes(connection).await, departed }
     }
 
     pub fn as_json(&self) -> Value {
@@ -206,7 +206,7 @@ pub async fn wait_for_departures(connection: &ClusterConnection) -> Vec<String> 
 }
 
 /// The average number of bytes of a partition's copy; 0 if it is unknown.
-pub async fn bytes_of_a_copy(connection: &ClusterConnection) -> u64 {
+pub async fn average_replica_bytes(connection: &ClusterConnection) -> u64 {
     let layout = connection.layout();
     let copies: usize = (0..layout.partitions()).map(|partition| layout.owners(partition).count()).sum();
     let bytes = connection.staging().await.map_or(0, |staging| staging.bytes);

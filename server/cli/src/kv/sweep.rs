@@ -46,7 +46,7 @@ pub(super) enum Action<'a> {
 
 /// The keys and items in the bucket or under the prefix, and how many of them the source lacks.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Census {
+pub(super) struct SweepCounts {
     pub(super) total: u64,
     pub(super) lacking: u64,
     /// The same in Redis keys, so that one long list does not outweigh all other keys.
@@ -85,14 +85,14 @@ impl Sweep<'_> {
         if self.is_protected().await? { self.check_protected(census).map(drop) } else { Ok(()) }
     }
 
-    pub(super) async fn run(&mut self, mut action: Action<'_>) -> Result<Census, CommandError> {
+    pub(super) async fn run(&mut self, mut action: Action<'_>) -> Result<SweepCounts, CommandError> {
         let (connection, bulk, consistency) = (self.connection, self.bulk, self.consistency());
         let (database, bucket) = (Arc::clone(&self.live.database), self.live.bucket.clone());
         let mut lookups = blocking(move || database.lookups()).await?;
         let scan = |after: &str| {
             connection.scan(Some(&bucket), consistency).with_groups().after(after).chunks(bulk.in_flight.into())
         };
-        let (mut batches, mut cursor, mut checked, mut census) = (scan(""), String::new(), 0, Census::default());
+        let (mut batches, mut cursor, mut checked, mut census) = (scan(""), String::new(), 0, SweepCounts::default());
         let mut last_name = None;
         let mut progress = Progress::new("looking for removed keys", Unit::Share, None, 0);
         loop {
@@ -176,7 +176,7 @@ impl Sweep<'_> {
     }
 
     /// Returns how many keys a protected bucket may lose.
-    fn check_protected(&self, census: Census) -> Result<u64, CommandError> {
+    fn check_protected(&self, census: SweepCounts) -> Result<u64, CommandError> {
         if census.is_most() {
             return Err(self.protected(&format!("{}; nothing was changed", self.describe(census))));
         }
@@ -190,7 +190,7 @@ impl Sweep<'_> {
         ))
     }
 
-    fn describe(&self, Census { total, lacking, .. }: Census) -> String {
+    fn describe(&self, SweepCounts { total, lacking, .. }: SweepCounts) -> String {
         let (lacking, total, Live { bucket, database, .. }) = (grouped(lacking), grouped(total), &*self.live);
         let scope = if self.live.conversion.prefix.is_empty() { "" } else { " with that prefix" };
         format!(
@@ -200,7 +200,7 @@ impl Sweep<'_> {
     }
 }
 
-impl Census {
+impl SweepCounts {
     fn is_most(self) -> bool {
         self.lacking > self.total / 2 || self.absent_names > self.names / 2
     }

@@ -25,7 +25,7 @@ const TRIES: usize = 100;
 
 /// Ports that must stay free while no node listens on them: above the well-known ones and those of `quorate dev`, below
 /// those that Linux gives to outgoing connections.
-const LASTING: RangeInclusive<u16> = 10_000..=31_999;
+const STABLE_PORTS: RangeInclusive<u16> = 10_000..=31_999;
 
 /// A port that no other local cluster takes.
 #[derive(Debug)]
@@ -59,16 +59,19 @@ pub(super) fn reserve_after(port: u16) -> io::Result<Reserved> {
 /// Ports that stay free for their node while it is down.
 pub(super) fn reserve_lasting(count: usize) -> io::Result<Vec<Reserved>> {
     let drawn = getrandom::u32().map_err(|error| io::Error::other(error.to_string()))?;
-    let width = LASTING.len() as u32;
+    let width = STABLE_PORTS.len() as u32;
     // Each process begins at another port, so that they seldom try the same ones.
-    let candidates = (0..width).map(|step| *LASTING.start() + (drawn.wrapping_add(step) % width) as u16);
+    let candidates = (0..width).map(|step| *STABLE_PORTS.start() + (drawn.wrapping_add(step) % width) as u16);
     let free = |port| {
         let reserved = reserve_address(loopback(port)).ok()?;
         UdpSocket::bind(reserved.address).ok().map(|_| reserved)
     };
     let reserved: Vec<Reserved> = candidates.filter_map(free).take(count).collect();
     if reserved.len() < count {
-        return Err(io::Error::new(io::ErrorKind::AddrInUse, format!("can't find {count} free ports in {LASTING:?}")));
+        return Err(io::Error::new(
+            io::ErrorKind::AddrInUse,
+            format!("can't find {count} free ports in {STABLE_PORTS:?}"),
+        ));
     }
     Ok(reserved)
 }
@@ -104,7 +107,7 @@ pub(super) fn alone() -> std::sync::MutexGuard<'static, ()> {
 mod tests {
     use std::{collections::BTreeSet, net::TcpListener};
 
-    use super::{LASTING, alone, reserve, reserve_address, reserve_lasting};
+    use super::{STABLE_PORTS, alone, reserve, reserve_address, reserve_lasting};
 
     #[test]
     fn no_port_is_given_out_twice() {
@@ -123,7 +126,7 @@ mod tests {
         let (first, second) = (reserve_lasting(6).unwrap(), reserve_lasting(6).unwrap());
         let ports: BTreeSet<_> = first.iter().chain(&second).map(|port| port.address.port()).collect();
         assert_eq!(ports.len(), 12);
-        assert!(ports.iter().all(|port| LASTING.contains(port)));
+        assert!(ports.iter().all(|port| STABLE_PORTS.contains(port)));
     }
 
     #[test]

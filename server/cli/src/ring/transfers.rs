@@ -7,7 +7,8 @@ use std::{
 };
 
 use admin::ring::transfers::{
-    POLL_INTERVAL, RebalanceProgress, TransfersReport, bytes_of_a_copy, remaining, seconds_left, wait_for_departures,
+    POLL_INTERVAL, RebalanceProgress, TransfersReport, average_replica_bytes, remaining, seconds_left,
+    wait_for_departures,
 };
 use clap::Args;
 
@@ -86,7 +87,7 @@ fn print(answers: &[NodeReply<Transfers>], bytes_each: u64) -> Result<(), Comman
         ]);
     }
     rows.print()?;
-    at_work(answers).print_below()?;
+    active_transfers(answers).print_below()?;
     for NodeReply { name, answer, .. } in answers {
         if let Err(reason) = answer {
             output::say!("{name} is not responding: {reason}")?;
@@ -95,7 +96,7 @@ fn print(answers: &[NodeReply<Transfers>], bytes_each: u64) -> Result<(), Comman
     Ok(())
 }
 
-fn at_work(answers: &[NodeReply<Transfers>]) -> Rows {
+fn active_transfers(answers: &[NodeReply<Transfers>]) -> Rows {
     let mut rows = Rows::new("NODE | >PARTITION | STATE | WITH | >RECORDS | >SIZE | ACTIVE | ERROR");
     for NodeReply { name, answer, .. } in answers {
         for transfer in answer.iter().flat_map(|transfers| &transfers.transfers) {
@@ -161,7 +162,7 @@ fn progress_line(progress: &RebalanceProgress, bytes_each: u64, bytes_before: u6
 /// Waits until the rebalance of this epoch or a later one has finished, or the timeout is over.
 pub(super) async fn wait(connection: &ClusterConnection, epoch: u64, timeout: Duration) -> Result<Exit, CommandError> {
     let until = Instant::now() + timeout;
-    let bytes_each = bytes_of_a_copy(connection).await;
+    let bytes_each = average_replica_bytes(connection).await;
     let mut line = Line::default();
     let (mut quiet, mut bytes_before) = (0, None);
     loop {

@@ -39,7 +39,7 @@ const ADOPTION_TIME: Duration = Duration::from_secs(3);
 const OVERLAP: Duration = Duration::from_secs(600);
 
 /// How many addresses a restarted node asks whether an earlier secret is still valid. Each costs a connection.
-const WITNESSES_MAX: usize = 16;
+const CONFIRMERS_MAX: usize = 16;
 
 /// How often it asks again, and so about how much longer than its peers it can accept that secret.
 const WITNESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -74,7 +74,7 @@ async fn is_accepted(connector: &Connector, secret: &Secret) -> Option<bool> {
         Err(failure) => (failure.code == ErrorCode::Unauthenticated).then_some(false),
     };
     let addresses = peer_addresses(connector, &[MemberState::Active]);
-    join_all(addresses.into_iter().take(WITNESSES_MAX).map(ask)).await.into_iter().flatten().min()
+    join_all(addresses.into_iter().take(CONFIRMERS_MAX).map(ask)).await.into_iter().flatten().min()
 }
 
 /// Never returns.

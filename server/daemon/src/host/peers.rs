@@ -38,7 +38,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Above this combined size, staged changes and departures are sent only to nodes that have different ones. Smaller
 /// ones are not worth a second round trip.
-const UNASKED_BYTES_MAX: usize = 4 << 10;
+const INLINE_BYTES_MAX: usize = 4 << 10;
 
 impl NodeHost {
     /// The connection to a node; a new one if the last has ended.
@@ -165,7 +165,7 @@ impl Peers for NodeHost {
             let reply = reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?;
             StageReply::decode(reply).map(|decoded| (decoded, reply.get_is_same()))
         };
-        let probed = match connection.reports_versions && changes.len() + departures.len() > UNASKED_BYTES_MAX {
+        let probed = match connection.reports_versions && changes.len() + departures.len() > INLINE_BYTES_MAX {
             true => Some(exchange(&[], &[]).await?),
             false => None,
         };

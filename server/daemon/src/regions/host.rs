@@ -187,7 +187,7 @@ impl Host for RegionHost {
     }
 
     fn tree(&self, question: &TreeRequest) -> TreeAnswer {
-        self.node.store.answer_tree_question(question)
+        self.node.store.handle_tree_request(question)
     }
 
     fn floor_clock(&self, view: &View) -> u64 {

@@ -15,7 +15,7 @@ pub(super) fn check(node: &NodeParts, known: &RingSnapshot, peer: &PeerIntroduct
     if peer.directory == 0 || !is_other_ring(known, peer) {
         return Ok(());
     }
-    if !has_strayed(node, known, peer) {
+    if !belongs_to_peer_ring(node, known, peer) {
         return Err(refused(
             "this node is in another ring with the same name. If the two nodes were meant to found a ring together, \
              compare [cluster] and [buckets] in both files. If they are different clusters, give them different \
@@ -50,7 +50,7 @@ fn is_other_ring(known: &RingSnapshot, peer: &PeerIntroduction) -> bool {
 }
 
 /// Whether this node belongs in the peer's ring: it has always been alone, and the peer expects it at this address.
-fn has_strayed(node: &NodeParts, known: &RingSnapshot, peer: &PeerIntroduction) -> bool {
+fn belongs_to_peer_ring(node: &NodeParts, known: &RingSnapshot, peer: &PeerIntroduction) -> bool {
     let is_later = peer.epoch > known.ring.epoch();
     let is_alone = is_alone(known) || (is_later && node.membership.known_peers.is_empty());
     // Nodes of earlier versions do not send this field.

@@ -12,7 +12,7 @@ use dynamo::{
 };
 use tokio::{sync::oneshot, task::spawn_local, time::sleep};
 
-use super::{Admitted, Driver, Identity, Results, Terms};
+use super::{Admitted, CallOptions, Driver, Identity, Results};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -20,7 +20,7 @@ impl Driver {
     pub(super) fn execute_after_eviction(
         self: &Rc<Self>,
         operations: Vec<Result<Command, Failure>>,
-        terms: Terms,
+        terms: CallOptions,
         admitted: Admitted,
         identity: Option<Arc<Identity>>,
     ) -> Results<Reply> {

@@ -9,7 +9,7 @@ use dynamo::{
 };
 use tokio::{task::spawn_local, time::timeout_at};
 
-use super::{Driver, PendingCallId, Terms};
+use super::{CallOptions, Driver, PendingCallId};
 
 impl Driver {
     /// Whether a call can start now. Its own writes may be the first sign that this machine was paused.
@@ -25,7 +25,7 @@ impl Driver {
         self: &Rc<Self>,
         call: PendingCallId,
         operations: Vec<Result<Command, Failure>>,
-        terms: Terms,
+        terms: CallOptions,
     ) {
         let (driver, deadline) = (Rc::clone(self), self.node.clock.instant_of(terms.deadline));
         spawn_local(async move {

@@ -7,7 +7,7 @@ use super::{Driver, State};
 
 impl Driver {
     /// Reports how long a write waits for this node's disk to the coordinator, if that has changed.
-    pub(super) fn look_at_disk(&self, state: &mut State) {
+    pub(super) fn report_disk_wait(&self, state: &mut State) {
         let wait_ms = self.node.store.disk_wait_ms();
         let me = self.ring_snapshot().me;
         if let Some(me) = me.filter(|_| self.disk_told_ms.replace(wait_ms) != wait_ms) {

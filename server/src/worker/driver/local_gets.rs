@@ -11,7 +11,7 @@ use dynamo::{
     operation::{Address, Failure, Reply},
 };
 
-use super::{Asked, Client, Driver, Request, Terms, features::needed_feature, slow::LateAnswer};
+use super::{Asked, CallOptions, Client, Driver, Request, features::needed_feature, slow::LateAnswer};
 use crate::{maintenance::read_warm, process::clock::wall_ms};
 
 impl Driver {
@@ -32,7 +32,7 @@ impl Driver {
     pub(super) fn answer_locally(
         &self,
         operations: &[Result<Command, Failure>],
-        terms: Terms,
+        terms: CallOptions,
         client: &mut Client,
     ) -> Option<Vec<Reply>> {
         let (coordinator, now) = (&mut self.state.borrow_mut().coordinator, self.node.clock.tick_of(client.began));

@@ -17,7 +17,7 @@ use tokio::{
     time::{sleep_until, timeout_at},
 };
 
-use super::{Client, Driver, PendingCallId, Terms};
+use super::{CallOptions, Client, Driver, PendingCallId};
 use crate::{
     maintenance::prefetch,
     worker::record_memory::{RecordMemory, uses_record},
@@ -44,7 +44,12 @@ type Decoded = Result<Command, Failure>;
 
 impl Driver {
     /// Starts the operations of a call, as far as possible at once.
-    pub(super) fn start_in_parts(self: &Rc<Self>, call: PendingCallId, mut operations: Vec<Decoded>, terms: Terms) {
+    pub(super) fn start_in_parts(
+        self: &Rc<Self>,
+        call: PendingCallId,
+        mut operations: Vec<Decoded>,
+        terms: CallOptions,
+    ) {
         let is_paced = terms.is_background && self.node.config.pace_bulk_writes && weigh_writes(&operations) > 0;
         let first = if is_paced { 0 } else { self.reserve_part(call, 0, &operations, terms, false).unwrap_or(0) };
         let rest = operations.split_off(first);
@@ -60,7 +65,7 @@ impl Driver {
     }
 
     /// Returns how long the call has paused.
-    async fn wait_for_round(&self, call: PendingCallId, operations: &[Decoded], terms: Terms) -> Duration {
+    async fn wait_for_round(&self, call: PendingCallId, operations: &[Decoded], terms: CallOptions) -> Duration {
         let (pacing, began) = (&self.node.pacing, Instant::now());
         let budget = Duration::from_millis(terms.deadline.since(self.now()));
         let (latest, mut now) = (began + budget.mul_f64(PAUSES_SHARE).min(PAUSES_MAX), began);
@@ -80,7 +85,7 @@ impl Driver {
         self: Rc<Self>,
         call: PendingCallId,
         (mut first, rest): (usize, Vec<Decoded>),
-        terms: Terms,
+        terms: CallOptions,
         mut waited: Duration,
     ) {
         let budget = Duration::from_millis(terms.deadline.since(self.now()));
@@ -122,7 +127,7 @@ impl Driver {
         call: PendingCallId,
         first: usize,
         rest: &[Decoded],
-        terms: Terms,
+        terms: CallOptions,
         is_prefetched: bool,
     ) -> Result<usize, u32> {
         let (memory, mut snapshot) = (self.record_memory(terms), self.node.store.snapshot());
@@ -146,7 +151,7 @@ impl Driver {
         uses_record(operation, self.ring_snapshot().layout()).then_some(operation.address.store_key)
     }
 
-    fn record_memory(&self, terms: Terms) -> &RecordMemory {
+    fn record_memory(&self, terms: CallOptions) -> &RecordMemory {
         &self.node.record_memory[usize::from(terms.hops > 0)]
     }
 

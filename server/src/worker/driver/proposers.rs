@@ -15,7 +15,7 @@ use dynamo::{
 };
 use tokio::{sync::oneshot, task::spawn_local};
 
-use super::{Client, Driver, Results, Terms, Ticket};
+use super::{CallOptions, Client, Driver, Results, Ticket};
 use crate::process::clock::wall_ms;
 
 /// Writes for other workers, by worker.
@@ -34,7 +34,7 @@ impl Driver {
     }
 
     /// Has other workers execute writes, and passes their replies on.
-    pub(super) fn send_to_proposers(self: &Rc<Self>, writes: ForOthers, terms: Terms) {
+    pub(super) fn send_to_proposers(self: &Rc<Self>, writes: ForOthers, terms: CallOptions) {
         for (worker, (tickets, operations)) in writes {
             let driver = Rc::clone(self);
             spawn_local(async move {
@@ -54,7 +54,7 @@ impl Driver {
         }
     }
 
-    fn propose_for_other(self: &Rc<Self>, operations: Vec<Command>, terms: Terms) -> Results<super::Reply> {
+    fn propose_for_other(self: &Rc<Self>, operations: Vec<Command>, terms: CallOptions) -> Results<super::Reply> {
         self.catch_up();
         let operations: Vec<_> = operations.into_iter().map(Ok).collect();
         let client = Client::new(operations.len(), Instant::now(), true, self.span(&operations, terms));

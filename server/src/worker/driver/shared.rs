@@ -9,7 +9,7 @@ use dynamo::{
 };
 use tokio::{sync::oneshot, task::spawn_local};
 
-use super::{Admitted, Driver, Results, Terms};
+use super::{Admitted, CallOptions, Driver, Results};
 use crate::{access::Identity, worker::sharing::SHARED_READS_MIN};
 
 type Operations = Vec<Result<Command, Failure>>;
@@ -20,7 +20,7 @@ impl Driver {
     pub fn execute(
         self: &Rc<Self>,
         operations: Operations,
-        terms: Terms,
+        terms: CallOptions,
         admitted: Admitted,
         identity: Option<Arc<Identity>>,
     ) -> Results<Reply> {
@@ -56,7 +56,7 @@ impl Driver {
         &self,
         helper: usize,
         operations: Operations,
-        terms: Terms,
+        terms: CallOptions,
         began: Instant,
         identity: Option<Arc<Identity>>,
     ) -> Option<Vec<Reply>> {

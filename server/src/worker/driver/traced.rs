@@ -10,7 +10,7 @@ use dynamo::{
 };
 use schema::convert::TraceContext;
 
-use super::{Asked, Driver, State, Terms, Ticket};
+use super::{Asked, CallOptions, Driver, State, Ticket};
 use crate::{
     peer::LinkOwner,
     process::traces::{Kind, TraceSpan},
@@ -26,7 +26,7 @@ pub(super) struct TracedWrites {
 impl Driver {
     /// Starts the span of a client's call, if the call belongs to a trace or starts one. A forwarded call never starts
     /// one: the node that received it from the client has made that decision.
-    pub(super) fn span(&self, operations: &[Result<Command, Failure>], terms: Terms) -> Option<TraceSpan> {
+    pub(super) fn span(&self, operations: &[Result<Command, Failure>], terms: CallOptions) -> Option<TraceSpan> {
         let traces = &self.connector().traces;
         if !traces.is_on() || terms.trace.is_none() && terms.hops > 0 {
             return None;

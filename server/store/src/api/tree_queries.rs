@@ -22,11 +22,11 @@ const SUM_KEYS_MAX: usize = 16 * KEYS_MAX as usize;
 impl Store {
     /// Answers a query. It reads the data first and compares partition views afterwards. Records are read only for
     /// ranges below the nodes in memory, and then only a few.
-    pub fn answer_tree_question(&self, question: &TreeRequest) -> TreeAnswer {
+    pub fn handle_tree_request(&self, question: &TreeRequest) -> TreeAnswer {
         self.answer_tree_metered(question, &mut 0)
     }
 
-    /// Like [`Self::answer_tree_question`], and adds the size of the records that it reads to `bytes_read`.
+    /// Like [`Self::handle_tree_request`], and adds the size of the records that it reads to `bytes_read`.
     pub fn answer_tree_metered(&self, question: &TreeRequest, bytes_read: &mut u64) -> TreeAnswer {
         let shards = self.identity().shards;
         let [first, last] = [question.path.first_key(), question.path.last_key()].map(|key| shard_of(&key, shards));

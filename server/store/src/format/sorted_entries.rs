@@ -21,7 +21,7 @@ pub(super) struct Entries {
     /// The hash of each key, and the number of its entry.
     by_hash: HashTable<(u32, u32)>,
     /// Each entry is in one of them, and each is in the order of keys. Later runs are shorter.
-    runs: Vec<Vec<Place>>,
+    runs: Vec<Vec<RunEntry>>,
 }
 
 /// The entries in the order of their first change, which is their number.
@@ -30,7 +30,7 @@ struct Chunks(Vec<Vec<(Key, NewValue)>>);
 
 /// The beginning of a key, which nearly always decides its order, and the number of its entry.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct RunEntry {
     head: u64,
     number: u32,
 }
@@ -48,7 +48,7 @@ impl Entries {
 
     /// Returns what the entry was before, if it was changed already.
     pub(super) fn insert(&mut self, key: Key, changed: NewValue) -> Option<NewValue> {
-        let (hash, place) = (hash(&key), Place { head: key.head, number: self.len() as u32 });
+        let (hash, place) = (hash(&key), RunEntry { head: key.head, number: self.len() as u32 });
         match self.by_hash.entry(spread(hash), |found| self.chunks.has(*found, hash, &key), |found| spread(found.0)) {
             Entry::Occupied(found) => return Some(std::mem::replace(self.chunks.changed(found.get().1), changed)),
             Entry::Vacant(free) => free.insert((hash, place.number)),
@@ -65,7 +65,7 @@ impl Entries {
     /// The first entry from a key on.
     pub(super) fn next(&self, from: Bound<&[u8]>) -> Option<(&Key, &NewValue)> {
         let from = from.map(Key::from);
-        let is_before = |place: &Place| match &from {
+        let is_before = |place: &RunEntry| match &from {
             Bound::Included(from) | Bound::Excluded(from) if place.head != from.head => place.head < from.head,
             Bound::Included(from) => self.chunks.get(place.number).0 < *from,
             Bound::Excluded(from) => self.chunks.get(place.number).0 <= *from,
@@ -77,7 +77,7 @@ impl Entries {
 
     /// The last entry before a key.
     pub(super) fn previous(&self, key: &[u8]) -> Option<(&Key, &NewValue)> {
-        let is_before = |place: &Place| self.chunks.get(place.number).0[..] < *key;
+        let is_before = |place: &RunEntry| self.chunks.get(place.number).0[..] < *key;
         let lasts = self.runs.iter().filter_map(|run| run[..run.partition_point(is_before)].last());
         lasts.max_by(|left, right| self.chunks.order(left, right)).map(|place| self.chunks.pair(place))
     }
@@ -99,7 +99,7 @@ impl Entries {
     }
 
     /// Merges runs of like length first, so that there are few, and each entry is moved only as often as they double.
-    fn begin_run(&mut self, place: Place) {
+    fn begin_run(&mut self, place: RunEntry) {
         while let [.., earlier, later] = &mut self.runs[..]
             && earlier.len() <= 2 * later.len()
             && earlier.len() + later.len() <= RUN_ENTRIES_MAX
@@ -128,7 +128,7 @@ impl Chunks {
         &mut self.0[number as usize / CHUNK_ENTRIES][number as usize % CHUNK_ENTRIES].1
     }
 
-    fn pair(&self, place: &Place) -> (&Key, &NewValue) {
+    fn pair(&self, place: &RunEntry) -> (&Key, &NewValue) {
         let (key, changed) = self.get(place.number);
         (key, changed)
     }
@@ -137,7 +137,7 @@ impl Chunks {
         found == hash && self.get(number).0[..] == *key
     }
 
-    fn order(&self, left: &Place, right: &Place) -> std::cmp::Ordering {
+    fn order(&self, left: &RunEntry, right: &RunEntry) -> std::cmp::Ordering {
         left.head.cmp(&right.head).then_with(|| self.get(left.number).0.cmp(&self.get(right.number).0))
     }
 

@@ -26,9 +26,9 @@ const BACKOFF_FACTOR: u32 = 20;
 
 /// How long a thread usually waits for its next work; `None` for one that never polls.
 #[derive(Clone, Copy, Debug)]
-pub struct UsualGap(Option<Duration>);
+pub struct AverageGap(Option<Duration>);
 
-impl UsualGap {
+impl AverageGap {
     pub fn new(may_poll: bool) -> Self {
         Self(may_poll.then_some(2 * POLL_WINDOW))
     }
@@ -45,7 +45,7 @@ impl UsualGap {
 }
 
 /// Yields the CPU. Returns how long to back off from polling, if another thread kept the CPU for long.
-pub fn yield_processor() -> Option<Duration> {
+pub fn yield_cpu() -> Option<Duration> {
     let began = Instant::now();
     thread::yield_now();
     let yielded = began.elapsed();
@@ -54,13 +54,13 @@ pub fn yield_processor() -> Option<Duration> {
 
 /// The polling of a writer.
 pub(crate) struct Polling {
-    usual_gap: UsualGap,
+    usual_gap: AverageGap,
     rests_until: Instant,
 }
 
 impl Polling {
     pub(crate) fn new(is_on: bool) -> Self {
-        Self { usual_gap: UsualGap::new(is_on), rests_until: Instant::now() }
+        Self { usual_gap: AverageGap::new(is_on), rests_until: Instant::now() }
     }
 
     /// Waits for work with `take`, after polling for it briefly if that has paid off recently.
@@ -71,7 +71,7 @@ impl Polling {
             && began.elapsed() < POLL_WINDOW
             && is_idle()
         {
-            if let Some(rest) = yield_processor() {
+            if let Some(rest) = yield_cpu() {
                 self.rests_until = Instant::now() + rest;
             }
         }

@@ -13,7 +13,7 @@ const PAGE_HINTS: usize = 16_384;
 impl Hints {
     /// Starts to note the key of every operation that is submitted, and returns `notes` with the keys of the hints that
     /// exist. Together they cover every hint that can be read from the return of this call on. Blocks.
-    pub fn start_noting(&self, mut notes: Notes) -> Result<Notes, Failure> {
+    pub fn start_key_tracking(&self, mut notes: Notes) -> Result<Notes, Failure> {
         *self.shared.noted.lock().unwrap_or_else(PoisonError::into_inner) = Some(notes.clone());
         self.shared.queue.wait_for_submitted()?;
         let mut from = self.backlog().iter().map(|(target, _)| HintKey::first_of(*target)).min();
@@ -29,7 +29,7 @@ impl Hints {
         Ok(notes)
     }
 
-    /// The keys of the operations that were submitted since [`Hints::start_noting`].
+    /// The keys of the operations that were submitted since [`Hints::start_key_tracking`].
     pub fn stop_noting(&self) -> Notes {
         self.shared.noted.lock().unwrap_or_else(PoisonError::into_inner).take().unwrap_or_default()
     }

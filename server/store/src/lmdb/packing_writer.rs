@@ -31,7 +31,7 @@ pub(crate) struct RecordChanges {
 
 /// A block that is about to be replaced, copied out of LMDB's pages.
 #[derive(Debug, Default)]
-struct Taken {
+struct OwnedBlock {
     bytes: Vec<u8>,
     repaired: Vec<u8>,
 }
@@ -74,7 +74,7 @@ impl RecordChanges {
         }
         let (blocks, mut changes, mut added) = (tables.table(BLOCKS), &self.changes[..], 0);
         let is_replaceable = |(_, bytes): &StoredBlock<'_>| is_replaceable(tables, bytes);
-        let (mut own, mut neighbour, mut encoded) = (Taken::default(), Taken::default(), Vec::new());
+        let (mut own, mut neighbour, mut encoded) = (OwnedBlock::default(), OwnedBlock::default(), Vec::new());
         while let Some((first, _)) = changes.first() {
             let (found, count) = match blocks.get_greater_than_or_equal_to(transaction, first)? {
                 Some((last, bytes)) => (Some((last, bytes)), changes.partition_point(|(key, _)| key[..] <= *last)),
@@ -153,7 +153,7 @@ impl RecordChanges {
     }
 }
 
-impl Taken {
+impl OwnedBlock {
     /// An empty block if none was found; `None` if it is damaged as a whole.
     fn take(&mut self, found: Option<StoredBlock<'_>>) -> Option<Block<'_, '_>> {
         let Some((last, bytes)) = found else { return Some(Block::default()) };

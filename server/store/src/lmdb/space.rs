@@ -131,7 +131,7 @@ pub(crate) struct Space {
     shards: u8,
     /// Disk space is reserved for the file up to here.
     allocated_bytes: u64,
-    promise: Promise,
+    promise: SpaceGuarantee,
     backing: Backing,
     /// The most that the last group could need.
     worst_bytes: u64,
@@ -160,7 +160,7 @@ enum Backing {
 
 /// How a file system treats space that a file has taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Promise {
+enum SpaceGuarantee {
     /// Space can be reserved, and remains the file's.
     Kept,
     /// Space can't be reserved, but written pages can be overwritten in place.
@@ -172,7 +172,8 @@ enum Promise {
 impl Space {
     /// The space of the shard that has this file open.
     pub(crate) fn new(file: Arc<File>, budget_bytes: Option<u64>, shards: u8) -> Self {
-        let promise = if filesystem::is_overwritten_in_place(&file) { Promise::Kept } else { Promise::Copied };
+        let promise =
+            if filesystem::is_overwritten_in_place(&file) { SpaceGuarantee::Kept } else { SpaceGuarantee::Copied };
         Self {
             file,
             budget_bytes,
@@ -253,14 +254,14 @@ impl Space {
             || [most + step, most].into_iter().any(|end| self.allocate(end.min(limit)));
         self.backing = match self.promise {
             _ if is_ample => Backing::Reserved,
-            Promise::Kept => Backing::Pages,
-            Promise::Reused | Promise::Copied => Backing::Disk,
+            SpaceGuarantee::Kept => Backing::Pages,
+            SpaceGuarantee::Reused | SpaceGuarantee::Copied => Backing::Disk,
         };
         let is_had = is_ample
             || match self.promise {
-                Promise::Kept => self.allocate(least),
-                Promise::Reused => filesystem::available_bytes(&self.file) >= worst.saturating_sub(free),
-                Promise::Copied => filesystem::available_bytes(&self.file) >= worst,
+                SpaceGuarantee::Kept => self.allocate(least),
+                SpaceGuarantee::Reused => filesystem::available_bytes(&self.file) >= worst.saturating_sub(free),
+                SpaceGuarantee::Copied => filesystem::available_bytes(&self.file) >= worst,
             };
         if is_had { Ok(()) } else { Err(NoSpace) }
     }
@@ -301,14 +302,14 @@ impl Space {
         }
         // One step more than needed, so that the next groups need not reserve.
         let step = (usage.capacity_bytes / 64).clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
-        let is_had = self.promise == Promise::Kept
+        let is_had = self.promise == SpaceGuarantee::Kept
             && (self.is_allocated(end.min(limit))
                 || [end + step, end].into_iter().any(|end| self.allocate(end.min(limit))))
-            || self.promise != Promise::Kept && filesystem::available_bytes(&self.file) >= 2 * worst;
+            || self.promise != SpaceGuarantee::Kept && filesystem::available_bytes(&self.file) >= 2 * worst;
         self.backing = match self.promise {
-            Promise::Kept if is_had && !is_within => Backing::Reserved,
-            Promise::Kept => Backing::Pages,
-            Promise::Reused | Promise::Copied => Backing::Disk,
+            SpaceGuarantee::Kept if is_had && !is_within => Backing::Reserved,
+            SpaceGuarantee::Kept => Backing::Pages,
+            SpaceGuarantee::Reused | SpaceGuarantee::Copied => Backing::Disk,
         };
         is_had
     }
@@ -361,11 +362,11 @@ impl Space {
     }
 
     fn allocate(&mut self, end: u64) -> bool {
-        if self.promise == Promise::Kept && !self.is_allocated(end) {
+        if self.promise == SpaceGuarantee::Kept && !self.is_allocated(end) {
             self.measured.set(None);
             match filesystem::allocate(&self.file, self.allocated_bytes, end) {
                 Ok(true) => self.allocated_bytes = end,
-                Ok(false) => self.promise = Promise::Reused,
+                Ok(false) => self.promise = SpaceGuarantee::Reused,
                 Err(_) => {}
             }
         }

@@ -13,7 +13,7 @@ use store::{Completion, Progress, StoreConfig, Submission};
 
 use crate::{
     disk::{Disk, cut_power},
-    process::{Guarded, command, read_until, role, said, say},
+    process::{KillOnDrop, command, read_until, role, said, say},
     support::{Worker, config, is_stored, open, put, trees_agree, values},
 };
 
@@ -77,7 +77,7 @@ fn kill_repeatedly(test: &str, configure: fn(&Path) -> StoreConfig, kills_per_ch
     let mut submitted: BTreeMap<u64, u64> = BTreeMap::new();
     for cycle in 0..CYCLES {
         let spawned = command(test, "write", directory.path()).spawn();
-        let mut child = Guarded(spawned.unwrap());
+        let mut child = KillOnDrop(spawned.unwrap());
         let mut lines = said(&mut child.0);
         let before = total;
         assert_eq!(lines.next().as_deref(), Some("open"), "cycle {cycle}: the lock of the killed process was free");

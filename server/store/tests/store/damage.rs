@@ -16,7 +16,7 @@ use dynamo::{
 use store::{Health, OpenError, Store, StoreConfig};
 
 use crate::{
-    process::{Guarded, command, role, said, say},
+    process::{KillOnDrop, command, role, said, say},
     support::{BITS, Worker, address, config, delete, is_stored, open, put, read_of, values, view_of_prefix},
 };
 
@@ -153,7 +153,7 @@ fn damaged_pages_and_cut_files_never_give_a_wrong_byte() {
 fn judge(directory: &Path, harm: &str, tally: &mut Tally) {
     let name = "damage::damaged_pages_and_cut_files_never_give_a_wrong_byte";
     let mut command = command(name, "read", directory);
-    let mut child = Guarded(command.stderr(std::process::Stdio::inherit()).spawn().unwrap());
+    let mut child = KillOnDrop(command.stderr(std::process::Stdio::inherit()).spawn().unwrap());
     let said: BTreeMap<String, u64> = said(&mut child.0)
         .map(|line| {
             let (what, count) = line.split_once(' ').unwrap();

@@ -16,7 +16,7 @@ use store::{Health, Store};
 
 use crate::{
     disk::{Disk, cut_power},
-    process::{Guarded, command, read_until, role, said, say},
+    process::{KillOnDrop, command, read_until, role, said, say},
     support::{Worker, config, is_stored, open, put, trees_agree, values},
 };
 
@@ -40,7 +40,7 @@ fn after_a_failed_commit_nothing_is_acknowledged_and_everything_is_read() {
     let mut shell = Command::new("sh");
     shell.args(["-c", r#"trap "" XFSZ; exec "$@""#, "sh"]).arg(this.get_program()).args(this.get_args());
     shell.envs(this.get_envs().filter_map(|(key, value)| Some((key, value?))));
-    let mut child = Guarded(shell.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap());
+    let mut child = KillOnDrop(shell.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap());
     assert_eq!(said(&mut child.0).collect::<Vec<_>>(), ["done"]);
     assert!(child.0.wait().unwrap().success());
     let store = open(&config(directory.path()));
@@ -91,7 +91,7 @@ fn what_was_acknowledged_survives_a_power_cut() {
     for cut in 0..CUTS {
         let root = disk.path().join("node");
         let spawned = command("failing::what_was_acknowledged_survives_a_power_cut", "write", &root).spawn();
-        let mut child = Guarded(spawned.unwrap());
+        let mut child = KillOnDrop(spawned.unwrap());
         let mut lines = said(&mut child.0);
         assert_eq!(lines.next().as_deref(), Some("open"));
         // However slow the disk is, every cut comes after some writes.

@@ -9,7 +9,7 @@ use store::{Completion, HintSubmission, Progress};
 
 use crate::{
     hints::{A, delivered, keep, list, mint, object},
-    process::{Guarded, command, read_until, role, said, say},
+    process::{KillOnDrop, command, read_until, role, said, say},
     support::{Worker, address, config, open, view_of},
 };
 
@@ -30,7 +30,7 @@ fn hints_that_were_acknowledged_survive_kill_9() {
     let (mut promised, mut minted, mut total) = (BTreeSet::new(), BTreeSet::new(), 0);
     for cycle in 0..CYCLES {
         let name = "hint_crash::hints_that_were_acknowledged_survive_kill_9";
-        let mut child = Guarded(command(name, "keep", directory.path()).spawn().unwrap());
+        let mut child = KillOnDrop(command(name, "keep", directory.path()).spawn().unwrap());
         let mut lines = said(&mut child.0);
         assert_eq!(lines.next().as_deref(), Some("open"), "cycle {cycle}");
         let first = read_until(&mut lines, 11, "kept");

@@ -16,7 +16,7 @@ use crate::{
     damage::{copy_directory, flip_after, harm},
     disk::{Disk, fill_file},
     hints::{A, B, delivered, keep, list, object, one, read, record_of, run},
-    process::{Guarded, command, role, said, say},
+    process::{KillOnDrop, command, role, said, say},
     support::{Worker, config, open},
 };
 
@@ -82,7 +82,7 @@ fn damaged_pages_never_give_a_wrong_hint_and_what_is_lost_is_found() {
 
 fn judge(directory: &Path, harm: &str) -> &'static str {
     let test = "hint_damage::damaged_pages_never_give_a_wrong_hint_and_what_is_lost_is_found";
-    let mut child = Guarded(command(test, "read", directory).spawn().unwrap());
+    let mut child = KillOnDrop(command(test, "read", directory).spawn().unwrap());
     let said: BTreeMap<String, u64> = said(&mut child.0)
         .map(|line| line.split_once(' ').map(|(what, count)| (what.to_owned(), count.parse().unwrap())).unwrap())
         .collect();
@@ -229,7 +229,7 @@ fn after_a_failed_commit_no_hint_is_acknowledged_and_all_are_read() {
     let mut shell = Command::new("sh");
     shell.args(["-c", r#"trap "" XFSZ; exec "$@""#, "sh"]).arg(this.get_program()).args(this.get_args());
     shell.envs(this.get_envs().filter_map(|(key, value)| Some((key, value?))));
-    let mut child = Guarded(shell.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap());
+    let mut child = KillOnDrop(shell.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap());
     assert_eq!(said(&mut child.0).collect::<Vec<_>>(), ["done"]);
     assert!(child.0.wait().unwrap().success());
     let store = open(&config(directory.path()));

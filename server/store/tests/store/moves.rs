@@ -104,7 +104,7 @@ fn assert_sound(store: &Store, bits: u8, records: u64, context: &str) {
         assert_eq!(status.records, expected.count, "{context}: {status:?}");
         if !status.is_moved {
             let path = TreePath::of_partition(view.prefix, bits);
-            let sum = store.answer_tree_question(&TreeRequest { view, path, ask: TreeQuery::Sum });
+            let sum = store.handle_tree_request(&TreeRequest { view, path, ask: TreeQuery::Sum });
             assert_eq!(sum, TreeAnswer::Sum(expected), "{context}: {status:?}");
         }
         all += expected.count;

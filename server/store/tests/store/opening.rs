@@ -19,7 +19,7 @@ use store::{OpenError, Store, StoreConfig};
 use crate::{
     damage::copy_directory,
     hints::{A, keep, list, object, one},
-    process::{Guarded, command, role, said, say},
+    process::{KillOnDrop, command, role, said, say},
     support::{CLUSTER, NODE, Worker, config, is_stored, open, put, values},
 };
 
@@ -83,7 +83,7 @@ fn a_second_process_is_refused_and_kill_9_frees_the_lock() {
     }
     let directory = tempfile::tempdir().unwrap();
     let name = "opening::a_second_process_is_refused_and_kill_9_frees_the_lock";
-    let mut child = Guarded(command(name, "hold", directory.path()).spawn().unwrap());
+    let mut child = KillOnDrop(command(name, "hold", directory.path()).spawn().unwrap());
     assert_eq!(said(&mut child.0).next().as_deref(), Some("open"));
     let error = refusal(&config(directory.path()));
     assert!(matches!(error, OpenError::Locked { .. }), "{error}");
@@ -294,7 +294,7 @@ fn a_directory_of_another_user_is_refused() {
         crate::harness::skip("only root can become another user");
         return;
     };
-    let mut child = Guarded(child);
+    let mut child = KillOnDrop(child);
     assert_eq!(said(&mut child.0).collect::<Vec<_>>(), ["refused"]);
 }
 

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, fs, path::Path};
 
 use crate::{
-    process::{Guarded, command, preloadable, role, said, say},
+    process::{KillOnDrop, command, preloadable, role, said, say},
     support::{config, open},
 };
 
@@ -45,7 +45,7 @@ fn a_start_makes_durable_every_folder_on_the_way_to_the_store() {
         let log = base.join(start);
         let name = "parent_directories::a_start_makes_durable_every_folder_on_the_way_to_the_store";
         let mut child = command(name, start, &store);
-        let mut child = Guarded(child.env("LD_PRELOAD", &library).env("SYNCED", &log).spawn().unwrap());
+        let mut child = KillOnDrop(child.env("LD_PRELOAD", &library).env("SYNCED", &log).spawn().unwrap());
         assert_eq!(said(&mut child.0).collect::<Vec<_>>(), ["opened"]);
         let text = fs::read_to_string(&log).unwrap();
         let synced: BTreeSet<&Path> = text.lines().map(Path::new).collect();

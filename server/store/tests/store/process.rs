@@ -34,9 +34,9 @@ pub(crate) fn role() -> Option<(String, PathBuf)> {
 }
 
 /// A child that is killed and waited for when the test is done with it, also when it fails.
-pub(crate) struct Guarded(pub(crate) Child);
+pub(crate) struct KillOnDrop(pub(crate) Child);
 
-impl Drop for Guarded {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();

@@ -207,7 +207,7 @@ pub(crate) fn trees_agree(store: &Store, context: &str) {
             count: total.count + part.count,
             sum: total.sum.wrapping_add(part.sum),
         });
-        let ask = |ask| store.answer_tree_question(&TreeRequest { view, path, ask });
+        let ask = |ask| store.handle_tree_request(&TreeRequest { view, path, ask });
         assert_eq!(ask(TreeQuery::Sum), TreeAnswer::Sum(total), "{context}: partition {prefix}");
         assert_eq!(ask(TreeQuery::Children), TreeAnswer::Children(expected), "{context}: partition {prefix}");
     }

@@ -151,7 +151,7 @@ fn hints_are_noted_past_the_first_page() {
         let batch = (first..HINTS.min(first + 2_048)).map(keep).collect();
         assert!(hints::run(&mut worker, batch).iter().all(is_stored));
     }
-    let notes = store.hints().start_noting(Notes::new(1)).unwrap();
+    let notes = store.hints().start_key_tracking(Notes::new(1)).unwrap();
     assert!((0..HINTS).all(|number| notes.covers(0, &key(number))));
 }
 
@@ -162,11 +162,11 @@ fn a_hint_that_comes_and_goes_during_an_audit_is_noted() {
     let (mut worker, object) = (Worker::new(&store), hints::object(1, "v"));
     let covered = |notes: Notes| [0, 1, 2].map(|number| notes.covers(0, &key(number)));
     hints::one(&mut worker, hints::keep(A, "0", &object));
-    assert_eq!(covered(store.hints().start_noting(Notes::new(1)).unwrap()), [true, false, false]);
+    assert_eq!(covered(store.hints().start_key_tracking(Notes::new(1)).unwrap()), [true, false, false]);
     hints::one(&mut worker, hints::mint(A, "1", "v"));
     for (name, hint) in hints::list(store.hints(), A, 10, 1 << 20) {
         assert!(is_stored(&hints::one(&mut worker, hints::delivered(&name, &hint))));
     }
     assert_eq!(covered(store.hints().stop_noting()), [true, true, false]);
-    assert_eq!(covered(store.hints().start_noting(Notes::new(2)).unwrap()), [false; 3]);
+    assert_eq!(covered(store.hints().start_key_tracking(Notes::new(2)).unwrap()), [false; 3]);
 }

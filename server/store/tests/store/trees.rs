@@ -189,7 +189,7 @@ fn crowded_ranges_get_nodes_that_survive_a_restart() {
         }
     };
     wait(&store, before + 200 * 3_072);
-    let ask = |store: &Store, path, ask| store.answer_tree_question(&TreeRequest { view, path, ask });
+    let ask = |store: &Store, path, ask| store.handle_tree_request(&TreeRequest { view, path, ask });
     let range = TreePath { prefix: 0x37 << 56, bits: 8 };
     let children = |store: &Store| match ask(store, range, TreeQuery::Children) {
         TreeAnswer::Children(children) => children,
@@ -218,7 +218,7 @@ fn keys_are_listed_with_their_digests_up_to_a_bound() {
     fill(&mut Worker::new(&store), 0..2_000);
     let path = TreePath::of_partition(5, BITS);
     let ask =
-        |most| store.answer_tree_question(&TreeRequest { view: view_of_prefix(5), path, ask: TreeQuery::Keys(most) });
+        |most| store.handle_tree_request(&TreeRequest { view: view_of_prefix(5), path, ask: TreeQuery::Keys(most) });
     let chunk = store.snapshot().scan(5, BITS, None).unwrap();
     let all: Vec<(StoreKey, u128)> =
         chunk.records.iter().map(|(key, record)| (*key, record::verify(key, record).unwrap())).collect();
@@ -233,7 +233,7 @@ fn questions_under_another_view_or_of_another_partition_are_refused() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(&one_shard(directory.path()));
     let path = TreePath::of_partition(5, BITS);
-    let ask = |view, path| store.answer_tree_question(&TreeRequest { view, path, ask: TreeQuery::Sum });
+    let ask = |view, path| store.handle_tree_request(&TreeRequest { view, path, ask: TreeQuery::Sum });
     let mine = view_of_prefix(5);
     assert_eq!(ask(View { lo: 0, hi: 0, ..mine }, path), TreeAnswer::Stale(mine));
     let hostile = [
@@ -323,7 +323,7 @@ fn a_key_that_was_lost_is_missed_by_the_scrub() {
     assert_eq!(values(&store, &name(77)), Err(Box::new(ReplicaReply::Corrupt)), "nothing counts as absent any more");
     let question = TreeRequest { view: view_of(&lost), path: TreePath::around(&lost, BITS), ask: TreeQuery::Sum };
     assert!(
-        matches!(store.answer_tree_question(&question), TreeAnswer::Failed(_)),
+        matches!(store.handle_tree_request(&question), TreeAnswer::Failed(_)),
         "and nobody is told to delete what is missing"
     );
 }

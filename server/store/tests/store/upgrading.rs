@@ -13,7 +13,7 @@ use store::{Store, StoreConfig};
 use crate::{
     damage::copy_directory,
     disk::{Disk, fill_file},
-    process::{Guarded, command, preloadable, role, said, say},
+    process::{KillOnDrop, command, preloadable, role, said, say},
 };
 
 const ARCHIVES: [&str; 3] = ["format-2", "format-3", "format-4"];
@@ -92,7 +92,7 @@ fn a_change_of_format_that_is_killed_at_any_flush_goes_on_and_hides_nothing_from
             copy_directory(&original, copy.path());
             let mut child = command(name, "opening", copy.path());
             let mut child =
-                Guarded(child.env("LD_PRELOAD", &killer).env("KILLED_AT", flush.to_string()).spawn().unwrap());
+                KillOnDrop(child.env("LD_PRELOAD", &killer).env("KILLED_AT", flush.to_string()).spawn().unwrap());
             let has_closed = said(&mut child.0).count() > 0;
             drop(child);
             let (is_old, has_blocks) = (format(copy.path()) == format(&original), has_blocks(copy.path()));

@@ -17,7 +17,7 @@ use tokio::task::block_in_place;
 
 use super::{Settings, debian, keep, progress, wait_until_stable};
 use crate::{
-    changing::{Change, Changing, Received},
+    changing::{Change, Received, ResizableCluster},
     figures::Finding,
     load::OPERATION_TIMEOUT,
     recorder::Recorder,
@@ -64,7 +64,7 @@ pub(super) struct Concluded {
 pub fn reconfigure(settings: &Settings, records: u64) -> Finding {
     let (index, source) = debian::index(records as usize);
     settings.run(async {
-        let mut ring = Changing::start(&Options::default());
+        let mut ring = ResizableCluster::start(&Options::default());
         let loader = ring.client(3).await;
         debian::load(&loader, &index).await;
         progress("reconfigure", &format!("{} records put", index.len()));
@@ -111,9 +111,9 @@ pub fn reconfigure(settings: &Settings, records: u64) -> Finding {
     })
 }
 
-fn change_all(ring: &mut Changing) -> Vec<Done> {
+fn change_all(ring: &mut ResizableCluster) -> Vec<Done> {
     let mut changes = Vec::new();
-    let mut settle = |ring: &Changing, name: &'static str, staged: usize, started: Instant| {
+    let mut settle = |ring: &ResizableCluster, name: &'static str, staged: usize, started: Instant| {
         let mut received = Received::default();
         received.look(&ring.progress());
         let before = received.total();
@@ -164,7 +164,7 @@ pub(super) fn work(clients: &[Client], seed: u64) -> Workload {
 pub(super) fn conclude(
     name: &str,
     settings: &Settings,
-    ring: &mut Changing,
+    ring: &mut ResizableCluster,
     layout: &Layout,
     recorder: &Recorder,
 ) -> Concluded {
@@ -215,7 +215,7 @@ fn leftovers(layout: &Layout, node: usize, replica: &Replica) -> usize {
 }
 
 /// Records on the disk of a node that has left the ring and has ended.
-fn left_by(ring: &Changing, layout: &Layout, node: usize) -> usize {
+fn left_by(ring: &ResizableCluster, layout: &Layout, node: usize) -> usize {
     let name = format!("n{}", node + 1);
     let member = layout.members.iter().find(|member| member.name == name).expect("its place is not given away yet");
     assert!(member.state != MemberState::Active, "{name} has left");

@@ -16,7 +16,7 @@ use super::{
     wait_until_stable,
 };
 use crate::{
-    changing::{Change, Changing, RebalanceProgress, Received},
+    changing::{Change, RebalanceProgress, Received, ResizableCluster},
     figures::Finding,
 };
 
@@ -73,7 +73,7 @@ struct Seen {
 pub fn reconfigure_kills(settings: &Settings, rounds: u64) -> Finding {
     let (index, source) = debian::index(RECORDS);
     settings.run(async {
-        let mut ring = Changing::start(&Options::default());
+        let mut ring = ResizableCluster::start(&Options::default());
         let clients = [ring.client(ATTEMPTS).await, ring.client(ATTEMPTS).await];
         let loader = ring.client(ATTEMPTS).await;
         debian::load(&loader, &index).await;
@@ -131,7 +131,7 @@ impl Seen {
     }
 
     /// Makes a change with a kill, until it is complete.
-    async fn add_round(&mut self, ring: &mut Changing, client: &Client, number: u64, random: &mut Random) {
+    async fn add_round(&mut self, ring: &mut ResizableCluster, client: &Client, number: u64, random: &mut Random) {
         let victim = [Victim::Sender, Victim::Receiver, Victim::Acceptor][(number % 3) as usize];
         let comes = number % 2 == 1;
         let mut received = Received::default();
@@ -178,7 +178,7 @@ impl Seen {
     /// Kills a node when a part of the data has moved.
     async fn kill_while_it_moves(
         &mut self,
-        ring: &mut Changing,
+        ring: &mut ResizableCluster,
         plan: &Change,
         node: usize,
         random: &mut Random,
@@ -209,7 +209,7 @@ impl Seen {
     /// be decided.
     async fn kill_while_it_is_decided(
         &mut self,
-        ring: &mut Changing,
+        ring: &mut ResizableCluster,
         plan: &Change,
         node: usize,
         random: &mut Random,
@@ -232,7 +232,7 @@ impl Seen {
     }
 
     /// Kills a node, and starts it again a moment later.
-    async fn kill(&mut self, ring: &mut Changing, node: usize, random: &mut Random, received: &mut Received) {
+    async fn kill(&mut self, ring: &mut ResizableCluster, node: usize, random: &mut Random, received: &mut Received) {
         ring.cluster.kill(node);
         received.ended(node);
         sleep(Duration::from_millis(100 + random.below(400))).await;

@@ -18,7 +18,7 @@ use super::{
     wait_until_stable,
 };
 use crate::{
-    changing::{Changing, Ran},
+    changing::{Ran, ResizableCluster},
     figures::Finding,
 };
 
@@ -61,7 +61,7 @@ struct Contests {
 pub fn reshape(settings: &Settings, contests: u64) -> Finding {
     let (index, source) = debian::index(RECORDS.min(settings.scaled(RECORDS as u64) as usize));
     settings.run(async {
-        let mut ring = Changing::start(&Options { nodes: NODES, ..Options::default() });
+        let mut ring = ResizableCluster::start(&Options { nodes: NODES, ..Options::default() });
         let clients = [ring.client(ATTEMPTS).await, ring.client(ATTEMPTS).await];
         let loader = ring.client(ATTEMPTS).await;
         debian::load(&loader, &index).await;
@@ -111,7 +111,7 @@ pub fn reshape(settings: &Settings, contests: u64) -> Finding {
 }
 
 /// Makes one change, until the ring is stable.
-fn step(ring: &Changing, name: &str, change: &[&str]) -> String {
+fn step(ring: &ResizableCluster, name: &str, change: &[&str]) -> String {
     let started = Instant::now();
     let (answer, is_staged) = ring.ring(change);
     assert!(is_staged, "{name}: {answer}");
@@ -122,7 +122,7 @@ fn step(ring: &Changing, name: &str, change: &[&str]) -> String {
     told
 }
 
-async fn contest_all(ring: &Changing, rounds: u64, random: &mut Random) -> Contests {
+async fn contest_all(ring: &ResizableCluster, rounds: u64, random: &mut Random) -> Contests {
     let mut contests = Contests { rounds, ..Contests::default() };
     for round in 0..rounds {
         let epoch = contests.add(ring, round, random).await;
@@ -134,7 +134,7 @@ async fn contest_all(ring: &Changing, rounds: u64, random: &mut Random) -> Conte
 impl Contests {
     /// One administrator has a plan; another stages more and has a plan, too. Both commit, each through another node;
     /// whether the second one's change is unstaged meanwhile is random. Returns the decided epoch.
-    async fn add(&mut self, ring: &Changing, round: u64, random: &mut Random) -> u64 {
+    async fn add(&mut self, ring: &ResizableCluster, round: u64, random: &mut Random) -> u64 {
         let endpoints = [0, 1].map(|node| ring.cluster.address(node).to_string());
         let (weight, bucket) = (["110", "100"][(round % 2) as usize], format!("of-round-{round}"));
         ring.ring(&["stage", "reweight", "n1", weight]);
@@ -180,7 +180,7 @@ impl fmt::Display for Contests {
 }
 
 /// A node is stopped while the ring changes many times, and must catch up when it is back.
-async fn be_away(ring: &mut Changing) -> String {
+async fn be_away(ring: &mut ResizableCluster) -> String {
     let status = block_in_place(|| ring.cluster.stop(ABSENT));
     assert!(status.success(), "n{} ends cleanly: {status}", ABSENT + 1);
     let epoch = change_often(ring);
@@ -193,7 +193,7 @@ async fn be_away(ring: &mut Changing) -> String {
 
 /// A node is stopped and replaced, and comes back when no node has the layouts in between any more. It must be
 /// rejected, and do no damage.
-async fn be_replaced(ring: &mut Changing) -> String {
+async fn be_replaced(ring: &mut ResizableCluster) -> String {
     let status = block_in_place(|| ring.cluster.stop(ABSENT));
     assert!(status.success(), "n{} ends cleanly: {status}", ABSENT + 1);
     let (old, zone) = (format!("n{}", ABSENT + 1), format!("zone = \"z{ABSENT}\""));
@@ -210,7 +210,7 @@ async fn be_replaced(ring: &mut Changing) -> String {
     let epoch = change_often(ring);
     let started = Instant::now();
     block_in_place(|| ring.cluster.restart(ABSENT));
-    let has_said = |ring: &Changing| TAKEN_OUT.iter().all(|said| ring.cluster.log(ABSENT).contains(said));
+    let has_said = |ring: &ResizableCluster| TAKEN_OUT.iter().all(|said| ring.cluster.log(ABSENT).contains(said));
     while !has_said(ring) {
         assert!(
             started.elapsed() < TEST_TIMEOUT,
@@ -227,7 +227,7 @@ async fn be_replaced(ring: &mut Changing) -> String {
 }
 
 /// Changes the ring more often than layouts are kept, without moving a partition.
-fn change_often(ring: &Changing) -> u64 {
+fn change_often(ring: &ResizableCluster) -> u64 {
     let mut epoch = 0;
     for round in 0..CHANGES_MISSED {
         let level = ["one", "quorum"][(round % 2) as usize];

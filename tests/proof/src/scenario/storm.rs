@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::{Settings, progress};
-use crate::{changing::Changing, figures::Finding, load::unhurried};
+use crate::{changing::ResizableCluster, figures::Finding, load::unhurried};
 
 /// The pause of each client between two requests: a few thousand operations a second in all.
 const THINK: Duration = Duration::from_millis(400);
@@ -33,7 +33,7 @@ const KEYS: u64 = 1_000;
 
 /// Most layouts sent for each client and change: one, and some that were requested when two changes came close
 /// together.
-const TOLD_MAX: f64 = 1.1;
+const ERROR_SAMPLES_MAX: f64 = 1.1;
 
 /// The counters of the nodes, and when they were read.
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +54,7 @@ struct Seen {
 
 pub fn refresh_storm(settings: &Settings, clients: u64) -> Finding {
     settings.run(async {
-        let mut ring = Changing::start(&Options::default());
+        let mut ring = ResizableCluster::start(&Options::default());
         let watcher = ring.client(3).await;
         let all = connect(&ring, clients as usize).await;
         progress("refresh-storm", &format!("{clients} clients"));
@@ -86,7 +86,7 @@ pub fn refresh_storm(settings: &Settings, clients: u64) -> Finding {
 }
 
 /// Commits what is staged, and counts until every client has the new layout.
-async fn change(ring: &Changing, watcher: &Client, clients: &[Client], name: &str) -> (String, bool) {
+async fn change(ring: &ResizableCluster, watcher: &Client, clients: &[Client], name: &str) -> (String, bool) {
     let before = count(watcher).await;
     let epoch = ring.commit(1).epoch;
     let decided = Instant::now();
@@ -118,10 +118,10 @@ async fn change(ring: &Changing, watcher: &Client, clients: &[Client], name: &st
     progress("refresh-storm", &seen);
     // Besides those with a reason, every client asks at intervals.
     let by_itself = 1.5 * after.at.duration_since(before.at).as_secs_f64() / REFRESH_INTERVAL.as_secs_f64();
-    (seen, ignorant == 0 && told <= TOLD_MAX && asked <= told + by_itself + 0.1)
+    (seen, ignorant == 0 && told <= ERROR_SAMPLES_MAX && asked <= told + by_itself + 0.1)
 }
 
-async fn connect(ring: &Changing, count: usize) -> Vec<Client> {
+async fn connect(ring: &ResizableCluster, count: usize) -> Vec<Client> {
     let mut all = Vec::new();
     while all.len() < count {
         let more = (0..CONNECTING.min(count - all.len())).map(|_| async {

@@ -12,7 +12,7 @@ use dynamo::{
 };
 
 use super::{
-    Acknowledgement, Dots, Entitled, KeyNumber, KeyTruth, Minting, OpNumber, Oracle,
+    Acknowledgement, Dots, Entitled, KeyNumber, KeyTruth, MintedVersion, OpNumber, Oracle,
     expiries::Lifetime,
     history::Call,
     records::Expected,
@@ -391,7 +391,7 @@ impl Oracle {
         let (truth, quorum) = (&self.keys[key], self.demand(&Consistency::ATOMIC));
         let is_safe = |dots: &Dots| {
             let heirs = self.with_replacing_duplicates(key, dots);
-            let is_revised = |one: &Minting| truth.revisions.iter().any(|it| it.put == one.op);
+            let is_revised = |one: &MintedVersion| truth.revisions.iter().any(|it| it.put == one.op);
             let mut ending = truth
                 .minted
                 .iter()

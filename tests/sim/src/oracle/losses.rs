@@ -80,10 +80,10 @@ impl Losses {
     /// were removed may lack what is left there.
     pub(super) fn full_since(&self, sets: &[Configuration], lost: &BTreeSet<usize>) -> u64 {
         let newest = sets.last().map_or(0, |newest| newest.epoch);
-        let is_reduced = |one: &&Configuration| one.is_bereft(lost) && one.left(lost).next().is_some();
+        let is_reduced = |one: &&Configuration| one.has_lost_owner_majority(lost) && one.left(lost).next().is_some();
         let since = |one: &Configuration| {
             let mut epochs = self.nodes.iter().map(|(since, _)| *since);
-            epochs.find(|epoch| one.is_bereft(&self.known_at(*epoch)))
+            epochs.find(|epoch| one.has_lost_owner_majority(&self.known_at(*epoch)))
         };
         sets.iter().filter(is_reduced).filter_map(since).fold(newest, u64::max)
     }
@@ -100,7 +100,7 @@ impl Configuration {
     }
 
     /// Whether fewer than half of the owners remain. Those need not have a write that was acknowledged by a majority.
-    pub(super) fn is_bereft(&self, lost: &BTreeSet<usize>) -> bool {
+    pub(super) fn has_lost_owner_majority(&self, lost: &BTreeSet<usize>) -> bool {
         2 * self.left(lost).count() < self.owners.len()
     }
 }
@@ -115,7 +115,8 @@ impl Ownership {
     /// Whether too few owners are left of the configuration that carries a key under a view, and none of them is among
     /// these nodes.
     pub(super) fn forsakes(&self, view: ViewEpochs, lost: &BTreeSet<usize>, nodes: &BTreeSet<usize>) -> bool {
-        self.carrier(view).is_some_and(|one| one.is_bereft(lost) && !one.left(lost).any(|owner| nodes.contains(&owner)))
+        self.carrier(view)
+            .is_some_and(|one| one.has_lost_owner_majority(lost) && !one.left(lost).any(|owner| nodes.contains(&owner)))
     }
 }
 
@@ -131,9 +132,10 @@ impl Oracle {
     /// Whether operators have given up data of this key: most owners of a configuration, or the last copy of a write.
     pub fn has_given_up(&self, key: KeyNumber) -> bool {
         let (truth, lost) = (&self.keys[key], self.losses.all());
-        let is_bereft = truth.ownership.between((0, u64::MAX)).iter().any(|one| one.is_bereft(&lost));
+        let has_lost_owner_majority =
+            truth.ownership.between((0, u64::MAX)).iter().any(|one| one.has_lost_owner_majority(&lost));
         Exemption::LastCopyCorrupt.excuses(truth.is_loss_accepted)
-            || Exemption::ForcedRemoval.excuses(is_bereft || !self.is_whole(key))
+            || Exemption::ForcedRemoval.excuses(has_lost_owner_majority || !self.is_whole(key))
     }
 
     /// Why a write is forsaken or abandoned. A run with both causes counts all under the first.
@@ -148,7 +150,10 @@ impl Oracle {
         if new.is_empty() {
             return new;
         }
-        let bereft = (0..self.keys.len()).map(|key| self.forsake(key)).filter(|is_bereft| *is_bereft).count();
+        let bereft = (0..self.keys.len())
+            .map(|key| self.forsake(key))
+            .filter(|has_lost_owner_majority| *has_lost_owner_majority)
+            .count();
         self.seen.bereft += u64::from(bereft > 0);
         new
     }
@@ -158,7 +163,9 @@ impl Oracle {
     fn forsake(&mut self, key: KeyNumber) -> bool {
         let (lost, truth) = (self.losses.all(), &mut self.keys[key]);
         let view = (truth.ownership.retired, u64::MAX);
-        let Some(carrier) = truth.ownership.carrier(view).filter(|one| one.is_bereft(&lost)) else { return false };
+        let Some(carrier) = truth.ownership.carrier(view).filter(|one| one.has_lost_owner_majority(&lost)) else {
+            return false;
+        };
         truth.was_bereft = true;
         let left: Vec<usize> = carrier.left(&lost).collect();
         for known in truth.acknowledgements.iter_mut().filter(|known| !known.is_forsaken) {

@@ -19,7 +19,7 @@ use crate::{exemption::Exemption, invariant::Invariant};
 
 /// The latest time that two clocks have reached. One clock alone proves nothing, unless the ring has only one.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Witnesses {
+pub(super) struct ConfirmedTime {
     /// The highest time of each node.
     highest_ms: Vec<u64>,
     confirmed_ms: u64,
@@ -28,7 +28,7 @@ pub(super) struct Witnesses {
 impl Oracle {
     /// Notes the clocks of all nodes, and that of a node which is alone in its ring.
     pub fn clocks(&mut self, clocks_ms: impl ExactSizeIterator<Item = u64>, alone_ms: Option<u64>) {
-        let Witnesses { highest_ms, confirmed_ms } = &mut self.witnesses;
+        let ConfirmedTime { highest_ms, confirmed_ms } = &mut self.witnesses;
         highest_ms.resize(clocks_ms.len(), 0);
         highest_ms.iter_mut().zip(clocks_ms).for_each(|(highest, now)| *highest = now.max(*highest));
         let mut sorted = highest_ms.clone();

@@ -387,7 +387,8 @@ impl Oracle {
         let is_constant = sets.iter().all(|one| one.owners.len() == newest.owners.len());
         let is_ready = |owner: &usize, lost: &BTreeSet<usize>| {
             let was_always = is_constant && sets.iter().all(|one| one.owners.contains(owner));
-            (was_always && !newest.is_bereft(lost)) || ownership.rows[*owner].full >= self.losses.full_since(sets, lost)
+            (was_always && !newest.has_lost_owner_majority(lost))
+                || ownership.rows[*owner].full >= self.losses.full_since(sets, lost)
         };
         let unready = |lost: &BTreeSet<usize>| newest.left(lost).find(|owner| !is_ready(owner, lost));
         let unready: Option<Vec<usize>> = believed.iter().map(unready).collect();

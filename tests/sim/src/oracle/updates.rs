@@ -22,7 +22,7 @@ use dynamo::{
 };
 
 use super::{
-    ClientResult, Dots, Entitled, KeyNumber, Minting, OpNumber, Oracle, WriteStatus, Written,
+    ClientResult, Dots, Entitled, KeyNumber, MintedVersion, OpNumber, Oracle, WriteStatus, Written,
     expiries::Lifetime,
     states::{Applied, Attempt, Effects, History, States},
 };
@@ -235,7 +235,7 @@ impl Oracle {
         self.ops[op].dots.insert(number);
         let (truth, value, removes) = (&mut self.keys[key], content.bytes().cloned(), Dots::default());
         truth.numbers.insert(dot, number);
-        truth.minted.push(Minting { dot, op, value, removes, clock, expires, durable: 0, hinted: 0 });
+        truth.minted.push(MintedVersion { dot, op, value, removes, clock, expires, durable: 0, hinted: 0 });
         Some(number)
     }
 

@@ -14,7 +14,9 @@ use dynamo::{
     version::{Object, put::ReadContext as TokenContent},
 };
 
-use super::{Demand, Dots, Entitled, KeyNumber, Minter, Minting, OpNumber, Oracle, WriteStatus, Written, is_expire};
+use super::{
+    Demand, Dots, Entitled, KeyNumber, MintedVersion, Minter, OpNumber, Oracle, WriteStatus, Written, is_expire,
+};
 use crate::{exemption::Exemption, invariant::Invariant};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,7 +185,16 @@ impl Oracle {
             truth.history.minted_value(&write.op_id, value, self.now_us);
         }
         truth.numbers.insert(dot, number);
-        truth.minted.push(Minting { dot, op, value, removes: removes.clone(), clock, expires, durable: 0, hinted: 0 });
+        truth.minted.push(MintedVersion {
+            dot,
+            op,
+            value,
+            removes: removes.clone(),
+            clock,
+            expires,
+            durable: 0,
+            hinted: 0,
+        });
         let mut expected = before;
         expected.unite(&removes);
         expected.unite(&cleared.into_iter().chain([number]).collect());
@@ -330,7 +341,7 @@ impl Oracle {
         }
         let left = self.object(key, &minted.record).unwrap_or_default().versions;
         let is_pruned = |number: &usize| {
-            let Minting { dot, value, clock, expires, .. } = &truth.minted[*number];
+            let MintedVersion { dot, value, clock, expires, .. } = &truth.minted[*number];
             let is_hidden = match truth.rule {
                 ConflictRule::LastWriterWins => left.iter().any(|it| (it.clock, it.dot) > (*clock, *dot)),
                 ConflictRule::Siblings | ConflictRule::Strong => {

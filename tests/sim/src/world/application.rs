@@ -213,7 +213,7 @@ impl Application {
     /// Takes the engine's layout, and stops for good once the clients have begun their last operation.
     async fn follow_client(&self) {
         self.frontend.set_layout(self.world().clients[0].machine.layout());
-        let is_over = |world: RefMut<'_, World>| !world.is_stormy || world.begun >= world.plan.operations;
+        let is_over = |world: RefMut<'_, World>| !world.has_active_faults || world.begun >= world.plan.operations;
         if is_over(self.world()) {
             pending::<()>().await;
         }

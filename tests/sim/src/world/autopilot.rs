@@ -92,7 +92,7 @@ impl World {
         let mut links = Vec::new();
         for (at, &one) in running.iter().enumerate() {
             for &other in &running[at..] {
-                if one == other || self.network.is_whole(one, other) && !self.befalls(Fault::Loss) {
+                if one == other || self.network.is_whole(one, other) && !self.draw_fault(Fault::Loss) {
                     links.extend([(identity(one), identity(other)), (identity(other), identity(one))]);
                 }
             }

@@ -137,14 +137,14 @@ impl World {
             1
         };
         for _ in 0..burst {
-            if !self.is_stormy || self.begun >= self.plan.operations {
+            if !self.has_active_faults || self.begun >= self.plan.operations {
                 break;
             }
             self.begun += 1;
             let (operation, is_forged) = self.draw(client);
             self.submit_operation(client, operation, is_forged, self.plan.timeout_ms);
         }
-        if self.plan.strong.overlaps && self.is_stormy && self.begun < self.plan.operations {
+        if self.plan.strong.overlaps && self.has_active_faults && self.begun < self.plan.operations {
             // Several in quick succession, then a long pause.
             let pause_ms = if self.random.chance(900) { 10 } else { 10 * self.plan.think_ms };
             let at_us = self.now_us + self.random.around(pause_ms * 1_000);
@@ -429,7 +429,7 @@ impl World {
         let is_done = pending
             .keys()
             .all(|token| awaited.contains_key(token) || listing.as_ref().is_some_and(|it| it.reads(*token)));
-        if self.is_stormy && is_done && !self.plan.strong.overlaps {
+        if self.has_active_faults && is_done && !self.plan.strong.overlaps {
             let at_us = self.now_us + self.random.around(self.plan.think_ms * 1_000);
             self.queue.push(at_us, Event::Turn(client));
         }

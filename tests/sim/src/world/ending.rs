@@ -301,7 +301,7 @@ impl World {
     }
 
     pub(super) fn heal(&mut self) {
-        self.is_stormy = false;
+        self.has_active_faults = false;
         self.network.heal();
         // So that replicas can be compared.
         self.set_reap_after(None);
@@ -338,7 +338,7 @@ impl World {
     }
 
     /// Whether all owners of a key have the same record.
-    pub(super) fn is_key_level(&self, key: usize) -> bool {
+    pub(super) fn is_key_in_sync(&self, key: usize) -> bool {
         let owners = self.owners_left(key);
         let store_key = self.oracle.address(key).store_key;
         // By their digests: what an acceptor of a register has promised is its own.
@@ -359,7 +359,7 @@ impl World {
     }
 
     pub(super) fn is_level(&self) -> bool {
-        !self.is_reaping() && self.hints_left().is_empty() && (0..self.plan.keys).all(|key| self.is_key_level(key))
+        !self.is_reaping() && self.hints_left().is_empty() && (0..self.plan.keys).all(|key| self.is_key_in_sync(key))
     }
 
     fn judge_end(&mut self) {
@@ -368,7 +368,7 @@ impl World {
         }
         for key in 0..self.plan.keys {
             let owners = self.owners_left(key);
-            if !self.is_key_level(key) {
+            if !self.is_key_in_sync(key) {
                 let unreadable: Vec<&usize> =
                     owners.iter().filter(|&&owner| self.nodes[owner].unreadable.contains(&key)).collect();
                 let what = format!("the owners {owners:?} of key {key} differ; unreadable at {unreadable:?}");

@@ -36,7 +36,7 @@ pub(super) struct Evictions {
 }
 
 /// An operation of a reaper that is in flight.
-pub(super) struct Issued {
+pub(super) struct ReaperOperation {
     pub(super) operation: Operation,
     key: KeyNumber,
     began_us: u64,
@@ -61,7 +61,7 @@ impl World {
             let bytes_max = keys.count().max(1) as u64 * self.plan.reaping.quota_per_key;
             Cache { name: (*name).to_owned(), size, bytes_max }
         };
-        self.plan.reaping.caches.iter().filter(|_| self.is_stormy && self.plan.reaps()).map(cache).collect()
+        self.plan.reaping.caches.iter().filter(|_| self.has_active_faults && self.plan.reaps()).map(cache).collect()
     }
 
     pub(super) fn is_cached(&self, key: KeyNumber) -> bool {
@@ -76,7 +76,7 @@ impl World {
 
     /// Gives a delete its id, and announces an eviction. The other deletes are not reported to any oracle, because they
     /// must not affect any read.
-    pub(super) fn issue(&mut self, node: usize, mut operation: Operation) -> Issued {
+    pub(super) fn issue(&mut self, node: usize, mut operation: Operation) -> ReaperOperation {
         let (key, outcome, mut call) = (self.oracle.number(&operation.address.store_key), Promise::new(), None);
         let (client, now) = (self.random.draw() | 1, hlc::clock_of(self.nodes[node].wall_ms(self.now_us)));
         let is_strong = self.newest().is_strong(&String::from_utf8_lossy(&operation.address.bucket));
@@ -90,7 +90,7 @@ impl World {
             }
             self.notify(node, Notice::Evicting(key, operation.action.clone(), outcome.clone()));
         }
-        Issued { operation, key, began_us: self.now_us, call, outcome }
+        ReaperOperation { operation, key, began_us: self.now_us, call, outcome }
     }
 
     fn judge_eviction(&mut self, node: usize, key: KeyNumber, basis: &Basis, seen_clock: u64) {
@@ -120,8 +120,8 @@ impl World {
         self.oracle.broken(Invariant::I32, || format!("n{node} evicts key {key}, which {problem}"));
     }
 
-    pub(super) fn issued_ended(&mut self, node: usize, issued: Issued, reply: &Reply) {
-        let Issued { operation, key, began_us, call, outcome } = issued;
+    pub(super) fn issued_ended(&mut self, node: usize, issued: ReaperOperation, reply: &Reply) {
+        let ReaperOperation { operation, key, began_us, call, outcome } = issued;
         let (store_key, found) = (operation.address.store_key, &mut self.running(node).evictions.found);
         match (reply.outcome.clone(), strips_at(&operation.action)) {
             (Outcome::Found { siblings, context }, _) => drop(found.insert(store_key, (siblings, context))),

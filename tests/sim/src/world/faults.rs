@@ -37,7 +37,7 @@ impl World {
     }
 
     pub(super) fn strike(&mut self, fault: Fault) {
-        if !self.is_stormy {
+        if !self.has_active_faults {
             return;
         }
         self.schedule_strike(fault);
@@ -112,7 +112,7 @@ impl World {
     }
 
     pub(super) fn freeze_in_write(&mut self, node: usize) {
-        if self.befalls(Fault::FreezeInWrite) && self.pause(node) {
+        if self.draw_fault(Fault::FreezeInWrite) && self.pause(node) {
             self.count_strike(Fault::FreezeInWrite, node);
         }
     }

@@ -154,7 +154,7 @@ impl Consumer {
 impl World {
     /// Lets the consumers take a step, if one is due.
     pub(super) fn step_feeds(&mut self) {
-        let is_resting = !self.is_stormy && self.feeds.ending_us.is_none();
+        let is_resting = !self.has_active_faults && self.feeds.ending_us.is_none();
         if self.feeds.consumers.is_empty() || is_resting || self.now_us < self.feeds.due_us {
             return;
         }
@@ -162,7 +162,7 @@ impl World {
         self.queue.push(self.feeds.due_us, Event::Rest);
         let mut consumers = mem::take(&mut self.feeds.consumers);
         for consumer in &mut consumers {
-            if !self.is_stormy {
+            if !self.has_active_faults {
                 consumer.cut_until_us.clear();
                 self.step_consumer(consumer);
             } else if consumer.away_until_us <= self.now_us {

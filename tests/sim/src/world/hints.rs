@@ -23,7 +23,7 @@ use crate::{exemption::Exemption, invariant::Invariant, oracle::Minter, plan::Fa
 
 /// A transaction of hints whose commit has not returned.
 #[derive(Debug)]
-pub(super) struct Keeping {
+pub(super) struct HintCommit {
     hint_store: HintStore,
     logged: Vec<LoggedWrite>,
     outcomes: Vec<(Origin, ReplicaReply)>,
@@ -58,7 +58,7 @@ impl World {
     }
 
     pub(super) fn write_hints(&mut self, node: usize) {
-        let aborts = self.nodes[node].is_full || self.befalls(Fault::CommitFailure);
+        let aborts = self.nodes[node].is_full || self.draw_fault(Fault::CommitFailure);
         let shows = self.random.chance(850);
         let mut hint_store = self.nodes[node].hint_store.clone();
         let Some(process) = self.nodes[node].process.as_mut() else { return };
@@ -103,7 +103,7 @@ impl World {
             let results = operations.iter().zip(&outcomes);
             let logged =
                 results.filter_map(|(operation, (_, outcome))| LoggedWrite::of_hint(operation, outcome)).collect();
-            process.keeping = Some(Keeping { hint_store, logged, outcomes });
+            process.keeping = Some(HintCommit { hint_store, logged, outcomes });
             let took_us = 300 + self.random.around(1_500) + 1_000 * self.nodes[node].slow_ms;
             self.queue.push(self.now_us + took_us, Event::CommitHints { node, incarnation });
             for (call, minted) in shown {
@@ -114,7 +114,7 @@ impl World {
     }
 
     pub(super) fn commit_hints(&mut self, node: usize) {
-        let Some(Keeping { hint_store, logged, outcomes }) =
+        let Some(HintCommit { hint_store, logged, outcomes }) =
             self.nodes[node].process.as_mut().and_then(|process| process.keeping.take())
         else {
             return;
@@ -131,8 +131,8 @@ impl World {
     }
 
     /// A crash while a commit of hints was in progress: it may have reached the disk.
-    pub(super) fn crash_hints(&mut self, node: usize, keeping: Option<Keeping>) {
-        if let Some(Keeping { hint_store, .. }) = keeping.filter(|_| self.random.chance(500)) {
+    pub(super) fn crash_hints(&mut self, node: usize, keeping: Option<HintCommit>) {
+        if let Some(HintCommit { hint_store, .. }) = keeping.filter(|_| self.random.chance(500)) {
             self.commit_hint_store(node, hint_store);
         }
     }

@@ -154,7 +154,7 @@ impl World {
             owners.on_answer(owner);
             counted.push((owner, wall_ms));
         }
-        if !owners.has_quorum() || !self.is_stormy {
+        if !owners.has_quorum() || !self.has_active_faults {
             return;
         }
         let answered: BTreeSet<usize> = counted.iter().map(|(owner, _)| *owner).collect();
@@ -226,7 +226,7 @@ impl World {
             self.oracle
                 .broken(Invariant::I17, || format!("{sort_key:?} (key {key}) is missing: {merged:?} of {query:?}"));
         }
-        if let Some(last) = next.filter(|_| self.is_stormy) {
+        if let Some(last) = next.filter(|_| self.has_active_faults) {
             query.resume_after(&last);
             if self.items_in(&query) != rest {
                 self.oracle.broken(Invariant::I17, || format!("{query:?} does not continue after {last:?}"));

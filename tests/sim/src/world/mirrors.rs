@@ -18,7 +18,7 @@ pub(super) const EARLY: u64 = EXPIRES_EMPTIED + 1;
 impl World {
     /// Whether the ring is stable and the owners of every key agree.
     pub(super) fn has_converged(&self) -> bool {
-        (!self.plan.changes_ring() || self.is_stable()) && (0..self.plan.keys).all(|key| self.is_key_level(key))
+        (!self.plan.changes_ring() || self.is_stable()) && (0..self.plan.keys).all(|key| self.is_key_in_sync(key))
     }
 
     /// A ring that has lost a majority needs an operator, and consumers may wait for that too.

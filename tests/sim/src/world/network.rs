@@ -82,19 +82,19 @@ impl World {
             self.fail_forward(&message);
             return self.break_connection(from, to);
         }
-        if self.befalls(Fault::Loss) {
+        if self.draw_fault(Fault::Loss) {
             self.figures.messages_lost += 1;
             self.fail_forward(&message);
             return self.break_connection(from, to);
         }
         let is_peer = from < self.plan.nodes && to < self.plan.nodes;
-        if is_peer && self.befalls(Fault::Damage) && damage(&mut message.body, self.random.draw()) {
+        if is_peer && self.draw_fault(Fault::Damage) && damage(&mut message.body, self.random.draw()) {
             self.figures.messages_damaged += 1;
         }
         // Clients' calls and forwarded operations travel in order on one connection; only requests between peers that
         // are safe to repeat are duplicated.
         let may_double = matches!(message.body, Body::Ask { .. } | Body::Answer { .. });
-        if may_double && self.befalls(Fault::Duplicate) {
+        if may_double && self.draw_fault(Fault::Duplicate) {
             self.figures.messages_doubled += 1;
             message.doubled = true;
             let delay_us = self.delay_us(from, to);
@@ -109,7 +109,7 @@ impl World {
             }
             _ => None,
         };
-        if let Some((_, longest_us)) = stall.filter(|(fault, _)| self.befalls(*fault)) {
+        if let Some((_, longest_us)) = stall.filter(|(fault, _)| self.draw_fault(*fault)) {
             let longest_us = *self.random.pick(longest_us);
             delay_us += self.random.below(longest_us);
             self.network.stalled_until_us = self.network.stalled_until_us.max(self.now_us + delay_us);
@@ -151,9 +151,9 @@ impl World {
     }
 
     /// Whether a fault that hits some of a thousand messages hits this one.
-    pub(super) fn befalls(&mut self, fault: Fault) -> bool {
+    pub(super) fn draw_fault(&mut self, fault: Fault) -> bool {
         let rate = self.plan.faults.rate(fault);
-        self.is_stormy && rate > 0 && self.random.chance(rate)
+        self.has_active_faults && rate > 0 && self.random.chance(rate)
     }
 
     /// A request that needs a layout that its receiver lacks waits until it has arrived, and so does any request to a
@@ -196,7 +196,7 @@ impl World {
 
     pub(super) fn delay_us(&mut self, from: Party, to: Party) -> u64 {
         let usual = 150 + self.random.around(250);
-        let extra = if self.befalls(Fault::Reorder) { self.random.below(400_000) } else { 0 };
+        let extra = if self.draw_fault(Fault::Reorder) { self.random.below(400_000) } else { 0 };
         let clogged_until = self.network.clogged_until_us[from * self.network.parties + to];
         usual + extra + clogged_until.saturating_sub(self.now_us)
     }

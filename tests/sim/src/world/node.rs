@@ -32,7 +32,7 @@ use super::{
     disk::Disk,
     evicting::Evictions,
     hint_store::HintStore,
-    hints::Keeping,
+    hints::HintCommit,
     host::{Control, Tables},
     moving::Waiting,
     peers::Peer,
@@ -100,7 +100,7 @@ pub(super) struct Process {
     pub(super) hint_queue: VecDeque<(Origin, HintOperation)>,
     pub(super) hints_submitted: u64,
     pub(super) is_hint_write_due: bool,
-    pub(super) keeping: Option<Keeping>,
+    pub(super) keeping: Option<HintCommit>,
     pub(super) scheduler: MaintenanceScheduler,
     /// The scheduler's next deadline, which is too costly to compute after every event.
     pub(super) maintenance_due: Option<Tick>,

@@ -214,7 +214,7 @@ impl World {
     }
 
     fn start_rival(&mut self, intent: Intent) {
-        let Some(node) = self.administered_node().filter(|_| self.is_stormy) else { return };
+        let Some(node) = self.administered_node().filter(|_| self.has_active_faults) else { return };
         if intent == Intent::RaceBucket && !self.is_region() {
             let before = BucketProperties::default();
             let properties = BucketProperties { conflict_rule: ConflictRule::LastWriterWins, ..before.clone() };

@@ -64,7 +64,7 @@ async fn run(lent: Lent) {
             expired
         })
         .await;
-        if with_world(&lent, |world| !world.is_stormy || world.begun >= world.plan.operations) {
+        if with_world(&lent, |world| !world.has_active_faults || world.begun >= world.plan.operations) {
             return;
         }
         let (key, calls, results) = with_world(&lent, |world| {

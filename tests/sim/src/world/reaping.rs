@@ -69,7 +69,7 @@ impl World {
 
     /// An operator requests an audit from the leader that some node names.
     pub(super) fn request_audit(&mut self) {
-        let is_on = self.is_stormy && self.plan.reaps();
+        let is_on = self.has_active_faults && self.plan.reaps();
         let Some(every_ms) = self.plan.reaping.operator_every_ms.filter(|_| is_on) else { return };
         let at_us = self.now_us + self.random.around(every_ms * 1_000);
         self.queue.push(at_us, Event::RequestAudit);
@@ -207,7 +207,7 @@ impl World {
     /// The worst moment for a restart: the node forgets its notes, and the leader may not notice before the audit
     /// fence.
     pub(super) fn drained(&mut self, node: usize) {
-        let may_crash = self.is_stormy && self.plan.faults.rate(Fault::Crash) > 0;
+        let may_crash = self.has_active_faults && self.plan.faults.rate(Fault::Crash) > 0;
         if may_crash && self.random.chance(self.plan.reaping.restarts) {
             let at_us = self.now_us + self.random.around(400_000);
             self.queue.push(at_us, Event::Mend(FaultEnd::Restart(node)));

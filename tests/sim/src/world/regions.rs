@@ -53,7 +53,7 @@ struct Place {
 }
 
 /// The state of a multi-region run. No cell stays borrowed across an `await` or a call into a replicator.
-struct Globe {
+struct MultiRegionWorld {
     plan: Plan,
     regions: Regions,
     rings: Vec<RefCell<Simulation>>,
@@ -66,7 +66,7 @@ struct Globe {
     trace: RefCell<Trace>,
     figures: RefCell<Figures>,
     /// Whether faults still happen.
-    is_stormy: Cell<bool>,
+    has_active_faults: Cell<bool>,
     /// Each running command of an operator holds a clone.
     commands: Rc<()>,
 }
@@ -80,7 +80,7 @@ pub fn run(plan: &Plan, regions: &Regions, is_shown: bool) -> Run {
         (0..world.plan.nodes).for_each(|node| world.reset_time(node));
         RefCell::new(world)
     };
-    let globe = Rc::new(Globe {
+    let globe = Rc::new(MultiRegionWorld {
         plan: plan.clone(),
         regions: regions.clone(),
         rings: (0..regions.rings.len()).map(ring).collect(),
@@ -91,12 +91,12 @@ pub fn run(plan: &Plan, regions: &Regions, is_shown: bool) -> Run {
         random: RefCell::new(Random::new(plan.seed ^ 0x610b)),
         trace: RefCell::new(Trace::new(is_shown)),
         figures: RefCell::default(),
-        is_stormy: Cell::new(true),
+        has_active_faults: Cell::new(true),
         commands: Rc::default(),
     });
     let end = globe.spawn(async |globe| {
         globe.start_operators();
-        globe.spawn(Globe::watch_passes);
+        globe.spawn(MultiRegionWorld::watch_passes);
         match globe.regions.script {
             Some(Script::OldCopies) => return globe.start_from_old_copies().await,
             Some(Script::VoteAfterPromotions) => globe.vote_after_promotions().await,
@@ -122,7 +122,7 @@ pub fn run(plan: &Plan, regions: &Regions, is_shown: bool) -> Run {
     globe.finish()
 }
 
-impl Globe {
+impl MultiRegionWorld {
     /// Handles one notice, task, timer or event, in this order of priority.
     fn step(self: &Rc<Self>) {
         for (ring, world) in self.rings.iter().enumerate() {

@@ -214,7 +214,7 @@ impl World {
         let member = layout.index_of(identity(node)).and_then(|index| layout.member(index));
         let is_removed = member.is_some_and(|member| member.state == MemberState::Lost);
         let lags = self.plan.reaping.lagging == Some(node) && self.now_us % LAG_US.1 < LAG_US.0;
-        if self.is_stormy && (lags || is_removed && self.plan.reaping.hides_removals) {
+        if self.has_active_faults && (lags || is_removed && self.plan.reaping.hides_removals) {
             return;
         }
         self.learn(node, layout);

@@ -42,7 +42,7 @@ impl Simulation {
 
     /// Switches random faults off in a new cluster, and lets its nodes catch up.
     pub fn begin_script(&mut self) {
-        self.is_stormy = false;
+        self.has_active_faults = false;
         self.pass(START_MS);
     }
 
@@ -240,7 +240,7 @@ impl World {
 
     /// The number of keys of which the owners have different records.
     pub fn differences(&self) -> usize {
-        (0..self.plan.keys).filter(|key| !self.is_key_level(*key)).count()
+        (0..self.plan.keys).filter(|key| !self.is_key_in_sync(*key)).count()
     }
 
     /// What a node has stored about the departure of another.

@@ -109,7 +109,7 @@ impl World {
 
     /// The writer starts a transaction with the writes in its queue.
     pub(super) fn write(&mut self, node: usize) {
-        let fails = self.befalls(Fault::CommitFailure);
+        let fails = self.draw_fault(Fault::CommitFailure);
         let shows = self.random.chance(850);
         let Some(process) = self.nodes[node].process.as_mut() else { return };
         process.is_write_due = false;
@@ -126,7 +126,7 @@ impl World {
         };
         let is_full = self.nodes[node].is_full && !group.iter().all(|(_, operation)| frees_space(operation));
         let mints = group.iter().any(|(_, operation)| matches!(operation, WriteOperation::Mint { .. }));
-        let crashes = mints && self.befalls(Fault::CrashAfterMint);
+        let crashes = mints && self.draw_fault(Fault::CrashAfterMint);
         let applied = self.apply_group(node, group, fails || is_full, shows && !crashes);
         let (mut logged, mut entries) = (Vec::new(), Vec::new());
         for note in &applied.notes {

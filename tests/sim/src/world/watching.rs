@@ -339,7 +339,7 @@ impl World {
             self.watches.due_us = self.now_us + STEP_US;
             self.watches.fastest_ms =
                 (0..self.plan.nodes).map(|node| self.excused_time_ms(node)).fold(self.watches.fastest_ms, u64::max);
-            self.step_watchers_at(self.now_us, self.is_stormy);
+            self.step_watchers_at(self.now_us, self.has_active_faults);
         }
     }
 

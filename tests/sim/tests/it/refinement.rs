@@ -186,7 +186,7 @@ fn compare(store: &Store, disk: &Disk, context: &str) {
         for ask in [TreeQuery::Sum, TreeQuery::Children, TreeQuery::Keys(100)] {
             let question = TreeRequest { view: view(prefix), path: TreePath::of_partition(prefix, BITS), ask };
             assert_eq!(
-                store.answer_tree_question(&question),
+                store.handle_tree_request(&question),
                 disk.answer_tree(&question),
                 "{context}, partition {prefix}, {ask:?}"
             );

@@ -18,10 +18,10 @@ use serde_json::{Map, Value, json};
 use crate::{Act, Cluster, Seen};
 
 /// Why a value is invalid.
-type Slip = String;
+type NotationError = String;
 
 /// How a node handles a call: `"serve"`, `"hang"`, …, or an object with one field, `{"fail": {"code": "overloaded"}}`.
-pub fn act(value: &Value) -> Result<Act, Slip> {
+pub fn act(value: &Value) -> Result<Act, NotationError> {
     if let Some(name) = value.as_str() {
         return match name {
             "serve" => Ok(Act::Serve),
@@ -43,13 +43,13 @@ pub fn act(value: &Value) -> Result<Act, Slip> {
 }
 
 /// A layout of nodes that listen at `addresses`: members, and the owners of each partition.
-pub fn layout(value: &Value, addresses: &[String]) -> Result<Layout, Slip> {
+pub fn layout(value: &Value, addresses: &[String]) -> Result<Layout, NotationError> {
     let fields = fields(value, &["name", "cluster", "epoch", "partition_bits", "replicas", "members", "slots"])?;
     let members = list(required(fields, "members")?)?;
     if members.len() > addresses.len() {
         return Err(format!("{} members, but only {} nodes are on stage", members.len(), addresses.len()));
     }
-    let members: Result<Vec<Member>, Slip> =
+    let members: Result<Vec<Member>, NotationError> =
         (0..).zip(members).zip(addresses).map(|((at, value), address)| member(at, value, address)).collect();
     let (bits, replicas) = (small(fields, "partition_bits", 0)?, small(fields, "replicas", 3)?);
     let rows = list(required(fields, "slots")?)?;
@@ -74,7 +74,7 @@ pub fn layout(value: &Value, addresses: &[String]) -> Result<Layout, Slip> {
     })
 }
 
-fn member(at: u16, value: &Value, address: &str) -> Result<Member, Slip> {
+fn member(at: u16, value: &Value, address: &str) -> Result<Member, NotationError> {
     let fields = fields(value, &["name", "zone", "weight"])?;
     Ok(Member {
         id: NodeId(u128::from(at) + 1),
@@ -86,7 +86,7 @@ fn member(at: u16, value: &Value, address: &str) -> Result<Member, Slip> {
     })
 }
 
-fn failure(value: &Value) -> Result<Failure, Slip> {
+fn failure(value: &Value) -> Result<Failure, NotationError> {
     let known = ["code", "message", "retryable", "maybe_applied", "retry_after_ms", "need", "got"];
     let fields = fields(value, &known)?;
     let name = text(required(fields, "code")?)?;
@@ -102,7 +102,7 @@ fn failure(value: &Value) -> Result<Failure, Slip> {
     Ok(failure)
 }
 
-fn reply(value: &Value) -> Result<Reply, Slip> {
+fn reply(value: &Value) -> Result<Reply, NotationError> {
     let fields = fields(value, &["found", "absent", "stored", "receipt"])?;
     let receipt = fields.get("receipt").map_or(Ok(Receipt::default()), receipt)?;
     let outcome = match (fields.get("found"), fields.get("absent"), fields.get("stored")) {
@@ -114,13 +114,14 @@ fn reply(value: &Value) -> Result<Reply, Slip> {
     Ok(Reply { outcome, receipt })
 }
 
-fn found_outcome(value: &Value) -> Result<Outcome, Slip> {
+fn found_outcome(value: &Value) -> Result<Outcome, NotationError> {
     let fields = fields(value, &["siblings", "context"])?;
-    let siblings: Result<Vec<Sibling>, Slip> = list(required(fields, "siblings")?)?.iter().map(sibling).collect();
+    let siblings: Result<Vec<Sibling>, NotationError> =
+        list(required(fields, "siblings")?)?.iter().map(sibling).collect();
     Ok(Outcome::Found { siblings: siblings?, context: context(fields.get("context"))? })
 }
 
-fn sibling(value: &Value) -> Result<Sibling, Slip> {
+fn sibling(value: &Value) -> Result<Sibling, NotationError> {
     let fields = fields(value, &["value", "clock"])?;
     let value = Bytes::from(text(required(fields, "value")?)?);
     let hash = value_hash(&value);
@@ -128,7 +129,7 @@ fn sibling(value: &Value) -> Result<Sibling, Slip> {
     Ok(Sibling { value_bytes: value.len() as u32, hash, value, clock, expires: 0 })
 }
 
-fn stored_outcome(value: &Value) -> Result<Outcome, Slip> {
+fn stored_outcome(value: &Value) -> Result<Outcome, NotationError> {
     let fields = fields(value, &["siblings", "context", "clock"])?;
     let token = fields.get("context").filter(|context| !context.is_null());
     Ok(Outcome::Stored {
@@ -138,10 +139,10 @@ fn stored_outcome(value: &Value) -> Result<Outcome, Slip> {
     })
 }
 
-fn receipt(value: &Value) -> Result<Receipt, Slip> {
+fn receipt(value: &Value) -> Result<Receipt, NotationError> {
     let known = ["answered", "epoch", "need", "durable", "stand_ins", "repaired", "replicas"];
     let fields = fields(value, &known)?;
-    let answered: Result<Vec<NodeIndex>, Slip> = match fields.get("answered") {
+    let answered: Result<Vec<NodeIndex>, NotationError> = match fields.get("answered") {
         Some(answered) => list(answered)?.iter().map(|node| Ok(NodeIndex(number(node)? as u16))).collect(),
         None => Ok(Vec::new()),
     };
@@ -156,13 +157,13 @@ fn receipt(value: &Value) -> Result<Receipt, Slip> {
     })
 }
 
-fn context(value: Option<&Value>) -> Result<Bytes, Slip> {
+fn context(value: Option<&Value>) -> Result<Bytes, NotationError> {
     let text = value.map_or(Ok(String::new()), text)?;
     URL_SAFE_NO_PAD.decode(&text).map(Bytes::from).map_err(|_| format!("{text} is not base64url"))
 }
 
 /// The fields of an object that has no others than `known`.
-fn fields<'a>(value: &'a Value, known: &[&str]) -> Result<&'a Map<String, Value>, Slip> {
+fn fields<'a>(value: &'a Value, known: &[&str]) -> Result<&'a Map<String, Value>, NotationError> {
     let fields = value.as_object().ok_or_else(|| format!("{value} is no object"))?;
     match fields.keys().find(|name| !known.contains(&name.as_str())) {
         Some(unknown) => Err(format!("{unknown} is none of {known:?}")),
@@ -170,28 +171,28 @@ fn fields<'a>(value: &'a Value, known: &[&str]) -> Result<&'a Map<String, Value>
     }
 }
 
-fn required<'a>(fields: &'a Map<String, Value>, name: &str) -> Result<&'a Value, Slip> {
+fn required<'a>(fields: &'a Map<String, Value>, name: &str) -> Result<&'a Value, NotationError> {
     fields.get(name).ok_or_else(|| format!("{name} is missing"))
 }
 
-fn list(value: &Value) -> Result<&Vec<Value>, Slip> {
+fn list(value: &Value) -> Result<&Vec<Value>, NotationError> {
     value.as_array().ok_or_else(|| format!("{value} is no list"))
 }
 
-fn text(value: &Value) -> Result<String, Slip> {
+fn text(value: &Value) -> Result<String, NotationError> {
     value.as_str().map(str::to_owned).ok_or_else(|| format!("{value} is no text"))
 }
 
-fn truth(value: &Value) -> Result<bool, Slip> {
+fn truth(value: &Value) -> Result<bool, NotationError> {
     value.as_bool().ok_or_else(|| format!("{value} is neither true nor false"))
 }
 
-fn number(value: &Value) -> Result<u64, Slip> {
+fn number(value: &Value) -> Result<u64, NotationError> {
     let number = value.as_u64().or_else(|| value.as_str()?.parse().ok());
     number.ok_or_else(|| format!("{value} is no number"))
 }
 
-fn small(fields: &Map<String, Value>, name: &str, usual: u8) -> Result<u8, Slip> {
+fn small(fields: &Map<String, Value>, name: &str, usual: u8) -> Result<u8, NotationError> {
     let number = fields.get(name).map_or(Ok(usual.into()), number)?;
     u8::try_from(number).map_err(|_| format!("{name} is {number}, more than a byte holds"))
 }

@@ -24,10 +24,10 @@ use crate::local::system::is_portable;
 const READ_BYTES: usize = 64 << 10;
 
 /// A lookup request: who connected from the first address to the second. It gets no reply if the connection has closed.
-pub(super) type Question = (SocketAddr, SocketAddr, oneshot::Sender<LinkEnd>);
+pub(super) type OriginLookup = (SocketAddr, SocketAddr, oneshot::Sender<LinkEnd>);
 
 /// Answers questions until all senders are dropped.
-pub(super) fn start(shared: &Arc<Shared>) -> std::io::Result<mpsc::Sender<Question>> {
+pub(super) fn start(shared: &Arc<Shared>) -> std::io::Result<mpsc::Sender<OriginLookup>> {
     if is_portable() {
         // Without `lsof`, fail now instead of closing every connection.
         lsof::connections(&[Some(std::process::id())])?;
@@ -38,9 +38,9 @@ pub(super) fn start(shared: &Arc<Shared>) -> std::io::Result<mpsc::Sender<Questi
     Ok(sender)
 }
 
-fn answer(shared: &Weak<Shared>, receiver: &mpsc::Receiver<Question>) {
+fn answer(shared: &Weak<Shared>, receiver: &mpsc::Receiver<OriginLookup>) {
     while let Ok(first) = receiver.recv() {
-        let questions: Vec<Question> = std::iter::once(first).chain(receiver.try_iter()).collect();
+        let questions: Vec<OriginLookup> = std::iter::once(first).chain(receiver.try_iter()).collect();
         let Some(shared) = shared.upgrade() else { return };
         let processes = shared.processes.lock().unwrap_or_else(PoisonError::into_inner).clone();
         drop(shared);
@@ -50,7 +50,7 @@ fn answer(shared: &Weak<Shared>, receiver: &mpsc::Receiver<Question>) {
         }
         // Reading the table takes longer the more sockets the machine has, so it is only the fallback.
         let table = LazyCell::new(sockets);
-        let open = |(caller, called, answer): Question| {
+        let open = |(caller, called, answer): OriginLookup| {
             Some((socket_inode(caller, called).or_else(|| table.get(&(caller, called)).copied())?, answer))
         };
         let open: Vec<_> = questions.into_iter().filter_map(open).collect();
@@ -62,7 +62,7 @@ fn answer(shared: &Weak<Shared>, receiver: &mpsc::Receiver<Question>) {
     }
 }
 
-fn answer_with_lsof(questions: Vec<Question>, processes: &[Option<u32>]) {
+fn answer_with_lsof(questions: Vec<OriginLookup>, processes: &[Option<u32>]) {
     // Connections without an answer are closed, and their callers connect again.
     let Ok(connections) = lsof::connections(processes) else { return };
     for (caller, called, answer) in questions {

@@ -36,7 +36,7 @@ pub(super) async fn accept(
     shared: Arc<Shared>,
     node: usize,
     listener: TcpListener,
-    origins: std::sync::mpsc::Sender<origin::Question>,
+    origins: std::sync::mpsc::Sender<origin::OriginLookup>,
 ) {
     loop {
         match listener.accept().await {

@@ -141,7 +141,7 @@ impl World {
         };
         self.nodes[node].promises = Some(acceptor.encode());
         let has_voted = matches!(answer, AcceptorReply::Promised(_) | AcceptorReply::Accepted);
-        let may_crash = self.is_stormy && self.plan.faults.rate(Fault::Crash) > 0;
+        let may_crash = self.has_active_faults && self.plan.faults.rate(Fault::Crash) > 0;
         // The worst moment for a crash: after the answer was sent.
         if has_voted && may_crash && self.random.chance(ACCEPTOR_CRASHES) {
             self.queue.push(self.now_us, Event::Stop(node));

@@ -140,7 +140,7 @@ impl Replica for NodeHost {
         world.nodes[self.node].is_full || world.plan.reaping.nearly_full == Some(self.node)
     }
 
-    fn room_for_tombstones(&self, _: u64) -> u64 {
+    fn tombstone_budget(&self, _: u64) -> u64 {
         if self.is_store_crowded() { 0 } else { u64::MAX }
     }
 

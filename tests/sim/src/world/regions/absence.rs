@@ -8,14 +8,14 @@ use dynamo::{
     operation::{Action, Basis, Consistency},
 };
 
-use super::{Globe, Place};
+use super::{MultiRegionWorld, Place};
 
 /// Long enough for a few audits that wait for an unresponsive node.
 const ABSENCE_MS: u64 = 180_000;
 
 const SETTLE_MS: u64 = 5_000;
 
-impl Globe {
+impl MultiRegionWorld {
     /// Needs two regions. Only in `ring` are a partition's custodians (the nodes that may hold its data) a subset of
     /// the nodes.
     pub(super) async fn pause_gateway(&self, ring: usize) {

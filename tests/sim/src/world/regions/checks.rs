@@ -13,7 +13,7 @@ use dynamo::{
     replica::OBJECT_BYTES_MAX,
 };
 
-use super::{Globe, Place, Promise, clients::GET};
+use super::{MultiRegionWorld, Place, Promise, clients::GET};
 use crate::{
     invariant::Invariant,
     oracle::{
@@ -40,7 +40,7 @@ const LATE_COMMAND_US: u64 = 3_000_000;
 
 type Verdict = Result<(), (Invariant, String)>;
 
-impl Globe {
+impl MultiRegionWorld {
     /// By ring: the smallest majority of a key's owners under any of its layouts.
     pub(super) fn majorities(&self) -> Vec<u32> {
         let owners = |ring| self.ring(ring).decided.values().map(|layout| layout.owners(0).count() as u32).min();
@@ -74,7 +74,7 @@ impl Globe {
     /// Checks that the sync age that each node reports is a true bound for the partitions that it leads.
     pub(super) async fn watch_passes(self: Rc<Self>) {
         let ids: Vec<_> = (0..self.plan.keys).map(|key| self.regions.address(key).store_key.id()).collect();
-        while self.is_stormy.get() {
+        while self.has_active_faults.get() {
             self.sleep(PASS_CHECK_MS).await;
             let majorities = self.majorities();
             for (place, replicator) in &*self.replicators.borrow() {
@@ -97,7 +97,7 @@ impl Globe {
     /// Ends the faults. Then changes must finish, regions converge, strong keys be readable, and tombstones be reaped.
     pub(super) async fn converge(&self) {
         self.log(|| "the faults end".to_owned());
-        self.is_stormy.set(false);
+        self.has_active_faults.set(false);
         let mut quiet_us = self.links.take().late_until_us + LATE_COMMAND_US;
         for ring in 0..self.rings.len() {
             let mut world = self.ring(ring);

@@ -18,7 +18,7 @@ use dynamo::{
     region_role::RegionRole,
 };
 
-use super::{Globe, Place, Promise, failover::FailoverClient, links::unavailable};
+use super::{MultiRegionWorld, Place, Promise, failover::FailoverClient, links::unavailable};
 use crate::{
     invariant::Invariant,
     oracle::{
@@ -47,7 +47,7 @@ const STRONG_TTL_MS: u64 = 500;
 pub(super) const GET: Action = Action::Get { without_values: false };
 
 struct Client {
-    globe: Rc<Globe>,
+    globe: Rc<MultiRegionWorld>,
     id: u64,
     sequence: u64,
     /// The stamp of its last strong write.
@@ -59,7 +59,7 @@ struct Client {
     failover: Option<FailoverClient>,
 }
 
-impl Globe {
+impl MultiRegionWorld {
     pub(super) async fn run_clients(self: &Rc<Self>) {
         (0..self.plan.keys)
             .for_each(|key| *self.oracle().client_history(key) = History::new(&self.plan, self.regions.is_lww));

@@ -22,7 +22,7 @@ use quorate::{
 };
 use schema::convert::{ReplyHeader, Scan, ScanPage};
 
-use super::{Globe, Place, Promise, links::unavailable};
+use super::{MultiRegionWorld, Place, Promise, links::unavailable};
 use crate::{
     invariant::Invariant,
     oracle::{KeyNumber, sessions::SessionHistory},
@@ -31,7 +31,7 @@ use crate::{
 };
 
 pub(super) struct FailoverClient {
-    globe: Rc<Globe>,
+    globe: Rc<MultiRegionWorld>,
     frontend: Frontend,
     machine: Rc<RefCell<Machine>>,
     /// Set when the engine has had an input.
@@ -47,7 +47,7 @@ pub(super) struct FailoverClient {
 }
 
 impl FailoverClient {
-    pub(super) fn new(globe: &Rc<Globe>) -> Self {
+    pub(super) fn new(globe: &Rc<MultiRegionWorld>) -> Self {
         let (attempt_timeout, wall) =
             (Duration::from_millis(globe.plan.timeout_ms / 2), Duration::from_millis(WALL_MS));
         let settings =

@@ -10,7 +10,7 @@ use dynamo::{
     staging::Change,
 };
 
-use super::{Globe, Place};
+use super::{MultiRegionWorld, Place};
 use crate::world::{
     operators::{Intent, Outcome},
     ring::identity,
@@ -19,7 +19,7 @@ use crate::world::{
 /// Longer than it takes to verify a generation and start the next.
 const GENERATION_MS: u64 = 4_000;
 
-impl Globe {
+impl MultiRegionWorld {
     /// The acceptor stops once its replacement is committed, and the other node restarts.
     pub(super) async fn lose_replaced_acceptor(&self) {
         let (acceptor, successor) = self.link_pair().await;

@@ -32,7 +32,7 @@ use dynamo::{
 };
 use schema::convert::SetBucket;
 
-use super::{Globe, Place, Promise, hooks::Stored, links::unavailable};
+use super::{MultiRegionWorld, Place, Promise, hooks::Stored, links::unavailable};
 use crate::{
     invariant::Invariant,
     oracle::regions::ring_of,
@@ -54,7 +54,7 @@ const FETCH_TIMEOUT_MS: u64 = 1_000;
 const GOSSIP_MS_MAX: u64 = 4_000;
 
 pub(super) struct SimHost {
-    pub(super) globe: Rc<Globe>,
+    pub(super) globe: Rc<MultiRegionWorld>,
     place: Place,
     pub(super) gateways: RefCell<BTreeMap<RegionId, Place>>,
     /// When this process first knew of each region.
@@ -86,7 +86,7 @@ pub(super) async fn gossip(replicator: Rc<Replicator<SimHost>>) {
 }
 
 impl SimHost {
-    pub(super) fn new(globe: &Rc<Globe>, place: Place) -> Self {
+    pub(super) fn new(globe: &Rc<MultiRegionWorld>, place: Place) -> Self {
         let host = Self { globe: Rc::clone(globe), place, gateways: RefCell::default(), linked: RefCell::default() };
         host.note_links();
         host

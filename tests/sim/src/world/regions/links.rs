@@ -6,7 +6,7 @@ use std::{fmt::Debug, rc::Rc};
 use control::regions::{Call, Codec, Host, Origin, Phase, Query, Reply, Request, Response};
 use dynamo::operation::{ErrorCode, Failure};
 
-use super::{Globe, Place, Promise};
+use super::{MultiRegionWorld, Place, Promise};
 use crate::{invariant::Invariant, plan::Fault};
 
 /// The longest episode of a fault, and the longest delay of a single call. The latter exceeds an import's timeout.
@@ -52,7 +52,7 @@ impl Episode {
     }
 }
 
-impl Globe {
+impl MultiRegionWorld {
     pub(super) fn disturb_link(&self, fault: Fault, place: Place) {
         let other = self.below(self.rings.len() as u64) as usize;
         let episode = Episode { fault, place, other, until_us: self.now_us() + 1_000 * self.below(EPISODE_MS_MAX) };
@@ -141,7 +141,7 @@ impl Globe {
 
     /// For how long a fault holds up a call between regions. Usually the caller's connection is reset meanwhile.
     fn hold_ms(&self, fault: Fault, (from, to): (Place, Place), caller: &Promise<Option<Response>>) -> u64 {
-        if from.ring == to.ring || !self.is_stormy.get() || !self.chance(self.plan.faults.rate(fault)) {
+        if from.ring == to.ring || !self.has_active_faults.get() || !self.chance(self.plan.faults.rate(fault)) {
             return 0;
         }
         if self.chance(800) {
@@ -158,7 +158,7 @@ impl Globe {
         let mut is_lost = self.is_cut(from, to);
         let delay_us = if from.ring == to.ring {
             let mut world = self.ring(from.ring);
-            is_lost |= world.befalls(Fault::Loss);
+            is_lost |= world.draw_fault(Fault::Loss);
             world.delay_us(from.node, to.node)
         } else {
             let jitter_ms = if self.suffers(from, to, |fault| fault == Fault::SlowLink) { SLOW_MS_MAX } else { 2 };

@@ -9,13 +9,13 @@ use dynamo::{
     reap::Scope,
 };
 
-use super::{Globe, Place, hooks::Stored};
+use super::{MultiRegionWorld, Place, hooks::Stored};
 use crate::invariant::Invariant;
 
 /// Longer than an audit.
 const AUDIT_MS: u64 = 4_000;
 
-impl Globe {
+impl MultiRegionWorld {
     /// The seed chooses the region, and how often it restarts before it can reach the others.
     pub(super) async fn start_from_old_copies(self: &Rc<Self>) {
         let settle = async || self.sleep(12 * self.regions.config.tick_ms).await;

@@ -6,7 +6,7 @@ use std::{rc::Rc, sync::Arc};
 use control::regions::{Command, Phase};
 use dynamo::layout::{BucketProperties, ConflictRule, Level};
 
-use super::{Globe, Place, Promise};
+use super::{MultiRegionWorld, Place, Promise};
 use crate::{
     oracle::regions::{name_of, ring_of},
     plan::Fault,
@@ -24,14 +24,14 @@ const REPLACE_MS_MAX: u64 = 3_000;
 const BUCKET_TUNED: &str = "tuned";
 const BUCKET_UPGRADED: &str = "upgraded";
 
-impl Globe {
+impl MultiRegionWorld {
     pub(super) fn start_operators(self: &Rc<Self>) {
         self.spawn(Self::insist);
         for fault in self.plan.faults.on().filter(|fault| Fault::REGIONS.contains(fault) && fault.is_episode()) {
             self.spawn(async move |globe| {
                 loop {
                     globe.sleep(globe.below(2 * u64::from(globe.plan.faults.rate(fault)))).await;
-                    if !globe.is_stormy.get() {
+                    if !globe.has_active_faults.get() {
                         return;
                     }
                     globe.strike(fault);
@@ -62,7 +62,7 @@ impl Globe {
     }
 
     pub(super) fn has_rejoins(&self) -> bool {
-        self.is_stormy.get() && self.plan.faults.rate(Fault::Rejoin) > 0
+        self.has_active_faults.get() && self.plan.faults.rate(Fault::Rejoin) > 0
     }
 
     /// Sometimes cancels the join that a ring has just begun, and adds the ring again.
@@ -130,7 +130,9 @@ impl Globe {
         self.sleep(self.below(REPLACE_MS_MAX)).await;
         let mut world = self.ring(ring);
         let layout = Arc::clone(world.newest());
-        if let Some(member) = layout.members.iter().find(|member| member.id == identity(node) && self.is_stormy.get()) {
+        if let Some(member) =
+            layout.members.iter().find(|member| member.id == identity(node) && self.has_active_faults.get())
+        {
             let changes = world.replacement(&layout, member);
             world.operate(node, changes, Intent::Commit);
         }
@@ -139,7 +141,7 @@ impl Globe {
     async fn cancel_change(self: Rc<Self>) {
         self.sleep(self.below(20 * self.regions.latency_ms)).await;
         let (change, primary) = (self.oracle.borrow().change(), self.oracle.borrow().primary());
-        let command = match change.filter(|_| self.is_stormy.get()) {
+        let command = match change.filter(|_| self.has_active_faults.get()) {
             Some((ring, Phase::Joining)) => command(Fault::RemoveRegion, ring),
             Some((ring, Phase::Draining | Phase::Leaving)) => addition(ring),
             Some((_, Phase::Preparing | Phase::Promoting)) => command(Fault::Promote, primary),

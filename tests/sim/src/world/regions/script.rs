@@ -13,7 +13,7 @@ use dynamo::{
 };
 
 use super::{
-    Globe, Place,
+    MultiRegionWorld, Place,
     clients::{GET, put, strong_action},
 };
 use crate::{
@@ -29,7 +29,7 @@ const MID_COMMIT_US: u64 = 250;
 
 const TTL_MS: u64 = 3_000;
 
-impl Globe {
+impl MultiRegionWorld {
     /// Each region in turn accepts a write only after the other was promoted. Then the first one is read.
     /// Needs two single-node regions and a strong key.
     pub(super) async fn vote_after_promotions(self: &Rc<Self>) {
