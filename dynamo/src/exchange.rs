@@ -77,7 +77,7 @@ enum Direction {
     /// Each side receives what it lacks.
     Both,
     Take,
-    Eligibility,
+    Give,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -151,7 +151,7 @@ impl Exchange {
     /// An exchange that only sends `peer` what it lacks. No write reaches this side any more, so differences are
     /// checked at once.
     pub fn push(view: View, peer: NodeIndex) -> Self {
-        Self { direction: Direction::Eligibility, ..Self::new(view, peer, 0) }
+        Self { direction: Direction::Give, ..Self::new(view, peer, 0) }
     }
 
     /// An exchange that only fetches what is missing here.
@@ -322,7 +322,7 @@ impl Exchange {
             }
             match (stored_digest(here), stored_digest(there)) {
                 (Err(Unknown::Failed), _) | (_, Err(Unknown::Failed)) => return TaskStep::End(TaskResult::Failed),
-                (Ok(None), Ok(_)) if self.direction == Direction::Eligibility => {}
+                (Ok(None), Ok(_)) if self.direction == Direction::Give => {}
                 (Ok(_), Ok(None)) if self.direction == Direction::Take => {}
                 (Ok(here), Ok(there)) if here != there => {
                     differences.push(Difference { store_key, here, there });

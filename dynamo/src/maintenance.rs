@@ -203,7 +203,7 @@ pub enum TransferState {
     Waiting,
     Copying,
     /// The owners of the older configurations store the view with the newer one.
-    WriteFencing,
+    ViewFencing,
     /// The records of older owners are merged here.
     Merging,
     /// The copy here is complete; the move waits for other owners.
@@ -254,7 +254,7 @@ impl TransferState {
         match self {
             Self::Waiting => "waiting",
             Self::Copying => "copying",
-            Self::WriteFencing => "fencing",
+            Self::ViewFencing => "fencing",
             Self::Merging => "levelling",
             Self::Full => "full",
             Self::Retiring => "retiring",

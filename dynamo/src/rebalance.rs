@@ -58,7 +58,7 @@ pub enum MoveActivity {
     /// Copying, from this node.
     Copying(Option<NodeIndex>),
     /// Having all owners store the view with the newest configuration.
-    WriteFencing,
+    ViewFencing,
     /// Merging what this peer has.
     Merging(NodeIndex),
     /// Asking the new owners whether they are FULL.

@@ -67,7 +67,7 @@ enum Phase {
     /// The records of the other owners are being read.
     Reading,
     /// They are asked for promises.
-    WriteFencing,
+    Preparing,
     Writing,
 }
 
@@ -112,7 +112,7 @@ impl Rebuild {
             Phase::Idle if self.others.is_empty() && !self.accepts_loss => TaskStep::End(TaskResult::Failed),
             Phase::Idle if self.others.is_empty() => self.replace(None),
             Phase::Idle => self.ask_others(Phase::Reading, ReplicaAction::Read),
-            Phase::WriteFencing => {
+            Phase::Preparing => {
                 // A refusal returns the record too, and means that the owner has promised even more.
                 self.others
                     .iter_mut()
@@ -149,7 +149,7 @@ impl Rebuild {
         }
         let must_fence = are_enough && !self.is_fenced && !is_on(Bug::RebuildForgetsVote);
         if must_fence && let Some(prepare) = prepare_above(&self.store_key, &good) {
-            return self.ask_others(Phase::WriteFencing, ReplicaAction::Vote(prepare));
+            return self.ask_others(Phase::Preparing, ReplicaAction::Vote(prepare));
         }
         match merge(&self.store_key, &good) {
             Some(record) => self.replace(record),

@@ -235,7 +235,8 @@ pub struct WriteFencing {
     /// Whether a replica replies [`ReplicaReply::NeedsQuorumRead`] and mints nothing if it lacks the guard of the write's context,
     /// or must catch up before it prunes.
     pub may_catch_up: bool,
-    /// Whether the put would be minted again if it had missed a write. A key with many pins replies `Absent` instead.
+    /// Whether the put would be minted again if it had missed a write. A key with many pins replies
+    /// [`ReplicaReply::NeedsQuorumRead`] instead.
     pub may_catch_up_later: bool,
     /// Whether the replica has what a majority of the owners had, and so every acknowledged touch.
     pub is_caught_up: bool,

@@ -217,7 +217,7 @@ impl Transfer {
 
     /// Whether the other side's record is to be merged here.
     fn takes(&self, difference: &Difference) -> bool {
-        difference.there.is_some() && self.direction != Direction::Eligibility
+        difference.there.is_some() && self.direction != Direction::Give
     }
 
     /// Sends requests, or continues at once if there are none.

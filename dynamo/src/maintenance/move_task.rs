@@ -131,7 +131,7 @@ impl MoveTask {
         let peer = match self.doing() {
             MoveActivity::Copying(peer) => peer,
             MoveActivity::Merging(peer) | MoveActivity::HandingOver(peer) => Some(peer),
-            MoveActivity::WriteFencing | MoveActivity::Asking | MoveActivity::Retiring | MoveActivity::Deleting => None,
+            MoveActivity::ViewFencing | MoveActivity::Asking | MoveActivity::Retiring | MoveActivity::Deleting => None,
         };
         let (records, records_total, bytes) = match self {
             Self::FetchLayout { .. } | Self::Retire(_) => (0, 0, 0),
@@ -146,7 +146,7 @@ impl MoveTask {
         let state = match self.doing() {
             MoveActivity::Copying(_) if self.is_waiting_for_space() => TransferState::Waiting,
             MoveActivity::Copying(_) => TransferState::Copying,
-            MoveActivity::WriteFencing => TransferState::WriteFencing,
+            MoveActivity::ViewFencing => TransferState::ViewFencing,
             MoveActivity::Merging(_) => TransferState::Merging,
             MoveActivity::Asking => TransferState::Waiting,
             MoveActivity::Retiring => TransferState::Retiring,

@@ -56,7 +56,7 @@ pub struct Report {
 enum Phase {
     Idle,
     /// This node and these were asked to store the view with the newest configuration.
-    WriteFencing(Vec<NodeIndex>),
+    ViewFencing(Vec<NodeIndex>),
     /// The records of one of them are being merged.
     Syncing(Box<Exchange>),
     RaisingFloor,
@@ -86,7 +86,7 @@ impl FillStep {
 
     pub fn doing(&self) -> MoveActivity {
         match &self.phase {
-            Phase::Idle | Phase::WriteFencing(_) => MoveActivity::WriteFencing,
+            Phase::Idle | Phase::ViewFencing(_) => MoveActivity::ViewFencing,
             Phase::Syncing(exchange) => MoveActivity::Merging(exchange.peer()),
             Phase::RaisingFloor | Phase::Filling => MoveActivity::Merging(self.me),
         }
@@ -100,7 +100,7 @@ impl FillStep {
                 self.level(now)
             }
             Phase::Idle => self.raise_view_fence(),
-            Phase::WriteFencing(asked) => self.on_view_fence_answers(now, &asked, &answers),
+            Phase::ViewFencing(asked) => self.on_view_fence_answers(now, &asked, &answers),
             Phase::Syncing(exchange) => self.go_on(now, exchange, answers, size),
             Phase::RaisingFloor if answers.first().and_then(status_of).is_some() => self.fill(),
             Phase::RaisingFloor => self.fail(MoveError::Changed),
@@ -119,7 +119,7 @@ impl FillStep {
         let ask = |&to| RoundRequest::Move { to, question: MoveRequest { view, ask: MoveQuery::Adopt } };
         let mut asks = alloc::vec![write(MoveOperation::Adopt { view })];
         asks.extend(others.iter().map(ask));
-        self.phase = Phase::WriteFencing(others);
+        self.phase = Phase::ViewFencing(others);
         TaskStep::Ask(asks)
     }
 

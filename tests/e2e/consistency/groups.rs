@@ -154,14 +154,14 @@ async fn the_methods_for_keys_work(db: &Client) {
     let session = Session::new();
     let carts = db.group("carts").session(&session).level(Level::One).max_staleness(TEST_TIMEOUT);
     // These share the first 48 bits of their ids, by which a session remembers plain keys.
-    let duplicates = ["item 136", "item 317"];
-    let ids = [carts.explain(duplicates[0]).await.unwrap().id, carts.explain(duplicates[1]).await.unwrap().id];
+    let colliding = ["item 136", "item 317"];
+    let ids = [carts.explain(colliding[0]).await.unwrap().id, carts.explain(colliding[1]).await.unwrap().id];
     assert_eq!(ids[0].0[..6], ids[1].0[..6]);
     for _ in 0..3 {
-        carts.update(duplicates[0], |values| [values.concat(), b"x".to_vec()].concat()).await.unwrap();
+        carts.update(colliding[0], |values| [values.concat(), b"x".to_vec()].concat()).await.unwrap();
     }
-    assert!(!carts.exists(duplicates[1]).await.unwrap());
-    assert_eq!(carts.get(duplicates[0]).await.unwrap().unwrap().value().unwrap(), "xxx");
+    assert!(!carts.exists(colliding[1]).await.unwrap());
+    assert_eq!(carts.get(colliding[0]).await.unwrap().unwrap().value().unwrap(), "xxx");
 }
 
 async fn watches_show_sort_keys(db: &Client) {

@@ -3,7 +3,7 @@
 //! code and message, while the others keep running. A normal restart, even after `kill -9`, is never rejected.
 //!
 //! Wiped directories are tested in `failures.rs`, and the effect of lost writes on versions in
-//! `dynamo/tests/it/answers.rs`.
+//! `dynamo/tests/it/counterexamples.rs`.
 
 use std::{
     fs,

@@ -81,6 +81,10 @@ def lease(began, seconds=0.5, **fields):
     return Call("lock", "key", "lease", began=began, ended=began + seconds, found=(began,), **fields)
 
 
+def redis_lease(began):
+    return Call("lock", "key", "lease", began=began, ended=began + 0.5, client="eu redis")
+
+
 @pytest.mark.parametrize(
     ("rules", "history"),
     [
@@ -91,6 +95,8 @@ def lease(began, seconds=0.5, **fields):
         (["shared"], [lease(0), hold(2, 3)]),
         (["shared"], [lease(0), lease(7, **US)]),
         ([], [lease(0), lease(8)]),
+        (["shared"], [lease(0), redis_lease(7)]),
+        ([], [lease(0), redis_lease(8), redis_lease(16)]),
         ([], [lease(0, **DOUBT), lease(1)]),
         # The first reply arrives after its lease has expired.
         ([], [lease(0, 13), lease(11)]),

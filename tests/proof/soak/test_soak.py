@@ -231,7 +231,7 @@ def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_rest
             expected = [(native, KINDS), (proxied, HTTP_KINDS), (redis, (*REDIS_KINDS, "lock"))]
             assert succeeded == {(each.name, kind) for group, kinds in expected for each in group for kind in kinds}
             assert {call.client for call in history[start:] if call.held} == {each.name for each in native}
-            assert {call.client.split()[1] for call in history if call.standings} == {"python", "node"}
+            assert {call.client.split()[1] for call in history[start:] if call.standings} == {"python", "node"}
             # Each of the three restored nodes holds more than one of these four, and would evict.
             eu.run("bucket set cache --max-bytes 64MiB")
             final = converge(eu, us, history)
@@ -269,7 +269,7 @@ def backdating(folder):
 
 def link(eu, us, cluster_version):
     """Configures the regions as far as 0.2.0 allows. Returns the applications' token."""
-    wait_for(lambda: all(region.metric("cluster_version") == cluster_version * len(region.nodes) for region in (eu, us)))
+    wait_for(lambda: all(each.metric("cluster_version") == cluster_version * len(each.nodes) for each in (eu, us)))
     create_buckets(eu)
     eu.add(us)
     for region in (eu, us):

@@ -53,7 +53,7 @@ exemptions! {
         reason: "Only clocks can order writes that have not seen each other.",
         manual: "In an `lww` bucket, a write can lose to an earlier one that it did not replace and that has a higher clock.";
     PinsOverflowed: Inherent,
-        reason: "A record of bounded size cannot tell every old twin from a concurrent write, so it keeps the value.",
+        reason: "A bounded record cannot tell every old duplicate from a concurrent write, so it keeps the value.",
         manual: "An overwritten or deleted value can reappear as a sibling.";
     FenceNotSeen: Inherent,
         reason: "A coordinator that has heard nothing of the retry can detect a late attempt only by its clock.",
@@ -69,7 +69,7 @@ exemptions! {
         reason: "Its attempts carry no limit, so one that the key has forgotten looks like a new write.",
         manual: "A late attempt from a client older than 0.3.0 can restore an old value and replace later writes.";
     ReleasedRetriesCancel: Choice,
-        reason: "Without limits, clocks do not tell such a pair from twins that the sibling has overwritten.",
+        reason: "Without limits, clocks do not tell such a pair from duplicates that the sibling has overwritten.",
         manual: "Concurrent retried writes that replace each other can all be lost.";
     RetryAfterReaping: Inherent,
         reason: "Recognizing it would mean keeping something of every deleted key forever.",

@@ -51,7 +51,7 @@ pub(super) const ASIDE: &str = "aside";
 pub(super) const USAGES: &str = "usages";
 
 /// The metadata entry that identifies the data directory.
-const METADATA_ENTRY: &str = "hints";
+const METADATA_IDENTITY: &str = "hints";
 
 #[derive(Clone, Debug)]
 pub(super) struct HintTables {
@@ -125,7 +125,7 @@ pub(super) fn create(path: &Path, map_bytes: u64, identity: Option<&StoreIdentit
                 opener.create_database::<heed::types::Bytes, heed::types::Bytes>(transaction, Some(name))?;
             }
             if let Some(identity) = identity {
-                put_metadata(&metadata, transaction, METADATA_ENTRY, &identity.directory)?;
+                put_metadata(&metadata, transaction, METADATA_IDENTITY, &identity.directory)?;
             }
             Ok(CommitOrAbort::<_, ()>::Commit(()))
         })
@@ -176,7 +176,7 @@ fn open_tables(directory: &Directory, map_bytes: u64) -> Result<HintTables, Open
     let environment = Environment::open(path, map_bytes)?;
     let tables = tables(&environment, &file)?;
     let transaction = tables.env.read_txn().map_err(OpenError::engine(path, "begin a transaction"))?;
-    let found = metadata_entry(path, &environment.metadata, &transaction, METADATA_ENTRY)?;
+    let found = metadata_entry(path, &environment.metadata, &transaction, METADATA_IDENTITY)?;
     if found != directory.identity.directory {
         let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let (found, expected) = (hex(found), hex(&directory.identity.directory));

@@ -19,7 +19,7 @@ fn a_duplicate_returns_as_a_sibling_only_after_pins_overflow() {
         assert!(run.violation.is_none(), "seed {seed}: {:?}", run.violation);
         (run.figures.sometimes.pin_overflows > 0, run.figures.exemptions.contains_key(&Exemption::PinsOverflowed))
     };
-    let seed = (0..20).find(|seed| run(*seed, 1) == (true, true)).expect("a twin returns");
+    let seed = (0..20).find(|seed| run(*seed, 1) == (true, true)).expect("a duplicate returns");
     assert_eq!(run(seed, Memory::DEFAULT.pins_max), (false, false));
 }
 

@@ -279,7 +279,7 @@ fn a_node_without_space_for_the_last_writes_says_so_and_blames_no_other() {
     let mut world = moving(100);
     let is_copied = (0..10_000).any(|_| {
         world.pass(1);
-        world.maintenance(3).transfers().iter().any(|transfer| transfer.state == TransferState::WriteFencing)
+        world.maintenance(3).transfers().iter().any(|transfer| transfer.state == TransferState::ViewFencing)
     });
     assert!(is_copied);
     world.set_full(3, true);
@@ -313,7 +313,7 @@ fn operators_see_how_far_a_partition_is_and_that_nothing_is_left_when_it_has_mov
             seen.insert(transfer.state.name());
         }
     }
-    for state in [TransferState::Copying, TransferState::WriteFencing, TransferState::Merging, TransferState::Retiring]
+    for state in [TransferState::Copying, TransferState::ViewFencing, TransferState::Merging, TransferState::Retiring]
     {
         assert!(seen.contains(state.name()), "{seen:?}");
     }
