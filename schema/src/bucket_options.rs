@@ -52,7 +52,7 @@ pub struct OptionChange {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OptionsRequest {
-    /// The buckets that have a quota or options, and that the caller may read.
+    /// Lists the buckets that have a quota or options, and that the caller may read.
     List {
         with_sizes: bool,
     },

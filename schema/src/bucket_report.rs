@@ -4,21 +4,22 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The most partitions in one request: enough to cover an idle cluster of 256 partitions in a few calls, and few enough
-/// to show progress.
+/// Maximum number of partitions per request: enough to cover an idle cluster of 256 partitions in a few calls, and few
+/// enough to show progress.
 pub const PARTITIONS_MAX: usize = 32;
 
-/// Where a page begins.
+/// The position at which a page begins.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Cursor {
-    /// The epoch of the layout from which the caller chose the owners; 0 from clients before version 0.3.
+    /// The epoch (version) of the ring layout from which the caller chose the owners; 0 from clients before version
+    /// 0.3.
     #[serde(default)]
     pub epoch: u64,
-    /// The partition bits of the caller's layout. A node with another number refuses the request.
+    /// Log2 of the partition count in the caller's layout. A node whose layout has another count refuses the request.
     pub bits: u8,
     /// The partitions that are left: at least one, and at most [`PARTITIONS_MAX`].
     pub partitions: Vec<u32>,
-    /// The last store key that was read in the first of them.
+    /// The last store key that was read in the first of `partitions`.
     pub after: Option<[u8; 32]>,
 }
 
@@ -31,22 +32,22 @@ pub struct UsageRequest {
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct UsagePage {
-    /// By partition and bucket.
+    /// Usage by partition and bucket.
     pub buckets: Vec<((u32, String), Usage)>,
     /// Whether the caller asked for all buckets, but may not read all of them.
     pub is_restricted: bool,
-    /// `None` at the end of the last partition.
+    /// The cursor of the next page; `None` at the end of the last partition.
     pub next: Option<Cursor>,
 }
 
 /// The records of a bucket on one replica.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub struct Usage {
-    /// Records in which a read finds a value.
+    /// Number of live records, in which a read finds a value.
     pub keys: u64,
-    /// The size of those values.
+    /// Total size of the live values.
     pub value_bytes: u64,
-    /// The size of those records, with keys and metadata.
+    /// Total size of the live records, including keys and metadata.
     pub live_bytes: u64,
     /// Records whose values are all deleted or expired.
     pub dead_records: u64,

@@ -88,18 +88,19 @@ pub use tree::{
 };
 pub use upgrade::{SETTINGS_BYTES_MAX, SettingsReply, SettingsRequest, decode_finalized, encode_finalized};
 
-/// The most operations in one batch. Beyond a thousand, a larger batch adds latency without lowering the cost per
+/// Maximum number of operations per batch. Beyond a thousand, a larger batch adds latency without lowering the cost per
 /// operation.
 pub const BATCH_OPERATIONS_MAX: usize = 1024;
 
-/// Most bytes of keys, values, contexts and bucket names in one batch of several operations: it keeps frames small, so
-/// that they do not delay the frames behind them. A single operation may be as large as its own limits allow.
+/// Maximum total size of the keys, values, contexts and bucket names in a batch of several operations. It keeps frames
+/// small, so that they do not delay the frames behind them. A single operation may be as large as its own limits allow.
 pub const BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Longest context: 256 entries of 16 bytes, 128 hashes of 8 bytes and the checksum fit, with room for extensions.
+/// Maximum size of a causal context: 256 entries of 16 bytes, 128 hashes of 8 bytes and the checksum, plus space for
+/// extensions.
 pub const CONTEXT_BYTES_MAX: usize = 8 * 1024;
 
-/// Longest text that is kept of a received message, name or address.
+/// Maximum number of bytes kept of a received message, name or address.
 pub const TEXT_BYTES_MAX: usize = 1024;
 
 fn malformed(field: &'static str, problem: impl Display) -> Failure {

@@ -24,8 +24,8 @@ pub mod units;
 
 use capnp::traits::HasTypeId;
 
-/// The interface's type id and the ordinal of `Kv.execute`, for direct calls.
+/// The interface's type id and the ordinal of `Kv.execute`, for direct calls, which bypass `capnp-rpc`.
 pub const KV_EXECUTE: (u64, u16) = (kv_capnp::kv::Client::TYPE_ID, 3);
 
-/// The same for `Peer.execute`.
+/// The interface's type id and the ordinal of `Peer.execute`, for direct calls.
 pub const PEER_EXECUTE: (u64, u16) = (peer_capnp::peer::Client::TYPE_ID, 0);

@@ -3,7 +3,7 @@
 /// A unit, and its factor.
 pub type Unit = (&'static str, f64);
 
-/// As in command-line tools and Kubernetes: K, Ki and KiB are binary, KB is decimal.
+/// The size units. As in command-line tools and Kubernetes, K, Ki and KiB are binary, and KB is decimal.
 const BYTES: [Unit; 19] = [
     ("b", 1.0),
     ("byte", 1.0),
@@ -26,15 +26,15 @@ const BYTES: [Unit; 19] = [
     ("tb", 1e12),
 ];
 
-/// Smaller sizes are not rounded, because a fraction of a byte then suggests a wrong unit.
+/// Minimum size that is rounded to whole bytes. In a smaller size, a fraction of a byte suggests a wrong unit.
 const ROUNDED_BYTES_MIN: f64 = 1e3;
 
-/// Parses a size. One such as `2.3 GiB`, as commands print it, is rounded to whole bytes.
+/// Parses a size. A fractional size such as `2.3 GiB`, as commands print it, is rounded to whole bytes.
 pub fn size(text: &str) -> Option<i64> {
     parse(text, &BYTES, 1.0, ROUNDED_BYTES_MIN)
 }
 
-/// Parses a whole amount of the unit whose factor is `own`.
+/// Parses a quantity and converts it to the unit whose factor is `own`. The result must be a whole number.
 pub fn with_unit(text: &str, units: &[Unit], own: f64) -> Option<i64> {
     parse(text, units, own, f64::INFINITY)
 }

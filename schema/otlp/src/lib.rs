@@ -101,7 +101,7 @@ impl Exporter {
         self.begin_at(SystemTime::now(), name, kind, parent)
     }
 
-    /// The same for a span that started earlier.
+    /// Like `begin`, for a span that started earlier.
     pub fn begin_at(
         &self,
         began: SystemTime,

@@ -15,22 +15,22 @@ use crate::units::DURATION_MS_MAX;
 #[serde(tag = "action", rename_all = "snake_case")]
 pub enum AutopilotAction {
     Status,
-    /// Turns the autopilot on, or changes its policy. `None` keeps a value.
+    /// Turns the autopilot on, or changes its policy. A field that is `None` keeps its current value.
     Set {
         min_nodes: Option<u32>,
-        /// 0 for `off`.
+        /// How long a node may be dead before it is removed; 0 for `off`.
         remove_dead_after_ms: Option<u64>,
         join_delay_ms: Option<u64>,
     },
     Pause,
     Resume,
-    /// These nodes are to leave; with `all_except`, all others.
+    /// Asks these nodes to leave the ring or, with `all_except`, all other nodes.
     Leave {
         nodes: Vec<String>,
         #[serde(default)]
         all_except: bool,
     },
-    /// These nodes are to stay, or to join again if they have left.
+    /// Asks these nodes to stay in the ring, or to rejoin if they have left.
     Join {
         nodes: Vec<String>,
     },
@@ -58,10 +58,11 @@ pub struct AutopilotReport {
     /// The ids of the members that a request to leave applies to.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub selected: Vec<String>,
-    /// The names in a request to join that no recent layout has.
+    /// The names in a join request that appear in no recent ring layout.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unknown: Vec<String>,
-    /// The names in a request to join that need an empty directory. The request stands, since a successor may start later.
+    /// The nodes in a join request whose old data is permanently rejected, so they need an empty data directory. The
+    /// request stays in effect, because a successor may start later.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub locked_out: Vec<String>,
 }

@@ -6,42 +6,45 @@ use std::collections::BTreeMap;
 use dynamo::{ident::NodeId, operation::value_hash, settings::Settings, upgrade::Feature};
 use serde::{Deserialize, Serialize};
 
-/// The cluster setting with the latest backups, as JSON.
+/// The cluster setting that lists the latest backups, as JSON.
 pub const SETTING_HISTORY: &str = "backup.history";
 
-/// The cluster setting with the id of the backup that is being restored; empty otherwise.
+/// The cluster setting that holds the id of the backup being restored; empty if there is none.
 pub const SETTING_RESTORING: &str = "backup.restoring";
 
-/// The cluster setting with the id of the backup whose import has begun. From then on, no other can be restored.
+/// The cluster setting that holds the id of the backup whose import has begun. Once it is set, no other backup can be
+/// restored.
 pub const SETTING_IMPORTING: &str = "backup.importing";
 
-/// The cluster setting with its *lineage*: a random id that a cluster shares with those restored from it. The ring's id
-/// is not enough, because a new cluster with the same configuration has the same one.
+/// The cluster setting that holds the *lineage*: a random id that a cluster shares with the clusters restored from it.
+/// The ring's id is not enough, because a new cluster with the same configuration gets the same ring id.
 pub const SETTING_LINEAGE: &str = "backup.lineage";
 
-/// The cluster setting with the time of the restore in milliseconds, which distinguishes a cluster from its original.
+/// The cluster setting that holds the time of the restore in milliseconds, which distinguishes a restored cluster from
+/// its original.
 pub const SETTING_RESTORED: &str = "backup.restored";
 
 /// The prefix of the settings that regions exchange: one for each lineage, with its [`SETTING_RESTORED`].
 const SHARED_LINEAGE: &str = "backup.lineages.";
 
-/// The prefix of the settings that list drops of buckets, latest first. Each node has its own, so that concurrent drops
-/// do not overwrite each other.
+/// The prefix of the settings that list dropped buckets, latest first. Each node has its own list, so that concurrent
+/// drops do not overwrite each other.
 const DROPS: &str = "backup.drops.";
 
-/// The most entries in one list of drops. Every node stores all lists, at 2 KiB each.
+/// Maximum number of entries per list of dropped buckets. Every node stores all lists, at 2 KiB each.
 const DROPS_MAX: usize = 128;
 
-/// Further nodes share the existing lists, because settings are never removed and their total size is limited.
+/// Maximum number of lists of dropped buckets. Further nodes share the existing lists, because settings are never
+/// removed and their total size is limited.
 const DROP_LISTS_MAX: usize = 32;
 
-/// In place of a [`drop_hash`], stands for the drops that no longer fit in their list.
+/// A sentinel [`drop_hash`] that stands for the drops that no longer fit in their list.
 pub const FORGOTTEN_DROPS: u64 = 0;
 
 /// The cluster setting with a [`RestoreProgress`], as JSON.
 pub const SETTING_PROGRESS: &str = "backup.progress";
 
-/// The error of clients, and the warning in a node's status, during a restore.
+/// The error that clients get during a restore. It is also shown as a warning in a node's status.
 pub const RESTORING: &str = "a backup is being restored, and clients are refused until `quorate backup restore` \
                              completes; if it was interrupted, run it again";
 
@@ -65,7 +68,8 @@ pub enum BackupAction {
         retention_ms: u64,
         is_explicit: bool,
     },
-    /// Return only the next page of this node's log of all buckets. An empty cursor counts as a gap.
+    /// Return only the next page of this node's cluster-wide change log, which covers all buckets. An empty cursor is
+    /// treated as having missed changes.
     Changes {
         cursor: Vec<u64>,
     },

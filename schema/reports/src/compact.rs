@@ -16,11 +16,11 @@ pub enum CompactRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CompactReport {
-    /// Changes with every request that starts a compaction, and with a restart.
+    /// The id of the compaction. It changes with every request that starts one, and when the node restarts.
     pub id: u64,
     pub is_running: bool,
     pub copied_bytes: u64,
-    /// An estimate of what there is to copy.
+    /// The estimated number of bytes to copy.
     pub total_bytes: u64,
     pub freed_bytes: u64,
     /// Why files were not compacted, one message for each.

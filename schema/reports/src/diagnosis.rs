@@ -1,22 +1,23 @@
-//! The JSON requests and replies of the `Admin.diagnose` RPC: hot groups, slow requests, client rates and disk usage.
-//! Each reply covers one node; `server/admin` combines them.
+//! The JSON requests and replies of the `Admin.diagnose` RPC: hot groups, slow requests, client rates and disk usage. A
+//! *group* is a set of keys stored together in sorted order, like a Cassandra partition. Each reply covers one node;
+//! `server/admin` combines them.
 
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(tag = "report", rename_all = "snake_case")]
 pub enum DiagnosisRequest {
-    /// A list of [`HotGroup`], from the count that `Admin.hotKeys` has started.
+    /// Returns a list of [`HotGroup`], from the sampling that `Admin.hotKeys` started.
     HotGroups,
-    /// [`SlowRequests`].
+    /// Returns [`SlowRequests`].
     SlowRequests,
-    /// A list of [`ClientRate`].
+    /// Returns a list of [`ClientRate`].
     ClientRates,
-    /// [`NodeDisk`].
+    /// Returns [`NodeDisk`].
     DiskUse,
 }
 
-/// The operations on a group or ranking, including those on its items.
+/// Operation counts for a group or a ranking (a group ordered by score), including operations on its items.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HotGroup {
@@ -24,9 +25,9 @@ pub struct HotGroup {
     pub group: Vec<u8>,
     pub reads: u64,
     pub writes: u64,
-    /// How many of the reads listed it by key.
+    /// Number of reads that listed the group in key order.
     pub lists: u64,
-    /// How many of the reads listed it by score.
+    /// Number of reads that listed the group in score order.
     pub rankings: u64,
 }
 
@@ -50,7 +51,7 @@ pub struct ClientRate {
 pub struct SlowRequests {
     /// The node's `log.slow_ms`; 0 if it records nothing.
     pub threshold_ms: u32,
-    /// The number since the node started, of which `requests` are the latest.
+    /// Number of slow requests since the node started; `requests` holds the latest.
     pub total: u64,
     /// Newest first.
     pub requests: Vec<SlowRequest>,
@@ -63,7 +64,7 @@ pub struct SlowRequest {
     /// When it ended, in milliseconds since 1970.
     pub at_ms: u64,
     pub took_ms: u64,
-    /// As in the metrics.
+    /// The operation's name, as labeled in the metrics.
     pub operation: String,
     pub outcome: String,
     /// `*` for all buckets.

@@ -16,16 +16,16 @@ use serde::{Deserialize, Serialize};
 /// How far back a report can reach: long enough to see how an incident began.
 pub const WINDOW_MAX: Duration = Duration::from_secs(3_600);
 
-/// Intervals in a report: enough for a chart, in about 10 kB of JSON.
+/// Number of intervals per report: enough for a chart, in about 10 kB of JSON.
 pub const STEPS: u64 = 60;
 
-/// Shorter than the intervals of the console's most detailed chart.
+/// The time between samples. It is shorter than the intervals of the console's most detailed chart.
 pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The longest window may end up to one interval ago.
+/// How long samples are kept: the longest window plus one interval, because a window may end up to one interval ago.
 const RETAINED_MS: u64 = WINDOW_MAX.as_millis() as u64 / STEPS * (STEPS + 1);
 
-/// About 700 kB.
+/// Maximum number of samples kept (about 700 kB).
 const SAMPLES_MAX: usize = (RETAINED_MS / SAMPLE_INTERVAL.as_millis() as u64) as usize + 1;
 
 /// The upper bound of the first latency bucket, as in the metrics.
@@ -41,7 +41,7 @@ pub struct LoadRequest {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NodeLoad {
-    /// There is no data from before the node started.
+    /// The node's uptime. There are no samples from before it started.
     pub uptime_ms: u64,
     /// Oldest first.
     pub steps: Vec<LoadCounts>,
@@ -54,10 +54,10 @@ pub struct LoadCounts {
     pub gets: u64,
     pub puts: u64,
     pub deletes: u64,
-    /// Pages of groups, rankings and scans.
+    /// Number of pages read by listings and scans.
     pub lists: u64,
     pub failed: u64,
-    /// Rejected without being executed.
+    /// Number of operations rejected without being executed.
     pub refused: u64,
     pub reads: Latencies,
     pub writes: Latencies,

@@ -1,10 +1,10 @@
 //! Helpers for node names: formats lists of them for messages, and recognizes the suffixed name (such as `n1.2`) that a
 //! node takes when it rejoins without its data.
 
-/// Longer lists are truncated.
+/// Maximum number of names in a formatted list; longer lists are truncated.
 const NAMED_MAX: usize = 5;
 
-/// "n1", "n1 and n2", "n1, n2, n3, n4, n5 and 7 others".
+/// Formats names as a list: "n1", "n1 and n2", "n1, n2, n3, n4, n5 and 7 others".
 pub fn list(names: &[String]) -> String {
     match names {
         [] => "no node".to_owned(),

@@ -13,7 +13,8 @@ const FIELDS: [(&str, &str); 3] = [
     ("records_left", "estimated records left"),
 ];
 
-/// A node that reports it also has the setting `repair.max_rate`.
+/// The name of the counter that is 1 while repair or rebalancing waits for a rate limit. A node that reports this
+/// counter also supports the setting `repair.max_rate`.
 pub const COUNTER_THROTTLED: &str = "repair_throttled";
 
 pub fn counters(progress: RepairProgress) -> Vec<Counter> {
@@ -28,7 +29,7 @@ pub fn counters(progress: RepairProgress) -> Vec<Counter> {
     counters
 }
 
-/// All zero for releases up to 0.3.0, which do not report it.
+/// Decodes the status counters. All values are zero for releases up to 0.3.0, which do not report progress.
 pub fn from_counters(counters: &[Counter]) -> RepairProgress {
     let value = |name: &str| counters.iter().find(|counter| counter.name == name).map_or(0, |counter| counter.value);
     let [sync, hints, moves] = KINDS.map(|(prefix, _)| {

@@ -11,14 +11,14 @@ pub enum ReapRequest {
     Status,
     /// Starts an audit without a grace period, at the node that leads audits. Answered by [`ReapRun`] at once.
     Run {
-        /// Without a bucket, all keys.
+        /// The bucket to reap; `None` for all buckets.
         bucket: Option<String>,
         /// One key of the bucket.
         key: Option<Vec<u8>>,
         /// Count the dead records, and remove nothing.
         dry_run: bool,
     },
-    /// Answered by the [`ReapRun`] with this id, which fails after a restart of the node.
+    /// Returns the [`ReapRun`] with this id. Fails if the node has restarted since.
     Poll { id: u64 },
 }
 
@@ -50,7 +50,7 @@ pub struct AbsentNode {
     pub name: String,
     pub is_replaced: bool,
     pub blocked_partitions: u32,
-    /// Of the whole ring.
+    /// Total number of partitions in the ring.
     pub partitions: u32,
 }
 
@@ -64,9 +64,9 @@ pub struct ReapTotals {
     pub audit_bytes: u64,
     /// Keys that all owners removed at this node's request. Each key counts on one node, its first owner.
     pub removed: u64,
-    /// The size of one copy of each.
+    /// Total size of the removed records, counting one replica of each.
     pub removed_bytes: u64,
-    /// Its own records whose expired values it has stripped.
+    /// Number of local records whose expired values the node has stripped.
     pub stripped: u64,
     pub stripped_bytes: u64,
     /// Writes of peers that it refused because they were delayed past an audit, or came from a removed node.

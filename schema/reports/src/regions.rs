@@ -12,7 +12,7 @@ pub enum RegionAction {
     Add {
         name: String,
         endpoints: Vec<String>,
-        /// The name and endpoints of the cluster that gets the request, if it is not a region yet.
+        /// The region name and endpoints to give the cluster that receives the request, if it is not a region yet.
         this_region: Option<String>,
         this_endpoints: Vec<String>,
     },
@@ -36,7 +36,7 @@ pub struct RegionsReport {
     /// The region of the node that answers; `None` if its cluster has no regions, or its region was removed.
     pub this_region: Option<String>,
     pub primary: Option<String>,
-    /// Rises whenever the regions or their roles change; 0 without regions.
+    /// A version number that increases whenever the regions or their roles change; 0 without regions.
     pub term: u64,
     pub change: Option<RegionChange>,
     pub regions: Vec<RegionStatus>,
@@ -60,13 +60,13 @@ pub struct RegionStatus {
     /// `active`, or the phase of its change.
     pub state: String,
     pub endpoints: Vec<String>,
-    /// Why it sent no report. The fields below are empty then.
+    /// Why the region sent no report. The fields below are then empty.
     pub error: Option<String>,
     pub nodes_up: u32,
     pub nodes_down: Vec<String>,
-    /// Replaced nodes that do not respond, and are not locked out yet.
+    /// Replaced nodes that do not respond, and whose data is not yet permanently rejected (*locked out*).
     pub nodes_replaced: Vec<String>,
-    /// Counting every replica and tombstone.
+    /// Number of records, counting every replica and tombstone.
     pub records: u64,
     pub links: Vec<RegionLink>,
 }

@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::units::{DURATION_MS_MAX, bytes, duration};
 
-/// Repair must finish, and a lower rate is most likely a missing unit.
+/// Minimum value of `repair.max_rate`, in bytes per second. Repair must be able to finish, and a lower rate most likely
+/// means that the unit was left out.
 const MAX_RATE_MIN: u64 = 1_000_000;
 
 const DEFINITIONS: &[Definition] = &[

@@ -1,6 +1,6 @@
 //! Human-readable sizes and durations.
 
-/// A year, as for every duration that the command accepts.
+/// Maximum duration: one year, the limit for every duration that the command line accepts.
 pub const DURATION_MS_MAX: u64 = 365 * 86_400_000;
 
 /// Formats a size with a binary unit: 512 B, 3.4 MiB.

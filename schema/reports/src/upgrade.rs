@@ -6,34 +6,34 @@ use dynamo::upgrade::{ClusterVersion, NodeVersions, Obstacle, obstacle};
 
 use crate::names::{list, subject};
 
-/// The counters in the status of a node that carry its [`NodeVersions`].
+/// The names of the status counters that carry a node's [`NodeVersions`].
 pub use schema::convert::COUNTER_CLUSTER;
 pub const COUNTER_PREPARED: &str = "cluster_version_prepared";
 pub const COUNTER_SUPPORTED: &str = "cluster_version_supported";
 
-/// For the operator who creates a cluster's first strong bucket.
+/// The warning shown to an operator who creates a cluster's first strong (linearizable) bucket.
 pub const STRONG_BUCKET_WARNING: &str = "clients of the first release (0.1.0, commit 42c0db0) can't connect to a cluster with a strong \
                                          bucket, whatever buckets they use; later clients can";
 
-/// What a node runs.
+/// The software release that a node runs, and its cluster versions (feature levels).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Program {
-    /// As [`crate::release::version`] gives it on that node.
+    /// The node's [`crate::release::version`] string.
     pub release: String,
     pub versions: NodeVersions,
 }
 
-/// The members of a ring by name, each with its program unless that is unknown.
+/// The members of a ring by name, each with its software if that is known.
 #[derive(Clone, Debug)]
 pub struct UpgradeState(pub Vec<(String, Option<Program>)>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// The members run one release, and the cluster has its version.
+    /// All members run the same release, and the cluster version matches that release.
     Complete,
     /// The members run different releases.
     Mixed,
-    /// The members run one release, and can still roll back.
+    /// All members run the same release, but can still roll back.
     Pending,
     /// Some members are prepared for a version that the cluster does not have yet.
     Finalizing,

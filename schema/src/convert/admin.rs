@@ -40,25 +40,25 @@ pub use plan::{LoadRange, PlanNode, PlanReport, StagedPlan};
 pub use reaping::{REAP_KEYS_MAX, ReapCheck, ReapManyRequest, decode_reapable, encode_reapable};
 pub use transfers::{TRANSFERS_MAX, Transfer, Transfers, decode_drained, encode_drained};
 
-/// The most repair tasks accepted in a reply. A node has four kinds of repair.
+/// Maximum number of repair tasks accepted in a reply. A node has four kinds of repair.
 const TASKS_MAX: usize = 64;
 
-/// The most hint backlogs accepted in a reply: one for each other node.
+/// Maximum number of hint backlogs accepted in a reply: one for each other node.
 const BACKLOGS_MAX: usize = 65_536;
 
-/// The most hints accepted for one key: one for each owner, in the current layout and in earlier ones.
+/// Maximum number of hints accepted for one key: one for each owner, in the current ring layout and in earlier ones.
 const HINTS_MAX: u32 = 64;
 
-/// The most record bytes in one reply to `inspect`. This fits into a client frame, which is twice the largest batch.
+/// Maximum record bytes per reply to `inspect`. This fits into a client frame, which is twice the largest batch.
 pub const INSPECT_BYTES_MAX: usize = 2 * super::BATCH_BYTES_MAX;
 
 /// The state of a node's repairs.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RepairStatus {
     pub tasks: Vec<RepairTask>,
-    /// The hints that it keeps for other nodes.
+    /// The hints that the node stores for other nodes.
     pub hints: Vec<HintBacklog>,
-    /// Known records that can't be verified and have not been rebuilt.
+    /// Number of records that are known to fail verification and have not been rebuilt.
     pub unreadable: u64,
     /// The fraction of its full speed at which background work runs, at most 1.
     pub throttle: f32,

@@ -40,7 +40,7 @@ impl BatchBuffer {
         Ok(Span { start: start as u32, end: end as u32 })
     }
 
-    /// The size that the buffer would have with the byte string that did not fit.
+    /// Returns the size that the buffer would have reached, if a byte string was rejected as too large.
     pub(super) fn refused(&self) -> Option<usize> {
         self.refused
     }

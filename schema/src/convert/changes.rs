@@ -20,52 +20,54 @@ use crate::kv_capnp as wire;
 
 pub use dynamo::watch::StoredChange;
 
-/// The longest that a node waits for a change before it replies.
+/// Maximum time that a node waits for a change before it replies.
 pub const CHANGES_WAIT_MS_MAX: u32 = 30_000;
 
-/// Most bytes of values and keys in one reply, unless the first change alone has more.
+/// Maximum bytes of keys and values per reply, unless the first change alone is larger.
 pub const CHANGES_BYTES_MAX: usize = 1 << 20;
 
-/// Most changes that are read from one reply.
+/// Maximum number of changes decoded from one reply.
 const CHANGES_MAX: usize = 65_536;
 
 /// A request for the writes that a node has stored recently.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangesRequest {
-    /// A stored name, or `None` for all buckets.
+    /// The bucket's name as it is stored, or `None` for all buckets.
     pub bucket: Option<String>,
-    /// Only keys that begin with it.
+    /// Restricts the reply to keys with this prefix.
     pub prefix: Bytes,
-    /// The id of the log that `after` belongs to; 0 in the first request.
+    /// The id of the node's log of recent writes, in which `after` is a position; 0 in the first request.
     pub log: u64,
     pub after: u64,
     /// In the first request, the time to start from; 0 for now.
     pub since_ms: u64,
     pub wait_ms: u32,
-    /// Whether a watch of all buckets understands the items of groups.
+    /// Whether a watch of all buckets can handle the items of groups (keys stored together in sorted order, like a
+    /// Cassandra partition).
     pub with_groups: bool,
     pub segment: Segment,
 }
 
-/// What a node has stored since a position of its log: a [`Page`] with the rest of the reply.
+/// The writes that a node has stored since a position in its log: a [`Page`] plus the other fields of the reply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangesPage {
     pub header: ReplyHeader,
     pub log: u64,
-    /// After this position the page begins.
+    /// The page begins after this log position.
     pub from: u64,
     /// Where the next page begins.
     pub next: u64,
     /// The position of the newest write of any key.
     pub last: u64,
-    /// From this time on the log is complete.
+    /// The time since which the log is complete.
     pub since_ms: u64,
     /// The node's clock.
     pub now_ms: u64,
     pub writes_begun: u64,
     pub writes_ended: u64,
     pub has_view_fence: bool,
-    /// An epoch in which the node's partitions of the segment have finished moving, or 0.
+    /// A layout epoch in which the node's partitions in the requested hash range (`segment`) have finished moving, or
+    /// 0.
     pub rebalanced_epoch: u64,
     pub departed: Vec<NodeIndex>,
     pub has_primary_moved: bool,

@@ -9,7 +9,8 @@ use dynamo::{
 use super::{lenient_text, list_length, malformed};
 use crate::common_capnp as wire;
 
-/// The most nodes kept from a list of owners or responders: seven old and seven new owners, and their fallbacks.
+/// Maximum number of nodes kept from a list of owners or responders: seven old and seven new owners, and their
+/// fallbacks.
 const NODES_LISTED_MAX: usize = 32;
 
 pub fn encode_failure(mut error: wire::error::Builder<'_>, failure: &Failure) {

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::kv_capnp as wire;
 
-/// An entry names its shard in one byte.
+/// Maximum number of store shards, because a feed entry identifies its shard in one byte.
 const SHARDS_MAX: usize = 256;
 const PARTITIONS_MAX: usize = 1 << PARTITION_BITS_MAX;
 

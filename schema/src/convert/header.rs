@@ -6,7 +6,7 @@ use dynamo::{layout::NodeIndex, operation::Failure};
 use super::malformed;
 use crate::common_capnp as wire;
 
-/// The longest trace context that is propagated; a W3C one has 55 bytes. A longer one is dropped, but the request is
+/// Maximum size of a propagated trace context; a W3C one has 55 bytes. A longer one is dropped, but the request is
 /// still served.
 const TRACEPARENT_BYTES_MAX: usize = 256;
 
@@ -34,11 +34,11 @@ pub struct ReplyHeader {
     pub server_micros: u32,
     /// Milliseconds that a write waits for the node's disk.
     pub disk_ms: u32,
-    /// Milliseconds for which the node held back the connection's latest writes, for the sake of other clients.
+    /// Milliseconds for which the node throttled the connection's latest writes in favor of other clients.
     pub paced_ms: u32,
     /// The round-trip time to the node's farthest peer in milliseconds; 0 if all peers are close.
     pub distance_ms: u32,
-    /// The term of the node's list of regions; 0 without one.
+    /// The version number of the node's list of regions; 0 if it has no such list.
     pub region_term: u64,
     /// Whether the node's region refuses clients.
     pub is_region_closed: bool,

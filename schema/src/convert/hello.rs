@@ -14,7 +14,7 @@ use crate::node_capnp as wire;
 /// The maximum size of credentials, which are only a token or a proof of the cluster secret.
 const CREDENTIALS_BYTES_MAX: usize = 4096;
 
-/// The most store positions that a node reports: one for each of its at most 16 shards.
+/// Maximum number of store positions (write counts) that a node reports: one for each of its at most 16 shards.
 const POSITIONS_MAX: u32 = 16;
 
 /// What kind of client the caller is.
@@ -71,15 +71,15 @@ pub struct PeerIntroduction {
 /// The limits of a node. A request beyond them gets the error `tooLarge`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeLimits {
-    /// Longest key.
+    /// Maximum key size.
     pub key_bytes_max: u32,
-    /// Longest value.
+    /// Maximum value size.
     pub value_bytes_max: u32,
-    /// Most operations of a batch.
+    /// Maximum number of operations per batch.
     pub batch_operations_max: u32,
-    /// Most bytes of a batch.
+    /// Maximum bytes per batch.
     pub batch_bytes_max: u32,
-    /// Most calls in flight on one connection.
+    /// Maximum number of calls in flight per connection.
     pub calls_in_flight_max: u32,
 }
 

@@ -7,7 +7,7 @@ use dynamo::operation::Failure;
 use super::{ReplyHeader, bounded_data, decode_optional_failure, encode_failure, malformed};
 use crate::admin_capnp::{json_reply, json_request};
 
-/// Longest JSON request: enough for a key as an array of numbers.
+/// Maximum size of a JSON request: enough for a key encoded as an array of numbers.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 
 /// The methods of `Admin` that take and return JSON.
@@ -28,7 +28,7 @@ pub fn decode_json_request(wire: json_request::Reader<'_>) -> Result<bytes::Byte
     bounded_data("json", wire.get_json(), REQUEST_BYTES_MAX)
 }
 
-/// For a request of an operator that may carry all users. Only the frame size limits it.
+/// Reads an operator's request that may contain the whole user table. Only the frame size limits its length.
 pub fn decode_long_json_request(wire: json_request::Reader<'_>) -> Result<bytes::Bytes, Failure> {
     bounded_data("json", wire.get_json(), usize::MAX)
 }

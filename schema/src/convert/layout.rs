@@ -15,7 +15,7 @@ use super::{
 };
 use crate::peer_capnp as wire;
 
-/// Most bytes of a layout in one reply: it keeps frames small, so that they do not delay the frames behind them.
+/// Maximum layout bytes per reply. It keeps frames small, so that they do not delay the frames behind them.
 pub const LAYOUT_PIECE_BYTES: usize = 1 << 20;
 
 /// The maximum size of a set of staged changes: enough for several thousand.
@@ -24,11 +24,11 @@ pub const STAGED_BYTES_MAX: usize = BATCH_BYTES_MAX;
 /// A request for a layout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LayoutRequest {
-    /// The layout's epoch; 0 for the newest.
+    /// The layout's epoch (version number); 0 for the newest.
     pub epoch: u64,
     /// The first byte to send.
     pub offset: u64,
-    /// The hash of the previous layout, if the caller has it: the reply may be the delta to it.
+    /// The hash of the previous layout, if the caller has that layout. The reply may then be a delta from it.
     pub parent_hash: Option<[u8; 16]>,
 }
 
@@ -54,7 +54,7 @@ pub struct StageReply {
     pub changes: Bytes,
     /// Which of its partitions are stable, by the newest layout that it has adopted.
     pub rebalance_report: RebalanceReport,
-    /// Partitions of the node for which more than one configuration may be active.
+    /// Number of the node's partitions for which more than one set of owners may be active.
     pub unstable: u32,
     /// Records in its store.
     pub records: u64,

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::kv_capnp as wire;
 
-/// A position in a ranking has a score before its member.
+/// Maximum size of a sort key. In a ranking (a group ordered by score), an 8-byte score precedes the member's key.
 const SORT_KEY_BYTES_MAX: usize = KEY_BYTES_MAX + 8;
 
 pub fn encode_list_query(mut wire: wire::list_request::Builder<'_>, query: &Query) {

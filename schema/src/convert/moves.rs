@@ -16,11 +16,11 @@ use super::{
 };
 use crate::peer_capnp as wire;
 
-/// Most requests in one call.
+/// Maximum number of requests per call.
 pub const MOVE_QUESTIONS_MAX: usize = 1024;
 
-/// The most record bytes that all requests of one call may ask for together, unless a single record is larger. It
-/// equals the limit of a batch.
+/// Maximum record bytes that all requests of one call may ask for together, unless a single record is larger. It equals
+/// the limit of a batch.
 pub const MOVE_BYTES_MAX: u32 = super::BATCH_BYTES_MAX as u32;
 
 /// Reads the requests of a call. An invalid one gets an error of its own; if there are too many, the whole call is

@@ -147,7 +147,8 @@ pub fn encode_peer_results<'a>(
     }
 }
 
-/// Most bytes of records in one reply, unless the first is longer. A frame holds two batches, with all other results.
+/// Maximum record bytes per reply, unless the first record is larger. A frame holds two batches, including all other
+/// results.
 const RESULTS_BYTES_MAX: usize = BATCH_BYTES_MAX + BATCH_BYTES_MAX * 3 / 4;
 
 /// The error in place of a reply that a replica gives only to its own node.

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::admin_capnp::{export_reply, export_request, import_reply, import_request};
 
-/// The most records in an import, in an export page, or in a request's `known` list: a few pages of a scan.
+/// Maximum number of records in an import, in an export page, or in a request's `known` list: a few pages of a scan.
 pub const RECORDS_MAX: usize = 4096;
 
 /// Identifies one state of one key: the first 64 bits of the store key, then the low 64 bits of the record's digest.
@@ -23,9 +23,9 @@ pub struct ExportRequest {
     pub epoch: u64,
     pub after: StoreKey,
     pub last: StoreKey,
-    /// Ascending. These records are listed without their bytes.
+    /// The records that the caller already has, in ascending order. The reply lists them without their bytes.
     pub known: Vec<RecordId>,
-    /// Ascending. Unless it is empty, only these keys are read, from the partition of the first.
+    /// If not empty, the only keys to read, in ascending order. They are read from the partition of the first key.
     pub keys: Vec<StoreKey>,
     /// Whether the caller can decode a record's *guard*: the metadata that detects retried writes.
     pub with_guards: bool,
@@ -36,7 +36,7 @@ pub struct ExportPage {
     pub records: Vec<ExportedRecord>,
     /// The page has every record up to this key.
     pub last: StoreKey,
-    /// The highest clock of the partition's reaped strong keys.
+    /// The highest clock of the partition's strong (linearizable) keys whose tombstones have been purged.
     pub floor_clock: u64,
 }
 
@@ -44,9 +44,9 @@ pub struct ExportPage {
 pub struct ExportedRecord {
     pub key: StoreKey,
     pub id: RecordId,
-    /// See [`dynamo::record::is_accepted`].
+    /// Whether the record is Paxos state whose value the replica has accepted; see [`dynamo::record::is_accepted`].
     pub is_accepted: bool,
-    /// `None` if the caller knows the record.
+    /// The encoded record; `None` if the caller already has it.
     pub bytes: Option<Bytes>,
 }
 

@@ -18,11 +18,11 @@ use super::{
 };
 use crate::kv_capnp as wire;
 
-/// The most siblings accepted in one result. A merge can combine those of every owner and fallback in all regions, so
-/// this is far above the limit of a write.
+/// Maximum number of siblings (concurrent values) accepted in one result. A merge can combine the siblings of every
+/// owner and fallback in all regions, so this is far above the limit for a write.
 const SIBLINGS_MAX: usize = u16::MAX as usize;
 
-/// Most bytes of the values, keys and contexts of a reply: no frame is larger.
+/// Maximum total size of the values, keys and contexts in a reply: no frame is larger.
 const REPLY_BYTES_MAX: usize = 512 * 1024 * 1024;
 
 /// The expected size of one result: a small value and its context.

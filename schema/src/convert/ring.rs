@@ -28,8 +28,8 @@ use super::{
 };
 use crate::kv_capnp as wire;
 
-/// The most bytes of slots in one reply: small enough for any frame limit, and large enough that only rings of
-/// thousands of nodes need a second reply.
+/// Maximum bytes of slots per reply: small enough for any frame limit, and large enough that only rings of thousands of
+/// nodes need a second reply.
 const PAGES_BYTES_MAX: usize = 1024 * 1024;
 
 /// A layout of which some pages may be missing.
@@ -38,7 +38,7 @@ pub struct PartialLayout {
     layout: Layout,
     hash: [u8; 16],
     present: Vec<bool>,
-    /// By page.
+    /// For each page, the epochs since which its partitions have had their owners.
     spans: Vec<Vec<SpanRun>>,
 }
 

@@ -16,16 +16,17 @@ use crate::kv_capnp as wire;
 /// The name of the status counter that holds the node's cluster version. Nodes of release 0.1.0 lack it.
 pub const COUNTER_CLUSTER: &str = "cluster_version";
 
-/// Most keys of one page: with the longest keys they take 1 MiB.
+/// Maximum number of keys per page. With keys of the maximum length, a page takes 1 MiB.
 pub const SCAN_LIMIT_MAX: u32 = 1000;
 
-/// Longest cursor: a store key and a version, with room for extensions.
+/// Maximum cursor size: a store key and a version, plus space for extensions.
 const CURSOR_BYTES_MAX: usize = 256;
 
-/// Most entries that are accepted in a status' lists.
+/// Maximum number of entries accepted in each list of a status reply.
 const STATUS_ENTRIES_MAX: usize = 65_536;
 
-/// Prefixes of the counters that describe omitted peers. New fields in [`Status`] would break programs that construct it.
+/// Prefixes of the counters that summarize the peers left out of a status reply. Counters are used because new fields
+/// in [`Status`] would break programs that construct it.
 const OMITTED: &str = "omitted:";
 const OMITTED_PEERS: &str = "omitted:peers:";
 const OMITTED_DOWN_PARTNER: &str = "omitted:down_partner:";
@@ -38,13 +39,13 @@ pub struct Scan {
     pub partition: u32,
     /// Empty to begin, then the cursor of the last page.
     pub cursor: Bytes,
-    /// The most keys to return, from 1 to [`SCAN_LIMIT_MAX`].
+    /// Maximum number of keys to return, from 1 to [`SCAN_LIMIT_MAX`].
     pub limit: u32,
     /// Whether to include keys that have only tombstones.
     pub with_tombstones: bool,
-    /// Only keys, or sort keys, that begin with it.
+    /// Restricts the scan to keys, or sort keys, with this prefix.
     pub prefix: Bytes,
-    /// Whether to include the items of groups.
+    /// Whether to include the items of groups (keys stored together in sorted order, like a Cassandra partition).
     pub with_groups: bool,
 }
 
@@ -88,7 +89,7 @@ pub struct Status {
     pub keys: u64,
     /// Bytes that its store takes on disk.
     pub disk_bytes: u64,
-    /// Most bytes that its store may take; 0 if only the disk is the limit.
+    /// Maximum size of the node's store; 0 if only the disk limits it.
     pub disk_bytes_max: u64,
     /// Bytes of memory it uses.
     pub resident_bytes: u64,

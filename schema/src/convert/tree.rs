@@ -16,16 +16,16 @@ use super::{
 };
 use crate::peer_capnp as wire;
 
-/// Most requests in one call.
+/// Maximum number of requests per call.
 pub const TREE_QUESTIONS_MAX: usize = 1024;
 
-/// The most keys in all replies to one call together: 4 MiB when encoded, the limit of a batch.
+/// Maximum total number of keys in all replies to one call: 4 MiB when encoded, the limit of a batch.
 pub const TREE_KEYS_MAX: usize = 65_536;
 
 /// The fan-out of the tree.
 const CHILDREN: usize = 256;
 
-/// The most bits of a path.
+/// Maximum length of a path in the tree, in bits.
 const PATH_BITS_MAX: u8 = 64;
 
 /// Reads the requests of a call. An invalid one gets an error of its own; if there are too many, the whole call is

@@ -10,7 +10,7 @@ use dynamo::{
 use super::{ReplyHeader, RequestHeader, bounded_data, decode_optional_failure, encode_failure, invalid, malformed};
 use crate::{admin_capnp::finalize_reply, common_capnp::node_versions, node_capnp, peer_capnp as wire};
 
-/// Longest table of cluster settings. Every exchange carries all of it.
+/// Maximum size of the table of cluster settings. Every exchange sends the whole table.
 pub const SETTINGS_BYTES_MAX: usize = 1 << 20;
 
 /// A node's cluster settings, for another node to merge.

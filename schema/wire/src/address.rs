@@ -21,12 +21,12 @@ pub fn bare_address(text: &str) -> Result<&str, String> {
         Some((scheme, _)) if scheme.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'+') => {
             return Err(format!("{scheme}:// is not a Quorate scheme; {FORM}"));
         }
-        // What precedes the scheme may be a token.
+        // Don't quote the input: the text before `://` may contain a token.
         Some(_) => return Err(FORM.to_owned()),
         None => text,
     };
     let rest = rest.strip_suffix('/').unwrap_or(rest);
-    // Within brackets the system does not resolve the name of a zone.
+    // The system does not resolve an IPv6 zone name inside brackets.
     if rest.contains('%') && rest.parse::<SocketAddrV6>().is_err() && !is_ipv6_with_port(rest) {
         return Err(
             "an IPv6 zone must be a numeric interface index, as shown by `ip link`; for example, [fe80::1%2]:7601"
@@ -44,7 +44,7 @@ fn is_ipv6_with_port(text: &str) -> bool {
     address.parse::<Ipv6Addr>().is_ok() && port.parse::<u16>().is_ok()
 }
 
-/// The address of a node as clients are given it: like [`bare_address`], and the port may be left out.
+/// Parses a client's endpoint. Like [`bare_address`], but the port is optional.
 pub fn endpoint(text: &str) -> Result<String, String> {
     let text = bare_address(text)?;
     if is_ipv6_with_port(text) {

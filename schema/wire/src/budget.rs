@@ -58,7 +58,7 @@ impl Budget {
         self.bytes.acquire_many_owned(claim).await.ok()
     }
 
-    /// A frame that is larger than the whole budget may pass alone, or it would wait for ever.
+    /// Caps a claim at the budget's capacity, so that a larger frame can pass alone instead of waiting forever.
     fn clamp(&self, bytes: usize) -> u32 {
         u32::try_from(bytes.min(self.capacity_bytes)).unwrap_or(u32::MAX)
     }

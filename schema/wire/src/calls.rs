@@ -50,7 +50,7 @@ pub(crate) fn classify(root: message::Reader<'_>) -> capnp::Result<(Kind, u32)> 
     }
 }
 
-/// Calls `note` for each question whose results a new call uses before they exist: as its target, or in its parameters.
+/// Calls `note` for each question on whose pending results a new call is pipelined, as its target or in its parameters.
 pub(crate) fn pipelined_on(root: message::Reader<'_>, mut note: impl FnMut(u32)) -> capnp::Result<()> {
     let Ok(message::Call(call)) = root.which() else { return Ok(()) };
     let call = call?;

@@ -19,8 +19,8 @@ use futures_util::FutureExt;
 use crate::connection_state::ConnectionState;
 use crate::direct_server::Target;
 
-/// A capability for a peer, like [`capnp_rpc::new_client`]. A method that is still running is dropped when its caller
-/// cancels the call.
+/// Creates a capability for a peer, like [`capnp_rpc::new_client`]. A method that is still running is dropped when its
+/// caller cancels the call.
 pub fn new_client<C, S>(server: S) -> C
 where
     C: FromServer<S>,
@@ -28,7 +28,7 @@ where
     new_client_from_rc(Rc::new(server))
 }
 
-/// The same as [`new_client`] for an object that is shared.
+/// Like [`new_client`], for a shared object.
 pub fn new_client_from_rc<C, S>(server: Rc<S>) -> C
 where
     C: FromServer<S>,
@@ -42,7 +42,7 @@ where
 pub(crate) struct Call {
     link: Rc<ConnectionState>,
     pub(crate) question: u32,
-    /// Set if it may be served directly.
+    /// Set if the call is eligible for the fast path that bypasses `capnp-rpc`.
     pub(crate) target: Option<Target>,
 }
 

@@ -31,9 +31,9 @@ pub enum CloseReason {
     /// A segment table announced more than this connection may receive.
     #[error("frame length of {announced_bytes} bytes exceeds the limit of {limit_bytes}")]
     FrameTooLarge {
-        /// What the segment table adds up to.
+        /// The total size that the segment table announces.
         announced_bytes: u64,
-        /// The limit that held at that moment.
+        /// The frame size limit in effect at the time.
         limit_bytes: usize,
     },
     /// A segment table announced more segments than allowed.

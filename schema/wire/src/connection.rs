@@ -156,7 +156,7 @@ pub fn serve(stream: impl Into<Socket>, limits: Limits, budget: Budget, bootstra
     }
 }
 
-/// The same as [`serve`] over any pair of byte streams.
+/// Like [`serve`], over any pair of byte streams.
 pub fn serve_over<R, W>(reader: R, writer: W, limits: Limits, budget: Budget, bootstrap: Client) -> ConnectionHandle
 where
     R: AsyncRead + Unpin + 'static,
@@ -186,8 +186,8 @@ pub fn connect<C: FromClientHook>(stream: impl Into<Socket>, limits: Limits, bud
     }
 }
 
-/// The same as [`connect`], for a connection that also carries [`DirectCalls`]. [`Limits::outgoing_stall`] does not
-/// apply: the caller must close a connection whose calls time out.
+/// Like [`connect`], for a connection that also carries [`DirectCalls`]. [`Limits::outgoing_stall`] does not apply: the
+/// caller must close a connection whose calls time out.
 pub fn connect_direct<C: FromClientHook, T>(
     stream: impl Into<Socket>,
     limits: Limits,
@@ -203,7 +203,7 @@ pub fn connect_direct<C: FromClientHook, T>(
     (client, handle, calls, receiver)
 }
 
-/// The same as [`connect`] over any pair of byte streams.
+/// Like [`connect`], over any pair of byte streams.
 pub fn connect_over<C, R, W>(reader: R, writer: W, limits: Limits, budget: Budget) -> (C, ConnectionHandle)
 where
     C: FromClientHook,

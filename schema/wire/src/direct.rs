@@ -25,7 +25,7 @@ use crate::{
 /// The first question id of direct calls. The RPC layer takes the lowest free id, and never has this many calls.
 pub(crate) const QUESTION_FIRST: u32 = 1 << 30;
 
-/// Enough for the envelope of a message.
+/// Words reserved for a message's RPC envelope.
 const ENVELOPE_WORDS: u32 = 16;
 
 /// A method of one of the peer's capabilities.
@@ -44,7 +44,7 @@ pub struct Method {
 pub struct DirectCalls<T> {
     socket: SharedSocket,
     limits: Limits,
-    /// By question id, counted from [`QUESTION_FIRST`].
+    /// The state of each unanswered call, indexed by question id minus [`QUESTION_FIRST`].
     open: Vec<Option<T>>,
 }
 
@@ -58,7 +58,7 @@ pub struct DirectAnswer {
     pub(crate) is_final: bool,
 }
 
-/// What the reader of a connection needs for direct calls.
+/// The state that a connection's reader needs to route the answers to direct calls.
 pub(crate) struct DirectRoute {
     pub(crate) socket: SharedSocket,
     pub(crate) answers: UnboundedSender<DirectAnswer>,

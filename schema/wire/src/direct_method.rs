@@ -33,7 +33,7 @@ pub(crate) struct Questions(RefCell<Vec<Question>>);
 enum Question {
     Free,
     Awaited(oneshot::Sender<DirectAnswer>),
-    /// Its `Finish` has been sent, but its id is in use until the answer.
+    /// The call's `Finish` has been sent, but its id stays in use until the answer arrives.
     Cancelled,
 }
 

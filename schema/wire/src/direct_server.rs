@@ -37,7 +37,7 @@ type Message = Builder<HeapAllocator>;
 #[derive(Default)]
 pub(crate) struct Routes {
     pub(crate) methods: Cell<&'static [MethodId]>,
-    /// By export id.
+    /// The cached objects, by export id.
     objects: RefCell<Vec<(u32, Dispatcher)>>,
 }
 

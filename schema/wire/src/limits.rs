@@ -19,30 +19,33 @@ const ENVELOPE_BYTES: usize = 64 * KIB;
 /// The frame size limit before authentication. A `hello` has a few hundred bytes; this also fits a long token.
 const FRAME_BEFORE_HELLO_BYTES: usize = 16 * KIB;
 
-/// The most segments that a Cap'n Proto stream may announce; a builder that doubles its segments needs fewer than 32
-/// for any legal frame.
+/// Maximum number of segments that a Cap'n Proto frame may announce. A builder that doubles its segments needs fewer
+/// than 32 for any legal frame.
 const SEGMENTS: usize = 512;
 
-/// Enough to keep a core busy with single calls; more parallelism comes from batches and more connections.
+/// Maximum number of calls in flight: enough to keep a core busy with single calls. More parallelism comes from batches
+/// and more connections.
 const CALLS_IN_FLIGHT: usize = 256;
 
-/// An answer with capabilities, or one that failed, is kept until the peer sends `Finish` for it. That message arrives
-/// behind all calls that the peer has sent before, which may be many. Each answer takes about half a KiB.
+/// Maximum number of unfinished answers. An answer with capabilities, or one that failed, is kept until the peer sends
+/// `Finish` for it. That message arrives behind all calls that the peer has sent before, which may be many. Each answer
+/// takes about half a KiB.
 const ANSWERS_UNFINISHED: usize = 4096;
 
-/// A session holds the bootstrap object and the few that `hello` returned.
+/// Maximum number of capabilities. A session needs only the bootstrap object and the few that `hello` returns.
 const CAPABILITIES: usize = 64;
 
-/// The RPC envelope has 4 levels (message, return, payload, content); the deepest structs of the schema have 6.
+/// Maximum nesting depth. The RPC envelope has 4 levels (message, return, payload, content); the deepest structs of the
+/// schema have 6.
 const NESTING: i32 = 16;
 
-/// The most reply bytes queued for a slow peer, in addition to one frame of the maximum size.
+/// Maximum reply bytes queued for a slow peer, in addition to one frame of the maximum size.
 const OUTGOING_BYTES: usize = 4 * MIB;
 
 /// While this many bytes are queued, no more calls are accepted, because their replies would only be queued too.
 const OUTGOING_PAUSE_BYTES: usize = OUTGOING_BYTES / 4;
 
-/// A client's own requests that wait to be written: a busy node may rightly stop reading for a while.
+/// Maximum request bytes queued by a client. It is high because a busy node may legitimately stop reading for a while.
 const CLIENT_OUTGOING_BYTES: usize = 64 * MIB;
 
 /// The timeout of a stalled connection: longer than any pause that a loaded network or a garbage collector causes.
@@ -56,17 +59,17 @@ const HELLO: Duration = Duration::from_secs(5);
 pub struct Limits {
     /// The largest frame (segment table and body), in bytes, that is received after [`crate::ConnectionHandle::admit`].
     pub frame_bytes: usize,
-    /// The same before `admit`: the memory that an unknown peer can occupy. At most `frame_bytes`.
+    /// Maximum frame size before `admit`, which bounds the memory of an unauthenticated peer. At most `frame_bytes`.
     pub frame_bytes_before_hello: usize,
-    /// The most segments in one frame.
+    /// Maximum number of segments per frame.
     pub segments: usize,
     /// How many levels of pointers a decoder follows, the RPC envelope included. Protects the stack.
     pub nesting: i32,
-    /// The most calls of the peer that run at the same time. At this number the connection stops reading: nothing is
-    /// lost, and TCP makes the peer wait.
+    /// Maximum number of the peer's calls that run concurrently. At this number the connection stops reading: nothing
+    /// is lost, and TCP makes the peer wait.
     pub calls_in_flight: usize,
-    /// The most calls of the peer that are running, or answered but not finished by the peer. Waiting does not make
-    /// these fewer, so the connection ends beyond this number.
+    /// Maximum number of the peer's calls that are running, or answered but not finished by the peer. Waiting does not
+    /// reduce this count, so the connection is closed when it is exceeded.
     pub answers_unfinished: usize,
     /// Capabilities in one received message, and capabilities exported to the peer at the same time.
     pub capabilities: usize,

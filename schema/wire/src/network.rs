@@ -24,20 +24,20 @@ use crate::reader::{FrameReader, Incoming};
 /// runs. Larger messages continue in further segments.
 const FIRST_SEGMENT_MOST_WORDS: u32 = 1024;
 
-/// What `capnp-rpc` asks for when it begins a call, whatever its size; for answers it always asks for 100.
+/// The size hint that `capnp-rpc` passes for every call, whatever its real size. For answers it always passes 100.
 const CALL_HINT_WORDS: u32 = 1024;
 
 /// A connection in the form that `capnp-rpc` requires: a network with a single peer.
 pub(crate) struct Network<R> {
     side: Side,
     link: Rc<ConnectionState>,
-    /// Given to the RPC layer when it accepts, which it does once.
+    /// The connection, which the RPC layer takes on its single `accept`.
     ends: Option<Rc<Ends<R>>>,
-    /// For connecting, which clients do before the first message is read.
+    /// A weak reference for `connect`, which clients call before the first message is read.
     weak_ends: Weak<Ends<R>>,
 }
 
-/// What the connections of the RPC layer share; all of them are the same socket.
+/// The state shared by the RPC layer's connection objects, which all refer to the same socket.
 struct Ends<R> {
     link: Rc<ConnectionState>,
     reader: RefCell<FrameReader<R>>,

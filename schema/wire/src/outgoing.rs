@@ -17,7 +17,7 @@ use crate::pool::{BUFFER_BYTES, Pool, WRITING};
 /// frees the message's memory at once.
 const SHARED_BYTES: usize = 32 * 1024;
 
-/// A buffer starts at the size of one small answer, and doubles up to the size that the pool keeps.
+/// Initial size of a buffer: one small answer. A buffer doubles up to the size that the pool keeps.
 const FIRST_BUFFER_BYTES: usize = 1024;
 
 /// How many slices one system call takes. Linux allows 1024; each is 16 bytes of stack.
@@ -25,7 +25,7 @@ pub(crate) const SLICES: usize = 64;
 
 enum Piece {
     Copied(Vec<u8>),
-    /// The segments of a message, without their table, which is in the piece before.
+    /// The segments of an uncopied message. Its segment table is in the preceding piece.
     Shared(Rc<Builder<HeapAllocator>>, usize),
 }
 

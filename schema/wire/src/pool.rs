@@ -5,18 +5,19 @@
 
 use std::cell::RefCell;
 
-/// Large enough to read hundreds of small calls at once, small enough to stay in the second level cache.
+/// The size of a pooled buffer: large enough to read hundreds of small calls at once, small enough to stay in the L2
+/// cache.
 pub(crate) const BUFFER_BYTES: usize = 64 * 1024;
 
-/// Connections are served one after the other, so few buffers are in use at once; the rest are freed.
+/// Maximum number of buffers per pool; the rest are freed. Connections are served one at a time, so few buffers are in
+/// use at once.
 const KEPT_BUFFERS: usize = 8;
 
 thread_local! {
     /// The read buffers. Each connection needs one only briefly.
     pub(crate) static READING: Pool = const { Pool(RefCell::new(Vec::new())) };
-    /// For collecting what will be written. This pool is separate because many connections may have a few bytes to
-    /// write at the same time: if each took a full buffer from the readers' pool, there would soon be one buffer for
-    /// each connection.
+    /// The write buffers. This pool is separate because many connections may have a few bytes to write at the same
+    /// time: if each took a full buffer from the readers' pool, there would soon be one buffer for each connection.
     pub(crate) static WRITING: Pool = const { Pool(RefCell::new(Vec::new())) };
 }
 

@@ -31,8 +31,8 @@ use crate::pool::{BUFFER_BYTES, Pool, READING};
 /// costs the sender nothing, so it must not take memory from other connections.
 const CLAIM_THRESHOLD_BYTES: usize = 32 * 1024;
 
-/// A frame's timeout restarts each time this much more of it has arrived, so that large frames pass slow links. It does
-/// not while the budget is exhausted, or slow senders could keep others waiting for memory.
+/// A frame's timeout restarts each time this many more bytes arrive, so that large frames can cross slow links. It does
+/// not restart while the budget is exhausted, or slow senders could keep others waiting for memory.
 const PROGRESS_BYTES: usize = 64 * 1024;
 
 /// A large body starts with this much memory and doubles when it is full.
@@ -41,13 +41,14 @@ const BODY_START_WORDS: usize = 16 * 1024;
 /// A partial frame up to this size is moved to memory of its own, so that waiting for the rest does not hold a buffer.
 const PARKED_BYTES: usize = 4 * 1024;
 
-/// How often a decoder may visit the words of a message, on average; more means pointers that share their target.
+/// Maximum average number of times that a decoder may visit each word of a message. More visits indicate pointers that
+/// share a target.
 const TRAVERSALS: usize = 4;
 
 /// The minimum traversal limit, for short messages, whose envelope is normally read several times.
 const TRAVERSAL_FLOOR_WORDS: usize = 8 * 1024;
 
-/// After this many messages that bypass the RPC layer, the thread's other tasks have their turn.
+/// The reader yields to the thread's other tasks after this many messages that bypass `capnp-rpc`.
 const DIRECT_MESSAGES_PER_TURN: usize = 64;
 
 /// A received message with its claim on the budget.

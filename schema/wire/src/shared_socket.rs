@@ -25,7 +25,7 @@ use crate::{
     tls::{Socket, explain},
 };
 
-/// Clones refer to the same socket.
+/// A handle to the shared socket. Clones refer to the same socket.
 #[derive(Clone)]
 pub(crate) struct SharedSocket(Arc<Mutex<State>>);
 
@@ -34,13 +34,13 @@ pub(crate) struct State {
     tls: Option<rustls::Connection>,
     outgoing: VecDeque<u8>,
     outgoing_bytes_max: usize,
-    /// A borrower has read the first `filled_bytes`, and nobody has consumed them yet.
+    /// Data that a borrowing thread has read, and that is not yet consumed. Only the first `filled_bytes` are valid.
     incoming: Vec<u8>,
     filled_bytes: usize,
     /// The connection's task is between two frames, and the RPC layer expects no answer.
     is_quiet: bool,
     is_borrowed: bool,
-    /// Ends the connection once everything that has arrived is read.
+    /// A pending error, which closes the connection once all received data has been read.
     error: Option<io::Error>,
     reader: Waker,
     flusher: Waker,
@@ -250,7 +250,7 @@ impl AsyncRead for SharedSocket {
 }
 
 fn poll_decrypt(state: &mut State, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-    /// The most that one TLS record holds. Clearing more of the buffer would be wasted.
+    /// Maximum payload of one TLS record. Clearing more of the buffer would be wasted.
     const RECORD_BYTES: usize = 16 * 1024;
     loop {
         match state.read(buffer.initialize_unfilled_to(buffer.remaining().min(RECORD_BYTES))) {

@@ -16,7 +16,7 @@ use tokio::{
 /// retransmits a lost SYN only after a second, which is some callers' whole timeout.
 const CONNECT_AGAIN_AFTER: Duration = Duration::from_millis(300);
 
-/// The most parallel connection attempts. After these, the kernel's retransmissions take over.
+/// Maximum number of parallel connection attempts. After these, the kernel's retransmissions take over.
 const CONNECTS_MAX: usize = 3;
 
 /// A connection without traffic is probed after this time, so that a machine that vanished is noticed.
@@ -30,7 +30,7 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// but ends a connection at the first one that is lost after this time.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const USER_TIMEOUT: Duration = KEEPALIVE_IDLE.saturating_add(KEEPALIVE_INTERVAL.saturating_mul(KEEPALIVE_PROBES));
-/// Connections that wait to be accepted: a burst of reconnecting clients after a restart.
+/// The length of the accept queue: enough for a burst of reconnecting clients after a restart.
 const BACKLOG: i32 = 1024;
 
 /// Connects to `host:port`, and sets the options of [`tune`]. Parallel attempts avoid a one-second delay if a packet is
@@ -53,7 +53,7 @@ pub(crate) async fn open(address: impl ToSocketAddrs + Copy) -> io::Result<TcpSt
     Ok(connected)
 }
 
-/// Tries the addresses of a host one after the other. Each attempt begins with another.
+/// Tries the addresses of a host in turn. Each attempt starts at a different address.
 async fn connect(address: impl ToSocketAddrs, attempt: usize) -> io::Result<TcpStream> {
     let mut addresses: Vec<SocketAddr> = lookup_host(address).await?.collect();
     let first = attempt % addresses.len().max(1);

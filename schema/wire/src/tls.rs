@@ -44,7 +44,8 @@ const HANDSHAKE: u8 = 0x16;
 /// The TLS state with which a process opens and accepts encrypted connections.
 pub struct Tls {
     files: TlsFiles,
-    /// A node verifies its own certificate. A client can't: `ca` need not contain the issuer of its certificate.
+    /// True for a node, which verifies its own certificate. A client can't, because `ca` need not contain the issuer of
+    /// its certificate.
     is_node: bool,
     state: Mutex<State>,
 }

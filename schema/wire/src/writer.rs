@@ -39,7 +39,8 @@ pub async fn flush_all() {
     let _ = timeout(CLOSE_TIMEOUT, flushed).await;
 }
 
-/// Writes until the connection has ended and its queue is empty or worthless. Ends the connection when it fails.
+/// Writes until the connection has closed and its queue is empty or can't be delivered. A failed write closes the
+/// connection.
 pub(crate) async fn run<W: AsyncWrite + Unpin>(mut stream: W, link: Rc<ConnectionState>) {
     if let Err(reason) = write_until_closed(&mut stream, &link).await {
         link.end(reason);

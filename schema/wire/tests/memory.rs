@@ -27,7 +27,7 @@ fn resident_bytes() -> usize {
 
 /// The server's memory cost for many connections that each send these bytes and then go idle.
 async fn cost_of(server: &EchoServer, bytes: &[u8]) -> usize {
-    // The first connections pay for what all of them share.
+    // Warm up, so that one-time allocations are not counted.
     let (client, _handle) = server.client().await;
     echo(&client, &vec![1; MIB]).await.unwrap();
     let already = server.handles.borrow().len();

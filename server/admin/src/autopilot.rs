@@ -14,8 +14,8 @@ use crate::{
 /// The interval between status polls. Each poll makes a node call all others.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often a leave request is repeated: well below the default join delay, but each request is written to the
-/// settings and the audit log.
+/// How often a leave request is repeated. It is well below the default join delay, but not shorter, because each
+/// request is written to the settings and the audit log.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Executes an action on any node, and returns the resulting state.

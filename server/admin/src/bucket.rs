@@ -29,13 +29,13 @@ use crate::{
 #[derive(Debug)]
 pub struct Listing {
     pub buckets: BTreeMap<String, (Usage, Limits, Options)>,
-    /// See [`Contents::is_restricted`].
+    /// Whether buckets that the caller may not read may have been left out; see [`Contents::is_restricted`].
     pub is_restricted: bool,
-    /// See [`Contents::is_keys_only`].
+    /// Whether only key counts and value sizes are known; see [`Contents::is_keys_only`].
     pub is_keys_only: bool,
 }
 
-/// Lists one bucket, or all that the caller may read. `on_progress` is that of [`count`].
+/// Lists one bucket, or all that the caller may read. `on_progress` is passed to [`count`].
 pub async fn list(
     connection: &ClusterConnection,
     name: Option<&str>,

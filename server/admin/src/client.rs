@@ -50,7 +50,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The default timeout of HTTP requests.
 pub const HTTP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Most operations in flight in one connection; each command has a lower limit of its own.
+/// Maximum number of operations in flight per connection; each command has a lower limit of its own.
 pub const IN_FLIGHT_MAX: usize = 16_384;
 
 /// How a client uses TLS. An empty path or name is the same as none.

@@ -10,7 +10,8 @@ use crate::client::{ClientsRequest, ClusterConnection, ConnectedClient, Node, No
 /// The clients of one node, busiest first.
 #[derive(Debug)]
 pub struct NodeClients {
-    /// Nodes of an earlier release report no rates, and neither may an overloaded one.
+    /// The open connections with their rates. Nodes of an earlier release report no rates, and an overloaded node may
+    /// not either.
     pub open: Vec<(ConnectedClient, Option<ClientRate>)>,
     /// The clients whose connections have closed in the last seconds.
     pub closed: Vec<ClientRate>,
@@ -21,12 +22,12 @@ pub struct NodeClients {
 pub struct ClientSummary {
     pub name: String,
     pub user: String,
-    /// With the port if it has only one connection.
+    /// The client's address, including the port if it has only one connection.
     pub address: String,
     pub is_encrypted: bool,
     /// The nodes that it has used.
     pub nodes: Vec<String>,
-    /// These four cover its open connections. `seconds` is the age of the oldest.
+    /// This field and the next three cover the client's open connections. `seconds` is the age of the oldest.
     pub connections: u64,
     pub ended: u64,
     pub seconds: u64,
@@ -41,11 +42,11 @@ pub async fn query(connection: &ClusterConnection, request: &ClientsRequest) -> 
     connection.ask(&connection.present(), async |node| node.clients(request.clone()).await).await
 }
 
-/// The same with their rates.
+/// Like `query`, but also returns the clients' request rates.
 pub async fn query_with_rates(connection: &ClusterConnection, request: &ClientsRequest) -> Vec<NodeReply<NodeClients>> {
     connection.refresh_overview().await;
     let ask = async |node: Node| {
-        // First, because the request may end this very connection. It must be sent even if this fails.
+        // Fetch the rates first, because `request` may close this very connection. It is sent even if the fetch fails.
         let rates = node.diagnose(&DiagnosisRequest::ClientRates).await.ok();
         Ok(NodeClients::new(node.clients(request.clone()).await?, rates))
     };
@@ -66,7 +67,7 @@ impl NodeClients {
             (connection, has_rates.then(|| rate.unwrap_or_default()))
         };
         let mut open: Vec<_> = connections.into_iter().map(with_rate).collect();
-        // These have closed between the two requests.
+        // The remaining connections closed between the two requests.
         closed.extend(by_connection.into_values().flatten().filter(|rate| rate.operations_per_second > 0.0));
         let per_second = |rate: &Option<ClientRate>| rate.as_ref().map_or(0.0, |rate| rate.operations_per_second);
         open.sort_by(|(one, one_rate), (other, other_rate)| {

@@ -7,7 +7,7 @@ pub use quorate::buckets::overlapping_level as level;
 
 use crate::{AdminError, ErrorKind, client::ClusterConnection};
 
-/// The consistency of a scan at `level`. Fails if pending hints could hide writes from it.
+/// Returns the consistency settings for a scan at `level`. Fails if pending hints could hide writes from the scan.
 pub async fn require(
     connection: &ClusterConnection,
     bucket: Option<&str>,
@@ -19,12 +19,14 @@ pub async fn require(
     }
 }
 
-/// See [`Survey::owners_behind`].
+/// Returns the owners of a partition that may all lack a write, if a scan could read only those; see
+/// [`Survey::owners_behind`].
 pub async fn owners_behind(connection: &ClusterConnection, consistency: Consistency) -> Option<Vec<String>> {
     Survey::of(connection.client()).await.owners_behind(&connection.layout(), consistency.level == Some(Level::All))
 }
 
-/// See [`Survey::unreliable_owners`].
+/// Returns the owners that may hide keys from a scan because they are down or awaiting hints; see
+/// [`Survey::unreliable_owners`].
 pub async fn unreliable_owners(connection: &ClusterConnection) -> Option<Vec<String>> {
     Survey::of(connection.client()).await.unreliable_owners(&connection.layout())
 }

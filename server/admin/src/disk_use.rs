@@ -15,7 +15,7 @@ use crate::{
 #[derive(Debug)]
 pub struct DiskReport {
     pub nodes: Answers<NodeDisk>,
-    /// The totals over those nodes, which count every replica. Largest first.
+    /// Each bucket's total over the responding nodes, counting every replica. Largest first.
     pub buckets: Vec<BucketDisk>,
 }
 

@@ -5,7 +5,7 @@ use std::fmt;
 /// What a caller can conclude from an error. The command maps it to an exit code, HTTP to a status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
-    /// A disk, the system or a bug.
+    /// A failure of a disk or the system, or a bug.
     Failed,
     /// The request is wrong; nothing was changed.
     Invalid,

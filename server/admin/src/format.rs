@@ -63,7 +63,8 @@ pub fn parse_ttl(text: &str) -> Result<Duration, String> {
 /// Parses a point in time: RFC 3339, an HTTP date, or seconds or milliseconds since 1970.
 pub fn parse_time(text: &str) -> Result<SystemTime, String> {
     const FORM: &str = "expected a time with its offset, such as 2030-01-31T12:00:00Z, or seconds since 1970";
-    /// From 2001 to 5138. A smaller number is probably a TTL, and would expire the value at once.
+    /// The plausible Unix times, from 2001 to 5138. A smaller number is probably a TTL, and would expire the value at
+    /// once.
     const SECONDS: Range<f64> = 1e9..1e11;
     let text = text.trim();
     if let Ok(number) = text.parse::<f64>() {

@@ -1,4 +1,5 @@
-//! Finds the busiest keys, groups and buckets from the nodes' operation counts, and the largest ones with a scan.
+//! Finds the busiest keys, groups and buckets from the nodes' operation counts, and the largest ones with a scan. A
+//! *group* is a set of keys stored together in sorted order, like a Cassandra partition.
 
 use std::{
     cmp::Reverse,
@@ -24,7 +25,7 @@ use crate::{
     encoding::{insert_json, insert_name},
 };
 
-/// Nodes stop counting a minute after the last request.
+/// How often nodes are polled while they count. They stop counting a minute after the last request.
 const POLL_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The keys, groups and buckets with most operations, the busiest first.
@@ -49,10 +50,10 @@ pub struct LargestReport {
     pub buckets: Vec<Size>,
 }
 
-/// The size of a group or ranking. Ordered by size.
+/// The size of a group or ranking (a group ordered by score). Values of this type sort by size.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GroupSize {
-    /// Of its sort keys and values. The members of a ranking are mostly keys.
+    /// Total size of the sort keys and values. Most of a ranking's size is in its keys.
     pub bytes: u64,
     pub items: u64,
     pub value_bytes: u64,
@@ -60,8 +61,8 @@ pub struct GroupSize {
     pub group: Vec<u8>,
 }
 
-/// Finds the largest groups in a scan. The items of a group are adjacent there, apart from those of groups whose ids begin
-/// alike, so only a few groups are open at a time.
+/// Finds the largest groups in a scan. A scan returns a group's items consecutively, interleaved only with groups whose
+/// ids have the same prefix, so only a few groups are being summed at a time.
 #[derive(Debug, Default)]
 struct LargestGroups {
     count: usize,

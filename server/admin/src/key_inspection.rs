@@ -26,12 +26,12 @@ pub struct NodeInspection {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Agreement {
     Nothing,
-    /// All of them hold the record with this digest.
+    /// All owners hold the record with this digest.
     Same(u128),
-    /// The owners that answer hold the same: the record with this digest, or none. The others do not answer; each with
-    /// the reason.
+    /// The responding owners agree: they hold the record with this digest, or no record. The strings describe the
+    /// owners that did not respond, with the reasons.
     Unsure(Option<u128>, Vec<String>),
-    /// They differ; one sentence for each difference.
+    /// The owners disagree. There is one sentence for each difference.
     Different(Vec<String>),
 }
 

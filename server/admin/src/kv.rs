@@ -45,7 +45,7 @@ fn sibling_as_json(sibling: &Sibling) -> Value {
     object
 }
 
-/// A key of a list, as JSON, with its values if they were read.
+/// A scanned key as JSON, with its values if they were read.
 pub fn scanned_as_json(key: &Scanned) -> Value {
     let mut object = json!({"bucket": key.bucket, "siblings": key.siblings, "value_bytes": key.value_bytes});
     insert_name(&mut object, key.name());
@@ -56,7 +56,7 @@ pub fn scanned_as_json(key: &Scanned) -> Value {
     object
 }
 
-/// An item of a group's page, as JSON, with its values if they were read.
+/// An item of a group (keys stored together in sorted order) as JSON, with its values if they were read.
 pub fn item_as_json(group: &[u8], item: &Scanned) -> Value {
     let mut object = scanned_as_json(item);
     insert_json(&mut object, "group", group);
@@ -64,7 +64,7 @@ pub fn item_as_json(group: &[u8], item: &Scanned) -> Value {
     object
 }
 
-/// A page of a ranking, as JSON.
+/// A page of a ranking (a group ordered by score), as JSON.
 pub fn top_as_json(page: &RankingPage) -> Value {
     json!({"top": page.entries, "next": page.next})
 }

@@ -10,7 +10,7 @@ use crate::{
     client::{ClusterConnection, JsonMethod, NodeReply, wall_ms},
 };
 
-/// A shorter window would only interpolate between the same samples.
+/// Minimum report window. A shorter one would only interpolate between the same samples.
 const WINDOW_MIN: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]

@@ -25,7 +25,7 @@ use crate::{
 /// How often the leader is polled for the end of the audit.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The most other members that are asked to lead if the first does not respond. Each may cost a timeout.
+/// Maximum number of other members that are asked to lead if the first does not respond. Each may cost a timeout.
 const BACKUP_LEADERS_MAX: usize = 8;
 
 /// Whether the cluster version has audits, as far as the nodes that respond know.
@@ -58,7 +58,7 @@ pub async fn audit(
             match audit_at(connection, deputy, request.clone(), dry_run, &mut progress).await {
                 Ok(Some(run)) if run.id != 0 => return Ok(Some(run)),
                 Ok(Some(run)) if is_unreached(&run) => {}
-                // It refuses to lead if audits need every node.
+                // A backup leader refuses to lead if audits need every node.
                 Ok(_) | Err(_) => break,
             }
         }
@@ -66,7 +66,7 @@ pub async fn audit(
     Ok(run)
 }
 
-/// The run has no id if the node has not accepted it.
+/// Runs an audit led by one node. The returned run has id 0 if the node did not accept the request.
 async fn audit_at(
     connection: &ClusterConnection,
     (index, member): (NodeIndex, &Member),

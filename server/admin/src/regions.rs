@@ -10,14 +10,16 @@ use crate::{
     client::{ClusterConnection, JsonMethod, RingRequestError, sleep},
 };
 
-/// Each poll reaches every node of every region, so polls become rarer as a change goes on.
+/// Initial interval between polls. Each poll reaches every node of every region, so the interval grows as a change goes
+/// on.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
 /// The request timeout. A request may wait 5 s for an unresponsive region at each of several steps.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A queue this old is not just a burst: several attempts to send it have timed out or failed.
+/// The age at which a replication queue counts as stalled rather than a burst: by then, several attempts to send it
+/// have timed out or failed.
 const STALLED_AFTER_MS: u64 = 30_000;
 
 const STATUS_COMMAND: &str = "quorate region status";
@@ -81,7 +83,7 @@ pub async fn wait(
     if !has_taken_effect(action, &report) {
         return Err(AdminError::new(ErrorKind::Refused, "another command canceled the change").next(STATUS_COMMAND));
     }
-    // The change may have ended during the last poll. One more tells every node of the new region to accept clients.
+    // The change may have ended during the last poll. One more poll makes every node of the new region accept clients.
     if matches!(action, RegionAction::Add { .. }) {
         return Ok(status(connection).await.ok().filter(|current| current.term == report.term).unwrap_or(report));
     }

@@ -36,7 +36,7 @@ pub struct RepairRequest {
     pub accept_loss: bool,
 }
 
-/// The nodes with these names; without names, all that have not left.
+/// Resolves node names. With no names, returns all nodes that have not left.
 pub async fn select_nodes(connection: &ClusterConnection, names: &[String]) -> Result<Vec<NodeIndex>, AdminError> {
     connection.refresh_overview().await;
     connection.find_nodes(names)
@@ -52,7 +52,7 @@ impl RepairReport {
         self.answers.iter().all(|reply| reply.answer.is_ok())
     }
 
-    /// Whether a node has unreadable records or, `with_hints`, hints to deliver.
+    /// Whether a node has unreadable records or, if `with_hints` is set, hints to deliver.
     pub fn has_backlog(&self, with_hints: bool) -> bool {
         let mut statuses = self.answers.iter().flat_map(|reply| &reply.answer);
         statuses.any(|status| status.unreadable > 0 || (with_hints && status.hints.iter().any(|hint| hint.objects > 0)))
@@ -64,7 +64,7 @@ impl RepairReport {
 }
 
 impl RepairRequest {
-    /// The repairs that it starts.
+    /// Returns the repairs that this request starts.
     pub fn tasks(&self) -> RepairRun {
         let all = !(self.exchange || self.hints || self.scrub || self.accept_loss);
         RepairRun { exchange: all || self.exchange, hints: all || self.hints, scrub: all || self.scrub }

@@ -17,13 +17,13 @@ use crate::{
 pub struct SlowReport {
     /// Newest first, each with the node that received it.
     pub requests: Vec<(String, SlowRequest)>,
-    /// How many more the nodes have kept.
+    /// Number of further slow requests that the nodes have, but that this report leaves out.
     pub omitted: usize,
     /// The nodes' thresholds and totals, without their requests.
     pub nodes: Answers<SlowRequests>,
 }
 
-/// The latest `count` slow requests of these nodes, perhaps only those in one bucket.
+/// Returns the latest `count` slow requests of these nodes, optionally limited to one bucket.
 pub async fn query(
     connection: &ClusterConnection,
     nodes: &[NodeIndex],

@@ -45,12 +45,13 @@ pub struct ClusterReport {
     pub deviations: Vec<ClockOffset>,
     /// The nodes that have left or were replaced.
     pub departed: Vec<NodeId>,
-    /// The names of the replaced nodes that are down, and stay in the ring until they are locked out.
+    /// The names of the replaced nodes that are down. They stay in the ring until their data is permanently rejected
+    /// (*locked out*).
     pub replaced: Vec<String>,
     /// The members that died while they were joining.
     dead_joiners: Vec<NodeIndex>,
     pub upgrade: UpgradeState,
-    /// `None` if it is off.
+    /// The state of the autopilot, which commits routine ring changes; `None` if it is off.
     pub autopilot: Option<AutopilotReport>,
     /// The retention of the change log of all buckets; `None` if it is off, or the caller may not see it.
     pub change_log_ms: Option<u64>,

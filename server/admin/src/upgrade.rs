@@ -12,7 +12,7 @@ use crate::{
     client::{ClusterConnection, NodeStatus, StatusAnswer},
 };
 
-/// Of the two releases that report no versions, only c68df649 has this counter.
+/// A counter that distinguishes the two releases that report no versions: only the one at commit c68df649 has it.
 const COUNTER_SINCE_USERS: &str = "cache_hits";
 
 /// Asks all nodes which release they run.
@@ -20,7 +20,7 @@ pub async fn query(connection: &ClusterConnection) -> UpgradeState {
     state(connection, &ask_nodes(connection).await)
 }
 
-/// The state of the upgrade by the status of the nodes. Those that have left or were replaced don't count.
+/// Derives the state of the upgrade from the nodes' statuses. Nodes that have left or were replaced don't count.
 pub(crate) fn state(connection: &ClusterConnection, nodes: &[NodeStatus]) -> UpgradeState {
     let members = nodes.iter().filter(|node| !connection.has_departed(node.index));
     UpgradeState(members.map(|node| (node.name.clone(), node.answer.as_ref().ok().map(program))).collect())
@@ -58,7 +58,7 @@ async fn ask_nodes(connection: &ClusterConnection) -> Vec<NodeStatus> {
     connection.status(&connection.present()).await
 }
 
-/// Returns the cluster version before and after.
+/// Finalizes the upgrade, and returns the cluster version before and after.
 pub async fn finalize(connection: &ClusterConnection) -> Result<(ClusterVersion, ClusterVersion), AdminError> {
     let nodes = ask_nodes(connection).await;
     let before = state(connection, &nodes);

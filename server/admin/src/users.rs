@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-/// The number of random bytes in a token: as many as its hash has.
+/// The number of random bytes in a token, which equals the size of its hash.
 const TOKEN_BYTES: usize = 32;
 
 /// Changes or lists users at any node.

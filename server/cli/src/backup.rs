@@ -32,7 +32,7 @@ Examples:
   quorate backup restore /var/backups/quorate --bucket carts --key ann
   quorate backup prune /var/backups/quorate --keep 7 --keep-within 30d";
 
-/// A longer file is not a key, and may be a device that never ends.
+/// Maximum size of a key file. A longer file is not a key, and may be an endless device.
 const KEY_FILE_BYTES_MAX: u64 = 4096;
 
 /// Pruning reads the manifests of all backups, so `create --every` does it only this often.
@@ -41,7 +41,7 @@ const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
 /// This machine's clock may be this far behind the cluster's before a backup is listed as misdated.
 const SKEW_MS_MAX: u64 = 300_000;
 
-/// Backup IDs are timestamps with this resolution.
+/// Minimum interval between backups, because backup IDs are timestamps with this resolution.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// The resolution of the progress bar.

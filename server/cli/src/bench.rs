@@ -30,10 +30,10 @@ use super::{
     output::{self, Output},
 };
 
-/// The default bucket: all others stay untouched.
+/// The default bucket for benchmark data, so that no other bucket is touched.
 const BUCKET: &str = "bench";
 
-/// The default exponent of Zipf's law: the usual one in benchmarks of stores.
+/// The default Zipf exponent, as is usual in storage benchmarks.
 const ZIPF_EXPONENT: f64 = 0.99;
 
 /// Benchmark a cluster, and measure this machine's limits for comparison.

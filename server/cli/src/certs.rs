@@ -26,7 +26,7 @@ const BACKDATED: Duration = Duration::from_secs(3600);
 
 const YEAR_SECONDS: f64 = 365.0 * 86_400.0;
 
-/// Longer than any cluster lives, and far from the year 9999, where the dates of X.509 end.
+/// Maximum validity of a certificate: longer than any cluster lives, and far from the year 9999, where X.509 dates end.
 const VALID_YEARS_MAX: f64 = 100.0;
 
 /// The file names of the CA's certificate and key.

@@ -22,7 +22,7 @@ use super::{
 
 pub use admin::client::*;
 
-/// The shortest timeout for one attempt of an operation; a third of the operation's timeout if that is longer.
+/// Minimum timeout for one attempt of an operation. A third of the operation's timeout is used if that is longer.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
 /// File descriptors that a command may need beside its connections to nodes: for its runtime, its files and S3.
@@ -127,7 +127,7 @@ pub fn with_connection<T>(
     with_user_session(cluster, None, work)
 }
 
-/// The same for the session of a user.
+/// Like `with_connection`, with an optional session for read-your-writes.
 pub fn with_user_session<T>(
     cluster: &Cluster,
     user: Option<UserSession>,

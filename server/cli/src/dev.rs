@@ -34,7 +34,7 @@ const WATCH_EVERY: Duration = Duration::from_millis(250);
 /// The bucket of the demonstration, so that no application's data is touched.
 const BUCKET: &str = "quorate-dev";
 
-/// The timeout of the demonstration's operations: the first write to a new store on a slow disk takes long.
+/// The timeout of the demonstration's operations. It allows for the first write to a new store on a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The smallest replication factor that keeps a majority when one replica is lost.

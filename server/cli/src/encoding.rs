@@ -42,7 +42,7 @@ pub fn parse(what: &str, text: &str, notation: Encoding) -> Result<Bytes, Comman
     }
 }
 
-/// Pairs of digits, as tools print them: some begin with 0x, and break long lines.
+/// Parses pairs of hex digits. Accepts a `0x` prefix and line breaks, which some tools print.
 fn parse_hex(text: &str) -> Option<Bytes> {
     let text = text.trim();
     let text = text.strip_prefix("0x").unwrap_or(text);

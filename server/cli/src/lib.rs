@@ -8,7 +8,7 @@ macro_rules! eprint {
     ($($text:tt)*) => { $crate::print_error(format_args!($($text)*)) };
 }
 
-/// The same with a line end.
+/// Like `eprint`, with a newline.
 macro_rules! eprintln {
     () => { eprint!("\n") };
     ($($text:tt)*) => { eprint!("{}\n", format_args!($($text)*)) };

@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-/// The system's allocator would return the large buffers of every batch to the kernel and fault them in again for the next one.
+/// Uses mimalloc, because the system allocator would return every batch's large buffers to the kernel, and page-fault
+/// them in again for the next batch.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -19,11 +19,11 @@ pub struct Progress {
     unit: Unit,
     total: Option<u64>,
     last_line: Instant,
-    /// Shown only on a terminal; it estimates the remaining time everywhere.
+    /// The progress bar. It is drawn only on a terminal, but always provides the estimate of the remaining time.
     bar: ProgressBar,
 }
 
-/// What the position counts.
+/// The unit in which progress is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
     Bytes,
@@ -33,7 +33,7 @@ pub enum Unit {
 }
 
 impl Progress {
-    /// Progress of `doing` ("loading") towards `total`, if that is known, from `skipped` on.
+    /// Creates a progress display labeled `doing` (such as "loading"), which runs from `skipped` to `total`, if known.
     pub fn new(doing: &'static str, unit: Unit, total: Option<u64>, skipped: u64) -> Self {
         Self { doing, unit, total, last_line: Instant::now(), bar: bar(doing, unit, total, skipped) }
     }

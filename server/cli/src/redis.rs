@@ -18,7 +18,7 @@ use crate::{
 pub(crate) const PORT_DEFAULT: u16 = 6379;
 const CONNECTIONS_DEFAULT: u32 = 20_000;
 
-/// File descriptors for the connections of all users' clients to the nodes.
+/// File descriptors reserved for the proxy's connections to the nodes, across all users.
 const OTHER_FILES: u64 = 8_192;
 
 /// Serve strong buckets over the Redis protocol, for session, cache, lock and rate-limit libraries.

@@ -19,7 +19,7 @@ use crate::{
     url,
 };
 
-/// The least time between progress lines of one phase, so that the log of a long change stays readable.
+/// Minimum time between progress lines of one phase, so that the log of a long change stays readable.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Subcommand)]

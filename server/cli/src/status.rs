@@ -19,7 +19,8 @@ use super::{
     output::{self, Output},
 };
 
-/// A large scale-up stages hundreds of joins, and a line for each would bury the rest of the output.
+/// Maximum number of joining nodes listed. A large scale-up stages hundreds of joins, and a line for each would bury
+/// the rest of the output.
 const JOINERS_LISTED_MAX: usize = 5;
 
 /// Show the cluster's health and the state of every node.

@@ -69,7 +69,7 @@ pub fn joined<'u>(urls: impl IntoIterator<Item = &'u Url>) -> Url {
     })
 }
 
-/// The same settings for other nodes.
+/// Replaces a URL's endpoints, and keeps its settings.
 pub fn with_endpoints(mut url: Url, endpoints: Vec<String>) -> Url {
     url.endpoints = endpoints;
     url

@@ -17,7 +17,7 @@ pub(crate) type Handler = fn(&mut State, &[Bytes]) -> Result<Reply, Reply>;
 
 pub(crate) struct Command {
     pub(crate) name: &'static str,
-    /// As in Redis: the number of arguments including the name, or the least number if negative.
+    /// As in Redis: the number of arguments including the name. A negative value gives the minimum number.
     pub(crate) arity: i8,
     pub(crate) keys: Keys,
     pub(crate) handler: Handler,

@@ -22,7 +22,8 @@ use crate::{
     session::{Action, Session},
 };
 
-/// Commands in flight. Their replies are held in memory until their turn.
+/// Maximum number of commands in flight per connection. Their replies are held in memory until they can be sent in
+/// order.
 const PIPELINE_MAX: usize = 64;
 
 /// An idle connection keeps a buffer of `READ_BYTES`, and none larger than `KEPT_BYTES_MAX`.
@@ -33,13 +34,14 @@ const KEPT_BYTES_MAX: usize = 8 << 10;
 const ALL_BUFFERS_BYTES_MAX: i64 = 512 << 20;
 const SMALL_BUFFERS_BYTES_MAX: i64 = 64 << 10;
 
-/// How long a caller may leave its replies unread once they fill the buffer, or the connection ends.
+/// How long a caller may leave its replies unread while the reply buffer is full or the connection is closing.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long a socket stays open after its last reply. Input on a closed one resets it, which destroys unread replies.
+/// How long a socket stays open after its last reply. Input on a closed socket triggers a TCP reset, which discards
+/// unread replies.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// How long a caller that the cluster has not admitted may be idle.
+/// The idle timeout for callers that have not authenticated with the cluster.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Connection {
@@ -50,7 +52,7 @@ struct Connection {
     parser: Parser,
     input: BytesMut,
     output: BytesMut,
-    /// TLS has a buffer of its own.
+    /// Whether the writer must be flushed, because TLS has a buffer of its own.
     needs_flush: bool,
     /// The names and future replies of the commands in flight, and the key of the last.
     pending: VecDeque<(Bytes, LocalBoxFuture<'static, Reply>)>,
@@ -58,7 +60,7 @@ struct Connection {
     /// The requests since the input was last exhausted.
     batch_requests: usize,
     answered_at: Instant,
-    /// Its part of the metric.
+    /// This connection's share of the `buffered_bytes` metric.
     counted_bytes: i64,
 }
 

@@ -33,7 +33,7 @@ fn step(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     }
 }
 
-/// Also returns what follows the class.
+/// Returns whether `byte` is in a character class, and the rest of the pattern after the class.
 fn in_class(mut class: &[u8], byte: u8) -> (bool, &[u8]) {
     let mut is_in = false;
     loop {

@@ -16,14 +16,16 @@ use crate::{
     transaction::{KEYS_IN_FLIGHT, Outcome},
 };
 
-/// A cursor is the first bits of the next store key. It needs no state, works at any proxy, and fits a JavaScript number.
+/// The width of a `SCAN` cursor, which is the leading bits of the next key's hash. Such a cursor needs no state, works
+/// at any proxy, and fits a JavaScript number.
 const CURSOR_BITS: u32 = 53;
 
-/// `COUNT` is a hint. Each page starts a new scan, which is too costly for Redis's default of ten keys.
+/// Minimum number of keys per `SCAN` page; `COUNT` is only a hint. Each page starts a new scan, which is too costly for
+/// Redis's default of ten keys.
 const PAGE_KEYS_MIN: i64 = 100;
 const PAGE_KEYS_MAX: i64 = 10_000;
 
-/// Four times the longest key. Matching takes the product of both lengths.
+/// Maximum pattern length: four times the longest key. Matching time grows with the product of the two lengths.
 const PATTERN_BYTES_MAX: usize = 4_096;
 const PREFIX_BYTES_MAX: usize = 1_024;
 
@@ -49,7 +51,7 @@ pub(crate) async fn scan(queues: &Queues, arguments: &[Bytes]) -> Result<Reply, 
     let (mut keys, mut left, mut last, mut next) = (Vec::new(), count.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX), 0, 0);
     while let Some(scanned) = scan.try_next().await? {
         let position = position_of(&scanned);
-        // No cursor lies between keys that share their first bits.
+        // A page can't end between keys that have the same cursor value.
         if left <= 0 && position != last {
             next = position;
             break;

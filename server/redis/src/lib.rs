@@ -35,14 +35,14 @@ const BUFFER_BYTES_MAX: usize = 32 << 20;
 
 pub struct Config {
     pub listen: SocketAddr,
-    /// For metrics and health checks.
+    /// The HTTP address for metrics and health checks.
     pub http_listen: Option<SocketAddr>,
     pub databases: BTreeMap<u16, Database>,
-    /// The cluster. No credentials in it are used.
+    /// The cluster's URL. Any credentials in it are ignored.
     pub url: quorate::Url,
-    /// For the checks at startup and of health, and never for a caller.
+    /// The proxy's own client, used for startup and health checks, and never on behalf of a caller.
     pub own_client: quorate::Builder,
-    /// With its certificate, callers must use TLS.
+    /// The TLS files. If they include a certificate, callers must use TLS.
     pub tls: Option<wire::TlsFiles>,
     pub connections_max: usize,
     pub has_scripts: bool,
@@ -53,6 +53,6 @@ pub struct Config {
 #[derive(Clone, Debug)]
 pub struct Database {
     pub bucket: String,
-    /// Whether commands on several keys may be atomic only for each key, and a pipeline ordered only for each key.
+    /// Whether multi-key commands need only be atomic per key, and pipelines only ordered per key.
     pub has_independent_keys: bool,
 }

@@ -17,7 +17,8 @@ use quorate::Client;
 
 use crate::reply::Reply;
 
-/// Callers choose the names of unknown commands, so further ones share a label.
+/// Maximum number of distinct command labels. Callers control the names of unknown commands, so further names share the
+/// label `other`.
 const NAMES_MAX: usize = 200;
 const NAME_BYTES_MAX: usize = 24;
 
@@ -34,13 +35,13 @@ type Labeled = Family<[(&'static str, String); 1], Counter>;
 #[derive(Default)]
 pub(crate) struct Metrics {
     pub(crate) connections: Gauge,
-    /// Of requests, transactions and unread replies.
+    /// Bytes buffered for requests, transactions and unread replies.
     pub(crate) buffered_bytes: Gauge,
     pub(crate) is_draining: Gauge,
     commands: Counter,
     refusals: Labeled,
     failures: Labeled,
-    /// By label, when its last refusal was logged.
+    /// When the last refusal was logged, for each command label.
     logged: Mutex<HashMap<String, Instant>>,
 }
 
@@ -50,7 +51,7 @@ impl Metrics {
         self.count_errors(command, reply);
     }
 
-    /// `what` is a command, or the kind of limit that a connection has reached.
+    /// Counts and logs a refusal. `what` is a command, or the kind of limit that a connection has reached.
     pub(crate) fn refuse(&self, what: &[u8], reason: &str) {
         let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
         let is_name = what.len() <= NAME_BYTES_MAX && what.iter().all(u8::is_ascii_alphanumeric);

@@ -24,15 +24,17 @@ use crate::{
     state::{Entry, Expiry, State, Value},
 };
 
-/// Bounds the work that a conflict repeats, and the time for which other keys wait.
+/// Maximum number of jobs per round. It bounds the work that is repeated after a conflict, and how long other keys
+/// wait.
 const ROUND_JOBS_MAX: usize = 256;
 pub(crate) const TURN: Duration = Duration::from_millis(20);
 
-/// The pause after a conflict is random, up to this, doubled for each further conflict up to a limit.
+/// The upper bound of the random backoff after the first conflict. It doubles with each further conflict, up to a
+/// limit.
 const BACKOFF: Duration = Duration::from_millis(2);
 const DOUBLINGS_MAX: u32 = 4;
 
-/// One user's view of one database.
+/// The per-key queues of one user in one database.
 pub(crate) struct Queues {
     pub(crate) client: Client,
     pub(crate) bucket: Bucket,
@@ -40,12 +42,12 @@ pub(crate) struct Queues {
     timeout: Duration,
     /// Whether the cluster has stopped accepting the user's token.
     pub(crate) is_rejected: Cell<bool>,
-    /// A key has an entry while a task works on it.
+    /// The waiting jobs by key. A key has an entry while a task works on it.
     waiting: RefCell<HashMap<Bytes, VecDeque<Job>>>,
 }
 
 pub(crate) enum Step {
-    /// With its arguments after the key.
+    /// A command, with its arguments after the key.
     Command(Handler, Vec<Bytes>),
     Script(Call),
     Store(Entry),
@@ -65,7 +67,8 @@ pub(crate) enum Guard {
     Require(Version),
 }
 
-/// Expiry keeps a key's context, so that alone would not do.
+/// Identifies a key's state, for `WATCH`. The causal context alone is not enough, because it does not change when the
+/// key expires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Version {
     context: Context,

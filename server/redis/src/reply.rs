@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// Errors may quote their command's arguments.
+/// Maximum number of bytes of a command's argument that an error message quotes.
 const QUOTED_BYTES_MAX: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,10 +17,10 @@ pub(crate) enum Reply {
     NullArray,
     Array(Vec<Self>),
     Map(Vec<(Self, Self)>),
-    /// Begins with its code. Redis would reply with an error too, or the cluster has failed.
+    /// An error that Redis would also return, or a failure of the cluster. The text begins with the error code.
     Error(Cow<'static, str>),
-    /// An error that explains why the proxy does not do what Redis would. Libraries hide these, so they are counted and
-    /// logged.
+    /// An error for a request that Redis would accept but the proxy does not support. Libraries hide these errors, so
+    /// they are counted and logged.
     Refusal(Cow<'static, str>),
 }
 
@@ -35,7 +35,7 @@ pub(crate) const OK: Reply = Reply::Status(Cow::Borrowed("OK"));
 pub(crate) const WRONG_TYPE: Reply =
     Reply::Error(Cow::Borrowed("WRONGTYPE Operation against a key holding the wrong kind of value"));
 pub(crate) const NOT_AN_INTEGER: Reply = Reply::Error(Cow::Borrowed("ERR value is not an integer or out of range"));
-/// It may be an option of a later Redis.
+/// A syntax error. It counts as a refusal, because the input may be an option of a later Redis version.
 pub(crate) const SYNTAX: Reply = Reply::Refusal(Cow::Borrowed("syntax error"));
 pub(crate) const TOO_LARGE: Reply = Reply::Refusal(Cow::Borrowed("the reply would have more than 32 MiB"));
 
@@ -47,12 +47,13 @@ pub(crate) fn refusal(reason: impl Into<Cow<'static, str>>) -> Reply {
     Reply::Refusal(reason.into())
 }
 
-/// Clients repeat a command after this error, so it must mean that nothing was changed.
+/// Returns a `TRYAGAIN` error. Clients retry after it, so it must mean that nothing was changed.
 pub(crate) fn try_again(reason: &str) -> Reply {
     error(format!("TRYAGAIN {reason}"))
 }
 
-/// No client repeats a command after an error code that it does not know.
+/// Returns an `INDOUBT` error, for a command that may have taken effect. Clients don't know this code, so they never
+/// retry after it.
 pub(crate) fn in_doubt(reason: &str) -> Reply {
     error(format!("INDOUBT the command may have taken effect, in whole or in part: {reason}"))
 }

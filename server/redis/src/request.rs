@@ -5,11 +5,11 @@ use std::mem;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// The longest inline command, as in Redis, and the longest line with a length.
+/// Maximum length of an inline command, as in Redis, and of a RESP length line.
 const INLINE_BYTES_MAX: usize = 64 << 10;
 const HEAD_BYTES_MAX: usize = 24;
 
-/// What an argument takes in memory besides its bytes.
+/// The memory overhead per argument.
 pub(crate) const ARGUMENT_BYTES: usize = size_of::<Bytes>();
 
 /// Keeps the complete arguments of an incomplete request, so that no byte is parsed twice.

@@ -26,11 +26,12 @@ use crate::{
     state::State,
 };
 
-/// A script holds up all callers of the proxy while it runs. Those of libraries take microseconds.
+/// Maximum run time of a script, which blocks all callers of the proxy while it runs. Libraries' scripts take
+/// microseconds.
 pub(crate) const TIME_MAX: Duration = Duration::from_millis(500);
 const INSTRUCTIONS_PER_CHECK: u32 = 16;
 
-/// Enough memory for a few copies of the largest value.
+/// The interpreter's memory limit: enough for a few copies of the largest value.
 const MEMORY_BYTES_MAX: usize = 96 << 20;
 
 /// The cache drops its oldest scripts beyond these limits, and clients then load them again.
@@ -50,7 +51,7 @@ pub(crate) struct Scripts {
 #[derive(Default)]
 struct Cache {
     by_digest: HashMap<String, Function>,
-    /// Digests and lengths, oldest first.
+    /// The digests and lengths of the cached scripts, oldest first.
     order: VecDeque<(String, usize)>,
 }
 
@@ -66,7 +67,7 @@ struct Running {
     state: State,
     key: Option<Bytes>,
     deadline: Instant,
-    /// The bytes of all its commands, which bound what it adds to a hash.
+    /// Total size of the commands that the script has issued, which bounds how much it can add to a hash.
     sent_bytes: usize,
     /// Ends the script, even within `pcall`, and discards its writes.
     refusal: Option<Reply>,

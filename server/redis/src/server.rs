@@ -27,14 +27,15 @@ use crate::{
     users::{CLIENT_NAME, Users},
 };
 
-/// The time for a TLS handshake, and for callers to read their last replies.
+/// The timeouts for a TLS handshake, and for callers to read their last replies at shutdown.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The pause after a failure to accept, such as for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// A scan that is refused fails at once. One of an empty bucket in a large store may take long.
+/// The timeout of the trial scan that checks a bucket. A refused scan fails at once, but scanning an empty bucket in a
+/// large store may take long.
 const SCAN_CHECK: Duration = Duration::from_secs(2);
 
 const BACKLOG: u32 = 4_096;
@@ -47,7 +48,7 @@ pub struct Proxy {
     shared: Rc<Shared>,
 }
 
-/// What all connections have in common.
+/// The state shared by all connections.
 pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) users: Users,
@@ -58,7 +59,7 @@ pub(crate) struct Shared {
 }
 
 impl Proxy {
-    /// Fails with [`io::ErrorKind::InvalidInput`] if trying again will not help.
+    /// Starts the proxy. Fails with [`io::ErrorKind::InvalidInput`] if trying again will not help.
     pub async fn start(config: Config) -> io::Result<Self> {
         let invalid = |error: String| io::Error::new(io::ErrorKind::InvalidInput, error);
         let tls = config.tls.clone().map(Tls::load).transpose().map_err(|error| invalid(error.to_string()))?;
@@ -152,7 +153,7 @@ async fn accept(listener: TcpListener, shared: &Rc<Shared>, draining: &watch::Se
         shared.metrics.connections.inc();
         let (shared, draining) = (Rc::clone(shared), draining.subscribe());
         spawn_local(async move {
-            // A caller that goes away is no news.
+            // A caller's disconnect is not worth logging.
             drop(serve_one(stream, &shared, draining).await);
             shared.metrics.connections.dec();
         });

@@ -22,7 +22,7 @@ use crate::{
 /// The request size limit before authentication, when a request needs to hold only a token.
 const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
 
-/// The commands that are not [plans](Plan), with their arities.
+/// The commands that the session handles itself instead of as a per-key [`Plan`], with their arities.
 const OWN_COMMANDS: [(&str, i8); 19] = [
     ("AUTH", -2),
     ("CLIENT", -2),
@@ -61,9 +61,9 @@ pub(crate) struct Session {
 enum WatchState {
     #[default]
     Nothing,
-    /// With its database.
+    /// The watched key, with the number of its database.
     Key(u16, Watch),
-    /// The caller may not have noticed, and its transaction must not run unguarded.
+    /// `WATCH` failed. The caller may not have noticed, so its transaction must not run unguarded.
     Failed,
 }
 

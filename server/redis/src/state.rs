@@ -14,7 +14,7 @@ pub(crate) struct State {
     pub(crate) now_ms: i64,
     /// How many changes commands have made.
     pub(crate) changes: u32,
-    /// Whether a command has depended on the entry.
+    /// Whether any command's result has depended on the key's entry.
     pub(crate) is_observed: bool,
 }
 
@@ -27,7 +27,7 @@ pub(crate) struct Entry {
 #[derive(Clone, Debug)]
 pub(crate) enum Value {
     String(Bytes),
-    /// Never empty. Shared, so that a script's changes can be undone cheaply.
+    /// A hash, which is never empty. It is reference-counted, so that a script's changes can be undone cheaply.
     Hash(Rc<Hash>),
 }
 
@@ -36,7 +36,7 @@ pub(crate) enum Expiry {
     Never,
     /// Milliseconds since 1970.
     At(i64),
-    /// Milliseconds from the write. The nodes count them, so the proxy's clock can't shorten a lock.
+    /// Milliseconds after the write. The nodes compute the deadline, so the proxy's clock can't shorten a lock.
     After(i64),
 }
 
@@ -58,7 +58,7 @@ impl State {
         }
     }
 
-    /// Empty if the key is absent.
+    /// Returns the key's hash, which is empty if the key is absent.
     pub(crate) fn hash(&mut self) -> Result<Rc<Hash>, Reply> {
         match self.entry().map(|entry| &entry.value) {
             None => Ok(Rc::default()),

@@ -49,7 +49,7 @@ impl Plan {
         Self { steps: vec![(call.key().cloned(), Step::Script(call))], keys: Keys::First }
     }
 
-    /// Its key, if it has one step.
+    /// Returns the plan's key, if it has exactly one step.
     pub(crate) fn only_key(&self) -> Option<&Bytes> {
         if let [(key, _)] = &self.steps[..] { key.as_ref() } else { None }
     }
@@ -58,7 +58,7 @@ impl Plan {
         self.steps.iter().any(|(key, _)| key.is_some())
     }
 
-    /// Whether Redis users rely on it being atomic across keys.
+    /// Whether Redis users rely on this command being atomic across keys.
     pub(crate) fn needs_atomicity(&self) -> bool {
         self.keys == Keys::Pairs && has_several_keys(std::slice::from_ref(self))
     }

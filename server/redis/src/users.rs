@@ -26,9 +26,9 @@ const FAILURE_KEPT: Duration = Duration::from_secs(1);
 pub(crate) const CLIENT_NAME: &str = concat!("quorate-redis/", env!("CARGO_PKG_VERSION"));
 
 pub(crate) struct Users {
-    /// By token; the empty one is for callers that send none.
+    /// The clients by token. The empty token stands for callers that send none.
     known: RefCell<HashMap<String, Rc<User>>>,
-    /// Clients connect one at a time, so a flood of wrong tokens starts no flood of threads.
+    /// Makes clients connect one at a time, so that a flood of wrong tokens can't start a flood of threads.
     connecting: Mutex<()>,
     last_anonymous_failure: RefCell<Option<(Instant, Reply)>>,
 }
@@ -66,7 +66,7 @@ impl Users {
             Client::builder().parsed_url(without_credentials(&config.url)).timeout(config.timeout).name(CLIENT_NAME);
         let client = if token.is_empty() { builder } else { builder.token(token) }.connect().await;
         let client = client.map_err(|failed| match failed.code() {
-            // An error about its form might quote the token.
+            // Hide the original error: a message about a malformed token might quote it.
             "unauthenticated" | "invalid_request" if !token.is_empty() => {
                 error("WRONGPASS invalid username-password pair: the password must be a Quorate token")
             }

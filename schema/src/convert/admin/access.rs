@@ -14,7 +14,7 @@ use super::{
 };
 use crate::admin_capnp as wire;
 
-/// The most connections in one reply: several times the default of `admission.connections_max`.
+/// Maximum number of connections per reply: several times the default of `admission.connections_max`.
 const CLIENTS_MAX: usize = 65_536;
 
 /// The change to apply to the user table before it is returned.
@@ -66,9 +66,9 @@ pub struct TokenOnly {
 /// Which client connections to close, if any.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientsRequest {
-    /// Those of this user; empty for none.
+    /// Close the connections of this user; empty for none.
     pub end_user: String,
-    /// Those from this address, with or without a port; empty for none.
+    /// Close the connections from this address, with or without a port; empty for none.
     pub end_address: String,
 }
 

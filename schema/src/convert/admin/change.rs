@@ -34,7 +34,8 @@ pub fn decode_changes(list: struct_list::Reader<'_, wire::ring_change::Owned>) -
 pub struct SetBucket {
     pub bucket: String,
     pub properties: BucketProperties,
-    /// The properties to replace. If the bucket's have changed meanwhile, the request is rejected as a conflict.
+    /// The properties that the caller expects to replace. If the bucket's properties have changed meanwhile, the
+    /// request is rejected as a conflict.
     pub before: BucketProperties,
 }
 

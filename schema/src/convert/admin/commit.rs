@@ -11,13 +11,13 @@ use super::{
 };
 use crate::admin_capnp as wire;
 
-/// The most history entries accepted in a reply: enough for one ring change a day for eleven years.
+/// Maximum number of history entries accepted in a reply: enough for one ring change a day for eleven years.
 const HISTORY_MAX: u32 = 4096;
 
 /// A plan to commit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CommitRequest {
-    /// The epoch of the planned layout.
+    /// The epoch (version number) of the planned ring layout.
     pub epoch: u64,
     /// The hash of the planned layout.
     pub plan: [u8; 16],

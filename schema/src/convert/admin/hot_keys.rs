@@ -7,14 +7,14 @@ use dynamo::{ident::KEY_BYTES_MAX, operation::Failure};
 use super::super::{ReplyHeader, bounded_data, decode_optional_failure, lenient_text, list_length, malformed};
 use crate::admin_capnp as wire;
 
-/// Most keys, and most buckets, in one reply.
+/// Maximum number of keys, and of buckets, per reply.
 pub const HOT_KEYS_MAX: usize = 100;
 
 /// How many operations clients have made on a key, or in a bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HotKey {
     pub bucket: String,
-    /// Empty for a bucket.
+    /// The key; empty if the counts are for a whole bucket.
     pub key: Bytes,
     pub reads: u64,
     /// Puts and deletes.
@@ -32,7 +32,7 @@ pub struct HotKeys {
 }
 
 impl HotKeys {
-    /// Writes what was counted with the header.
+    /// Writes the counts and the reply header.
     pub fn encode(&self, header: &ReplyHeader, mut wire: wire::hot_keys_reply::Builder<'_>) {
         header.encode(wire.reborrow().init_header());
         wire.set_milliseconds(self.milliseconds);

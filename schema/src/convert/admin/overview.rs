@@ -10,16 +10,16 @@ use super::super::{
 };
 use crate::admin_capnp as wire;
 
-/// The most sets of hypothetically down nodes that one request can ask about. A command needs only a few.
+/// Maximum number of sets of hypothetically down nodes that one request can ask about. A command needs only a few.
 pub const ABSENT_SETS_MAX: usize = 16;
 
-/// The largest size of one such set: all nodes of the largest ring.
+/// Maximum encoded size of one set of down nodes: all nodes of the largest ring.
 const ABSENT_BYTES_MAX: usize = 16 * dynamo::layout::NODES_MAX;
 
 /// The state of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterOverview {
-    /// The epoch of the layout that it refers to.
+    /// The epoch (version) of the ring layout that the overview refers to.
     pub epoch: u64,
     /// The nodes of that layout that have not left.
     pub nodes: Vec<NodeOverview>,
@@ -29,7 +29,7 @@ pub struct ClusterOverview {
     pub wall_ms: u64,
 }
 
-/// A node, as seen from the one that made the overview.
+/// A node's state, as seen by the node that collected the overview.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeOverview {
     pub id: NodeId,
@@ -37,16 +37,16 @@ pub struct NodeOverview {
     pub answered: bool,
     /// How it departed, if it did.
     pub departure: Option<Departure>,
-    /// Whether it owns partitions in a configuration that may be active.
+    /// Whether the node owns partitions, counting both old and new owners of partitions that may still be moving.
     pub is_needed: bool,
-    /// How far its clock is ahead of that of the node that made the overview.
+    /// How far the node's clock is ahead of the collecting node's clock.
     pub clock_ahead_ms: i64,
-    /// The possible error of that difference.
+    /// The error bound of `clock_ahead_ms`.
     pub clock_uncertainty_ms: u32,
 }
 
 impl NodeOverview {
-    /// Whether it has left or was replaced, and does not reply either.
+    /// Whether the node does not reply, and has either left or been replaced and is no longer needed.
     pub fn is_gone(&self) -> bool {
         let is_done = match self.departure {
             Some(Departure::Left | Departure::Rejected) => true,

@@ -13,17 +13,17 @@ use super::{
 };
 use crate::admin_capnp as wire;
 
-/// The most nodes accepted in a plan: as many as a layout may have.
+/// Maximum number of nodes accepted in a plan, which is the limit of a ring layout.
 const PLAN_NODES_MAX: u32 = dynamo::layout::NODES_MAX as u32;
 
-/// The most strings accepted in one list of warnings, unreachable nodes or layout changes.
+/// Maximum number of strings accepted in one list of warnings, unreachable nodes or layout changes.
 pub(super) const SENTENCES_MAX: usize = 4096;
 
 /// The cluster's staged changes and their effects. As in the schema, the fields keep their released names, because Rust
 /// has no field aliases.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct StagedPlan {
-    /// The epoch of the current layout.
+    /// The epoch (version number) of the current layout.
     pub epoch: u64,
     /// The staged changes of all nodes that replied.
     pub staged: Vec<Change>,
@@ -54,15 +54,15 @@ pub struct PlanReport {
     pub slots: u64,
     /// Slots whose data moves.
     pub moved: u64,
-    /// The fewest slots that any plan with this balance would have to move.
+    /// A lower bound on the number of slots that any plan with this balance must move.
     pub moved_bound: u64,
     /// The approximate number of bytes that move.
     pub moved_bytes: u64,
     /// The largest and smallest load, as multiples of the ideal.
     pub balance: LoadRange,
-    /// The same without the planned moves.
+    /// The load range without the planned moves.
     pub balance_before: LoadRange,
-    /// The same compared with shares by weight alone, ignoring zones.
+    /// The load range relative to shares by weight alone, ignoring zones.
     pub balance_by_weight: LoadRange,
     /// Partitions that lose the majority of their owners at once.
     pub below_quorum: u32,

@@ -12,7 +12,7 @@ use crate::{
     },
 };
 
-/// The most keys in one request. With keys of the maximum length, it is as large as the largest batch.
+/// Maximum number of keys per request. With keys of the maximum length, a request is as large as the largest batch.
 pub const REAP_KEYS_MAX: usize = 4096;
 
 /// Keys of one bucket whose records are to be checked or removed.
@@ -27,7 +27,7 @@ pub struct ReapManyRequest {
 /// Whether a node's record of a key may be removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReapCheck {
-    /// Nothing on the node prevents it; after a removal, the record is gone.
+    /// True if nothing on the node prevents the removal or, in the reply to a removal, if the record is gone.
     pub is_clear: bool,
     /// The checksum of the record that the node stores as an owner.
     pub digest: Option<u128>,

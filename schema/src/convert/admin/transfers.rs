@@ -6,18 +6,18 @@ use dynamo::operation::Failure;
 use super::super::{ReplyHeader, decode_optional_failure, encode_failure, lenient_text, list_length, malformed};
 use crate::admin_capnp as wire;
 
-/// Most transfers in one reply.
+/// Maximum number of transfers per reply.
 pub const TRANSFERS_MAX: usize = 256;
 
 /// A node's rebalancing progress. As in the schema, the fields keep their released names, because Rust has no field
 /// aliases.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Transfers {
-    /// The epoch of its newest layout.
+    /// The epoch (version) of the node's newest ring layout.
     pub epoch: u64,
-    /// Partitions that it must still receive or complete.
+    /// Number of partitions that the node must still receive or complete.
     pub coming: u32,
-    /// Partitions that it must still hand over and delete.
+    /// Number of partitions that the node must still hand off and delete.
     pub going: u32,
     /// The node's partitions, including moving ones, for which more than one configuration (set of owners) may be
     /// active.

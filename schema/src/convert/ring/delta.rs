@@ -26,7 +26,7 @@ use super::{
 };
 use crate::kv_capnp as wire;
 
-/// Most partitions that a ring can have.
+/// Maximum number of partitions in a ring.
 const PARTITIONS_MAX: usize = 1 << PARTITION_BITS_MAX;
 
 /// Nesting depth of a delta's message: the delta, its list of changes, a change, its node, the node's addresses, their

@@ -8,7 +8,7 @@ use proptest::prelude::prop;
 
 use super::{Outgoing, SHARED_BYTES, SLICES};
 
-/// A message with that much data, in several segments when it is more than a few words.
+/// Builds a message with `bytes` of data, in several segments if that is more than a few words.
 fn message(bytes: usize, fill: u8) -> Rc<Builder<HeapAllocator>> {
     let mut message = Builder::new(HeapAllocator::new().first_segment_words(16));
     message.set_root::<capnp::data::Owned>(&vec![fill; bytes][..]).unwrap();

@@ -21,11 +21,11 @@ pub struct Certificate {
     pub expires: SystemTime,
 }
 
-/// Whom a certificate is for.
+/// The kind of party that a certificate identifies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CertificateKind {
     Ca,
-    /// It names hosts.
+    /// A node's certificate, which names hosts.
     Node,
     Client,
 }

@@ -6,12 +6,13 @@ use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
 
 use super::files::TlsFiles;
 
-/// An error of a connection that this side opened to `host`.
+/// Explains an error on an outgoing connection to `host`.
 pub(super) fn outgoing(error: &io::Error, host: &str, files: &TlsFiles) -> io::Error {
     let text = match reason(error) {
         Some(Error::InvalidCertificate(error)) => node_certificate(error, host, files),
         Some(Error::AlertReceived(alert)) => refused(*alert),
-        // As when it ends the connection: callers for whom TLS is optional try without it.
+        // Use the same error kind as for a closed connection, so that callers for whom TLS is optional retry without
+        // it.
         Some(Error::InvalidMessage(_)) => {
             return io::Error::new(io::ErrorKind::UnexpectedEof, "the node does not use TLS; connect without it");
         }
@@ -30,7 +31,7 @@ pub(super) fn node_certificate(error: &CertificateError, host: &str, files: &Tls
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
             "has expired, or an intermediate CA's certificate has; renew it on the node".to_owned()
         }
-        // A CA of the same name has another key.
+        // A bad signature means that a trusted CA has the issuer's name, but a different key.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => format!(
             "is not signed by a CA in {}; use the cluster's CA, and append any intermediate certificates to the \
              node's certificate file",

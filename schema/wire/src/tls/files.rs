@@ -31,7 +31,7 @@ pub struct TlsFiles {
     pub certificate: Option<PathBuf>,
     /// The private key of the certificate.
     pub key: Option<PathBuf>,
-    /// The name that the certificates of all servers have, where it is not that of their host.
+    /// The name to expect in every server's certificate, if it is not the server's host name.
     pub server_name: Option<String>,
 }
 
@@ -42,7 +42,7 @@ pub struct TlsError(String);
 
 pub(super) struct Loaded {
     pub(super) client: Arc<ClientConfig>,
-    /// `None` without a certificate, which is needed to accept connections.
+    /// The configuration for accepting connections; `None` without a certificate.
     pub(super) server: Option<Arc<ServerConfig>>,
     pub(super) identity: Option<Arc<Identity>>,
     pub(super) roots: Arc<RootCertStore>,

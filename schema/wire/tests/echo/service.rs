@@ -17,12 +17,13 @@ use crate::echo_capnp::echo;
 
 pub(crate) const MIB: usize = 1024 * 1024;
 
-/// `echo`, `slow`, `panic` and `large`. Calls on the bootstrap object name its answer, and go through the RPC layer.
+/// The methods served on the fast path that bypasses `capnp-rpc`: `echo`, `slow`, `panic` and `large`. Calls on the
+/// bootstrap object target its promised answer, so they still go through `capnp-rpc`.
 pub(crate) const DIRECT_METHODS: &[MethodId] = &[(ECHO, 0), (ECHO, 1), (ECHO, 2), (ECHO, 3)];
 
 const ECHO: u64 = <echo::Client as capnp::traits::HasTypeId>::TYPE_ID;
 
-/// Longer than any test should take on a loaded machine; a test that hangs must fail.
+/// The test timeout, so that a hung test fails. It is longer than any test should take on a loaded machine.
 const TEST_LIMIT: Duration = Duration::from_secs(60);
 
 /// Runs a future on a single-threaded runtime, as connections require.

@@ -11,7 +11,7 @@ use wire::Limits;
 use crate::frames::{LARGE, SLOW, SLOW_FORK, bootstrap, call, call_on, finish};
 use crate::service::{EchoServer, admitted, echo, on_one_thread};
 
-/// Longer than a test may take.
+/// A delay longer than any test may take.
 const FOR_EVER_MS: u32 = 600_000;
 
 #[derive(Debug, PartialEq)]
@@ -21,7 +21,7 @@ enum Answer {
     Canceled,
 }
 
-/// A peer that has the server's object as the answer to question 0.
+/// A raw peer that has bootstrapped the server's object as the answer to question 0.
 struct Peer(TcpStream);
 
 impl Peer {
@@ -36,7 +36,7 @@ impl Peer {
         self.0.write_all(&frames.concat()).await.unwrap();
     }
 
-    /// The next answer, and to which question.
+    /// Reads the next answer, and returns it with its question id.
     async fn answer(&mut self) -> (u32, Answer) {
         let mut frame = vec![0; 8];
         self.0.read_exact(&mut frame).await.unwrap();

@@ -15,7 +15,7 @@ use crate::echo_capnp::echo;
 use crate::frames::{LARGE, SLOW, bootstrap, frame};
 use crate::service::{DIRECT_METHODS, EchoServer, MIB, Service, admitted, budget, echo, on_one_thread};
 
-/// Longer than a test may take.
+/// A delay longer than any test may take.
 const FOR_EVER_MS: u32 = 600_000;
 
 async fn method(client: &echo::Client, handle: &ConnectionHandle, ordinal: u16) -> DirectMethod {
@@ -24,7 +24,7 @@ async fn method(client: &echo::Client, handle: &ConnectionHandle, ordinal: u16) 
     handle.direct_method(&fork.client, (echo::Client::TYPE_ID, ordinal), read).unwrap()
 }
 
-/// `slow` and `large` both take one number.
+/// Calls `slow` or `large`, which both take one number.
 fn call(method: &DirectMethod, number: u32) -> impl Future<Output = capnp::Result<DirectAnswer>> + use<> {
     method.call(move |params| params.init_as::<echo::large_params::Builder<'_>>().set_bytes(number))
 }
@@ -39,8 +39,8 @@ async fn until(condition: impl Fn() -> bool) {
     }
 }
 
-/// Serves one object on an in-memory connection. It comes from a call, because calls on the bootstrap object name an
-/// answer instead of an export.
+/// Serves one object on an in-memory connection. The object is returned by a call, because calls on the bootstrap
+/// object target a promised answer instead of an export.
 async fn connect(object: echo::Client) -> echo::Client {
     struct Bootstrap(echo::Client);
 

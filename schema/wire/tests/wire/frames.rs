@@ -28,12 +28,12 @@ pub(crate) fn bootstrap(question: u32) -> Vec<u8> {
     frame(|root| root.init_bootstrap().set_question_id(question))
 }
 
-/// A call on the answer to question 0, with one number as its parameter and that many null capabilities.
+/// Builds a call on the answer to question 0, with one numeric parameter and `capabilities` null capabilities.
 pub(crate) fn call(question: u32, method: u16, parameter: u32, capabilities: u32) -> Vec<u8> {
     call_on((0, &[]), question, method, parameter, capabilities)
 }
 
-/// The same on the answer to any question, and on a capability somewhere in it.
+/// Like `call`, but targets the capability at `path` in the answer to any question.
 pub(crate) fn call_on(
     (answer, path): (u32, &[u16]),
     question: u32,

@@ -38,7 +38,7 @@ pub async fn create(
     limits: Limits,
     options: OptionChange,
 ) -> Result<CommitResult, AdminError> {
-    // Eviction needs a quota, and that of `limits` is not set yet.
+    // Eviction needs a quota, and the quota in `limits` has not been applied yet.
     let quota = Some(limits.stored_bytes).filter(|bytes| *bytes > 0 && options.when_full == Some(WhenFull::Evict));
     let mut with_quota = options;
     with_quota.max_bytes = options.max_bytes.or(quota);
@@ -63,9 +63,9 @@ pub async fn create(
     set
 }
 
-/// What [`set`] has done.
+/// The result of [`set`].
 pub struct Changed {
-    /// `None` if only options were given.
+    /// The committed ring change; `None` if only options were given.
     pub decision: Option<CommitResult>,
     /// The options in effect, if any were given.
     pub options: Option<Options>,

@@ -19,7 +19,7 @@ pub async fn count_keys(
     buckets::count_all_keys(connection.client(), name, on_progress).await.map_err(unfinished)
 }
 
-/// Deletes all keys of a bucket, and returns how many. If it `is_drop`, also resets the bucket's properties.
+/// Deletes all keys of a bucket, and returns their number. With `is_drop`, also resets the bucket's properties.
 /// `on_progress` gets the number of finished partitions and the count so far.
 pub async fn delete_keys(
     connection: &ClusterConnection,

@@ -8,7 +8,7 @@ use crate::{
     clients,
 };
 
-/// The connected clients that may be of that release. Empty unless the caller is an operator.
+/// Returns the connected clients that may run the first release. Empty unless the caller is an operator.
 pub async fn connected(connection: &ClusterConnection) -> BTreeSet<String> {
     let replies = clients::query(connection, &ClientsRequest::default()).await;
     let clients = replies.iter().flat_map(|reply| reply.answer.iter().flatten()).filter(|client| may_be_old(client));
@@ -19,7 +19,8 @@ pub async fn connected(connection: &ClusterConnection) -> BTreeSet<String> {
     clients.map(describe).collect()
 }
 
-/// That release has no users, TLS or HTTP. An application may give its client any name.
+/// Whether a client may run the first release, which has no users, TLS or HTTP. The client's name is not conclusive,
+/// because an application may set any name.
 fn may_be_old(client: &ConnectedClient) -> bool {
     let is_later = match client.client.split_once('/') {
         Some(("quorate" | "quorate-http", _)) => true,

@@ -13,7 +13,8 @@ use crate::{
     users::limits_as_json,
 };
 
-/// The caller's buckets that are named in properties, limits or rights, as JSON. For operators and owners.
+/// Lists, as JSON, the caller's buckets that have properties, limits, options or permissions. Only operators and bucket
+/// owners may call this.
 pub async fn list(connection: &ClusterConnection) -> Result<Value, AdminError> {
     let users = connection.ask_in_turn(async |node| node.users(UsersRequest::List).await).await?;
     let (layout, limits) = (connection.layout(), users.buckets.iter().cloned().collect::<BTreeMap<_, _>>());
@@ -46,7 +47,8 @@ fn as_json(layout: &Layout, name: &str, limits: &Limits, options: &Options) -> V
     })
 }
 
-/// The properties after a change, and whether it makes the bucket strong. That resets the others and can't be undone.
+/// Returns the properties after a change, and whether the change makes the bucket strong (linearizable). That resets
+/// the other properties and can't be undone.
 pub fn changed(
     before: BucketProperties,
     apply: impl Fn(BucketProperties) -> BucketProperties,

@@ -15,7 +15,8 @@ pub(super) fn follow(client: &Client) {
     *CLOCK.lock().unwrap_or_else(PoisonError::into_inner) = Some(ClusterClock::from(client));
 }
 
-/// The cluster's time in milliseconds since 1970, or this machine's before the first connection. Expiry is judged by it.
+/// Returns the cluster's time in milliseconds since 1970, or this machine's time before the first connection. Expiry is
+/// checked against this time.
 pub fn cluster_ms() -> u64 {
     let clock = CLOCK.lock().unwrap_or_else(PoisonError::into_inner);
     clock.as_ref().map_or_else(wall_ms, |clock| clock.now().as_millis() as u64)

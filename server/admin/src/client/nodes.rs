@@ -56,9 +56,9 @@ impl ClusterConnection {
         self.nodes(names).map_err(|name| AdminError::unknown_node(&name))
     }
 
-    /// The nodes with these names, or without names all nodes of the ring that are neither gone nor force-removed; an
-    /// unknown name is returned as the error. A node that lost its data and returned has a later name in the ring, and
-    /// is also found by its configured one.
+    /// Resolves node names. With no names, returns all nodes of the ring that are neither gone nor force-removed. An
+    /// unknown name is returned as the error. A node that rejoined without its data has a suffixed name in the ring
+    /// (such as `n1.2`), and is also found by its configured name.
     pub fn nodes(&self, names: &[String]) -> Result<Vec<NodeIndex>, String> {
         let present = self.present();
         if names.is_empty() {
@@ -191,7 +191,7 @@ impl ClusterConnection {
         seen.iter().flat_map(|seen| &seen.nodes).any(|node| Some(node.id) == id && node.departure.is_some())
     }
 
-    /// The same without nodes that are being replaced, whose data may still be needed.
+    /// Like `has_departed`, but false for nodes that are being replaced, whose data may still be needed.
     pub(crate) fn has_left(&self, index: NodeIndex) -> bool {
         self.has_departed(index)
             && self.layout().member(index).is_some_and(|member| !self.with_successors().contains(&member.id))
@@ -294,8 +294,8 @@ impl ClusterConnection {
         self.ask_these_in_turn(self.asked(), question).await
     }
 
-    /// The same for a request that may need a feature which a member lacks. Nodes of release 0.1.0 don't check that, so they are asked only if no
-    /// other node answers.
+    /// Like `ask_in_turn`, for a request that may need a feature which a member lacks. Nodes of release 0.1.0 don't
+    /// check for that, so they are asked only if no other node answers.
     pub async fn ask_for_feature<T>(
         &self,
         question: impl AsyncFn(quorate::Node) -> Result<T, Error>,

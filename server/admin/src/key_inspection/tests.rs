@@ -41,7 +41,8 @@ fn holder(at: u16, held: Held) -> NodeInspection {
     }
 }
 
-/// Three owners that hold the same tombstone, and a node that owns nothing, changed by `change`.
+/// Returns the objections to reaping after `change` is applied to a baseline of three owners with the same tombstone
+/// and one non-owner.
 fn objections(change: impl FnOnce(&mut [NodeInspection])) -> Vec<String> {
     let mut nodes: Vec<NodeInspection> = (0..3).map(|at| holder(at, tombstone(1))).collect();
     nodes.push(holder(3, Held::Absent));

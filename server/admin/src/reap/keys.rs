@@ -31,11 +31,11 @@ const INSPECTIONS_IN_FLIGHT: usize = 16;
 #[derive(Debug)]
 pub struct Verdict {
     pub key: Bytes,
-    /// Why it is kept; empty if it was removed, or could be.
+    /// The reasons why the key is kept; empty if it was removed, or could be.
     pub reasons: Vec<String>,
-    /// No owner has a record of it.
+    /// True if no owner has a record of the key.
     pub is_absent: bool,
-    /// How many of the reasons are unresponsive nodes that don't own it. An audit may not need those.
+    /// How many of the `reasons` are unresponsive nodes that don't own the key. An audit may not need those nodes.
     pub unresponsive: usize,
     /// The digest of the record that all owners have.
     digest: Option<u128>,

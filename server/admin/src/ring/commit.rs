@@ -10,7 +10,8 @@ use crate::{
     client::{ClusterConnection, CommitRequest, CommitResult, HistoryEntry, RingRequestError},
 };
 
-/// Proposes a plan, and returns what was decided for its epoch. That may be another plan: see [`conflict`].
+/// Proposes a plan, and returns the layout that consensus chose for its epoch (layout version). That may be another
+/// plan: see [`conflict`].
 pub async fn propose(connection: &ClusterConnection, commit: CommitRequest) -> Result<CommitResult, AdminError> {
     prepare_buckets(connection, commit).await?;
     connection.ask_in_turn(async |node| node.commit(commit).await).await.map_err(undecided)
@@ -38,7 +39,7 @@ pub async fn decide(connection: &ClusterConnection, commit: CommitRequest) -> Re
     if decision.is_conflict { Err(conflict(&decision)) } else { Ok(decision) }
 }
 
-/// Like [`propose`], after a majority of the acceptors was destroyed.
+/// Like [`propose`], for use after a majority of the Paxos acceptors has been lost.
 pub async fn recover(connection: &ClusterConnection, commit: CommitRequest) -> Result<CommitResult, AdminError> {
     prepare_buckets(connection, commit).await?;
     connection.ask_in_turn(async |node| node.commit_without_acceptors(commit).await).await.map_err(undecided)
@@ -49,7 +50,7 @@ pub async fn history(connection: &ClusterConnection) -> Result<Vec<HistoryEntry>
     Ok(connection.ask_in_turn(async |node| node.history().await).await?)
 }
 
-/// Another change was decided first.
+/// The error for a commit that lost to a concurrent change.
 pub fn conflict(decision: &CommitResult) -> AdminError {
     let mut message = format!(
         "conflict: a different change was committed for epoch {}, with hash {}; this plan was not applied",
@@ -62,7 +63,7 @@ pub fn conflict(decision: &CommitResult) -> AdminError {
     AdminError::new(ErrorKind::Refused, message).next("quorate ring plan, then commit the new plan")
 }
 
-/// The commit failed, or its outcome is unknown.
+/// The error for a commit that failed, or whose outcome is unknown.
 fn undecided(failure: RingRequestError) -> AdminError {
     let is_unclear = failure.maybe_applied;
     let error = AdminError::from(failure);

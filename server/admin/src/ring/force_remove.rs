@@ -45,13 +45,13 @@ pub async fn prepare(
         }
         Some(plan) => return Ok(Some(CommitRequest { epoch: plan.epoch, plan: plan.hash, accept_loss })),
     };
-    // What was staged for these nodes before stays so.
+    // Unstage the removal, and restore the changes that were staged before.
     let undone = || ids.iter().map(|id| Change::Undo(Subject::Node(*id)));
     stage(connection, |_, _, _| Ok(undone().chain(before.staged.iter().cloned()).collect())).await?;
     Err(error)
 }
 
-/// How to force-remove these members, as the end of a sentence.
+/// Returns advice on how to force-remove these members, worded as the end of a sentence.
 pub(crate) fn advice(layout: &Layout, staged: &[Change], members: &[&Member]) -> String {
     let ids: Vec<NodeId> = members.iter().map(|member| member.id).collect();
     let names: Vec<String> = members.iter().map(|member| member.name.clone()).collect();
@@ -100,7 +100,7 @@ async fn check_down(
     let indexes: Vec<NodeIndex> = members.iter().map(|(index, _)| *index).collect();
     let seen = connection.overview(&[]).await.map(|overview| overview.nodes).unwrap_or_default();
     for (status, (_, Member { id, name, state, .. })) in connection.status(&indexes).await.iter().zip(members) {
-        // The cluster does not wait for a departed node, and so does not list it as away.
+        // The cluster does not wait for a departed node, and so does not list it as unresponsive.
         let has_departed = seen.iter().any(|node| node.id == *id && node.departure.is_some());
         let is_active = *state == MemberState::Active;
         if status.answer.is_ok() || !has_departed && !staging.away.contains(name) {

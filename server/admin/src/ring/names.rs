@@ -36,8 +36,8 @@ impl Names {
         Self::new(&layout, &staging.staged)
     }
 
-    /// The node with this name, or with an identity that begins with this text. Of two nodes with one name, the one
-    /// that is not leaving.
+    /// Finds a node by its name, or by a prefix of its id. If two nodes have the name, returns the one that is not
+    /// leaving.
     pub fn find(&self, text: &str) -> Result<NodeId, AdminError> {
         let named = self.known.iter().filter(|(_, name, _)| name == text);
         let mut named: Vec<_> = named.map(|(id, _, state)| (*state != MemberState::Active, *id)).collect();
@@ -95,7 +95,8 @@ impl Names {
     }
 }
 
-/// Fewest digits of an identity that select a node: eight are unique among thousands, and unlikely as a name.
+/// Minimum length of an id prefix that selects a node. Eight digits are unique among thousands of nodes, and unlikely
+/// to be a name.
 const IDENTITY_DIGITS_MIN: usize = 8;
 
 fn join(member: &Member) -> String {

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use super::percent;
 use crate::client::ClusterConnection;
 
-/// The layout for reports: nodes that have finished leaving are gone, although only a later commit records that.
+/// Returns the layout to show in reports. Nodes that have finished leaving count as gone, although only a later commit
+/// records that.
 pub async fn query(connection: &ClusterConnection) -> Arc<Layout> {
     connection.refresh_overview().await;
     let (mut layout, present) = (connection.layout(), connection.present());
@@ -20,7 +21,7 @@ pub async fn query(connection: &ClusterConnection) -> Arc<Layout> {
     layout
 }
 
-/// Partitions that were not known to be stable when the layout was decided.
+/// Counts the partitions that were not known to have finished moving when the layout was decided.
 pub fn unstable_partitions(layout: &Layout) -> u64 {
     (0..layout.partitions()).filter(|partition| !layout.spans.of(*partition).is_stable()).count() as u64
 }

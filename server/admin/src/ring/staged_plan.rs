@@ -30,7 +30,8 @@ pub async fn query(connection: &ClusterConnection) -> Result<StagingReport, Admi
     Ok(StagingReport::new(connection, connection.staging().await?).await)
 }
 
-/// Stages what `changes` derives from the layout, the names of the nodes, and the changes that are staged already.
+/// Stages the changes that the callback `changes` computes from the layout, the node names and the already staged
+/// changes.
 pub async fn stage(
     connection: &ClusterConnection,
     changes: impl FnOnce(&Layout, &Names, &[Change]) -> Result<Vec<Change>, AdminError>,
@@ -48,7 +49,7 @@ pub async fn clear(connection: &ClusterConnection) -> Result<StagingReport, Admi
     Ok(StagingReport::new(connection, staging).await)
 }
 
-/// Stages the reversal of the newest change; with `epoch`, only if that is the newest.
+/// Stages the reversal of the newest ring change. If `epoch` is given, it must be that change's layout version.
 pub async fn abort(connection: &ClusterConnection, epoch: Option<u64>) -> Result<StagingReport, AdminError> {
     let staging = connection.ask_in_turn(async |node| node.abort(epoch).await).await?;
     Ok(StagingReport::new(connection, staging).await)

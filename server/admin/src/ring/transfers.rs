@@ -17,8 +17,8 @@ use crate::client::{ClusterConnection, Departure, NodeReply, Transfer, Transfers
 /// How often the progress is polled while waiting.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long to wait for leaving nodes once all moves are done. Each confirms that twice, a second apart, and then
-/// informs the others.
+/// How long to wait for leaving nodes once all moves are done. Each such node checks twice, a second apart, that it is
+/// done, and then informs the others.
 const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The partition transfers of every node.
@@ -56,7 +56,7 @@ pub struct RebalanceProgress {
     pub coming: u64,
     /// Partitions that nodes must still hand over and delete.
     pub going: u64,
-    /// Copies of partitions of which more than one configuration may be active.
+    /// Number of partition replicas for which more than one set of owners may be active.
     pub unsettled: u64,
     /// Bytes received for moves since the nodes started.
     pub bytes_in: u64,

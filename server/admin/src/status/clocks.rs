@@ -14,8 +14,8 @@ pub struct ClockOffset {
     pub ahead_ms: i64,
 }
 
-/// The nodes whose clocks differ from what most clocks show. `here_ms` is the time of this machine
-/// when the overview arrived.
+/// Returns the nodes whose clocks differ from most other clocks. `here_ms` is this machine's time when the nodes' clock
+/// readings (`overview`) arrived.
 pub(super) fn deviations(layout: &Layout, overview: &ClusterOverview, here_ms: u64) -> Vec<ClockOffset> {
     let mine = i64::try_from(i128::from(here_ms) - i128::from(overview.wall_ms)).unwrap_or(i64::MAX);
     let answered = overview.nodes.iter().filter(|node| node.answered);

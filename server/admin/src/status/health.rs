@@ -22,20 +22,20 @@ use crate::{
 /// How many partitions have too few owners, for each kind of unavailable node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct OwnerCoverage {
-    /// Without the nodes that do not answer.
+    /// Quorum coverage if unresponsive nodes are excluded.
     away: QuorumCoverage,
-    /// Without the nodes that do not answer or accept no writes.
+    /// Quorum coverage if unresponsive nodes and nodes that reject writes are excluded.
     writes: QuorumCoverage,
-    /// Without the nodes that do not answer or are drained.
+    /// Quorum coverage if unresponsive and drained nodes are excluded.
     clients: QuorumCoverage,
-    /// With all nodes: the best that the ring allows.
+    /// Quorum coverage with all nodes, which is the best that the ring allows.
     best: QuorumCoverage,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Risk {
     Nothing,
-    /// Operations succeed, but fewer nodes may fail than should.
+    /// Operations succeed, but fault tolerance is reduced.
     Degraded,
     Outage,
 }

@@ -27,7 +27,7 @@ pub(super) struct Isolation {
 }
 
 impl Isolation {
-    /// Compares what the nodes that answer report about each other; `None` if all of them reach all.
+    /// Compares the responding nodes' reports about each other. Returns `None` if they can all reach each other.
     pub(super) fn of(layout: &Layout, nodes: &[NodeStatus]) -> Option<Self> {
         let answering = nodes.iter().filter_map(|node| Some((node.index, node.answer.as_ref().ok()?)));
         let unreached: BTreeMap<NodeIndex, BTreeSet<NodeIndex>> = answering
@@ -44,7 +44,8 @@ impl Isolation {
         let most = missed.values().copied().max()?;
         let is_apart = |node: &&NodeStatus| missed.get(&node.index) == Some(&most);
         let names = nodes.iter().filter(is_apart).map(|node| node.name.clone()).collect();
-        // A node that omits unreachable peers still names all among its partners, so it counts for the partitions it owns.
+        // A node may omit unreachable peers from its status, but always lists those that share a partition with it. So
+        // its report still counts for the partitions that it owns.
         let complete = answering.filter(|(_, answer)| answer.omitted_peers().all(|peers| peers.state != "down"));
         let complete: BTreeSet<_> = complete.map(|(index, _)| &unreached[&index]).collect();
         let is_served = |partition| {

@@ -32,7 +32,7 @@ pub fn staged_joiners(report: &ClusterReport) -> impl Iterator<Item = &Member> {
     staged(report).iter().filter_map(|change| if let Change::Join(member) = change { Some(member) } else { None })
 }
 
-/// Those of them that the plan could not reach.
+/// The nodes whose joins are staged, but that did not respond when the plan was made.
 pub fn dead_staged_joiners(report: &ClusterReport) -> Vec<&Member> {
     staged_joiners(report).filter(|member| report.staging.as_ref().is_some_and(|it| is_dead(it, member))).collect()
 }
@@ -49,7 +49,7 @@ pub(super) fn viable_changes(staging: &StagedPlan) -> Vec<Change> {
     staging.staged.iter().filter(|change| !is_futile(change)).cloned().collect()
 }
 
-/// All releases report an unreachable joiner only in the plan's warnings.
+/// Whether a joining node is unreachable. All releases report that only in the text of the plan's warnings.
 fn is_dead(staging: &StagedPlan, joiner: &Member) -> bool {
     let start = format!("{} does not answer at ", joiner.name);
     staging.plan.iter().flat_map(|plan| &plan.warnings).any(|warning| warning.starts_with(&start))

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::ClusterReport;
 use crate::format;
 
-/// Each field is `None` unless that kind of work is making progress.
+/// An estimate for each kind of work. A field is `None` unless that kind of work is making progress.
 #[derive(Debug)]
 pub struct Progress {
     pub sync: Option<Estimate>,

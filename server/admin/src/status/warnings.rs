@@ -17,12 +17,12 @@ use crate::{client::NodeStatus, format};
 pub struct Finding {
     /// `None` only for a warning from a node of another release.
     code: Option<Code>,
-    /// The node that it concerns, unless that is the one that reports it.
+    /// The node that the warning is about, unless that is the reporting node.
     node: String,
     text: String,
     /// The nodes that report it.
     reporters: Vec<String>,
-    /// What precedes the text in a terminal.
+    /// The prefix of the text in terminal output.
     label: String,
 }
 
@@ -36,7 +36,7 @@ impl Finding {
         Self { code, node, text, reporters: Vec::new(), label: String::new() }
     }
 
-    /// The line without its code, for one that ends with a command to copy.
+    /// Formats the warning without its code, for warnings that end with a command to copy.
     pub fn without_code(&self) -> String {
         format!("{}{}", self.label, self.text)
     }

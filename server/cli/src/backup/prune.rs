@@ -14,7 +14,8 @@ use crate::{
     output::{self, bytes, is_confirmed},
 };
 
-/// A shorter `--keep-within` may be a mistake: in restic, `m` is a month.
+/// Minimum `--keep-within` that is accepted without confirmation. A shorter one may be a mistake: in restic, `m` means
+/// months.
 const WITHIN_PLAUSIBLE: Duration = Duration::from_secs(3600);
 
 /// Delete old backups. A backup stays if any option keeps it, and the latest always stays.

@@ -45,7 +45,7 @@ pub(super) fn print(report: &Report, replicas: &Replicas, random_node: bool) -> 
     report.limits.as_ref().map_or(Ok(()), |limits| print_limits(limits, &report.workload))
 }
 
-/// "90 % reads of 100,000 keys (uniform), values of 100 B, …"
+/// Describes a workload in one line: "90 % reads of 100,000 keys (uniform), values of 100 B, …"
 fn describe(workload: &Workload, replicas: &Replicas, random_node: bool) -> String {
     let distribution = match workload.distribution {
         Distribution::Uniform => "uniform".to_owned(),

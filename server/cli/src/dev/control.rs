@@ -61,7 +61,7 @@ pub(super) enum Request {
 pub(super) struct Reply {
     pub(super) node: String,
     pub(super) address: String,
-    /// Its process, which has ended if it was killed.
+    /// The node's process id. The process has exited if the request killed it.
     pub(super) process: u32,
     /// The addresses of the nodes that run.
     pub(super) endpoints: Vec<String>,

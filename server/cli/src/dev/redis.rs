@@ -16,7 +16,7 @@ use crate::{
 
 const BUCKET: &str = "redis";
 
-/// A developer's machine may well run Redis itself.
+/// Number of further ports to try if the default is taken, since a developer's machine may run Redis itself.
 const PORTS_TRIED: u16 = 20;
 
 pub(super) async fn start(cluster: &LocalCluster) -> Result<Proxy, CommandError> {

@@ -15,7 +15,7 @@ use crate::{
     output, region,
 };
 
-/// Replication takes milliseconds, so this only detects a hang.
+/// How long to wait for a write to reach another region. Replication takes milliseconds, so this only detects a hang.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -37,7 +37,7 @@ pub(super) struct Bulk {
     pub(super) rejects: Option<PathBuf>,
 }
 
-/// A value of a record in a file; `expires` is the hybrid logical clock of its expiry, or 0.
+/// Builds a value for a record in a file. `expires` is its expiry as a hybrid logical clock, or 0 for none.
 pub(super) fn value(bytes: Bytes, expires: u64) -> Value {
     Value { bytes, expires_unix_ms: (expires > 0).then(|| hlc::wall_ms_of(expires)) }
 }

@@ -18,10 +18,10 @@ use crate::{
     output,
 };
 
-/// About 8 MB.
+/// Maximum number of keys kept in memory (about 8 MB).
 const KEYS_IN_MEMORY: usize = 200_000;
 
-/// A billion records make files of 375 MB, each of which must fit in memory.
+/// Number of temporary files. Each must fit in memory; with a billion records, each has 375 MB.
 const FILES: usize = 64;
 
 /// A temporary file's entry is the hash of a key, followed by the digest of its record or 0.
@@ -32,7 +32,7 @@ const ADVICE: &str = "if two fields identify a record, use --group-field PARTITI
 
 #[derive(Debug, Default)]
 pub(super) struct Collisions {
-    /// The records that have replaced an earlier one.
+    /// Number of records that replaced an earlier record with the same key.
     pub(super) repeated: u64,
     example: Option<String>,
     seen: HashMap<u128, Option<u64>>,
@@ -42,8 +42,8 @@ pub(super) struct Collisions {
 }
 
 impl Collisions {
-    /// Refuses a record from another store's export, which has a `digest`, if a different one had the same key.
-    /// Otherwise the last record wins.
+    /// Checks a record for a repeated key. A record from another store's export has a `digest`, and is refused if a
+    /// different record had the same key. Otherwise the last record wins.
     pub(super) fn check(&mut self, record: Record, digest: Option<u64>) -> Line {
         let address = record.address();
         let hash = value_hash(&[&address.bucket[..], b"\0", &address.key[..]].concat());

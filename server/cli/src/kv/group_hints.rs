@@ -15,7 +15,7 @@ use crate::{
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// For a scan that found nothing. `again` is the same scan.
+/// Prints a tip after a scan that found nothing, if the bucket has groups. `again` is a copy of that scan.
 pub(super) async fn after_empty_scan(again: admin::client::Scan) {
     if let Ok(Some(Ok(item))) = timeout(LOOKUP_TIMEOUT, again.with_groups().limit(1).next()).await
         && let Some(group) = item.name().group
@@ -28,7 +28,8 @@ pub(super) async fn after_empty_scan(again: admin::client::Scan) {
     }
 }
 
-/// For a key that is about to be deleted: the hint if a group has its name, and whether the plain key is absent.
+/// Checks whether a group has the same name as a key that is about to be deleted. If so, returns the tip, and whether
+/// the key itself is absent.
 pub(super) async fn before_delete(connection: &ClusterConnection, address: &Address) -> Option<(String, bool)> {
     let (bucket, key) = (address.name().bucket, (!address.is_item()).then(|| address.key.clone())?);
     let list = connection.list(bucket, key.clone(), Consistency::default()).limit(1).timeout(LOOKUP_TIMEOUT);

@@ -1,4 +1,5 @@
-//! The arguments that name a key: a plain key of a bucket, or an item of a group.
+//! The arguments that name a key: a plain key of a bucket, or an item of a group (keys stored together in sorted order,
+//! like a Cassandra partition).
 
 use bytes::Bytes;
 use clap::Args;
@@ -62,7 +63,7 @@ impl KeyArguments {
         encoding::parse(what, text, if self.base64 { Encoding::Base64 } else { Encoding::Text })
     }
 
-    /// The arguments with which the next command names this key.
+    /// Returns the command-line arguments that name this key, for use in a suggested command.
     pub(super) fn repeated(&self) -> String {
         let mut text = String::new();
         if self.bucket != BUCKET_DEFAULT {

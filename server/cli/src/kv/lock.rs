@@ -36,7 +36,8 @@ const TOKEN_VARIABLE: &str = "QUORATE_LOCK_TOKEN";
 /// How often a lock is renewed within its time to live.
 const RENEWALS_PER_TTL: u32 = 3;
 
-/// How often deadlines and surviving processes are checked. A longer timer would miss the time that the machine sleeps.
+/// How often deadlines and surviving processes are checked. A single long timer would not count the time that the
+/// machine is suspended.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Run a command while holding a lock (a key in a strong bucket).

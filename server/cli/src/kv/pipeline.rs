@@ -35,7 +35,7 @@ use crate::{
 /// How often progress is shown.
 const TICK: Duration = Duration::from_millis(125);
 
-/// How often the state for resumption is saved: after a kill, this much is repeated.
+/// How often the resume state is saved. After a kill, up to this much work is repeated.
 const SAVE_EVERY: Duration = Duration::from_secs(1);
 
 /// The maximum number of rejected records that are printed on standard error; every line of a file may be rejected.
@@ -46,7 +46,7 @@ const INTERRUPT_GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) enum NotDone {
-    /// Nothing to do: it has expired.
+    /// The record has expired, so there is nothing to do.
     Expired,
     /// Refused, with the reason; a retry can't help.
     Refused(String),
@@ -64,7 +64,7 @@ pub(super) trait RecordHandler {
 pub(super) struct StopSignal(watch::Receiver<bool>);
 
 impl StopSignal {
-    /// For commands that are cancelled by dropping them.
+    /// Returns a signal that never fires, for commands that are cancelled by dropping them.
     pub(super) fn never() -> Self {
         Self(watch::channel(false).1)
     }

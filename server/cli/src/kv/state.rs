@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::exit::CommandError;
 
-/// How many bytes before the point of resumption are compared with those of the earlier run.
+/// Number of bytes before the resume position that are compared with the earlier run's, to detect changed input.
 const FINGERPRINT_BYTES: u64 = 64 << 10;
 
 #[derive(Debug)]
@@ -28,7 +28,7 @@ impl StateFile {
         Self { path: name.into() }
     }
 
-    /// Whether it can be written: data is often in folders that are read-only.
+    /// Whether the state file can be written. Input data is often in read-only folders.
     pub(super) fn is_writable(&self) -> bool {
         let new = Self::next_to(&self.path, ".new").path;
         File::create(&new).and_then(|_| fs::remove_file(&new)).is_ok()

@@ -1,5 +1,6 @@
-//! The sweep: finds the keys and group items in a bucket that do not exist in the Redis server it is loaded from, so
-//! that they can be counted, reported or deleted. It looks each one up in Redis, and keeps no set of keys in memory.
+//! The sweep: finds the keys in a bucket that do not exist in the Redis server it is loaded from, so that they can be
+//! counted, reported or deleted. It also covers the items of groups (keys stored together in sorted order). It looks
+//! each one up in Redis, and keeps no set of keys in memory.
 
 use std::sync::Arc;
 
@@ -36,9 +37,9 @@ pub(super) struct Sweep<'a> {
 pub(super) enum Action<'a> {
     Count,
     Report(&'a mut Rejects),
-    /// Deletes only under names that exist at the source.
+    /// Deletes only data whose Redis key still exists at the source.
     DeleteStale,
-    /// Stops before it has deleted more than this.
+    /// Deletes everything that the source lacks, but stops before exceeding `count_max` deletions.
     DeleteAll {
         count_max: u64,
     },
@@ -49,7 +50,7 @@ pub(super) enum Action<'a> {
 pub(super) struct SweepCounts {
     pub(super) total: u64,
     pub(super) lacking: u64,
-    /// The same in Redis keys, so that one long list does not outweigh all other keys.
+    /// The two counts above in terms of Redis keys, so that one long list does not outweigh all other keys.
     names: u64,
     absent_names: u64,
 }

@@ -49,7 +49,7 @@ pub(super) struct BucketRouter {
     hasher: RandomState,
     /// Whether `seen` lacks keys because it is full.
     is_partial: bool,
-    /// Whether the note was printed that records go to another bucket than they name.
+    /// Whether the user has been warned that records go to a different bucket than they name.
     has_warned: bool,
 }
 

@@ -27,7 +27,8 @@ use crate::{
     output,
 };
 
-/// Redis before 7.0 reports only the remaining time, so each read of an expiry time is off by a batch's round trip.
+/// The tolerance when expiry times are compared. Redis before 7.0 reports only the remaining time, so each read of an
+/// expiry time is off by a batch's round trip.
 const EXPIRY_TOLERANCE_MS: u64 = 2_000;
 
 /// Compare files of records, or a running Redis, with the cluster's data, byte for byte.

@@ -27,7 +27,7 @@ const ZONES: [&str; 3] = ["a", "b", "c"];
 
 const SECRET_BYTES: usize = 32;
 
-/// The default N: that of a real cluster.
+/// The default replication factor, the same as for a production cluster.
 const REPLICAS_DEFAULT: u8 = 3;
 
 /// How many nodes can be added to a cluster with fault-injection proxies. Their ports and proxies are created at
@@ -36,26 +36,28 @@ const SPARE_NODES: usize = 6;
 
 #[derive(Clone, Debug, Default)]
 pub struct Setup {
-    /// The names of the regions; empty for those that the directory has, if any. Regions always have proxies.
+    /// The names of the regions; if empty, the directory's existing regions are used. A cluster with regions always has
+    /// fault-injection proxies.
     pub regions: Vec<String>,
-    /// How many nodes in each region; `None` for as many as the directory has.
+    /// Number of nodes per region; `None` keeps the directory's existing number.
     pub nodes: Option<u16>,
-    /// The port of the first node, which the others follow; `None` for any free ones.
+    /// The port of the first node; the other nodes use the following ports. `None` selects any free ports.
     pub port: Option<u16>,
     /// Its directory; `None` for a temporary one that is removed with the cluster.
     pub directory: Option<PathBuf>,
     pub serve_arguments: Vec<String>,
-    /// N: how many owners a key has; `None` for three. Ignored if the directory has a cluster already.
+    /// The replication factor; `None` for three. Ignored if the directory has a cluster already.
     pub replicas: Option<u8>,
     /// Whether every node has a proxy, at the address that nodes and clients use.
     pub is_proxied: bool,
     /// Whether a new cluster uses TLS, with certificates in its directory.
     pub is_encrypted: bool,
-    /// Whether the nodes serve HTTP, at ports a thousand above their own where these are free.
+    /// Whether the nodes serve HTTP. Each uses its main port plus 1,000, if that is free.
     pub has_http: bool,
 }
 
-/// In a cluster's directory until its regions are linked, so that an interrupted start is completed by the next one.
+/// A marker file that exists in a cluster's directory until its regions are linked, so that the next start completes an
+/// interrupted one.
 pub(super) const UNLINKED: &str = "unlinked";
 
 /// The extension of the file, next to a node's configuration, that holds the name of its region.
@@ -64,7 +66,7 @@ const REGION: &str = "region";
 /// The folder of the certificates in a cluster's directory.
 const CERTIFICATES: &str = "certs";
 
-/// The name of the client's certificate there.
+/// The name of the client certificate in the certificates folder.
 const CLIENT: &str = "dev";
 
 /// What a client of the cluster in a directory needs to connect.

@@ -69,7 +69,7 @@ impl Links {
         Self::start(listen, (0..listen.len()).map(|_| bind_any()).collect::<Result<_, _>>()?)
     }
 
-    /// The same at given addresses, one for each node.
+    /// Like `new`, but the proxies listen at the given addresses, one for each node.
     pub fn at(listen: &[SocketAddr], advertised: &[SocketAddr]) -> io::Result<Self> {
         Self::start(listen, advertised.iter().map(|address| bind(*address)).collect::<Result<_, _>>()?)
     }

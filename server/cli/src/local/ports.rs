@@ -12,7 +12,7 @@ use std::{
 
 use super::system::{Claim, claim_name};
 
-/// The first port that is tried: the default one of all commands.
+/// The first port to try, which is the default port of all commands.
 const PORT_FIRST: u16 = 7601;
 
 /// The distance between the first ports of two clusters, which exceeds a cluster's node count, and the number of
@@ -23,8 +23,8 @@ const CLUSTERS: u16 = 20;
 /// How many ports are tried when other processes take them first.
 const TRIES: usize = 100;
 
-/// Ports that must stay free while no node listens on them: above the well-known ones and those of `quorate dev`, below
-/// those that Linux gives to outgoing connections.
+/// The range for ports that must stay free while their node is down. It lies above the well-known ports and those of
+/// `quorate dev`, and below Linux's ephemeral ports.
 const STABLE_PORTS: RangeInclusive<u16> = 10_000..=31_999;
 
 /// A port that no other local cluster takes.
@@ -41,7 +41,7 @@ pub(super) fn reserve(count: u16) -> io::Result<Vec<Reserved>> {
     clusters.find_map(Result::ok).map_or_else(|| (0..count).map(|_| reserve_any()).collect(), Ok)
 }
 
-/// This port and the following ones; the error names the one that is taken.
+/// Reserves `count` consecutive ports from `first`. If one is taken, the error names it.
 pub(super) fn reserve_from(first: u16, count: u16) -> io::Result<Vec<Reserved>> {
     let reserve = |port: u32| {
         let port = u16::try_from(port).map_err(|_| io::Error::other(format!("port {port} is out of range")))?;
@@ -50,7 +50,7 @@ pub(super) fn reserve_from(first: u16, count: u16) -> io::Result<Vec<Reserved>> 
     (u32::from(first)..u32::from(first) + u32::from(count)).map(reserve).collect()
 }
 
-/// The port after this one if it is free, otherwise one that the system chooses.
+/// Reserves the port after `port` if it is free, and otherwise one that the system chooses.
 pub(super) fn reserve_after(port: u16) -> io::Result<Reserved> {
     let next = port.checked_add(1).filter(|next| *next > PORT_FIRST);
     next.and_then(|next| reserve_address(loopback(next)).ok()).map_or_else(reserve_any, Ok)

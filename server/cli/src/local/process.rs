@@ -31,24 +31,24 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often a starting or stopping node is checked.
 const POLL_EVERY: Duration = Duration::from_millis(10);
 
-/// How often it is checked whether a node has paused: that takes a fraction of a millisecond, unless the disk is busy.
+/// How often to check whether a node has paused. Pausing takes a fraction of a millisecond, unless the disk is busy.
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// How many of a dead node's last log lines are shown.
 const LOG_LINES_SHOWN: usize = 12;
 
-/// How much of the end of a log is searched for them.
+/// Number of bytes at the end of a log that are searched for the last lines.
 const LOG_TAIL_BYTES: u64 = 64 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProcessState {
     Running,
-    /// It was stopped with SIGSTOP: it neither answers nor closes its connections.
+    /// The process was stopped with SIGSTOP: it neither answers nor closes its connections.
     Paused,
     Ended(ExitStatus),
 }
 
-/// A node and its process; the last one if it does not run.
+/// A node and its process, or its most recent process if the node is not running.
 #[derive(Debug)]
 pub struct Node {
     pub files: NodeFiles,

@@ -20,10 +20,10 @@ use crate::{
     url,
 };
 
-/// The default names. With N = 3, a cluster can have this many regions.
+/// The default region names. With a replication factor of 3, a cluster can have this many regions.
 const NAMES: [&str; 10] = ["eu", "us", "ap", "sa", "af", "au", "ca", "in", "jp", "me"];
 
-/// Empty regions are linked within seconds, so this only detects a hang.
+/// The timeout for linking regions. Empty regions are linked within seconds, so this only detects a hang.
 const LINK_TIMEOUT: Duration = Duration::from_secs(90);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -64,7 +64,7 @@ pub struct LocalRegion {
 }
 
 impl LocalCluster {
-    /// The first one starts as the primary. Empty for a cluster without regions.
+    /// Returns the regions; the first starts as the primary. Empty for a cluster without regions.
     pub fn regions(&self) -> Vec<LocalRegion> {
         let files = &self.directory.nodes;
         let region = |name: String| {

@@ -21,7 +21,7 @@ use rustix::process::geteuid;
 /// Held for as long as a name is claimed. The kernel releases it when the process exits.
 pub type Claim = OwnedFd;
 
-/// Whether to do without Linux's own interfaces. Tests set the variable to run that code on Linux.
+/// Whether to avoid Linux-only interfaces. Tests set an environment variable to run the portable code on Linux.
 pub fn is_portable() -> bool {
     !cfg!(target_os = "linux") || env::var_os("_QUORATE_PORTABLE").is_some()
 }

@@ -50,7 +50,7 @@ pub(super) fn print_staged(staging: &StagedPlan, names: &Names) -> Result<(), Co
     Ok(())
 }
 
-/// Prints which nodes did not answer, and what still moves.
+/// Prints notes about unresponsive nodes and partitions that are still moving.
 pub(super) fn print_notes(staging: &StagedPlan) -> Result<(), CommandError> {
     if staging.moving > 0 {
         output::say!(

@@ -5,7 +5,8 @@ use std::ffi::{c_int, c_long};
 use mimalloc as _;
 use server::config::MemoryLimit;
 
-/// By default, freed memory stays resident for a second. During a load that is about 50 MiB, which larger nodes can spare.
+/// The memory limit below which freed memory is released sooner. By default, it stays resident for a second. During a
+/// bulk load that costs about 50 MiB, which larger nodes can spare.
 const SMALL_LIMIT_BYTES: u64 = 512 << 20;
 const SMALL_PURGE_DELAY_MS: c_long = 10;
 
@@ -18,7 +19,7 @@ unsafe extern "C" {
     safe fn mi_option_set(option: c_int, value: c_long);
 }
 
-/// Must run before other threads start.
+/// Shortens the allocator's purge delay if the memory limit is small. Must run before other threads start.
 pub(super) fn fit_memory_limit() {
     if MemoryLimit::of_process().bytes() < SMALL_LIMIT_BYTES {
         mi_option_set(PURGE_DELAY, SMALL_PURGE_DELAY_MS);

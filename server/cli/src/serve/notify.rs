@@ -10,7 +10,7 @@ use std::{
 
 use daemon::NodeView;
 
-/// A service manager that has stopped reading must not block the node.
+/// The timeout of a notification, so that a service manager that has stopped reading can't block the node.
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The service manager named by `NOTIFY_SOCKET`. If the variable is not set, notifications do nothing.

@@ -65,7 +65,7 @@ pub(super) fn hints(layout: &Layout, nodes: &[NodeStatus]) -> Rows {
     rows
 }
 
-/// The state, the state in gossip and the number of a node's listed and omitted peers.
+/// Returns a node's peers as (state, gossip state, count), including peers that its status only summarizes.
 fn peers(node: &NodeStatus) -> impl Iterator<Item = (String, String, u32)> {
     node.answer.iter().flat_map(|answer| {
         let listed = answer.peers.iter().map(|peer| (peer.state.clone(), peer.gossip.clone(), 1));

@@ -29,7 +29,7 @@ pub(super) enum Command {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Split {
     pub(super) groups: Vec<Vec<usize>>,
-    /// The group in which the clients are.
+    /// The side of the partition that the clients are on, as a group index.
     pub(super) clients: usize,
 }
 

@@ -19,7 +19,7 @@ const STAGING_TIMEOUT: Duration = Duration::from_secs(30);
 
 const STAGING_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The timeout of the rebalance: a test has little data.
+/// The timeout of the rebalance. It is short because a test has little data.
 const WAIT_TIMEOUT: &str = "90s";
 
 pub(super) async fn add(cluster: &mut LocalCluster) -> Result<usize, CommandError> {

@@ -14,7 +14,7 @@ use daemon::signals::TerminationSignals;
 use rustix::process::{Pid, getppid};
 use tokio::{select, sync::mpsc, time::sleep};
 
-/// Longest line that is read: far more than a command for 99 nodes takes.
+/// Maximum length of an input line: far more than a command for 99 nodes takes.
 pub(super) const LINE_BYTES_MAX: usize = 64 << 10;
 
 /// How many lines may be queued while a command executes; beyond that, the sender blocks.
@@ -29,7 +29,7 @@ pub(super) struct Shutdown {
     signals: TerminationSignals,
 }
 
-/// Starts to read standard input and to watch for the end.
+/// Starts to read standard input and to watch for the shutdown conditions.
 pub(super) fn watch() -> io::Result<(Shutdown, mpsc::Receiver<Vec<u8>>)> {
     let (lines, received) = mpsc::channel(LINES_MAX);
     // Nothing is ever sent: it closes when the thread ends.
@@ -44,10 +44,10 @@ pub(super) fn watch() -> io::Result<(Shutdown, mpsc::Receiver<Vec<u8>>)> {
 }
 
 impl Shutdown {
-    /// Waits for the first of them. Returns the message for a cluster that has not started yet.
+    /// Waits for the first shutdown condition. Returns the error message to use if the cluster has not started yet.
     pub(super) async fn wait(&mut self) -> &'static str {
         let parent = async {
-            // A process whose parent has died gets another one.
+            // When the parent dies, this process is reparented.
             while getppid() == self.parent {
                 sleep(PARENT_POLL_INTERVAL).await;
             }
@@ -60,8 +60,7 @@ impl Shutdown {
     }
 }
 
-/// Reads lines until the end of the input, or until `each` returns `false`. Of one that is too long, only the beginning is
-/// passed on.
+/// Reads lines until the end of the input, or until `each` returns `false`. Overlong lines are truncated.
 fn read_lines(mut input: impl BufRead, mut each: impl FnMut(Vec<u8>) -> bool) {
     loop {
         let mut line = Vec::new();

@@ -40,7 +40,7 @@ impl Watchdog {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // A signal to the process group of the first process must not reach this one.
+            // A signal to the testkit's process group must not reach the watchdog.
             .process_group(0)
             .spawn();
         started.map(Self).map_err(|error| CommandError::file("start", &executable, &error))

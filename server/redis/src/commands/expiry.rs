@@ -28,7 +28,7 @@ impl Unit {
         options.into_iter().find(|(name, _)| is(option, name)).map(|(_, unit)| unit)
     }
 
-    /// The expiry of `SET` and its relatives, which take only positive amounts.
+    /// Parses the expiry of `SET` and related commands, which accept only positive amounts.
     pub(super) fn positive(self, amount: &[u8], now_ms: i64) -> Result<Expiry, Reply> {
         self.expiry(Some(integer(amount)?).filter(|amount| *amount > 0).ok_or_else(invalid)?, now_ms)
     }

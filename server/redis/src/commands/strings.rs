@@ -18,7 +18,7 @@ use crate::{
 struct Options<'a> {
     must_exist: Option<bool>,
     returns_old: bool,
-    /// `KEEPTTL` or `PERSIST`.
+    /// Whether `KEEPTTL` or `PERSIST` was given.
     has_no_new_expiry: bool,
     expiry: Option<(Unit, &'a [u8])>,
 }

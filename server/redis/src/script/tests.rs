@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{CACHED_MAX, Scripts};
 use crate::{reply::Reply, state::State};
 
-/// Also returns whether the key exists afterward.
+/// Runs a script, and returns its reply and whether the key exists afterward.
 fn run(scripts: &Rc<Scripts>, text: &str) -> (Reply, bool) {
     let mut state = State::default();
     let call = scripts.load(text.as_bytes()).and_then(|it| scripts.call(it.as_bytes(), &["1", "k"].map(Bytes::from)));

@@ -8,10 +8,10 @@ use crate::{
     reply::{Reply, TOO_LARGE, error, refusal},
 };
 
-/// A table may contain itself.
+/// Maximum nesting depth of a script's result, because a Lua table may contain itself.
 const DEPTH_MAX: usize = 64;
 
-/// The arguments of `redis.call`.
+/// Converts the arguments of `redis.call` to a request.
 pub(super) fn request(arguments: &MultiValue) -> Result<Vec<Bytes>, Reply> {
     let mut bytes = 0;
     let mut argument = |value: &Value| match value {
@@ -47,13 +47,13 @@ pub(super) fn to_lua(lua: &Lua, reply: &Reply) -> mlua::Result<Value> {
     }
 }
 
-/// A script's result.
+/// Converts a script's result to a reply.
 pub(super) fn from_lua(value: &Value) -> Reply {
     let mut spare_bytes = BUFFER_BYTES_MAX;
     convert(value, 0, &mut spare_bytes).unwrap_or_else(|refused| refused)
 }
 
-/// What a script has raised.
+/// Converts an error that a script has raised to a reply.
 pub(super) fn from_error(thrown: &Value) -> Reply {
     match thrown {
         Value::Table(table) => error(text_of(table, "err").unwrap_or_else(|| "ERR unknown error".into())),

@@ -11,7 +11,7 @@ pub(super) fn adopt_orphans() -> io::Result<()> {
     Ok(rustix::process::set_child_subreaper(Some(getpid()))?)
 }
 
-/// Without a subreaper, a process could outlive the lock unnoticed.
+/// Fails on systems without subreapers, where a process could outlive the lock unnoticed.
 #[cfg(not(target_os = "linux"))]
 pub(super) fn adopt_orphans() -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "`quorate kv lock` requires Linux"))

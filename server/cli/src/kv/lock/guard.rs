@@ -33,7 +33,7 @@ use crate::{
     local::own_executable,
 };
 
-/// What a shell adds to the number of the signal that has ended a command.
+/// The offset that shells add to a signal's number to form the exit code of a killed command.
 const SIGNALLED: i32 = 128;
 
 /// Supervise the command run by `kv lock`. For internal use.
@@ -55,7 +55,8 @@ impl Guard {
         }
     }
 
-    /// Setting the parent-death signal between fork and exec would need `unsafe`, so this program starts once more.
+    /// Sets the parent-death signal, and executes the command. This runs in another instance of this program, because
+    /// setting the signal between fork and exec would need `unsafe`.
     fn exec(&self, parent: i32) -> Result<Exit, CommandError> {
         #[cfg(target_os = "linux")]
         rustix::process::set_parent_process_death_signal(Some(Signal::KILL)).map_err(io::Error::from)?;

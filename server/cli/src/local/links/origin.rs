@@ -20,13 +20,13 @@ use tokio::sync::oneshot;
 use super::{LinkEnd, Shared, lsof};
 use crate::local::system::is_portable;
 
-/// More than the kernel returns of its table at a time.
+/// The size of the read buffer: more than the kernel returns of its socket table in one read.
 const READ_BYTES: usize = 64 << 10;
 
 /// A lookup request: who connected from the first address to the second. It gets no reply if the connection has closed.
 pub(super) type OriginLookup = (SocketAddr, SocketAddr, oneshot::Sender<LinkEnd>);
 
-/// Answers questions until all senders are dropped.
+/// Starts the lookup thread, which runs until all senders are dropped.
 pub(super) fn start(shared: &Arc<Shared>) -> std::io::Result<mpsc::Sender<OriginLookup>> {
     if is_portable() {
         // Without `lsof`, fail now instead of closing every connection.

@@ -23,7 +23,7 @@ use tokio::{
 
 use super::{LinkEnd, LinkFaults, Shared, origin};
 
-/// Bytes of a chunk: small enough that a delay applies evenly.
+/// The size of a forwarded chunk: small enough that a delay applies evenly.
 const CHUNK_BYTES: usize = 32 << 10;
 
 /// The maximum number of chunks in flight: 1.5 MiB at [`CHUNK_BYTES`] each, as much as sockets buffer themselves.
@@ -44,7 +44,7 @@ pub(super) async fn accept(
                 let Ok(called) = stream.local_addr() else { continue };
                 let (sender, origin) = oneshot::channel();
                 let shared = Arc::clone(&shared);
-                // If the thread that answers has ended, the connection is closed.
+                // If the lookup thread has exited, the connection is closed.
                 let _ = origins.send((caller, called, sender));
                 tokio::spawn(async move {
                     if let Ok(from) = origin.await {
@@ -64,7 +64,7 @@ async fn carry(shared: Arc<Shared>, from: LinkEnd, node: usize, caller: TcpStrea
     if fair.wait_for(|weather| !weather.is_cut).await.is_err() {
         return;
     }
-    // Options that can't be set do not matter; without the second connection, the first is closed.
+    // Failures to set socket options are harmless. If the node can't be reached, the caller's connection is closed.
     let _ = caller.set_zero_linger();
     let Ok(callee) = TcpStream::connect(shared.listen[node]).await else { return };
     let _ = callee.set_zero_linger();
@@ -144,7 +144,7 @@ async fn wait_until_healed(weather: &mut watch::Receiver<LinkFaults>) -> io::Res
     weather.wait_for(|weather| !weather.is_cut).await.map_err(io::Error::other)
 }
 
-/// Longest datagram that IP carries.
+/// Maximum size of an IP datagram.
 const DATAGRAM_BYTES_MAX: usize = 65_536;
 
 /// The pause after a failed receive: the kernel reports here that a node is down.
