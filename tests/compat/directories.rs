@@ -38,7 +38,7 @@ struct Released {
     /// The token that commands authenticate with, if the cluster has users.
     token: Option<String>,
     processes: Vec<Child>,
-    /// Rings remember addresses, so two clusters that were made alike can't run at the same time.
+    /// An exclusive lock. The data directories contain fixed addresses, so two such clusters can't run at once.
     _alone: Claim,
 }
 

@@ -13,7 +13,8 @@ use quorate_tests::{command::binary, languages, ports::free_addresses, repositor
 /// Runs one of the programs, which must succeed and print "done".
 #[track_caller]
 fn run(command: &mut Command) {
-    // Settings of the tests are none of a user's; the clients find the binary by its variable.
+    // Remove the test harness's variables, which a user would not have. The clients find the binary through one
+    // variable.
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("QUORATE_")) {
         command.env_remove(name);
     }
@@ -40,7 +41,7 @@ fn a_python_program_runs_unchanged() {
 #[test]
 fn a_node_program_runs_unchanged() {
     let Some(package) = languages::node_package("the released Node program") else { return };
-    // Modules find packages beside themselves.
+    // Node resolves packages relative to the importing module, so both go in one folder.
     let folder = tempfile::tempdir().expect("a temporary folder");
     languages::link_node_package(&package, folder.path());
     std::fs::copy(file("program.mjs"), folder.path().join("program.mjs")).expect("the folder can be written");

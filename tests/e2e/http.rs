@@ -50,7 +50,7 @@ impl Answer {
     }
 }
 
-/// Sends a request with `curl`, which knows nothing of Quorate.
+/// Sends a request with plain `curl`.
 fn curl(url: &str, arguments: &[&str]) -> Answer {
     let output = Command::new("curl")
         .args(["--silent", "--show-error", "--include", "--max-time", "60", "--http1.1"])
@@ -61,7 +61,7 @@ fn curl(url: &str, arguments: &[&str]) -> Answer {
     assert!(output.status.success(), "{url} {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     let end = |text: &[u8]| text.windows(4).position(|four| four == b"\r\n\r\n").unwrap();
     let mut rest = &output.stdout[..];
-    // An interim response precedes the final one.
+    // Skip any `100 Continue` responses before the final one.
     while rest.starts_with(b"HTTP/1.1 100") {
         rest = &rest[end(rest) + 4..];
     }

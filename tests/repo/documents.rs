@@ -28,7 +28,7 @@ fn rust_in_the_documents_does_what_it_says() {
     run_all("rust", |block, endpoints| {
         let mut command = Command::new(binary().with_file_name("quorate-snippet"));
         command.arg(block.name()).env("QUORATE_ENDPOINTS", endpoints);
-        // This test exists only if the block compiles.
+        // Compile-only blocks need no run: this test would not have built if they failed to compile.
         (!block.is_only_compiled).then_some(command)
     });
 }
@@ -64,7 +64,7 @@ fn javascript_in_the_documents_does_what_it_says() {
     });
 }
 
-/// A JavaScript block as a module. If it uses a client without creating it, `db` is one.
+/// Converts a JavaScript block to a module, and predefines the client `db` unless the block creates its own.
 fn module(block: &Block, endpoints: &str) -> String {
     let code = block.code.replace("127.0.0.1:7601", endpoints);
     if block.is_only_compiled || code.contains("const db =") || code.contains("let cluster") {

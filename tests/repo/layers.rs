@@ -56,7 +56,7 @@ const DYNAMO_RANKS: &[(&str, u8)] = &[
     ("maintenance", 9),
 ];
 
-/// The same inside the Rust client: the bindings for other languages are on top, and nothing below knows them.
+/// The layers of the Rust client. The bindings for other languages are on top, and no lower layer may use them.
 const SDK_RANKS: &[(&str, u8)] = &[
     ("error", 0),
     ("random", 0),
@@ -127,7 +127,7 @@ const SERVER_RANKS: &[(&str, u8)] = &[
     ("rpc", 7),
 ];
 
-/// The same inside `control`.
+/// The layers of `control`.
 const CONTROL_RANKS: &[(&str, u8)] = &[
     ("sync", 0),
     ("members", 0),
@@ -144,7 +144,7 @@ const CONTROL_RANKS: &[(&str, u8)] = &[
     ("autopilot", 8),
 ];
 
-/// The same inside the daemon.
+/// The layers of the daemon.
 const DAEMON_RANKS: &[(&str, u8)] = &[
     ("certificates", 0),
     ("config", 0),
@@ -219,7 +219,7 @@ const STORE_MODULES: &[(&str, &str)] = &[
     ),
 ];
 
-/// The same inside `server/admin`.
+/// The layers of `server/admin`.
 const ADMIN_RANKS: &[(&str, u8)] = &[
     ("regions", 2),
     ("encoding", 0),

@@ -63,7 +63,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "tracing",
         ],
     ),
-    // Files as applications have them, without clusters: it compiles in seconds.
+    // Parses applications' files. It has no cluster dependencies, so it compiles in seconds.
     (
         "server/import",
         &[
@@ -241,7 +241,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "tracing",
         ],
     ),
-    // A client: nothing of the node, so that scripts stay away from its files and secrets.
+    // It depends on no node code, only on the client, so that scripts can't reach a node's files and secrets.
     (
         "server/redis",
         &[

@@ -17,7 +17,8 @@ fn worker(cluster: &LocalCluster) -> Client {
     Client::builder().url(&cluster.url()).timeout(TEST_TIMEOUT).lazy().expect("a URL")
 }
 
-/// Starts workers at once. Each ensures a strong bucket and then claims a key in it; returns how many got theirs.
+/// Starts concurrent workers that each create a strong bucket if it is missing, then claim a key in it. Returns the
+/// number of successful claims.
 async fn start_workers(cluster: &LocalCluster, name: fn(usize) -> String) -> usize {
     let start = async |number| {
         let bucket = worker(cluster).ensure_bucket(&name(number)).conflict_rule(ConflictRule::Strong).await;

@@ -17,7 +17,7 @@ use quorate_tests::{TEST_TIMEOUT, cluster::Cluster};
 /// The number of concurrent calls: ten times a client's in-flight limit, so that most of them wait in its queue.
 const CALLS: usize = 10_000;
 
-/// How late a call may end: the machine may be busy, and a call that hangs on a paused node would never end.
+/// Maximum time by which a call may miss its deadline. It allows for a busy machine, but still detects a hung call.
 const LATE_MAX: Duration = Duration::from_secs(60);
 
 /// Timeout of an operation that must succeed.
@@ -31,12 +31,12 @@ fn run<T>(scenario: impl Future<Output = T>) -> T {
     quorate_tests::run(scenario)
 }
 
-/// Random bytes, so that a value that is cut or shifted differs.
+/// Returns random bytes, which reveal a truncated or shifted value.
 fn noise(length: usize) -> Vec<u8> {
     Random::new(length as u64).bytes(length)
 }
 
-/// Entries of a folder in `/proc/self`: this process's threads (`task`) or descriptors (`fd`).
+/// Counts the entries of a folder in `/proc/self`: this process's threads (`task`) or file descriptors (`fd`).
 fn own(what: &str) -> usize {
     fs::read_dir(format!("/proc/self/{what}")).expect("a process sees itself").count()
 }
@@ -46,7 +46,7 @@ fn large_values_come_back_as_they_were() {
     run(async {
         let cluster = Cluster::start(3);
         let db = cluster.patient_client(LONG).await;
-        // 16,385 is one more than a record of one page can hold; 1 MiB is the largest value.
+        // 16,385 bytes is just too large for a single-page record; 1 MiB is the maximum value size.
         for length in [0, 1, 16_384, 16_385, 256 << 10, 1 << 20] {
             let value = noise(length);
             db.put(length.to_string(), value.clone()).level(Level::All).await.expect("it is stored");

@@ -15,7 +15,7 @@ use quorate_tests::{TEST_TIMEOUT, run};
 fn every_first_call_sees_the_real_layout() {
     let builder = LocalCluster::builder().set("buckets", r#"{safe={level="quorum"}}"#);
     let cluster = builder.bucket("strong", ConflictRule::Strong).start().expect("a cluster");
-    // A strong bucket refuses this level, and `safe` has its own.
+    // A strong bucket rejects the URL's level `one`, and the bucket `safe` has its own default level.
     let url = format!("{}/strong?level=one", cluster.url());
     let lazy =
         || Client::builder().url(&url).timeout(TEST_TIMEOUT).connect_timeout(TEST_TIMEOUT).lazy().expect("a URL");
@@ -49,7 +49,7 @@ fn every_first_call_sees_the_real_layout() {
         assert_eq!(lazy().status(NodeIndex(2)).await.expect("a status").name, "n3");
         assert_eq!(lazy().buckets().await.expect("a list").len(), 2);
 
-        // It was built before the client connected, and is sent afterward.
+        // The request is built before the client connects, and sent afterward.
         let db = lazy();
         let early = db.bucket("other").put("key", "value");
         db.ready().await.expect("a connection");

@@ -8,7 +8,7 @@ use quorate::{Bucket, Client, Error, testing::LocalCluster};
 use quorate_tests::{TEST_TIMEOUT, run};
 use tokio::time::{sleep, timeout};
 
-/// Long enough that no lock expires during a test.
+/// A lock TTL that is long enough for no lock to expire during a test.
 const TTL: Duration = Duration::from_secs(3600);
 
 /// The timeout of clients that are expected to time out.

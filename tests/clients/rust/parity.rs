@@ -17,7 +17,7 @@ use crate::support::{conformance, golden};
 
 const PAGE: &str = "tests/clients/parity.md";
 
-/// The clients: their column, and the file with their results.
+/// Each client's column in the table, and the name of its results file.
 const CLIENTS: [(&str, &str); 4] =
     [("Rust", "rust"), ("Python", "python-blocking"), ("Python asyncio", "python-asyncio"), ("Node", "node")];
 
@@ -43,7 +43,7 @@ const TYPES: [(&str, &str); 18] = [
     ("LocalCluster", "LocalCluster"),
 ];
 
-/// The sources with these types; the bridge is for other languages, not for applications.
+/// The Rust sources that define the compared types. The bridge for language bindings is not an application API.
 const RUST: [&str; 3] = ["sdk-rust/src/", "dynamo/src/operation.rs", "dynamo/src/layout.rs"];
 
 /// The types whose methods scenarios call.

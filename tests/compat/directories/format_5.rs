@@ -36,7 +36,7 @@ fn the_directories_open_whole_before_and_after_finalization() {
     check_contents(&released, fact("shop_token"));
     let fencing_token = lock(&released);
     assert!(fencing_token > facts["last_fencing_token"].as_u64().expect("a number"));
-    // The context replaces both siblings. The second one is then restored for the next verification.
+    // A put with the old context replaces both siblings. The second sibling is then restored for the next check.
     ask(&released, &put_with_old_context);
     assert_eq!(ask(&released, "kv get c0 --bucket carts --level all").text(), "bread");
     ask(&released, "kv put c0 milk --bucket carts --level all --as-sibling");

@@ -46,14 +46,14 @@ fn the_contexts_of_missing_keys_are_frozen() {
     assert_frozen("the condition that a key is absent", &token::ABSENT[..], &[0]);
 }
 
-/// Release 0.3.0 added guards (the state that protects a key from late retries) to contexts, as words that older nodes
-/// read as fingerprints. These tokens are written out field by field.
+/// Release 0.3.0 added guards (the state that protects a key from late retries) to contexts, as 64-bit words that older
+/// nodes parse as ordinary fingerprints (hashes of versions). These tokens are written out field by field.
 #[test]
 fn the_contexts_with_guards_are_frozen() {
     const TAG_BYTES: usize = 16;
     let (token_key, store_key) = (TokenKey([7; 32]), StoreKey::of(b"carts", b"c0"));
     let (guard_mark, pins_mark) = (hex(b"guarded:"), hex(b"unspent:"));
-    // The write fence, the digest and one fingerprint.
+    // The guard's words: its write fence (a cutoff time for late retries), its digest and one fingerprint.
     let words = format!("{guard_mark} 0100000000000000 0200000000000000 0300000000000000");
     for (pins, golden) in [
         (Some(Vec::new()), format!("01 0000 0400 {words}")),

@@ -9,12 +9,12 @@ use server::gossip::{GossipEvent, Identity, Liveness, NodeReport, ProbeConfig, S
 
 use super::{CLUSTER, FROZEN, LAYOUT_HASH, SECRET, assert_frozen, bytes, hex};
 
-/// A node, and the bytes that name it in packets.
+/// A test node, with its encoding in gossip packets.
 struct Node {
     id: u128,
     incarnation: u64,
     address: &'static str,
-    /// The id and the incarnation.
+    /// The node's id and incarnation, in hexadecimal.
     name_hex: &'static str,
     address_hex: &'static str,
 }

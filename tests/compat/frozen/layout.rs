@@ -18,7 +18,8 @@ use schema::kv_capnp::{ring, ring_delta};
 
 use super::{CLUSTER, FROZEN, LAYOUT_HASH, assert_frozen, bytes, hex};
 
-/// The bytes of [`every_variant`]. Its lines: header, electors, members, buckets, spans, slots.
+/// The bytes of [`every_variant`]. One line each for the header, electors (Paxos acceptors), members, buckets, spans,
+/// slots.
 const EVERY_VARIANT: &str = "
     02 000102030405060708090a0b0c0d0e0f 0000000000000002 0000000000000009 77777777777777777777777777777777 01 03
     00000001 0001

@@ -23,7 +23,7 @@ fn fill(cluster: &Cluster, bucket: &str, keys: Range<usize>, level: Level) {
     run(async { put(&cluster.client().await, bucket, keys.map(|key| key.to_string()), level).await });
 }
 
-/// The live keys and the dead records.
+/// Returns a bucket's numbers of live keys and of dead records (tombstones and expired values).
 fn counts(cluster: &Cluster, bucket: &str) -> (u64, u64) {
     let described = cluster.ask(&["bucket", "describe", bucket]);
     let number = |field: &str| described[field].as_u64().unwrap_or_else(|| panic!("{field}: {described}"));
@@ -34,7 +34,7 @@ fn drop_bucket(cluster: &Cluster, bucket: &str) -> Value {
     cluster.ask(&["bucket", "drop", bucket, "--yes"])["keys"].clone()
 }
 
-/// Checks by a scan, which shares no code with counting.
+/// Asserts that a bucket is empty with a scan, which shares no code with the counting under test.
 fn assert_empty(cluster: &Cluster, bucket: &str) {
     let first = run(async { cluster.client().await.bucket(bucket).scan().level(Level::Quorum).next().await });
     assert!(first.is_none(), "{first:?}");

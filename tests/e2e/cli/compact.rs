@@ -25,7 +25,7 @@ fn data_files_shrink_under_load_and_no_acknowledged_write_is_lost() {
         for number in 0..BULK_VALUES {
             bucket.put(format!("bulk {number}"), "x".repeat(BULK_BYTES)).await.expect("all nodes are up");
         }
-        // This also brings the values from the journals into the files.
+        // Compaction also moves the values from the journals (commit logs) into the data files.
         cluster.ask(&["node", "compact"]);
         let before = file_bytes(&cluster, 0);
         for number in 0..BULK_VALUES {

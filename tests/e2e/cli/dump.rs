@@ -17,7 +17,7 @@ fn a_dump_without_a_majority_of_owners_fails_unless_a_lower_level_was_asked_for(
     }
     cluster.run(&["kv", "dump", "--level", "available"]).expect(0);
 
-    // Some of these are on one owner and one fallback, which a majority of the owners need not include.
+    // Some of these writes reach only one owner and one fallback node, so a majority of the owners may lack them.
     let records: String = (0..64).map(|key| format!("{{\"key\":\"{key}\",\"value\":\"v\"}}\n")).collect();
     run_with(cluster.command(&["kv", "load", "--blind", "-"]), records.as_bytes()).expect(0);
     wait_until("the dump names the hints", || dump_once(&cluster, &[]).expect(6).err.contains("hints for n3, n4"));

@@ -16,7 +16,7 @@ use quorate_tests::{
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-/// Files with these contents in a folder of their own.
+/// Creates files with the given names and contents in `folder`.
 fn files<const COUNT: usize>(folder: &tempfile::TempDir, files: [(&str, &str); COUNT]) -> [PathBuf; COUNT] {
     files.map(|(name, text)| {
         let path = folder.path().join(name);

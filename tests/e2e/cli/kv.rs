@@ -297,7 +297,7 @@ fn a_command_runs_while_nobody_else_gets_its_lock() {
     run(&["--wait", "1m"], "true").expect(0);
     assert!(holder.wait().unwrap().success());
 
-    // An operator takes it away. What the script has started ends as well: it has the same standard error.
+    // An operator deletes the lock. The script's child processes must end too, or their shared stderr stays open.
     let mut robbed = lock(&["--ttl", "9s"], "sleep 600; true");
     let robbed = robbed.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     wait_until("the lock is taken", || !cluster.run(&["kv", "get", "report", "--bucket", "locks"]).out.is_empty());

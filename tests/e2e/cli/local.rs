@@ -27,7 +27,7 @@ pub(crate) struct Dev {
 }
 
 impl Dev {
-    /// Starts a cluster of its own.
+    /// Starts a new cluster in a temporary directory.
     pub(crate) fn start(nodes: u16) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let directory = folder.path().join("cluster");
@@ -36,12 +36,12 @@ impl Dev {
         dev
     }
 
-    /// Starts or continues the cluster of a directory.
+    /// Starts a cluster in `directory`, or resumes the one that is already there.
     pub(crate) fn start_in(directory: &Path, nodes: u16) -> Self {
         Self::start_with(directory, nodes, &[])
     }
 
-    /// The same with more options.
+    /// Like `start_in`, with additional command-line options.
     pub(crate) fn start_with(directory: &Path, nodes: u16, options: &[&str]) -> Self {
         let log = directory.with_extension("err");
         let process = quorate(&["dev", "--nodes", &nodes.to_string()])

@@ -44,7 +44,7 @@ fn with_hash(words: &[String], plan: impl FnOnce() -> Value) -> Vec<String> {
     words.iter().map(|word| if word == "HASH" { hash.to_owned() } else { word.clone() }).collect()
 }
 
-/// Machines, each with an address and a folder for data; a node may run on one.
+/// Simulated machines, each with an address and a data folder, on which a node can be started.
 #[derive(Default)]
 struct Machines {
     nodes: BTreeMap<String, Node>,

@@ -6,7 +6,7 @@ use std::{fs, thread, time::Duration};
 use quorate_tests::{cluster::Cluster, command::Ran, node::Node, wait_until};
 use serde_json::Value;
 
-/// A ring that began with one node, and the commands that change it.
+/// A cluster that starts with one node, with helpers that run ring commands.
 struct Ring(Cluster);
 
 impl Ring {
@@ -53,7 +53,7 @@ impl Ring {
         self.run(&["kv", "load", file.to_str().unwrap()]).expect(0);
     }
 
-    /// What the last process of a node has logged.
+    /// Returns the log output of a node's latest process.
     fn log(&self, name: &str) -> String {
         (0..self.0.nodes()).map(|at| self.0.node(at)).find(|node| node.name == name).unwrap().said()
     }
@@ -81,7 +81,7 @@ fn a_ring_of_one_becomes_two_and_whoever_commits_second_is_told() {
     nodes.run(&["kv", "get", "greeting", "--level", "all"]).expect(0);
     let shown = nodes.run(&["ring", "show", "--output", "json"]).expect(0).json();
     assert_eq!((&shown["epoch"], shown["nodes"].as_array().unwrap().len()), (&Value::from(2), 2));
-    // The same again is no conflict, another plan for the same epoch is.
+    // Committing the same plan again succeeds, but a different plan for the same epoch is a conflict.
     nodes.commit(&plan, &[]).expect(0);
     let other = ["ring", "commit", "--epoch", "2", "--plan", "00000000000000000000000000000001"];
     let refused = nodes.run(&other).expect(8);
@@ -151,7 +151,7 @@ fn the_plan_says_about_how_many_bytes_move() {
     let (said, records) = (plan["plan"]["moved_bytes"].as_u64().unwrap(), 2_000 * 1_000);
     let transfers = nodes.run(&["ring", "transfers", "--output", "json"]).expect(0).json();
     let received: u64 = transfers.as_array().unwrap().iter().map(|node| node["bytes_in"].as_u64().unwrap()).sum();
-    // Records have keys, versions and checksums besides; what is received, the comparison of trees too.
+    // Records add keys, versions and checksums to the values. The received bytes also include Merkle tree traffic.
     let told = format!("{said} said and {received} received, for {records}");
     assert!((records..records * 5 / 4).contains(&said) && (records..2 * records).contains(&received), "{told}");
 }
@@ -261,7 +261,7 @@ fn a_node_that_has_left_for_good_does_not_ask_to_come_back_as_the_one_it_was() {
     nodes.change();
     nodes.run(&["ring", "stage", "leave", "n2"]).expect(0);
     nodes.change();
-    // The next layout has only its place, and the one after that gives it away.
+    // The next layout keeps only n2's node index, and the one after that reassigns the index.
     for name in ["n3", "n4"] {
         nodes.join(name);
         nodes.change();

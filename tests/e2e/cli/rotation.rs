@@ -26,7 +26,7 @@ struct TlsCluster {
 }
 
 impl TlsCluster {
-    /// Nodes that run with TLS, and an operator.
+    /// Starts nodes with TLS, and creates an operator.
     fn start(count: usize) -> Self {
         let mut guarded = Self::prepare(count);
         for number in 0..count {
@@ -40,7 +40,7 @@ impl TlsCluster {
         guarded
     }
 
-    /// Certificates, secrets, and nodes that do not run yet.
+    /// Creates the certificates, secrets and nodes, without starting the nodes.
     fn prepare(count: usize) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let nodes = (0..count).map(|number| Node::new(folder.path(), &format!("n{number}"))).collect();

@@ -61,7 +61,7 @@ impl Drop for Node {
     }
 }
 
-/// A node on a free port whose data is in a folder.
+/// Returns the command that starts a node on a free port, with its data in `folder`.
 fn serve(folder: &Path) -> Command {
     let mut command = quorate(&["serve", "--listen", "127.0.0.1:0", "--set", "any_filesystem=true"]);
     command.arg("--data").arg(folder.join("data"));

@@ -35,7 +35,7 @@ async fn wrong_types_and_sizes_change_nothing(bucket: &Bucket) {
     let map = bucket.map("full");
     map.put("half", &"x".repeat(600_000)).await.unwrap();
     assert_refused(bucket.set("full").get().await, "invalid_request", "holds a map, not a set");
-    // They are sent as one update, and only the third is at fault.
+    // The four increments are batched into one update, and only the third is invalid.
     let results =
         join_all([map.increment("n", 1), map.increment("n", 1), map.increment("half", 1), map.increment("n", 1)]).await;
     assert_eq!(results.iter().map(Result::is_ok).collect::<Vec<_>>(), [true, true, false, true]);

@@ -37,7 +37,7 @@ async fn fill(bucket: &Bucket, numbers: Range<usize>) {
     }
 }
 
-/// The sort keys of all pages.
+/// Lists all pages, and returns their sort keys.
 async fn all(list: List) -> Vec<String> {
     let (mut keys, mut next) = (Vec::new(), Some(String::new()));
     while let Some(after) = next {

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use quorate::{Client, Level, types::Value};
 use quorate_tests::{cluster::Cluster, command, run};
 
-/// The name of a ranking, and so of the group of its counters.
+/// The name of the ranking, and of the group (a sorted set of keys, like a Cassandra partition) that holds its scores.
 const SOLD: &str = "sold";
 
 const PAGE_ITEMS: usize = 25;
@@ -22,11 +22,12 @@ fn a_group_and_its_ranking_match_a_model_through_a_kill_a_repair_a_move_and_a_re
     let (mut cluster, mut model) = (Cluster::start(3), Model::default());
     run(async {
         let db = cluster.client().await;
-        // Enough members for an index, which the first list requests.
+        // Add enough members to need an index. The first listing triggers building it.
         model.add(&db, Level::All, 0..400, 1).await;
         model.check_all_owners(&db).await;
 
-        // The stale owner begins its list with several pages of removed members, and its ranking with fallen ones.
+        // Node 2 misses these changes, so its list starts with pages of removed members, and its ranking with outdated
+        // high scores.
         cluster.kill(2);
         model.remove(&db, Level::Quorum, 0..80).await;
         model.add(&db, Level::Quorum, 200..450, -2).await;

@@ -59,7 +59,8 @@ fn sessions_and_live_keys_do_not_notice_reaping() {
             all.put("live", "v").await.unwrap();
         }
         let live = all.get("live").await.unwrap().unwrap();
-        // A put that is retried at another owner adds that owner's actor. An actor for each reap would make four.
+        // A put that is retried at another owner adds that owner's actor (writer ID). A new actor per reap would make
+        // four.
         assert!(dynamo::token::covered(live.context().as_bytes()).unwrap().len() <= 3);
 
         cluster.kill(0);

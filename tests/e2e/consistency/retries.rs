@@ -50,7 +50,7 @@ async fn held(cluster: &Cluster, node: usize, key: &str) -> Held {
     cluster.client().await.node(NodeIndex(node as u16)).inspect("strong", key).await.unwrap().held
 }
 
-/// Reaps until no owner has the key: the slowest of them may not have had its tombstone at first.
+/// Reaps (purges tombstones) until no owner has the key. This is repeated, as a slow owner may get the tombstone late.
 async fn reap(cluster: &Cluster, key: &str) {
     until(async || {
         cluster.command(&["reap", "--bucket", "strong", "--yes"]).output().unwrap();

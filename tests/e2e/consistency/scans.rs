@@ -14,7 +14,7 @@ use schema::convert::{self, Scan};
 
 use crate::in_process::{Cluster, local};
 
-/// About eight in every partition.
+/// Number of test keys: about eight per partition.
 const KEYS: usize = 2_000;
 
 async fn client(cluster: &Cluster) -> Client {

@@ -35,7 +35,7 @@ async fn keys_of(bucket: &Bucket, node: &str) -> Vec<String> {
     keys
 }
 
-/// How many of the keys have this value for a reader who asks one owner.
+/// Counts the keys that have this value when they are read from a single owner.
 async fn count(bucket: &Bucket, keys: &[String], value: &str) -> usize {
     let found = bucket.get_many(keys.to_vec()).level(Level::One).n(1).await;
     let has_value = |found: &&Result<Option<quorate::Found>, quorate::Error>| {

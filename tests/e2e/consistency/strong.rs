@@ -29,10 +29,10 @@ use serde_json::{Value, json};
 const NODES: usize = 5;
 const CLIENTS: usize = 8;
 
-/// A test cluster can add six nodes, and each round of changes adds two.
+/// Maximum rounds of ring changes. A test cluster can add six nodes, and each round adds two.
 const CHANGES_MAX: usize = 3;
 
-/// Longer than any outage in these tests, so that few operations end with an unknown outcome.
+/// The operation timeout. It exceeds any outage in these tests, so that few operations have an unknown outcome.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn cluster() -> Cluster {
@@ -49,7 +49,7 @@ async fn clients(endpoints: &str) -> Vec<Client> {
     join_all((0..CLIENTS).map(|_| connect())).await
 }
 
-/// Kills or freezes one node after the other for a moment.
+/// Briefly kills or pauses one node after another.
 #[derive(Default)]
 struct FaultInjector {
     struck: AtomicU64,
@@ -57,12 +57,12 @@ struct FaultInjector {
 }
 
 impl FaultInjector {
-    /// At least two kills and a pause.
+    /// True once at least two kills and one pause have been injected.
     fn has_struck_enough(&self) -> bool {
         self.struck() >= 3
     }
 
-    /// Counts from 0 to `least`, and on until the storm has struck enough.
+    /// Counts from 0 up to `least`, and continues until enough faults have been injected.
     fn steps(&self, least: u64) -> impl Iterator<Item = u64> {
         (0..).take_while(move |step| *step < least || !self.has_struck_enough())
     }

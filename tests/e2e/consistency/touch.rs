@@ -9,7 +9,7 @@ use quorate_tests::{cluster::Cluster, run};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// How long a key has left, in whole hours.
+/// Returns a key's remaining TTL, in whole hours.
 async fn hours_left(bucket: &Bucket, key: &'static str) -> Option<u64> {
     let end = bucket.get(key).await.unwrap()?.expires_at()?;
     Some((end.duration_since(SystemTime::now()).unwrap() + HOUR / 2).as_secs() / HOUR.as_secs())

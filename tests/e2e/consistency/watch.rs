@@ -21,23 +21,25 @@ use quorate_tests::{
 
 const WRITERS: usize = 8;
 
-/// The nodes that are killed; the one that joins and leaves is not.
+/// Number of initial nodes, which are killed in turn. The extra node that joins and leaves is never killed.
 const OWNERS: usize = 3;
 
-/// The pause between two writes of a writer, per watcher. All watchers share a few CPUs, and one that lags by seconds
-/// when the second of two nodes is killed correctly reports that changes may be missing.
+/// The pause between a writer's writes, multiplied by the number of watchers. Without it, watchers that share a few
+/// CPUs could lag by seconds when a second node is killed, and would correctly report possibly missed changes.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// Writers wait at this backlog. All watchers share one thread, which can't keep up with them on a busy machine.
+/// Writers pause when the watchers are this many changes behind. All watchers share one thread, which can't keep up on
+/// a busy machine.
 const BACKLOG_MAX: u64 = 500;
 
 /// A watcher that gets no change for this long fails the test.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
-/// The keys of each writer.
+/// Number of keys per writer.
 const KEYS: usize = 5;
 
-/// The last value of every key. A watch orders only the changes of one key, so no key marks the end of another.
+/// The final value written to every key. Each key needs its own end marker, because a watch orders changes only per
+/// key.
 const LAST: &str = "last";
 
 async fn client(cluster: &Cluster) -> Client {
@@ -48,9 +50,9 @@ async fn client(cluster: &Cluster) -> Client {
 /// Counts of changes.
 struct Progress {
     written: AtomicU64,
-    /// To all watchers together.
+    /// Changes delivered, summed over all watchers.
     delivered: AtomicU64,
-    /// By each watcher, when it last had no open gap.
+    /// Changes that each watcher had seen when it last had no open gap (a period in which it may have missed writes).
     seen: Vec<AtomicU64>,
 }
 
@@ -61,7 +63,8 @@ impl Progress {
         self.written.load(Ordering::Relaxed).saturating_sub(delivered)
     }
 
-    /// A watch survives one lost log at a time. It delivers changes while that gap is open, so catching up is not enough.
+    /// Waits until every watcher has caught up and has no open gap. A watch tolerates the loss of only one node's log
+    /// at a time, and keeps delivering changes during the gap, so catching up is not enough.
     fn wait_for_watchers(&self) {
         let target = self.written.load(Ordering::Relaxed) + 2 * WRITERS as u64;
         wait_until("all watchers have caught up and closed their gaps", || {

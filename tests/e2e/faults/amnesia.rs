@@ -18,7 +18,7 @@ use quorate_tests::{TEST_TIMEOUT, cluster::Cluster, command::binary, run};
 /// The exit code of a node that was rejected because it has lost writes.
 const EXIT_OLD_COPY: i32 = 11;
 
-/// By then the others have stored the node's position durably.
+/// Time after which the peers have durably stored how far the node's writes had progressed.
 const REMEMBERED: Duration = Duration::from_millis(2_500);
 
 /// Writes keys at a level, with retries: a node that was just started may need a moment.
@@ -56,7 +56,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// A cluster that has written `keys` keys, and a copy of the last node's directory taken at that point.
+/// Starts a cluster, writes `keys` keys, and then copies the last node's data directory.
 async fn copied(keys: usize) -> (Cluster, Client, PathBuf) {
     let mut cluster = Cluster::start(3);
     let db = cluster.client().await;

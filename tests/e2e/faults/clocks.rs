@@ -3,7 +3,7 @@
 
 use quorate_tests::{cluster::Cluster, command::ask, preload, skip};
 
-/// Adds an hour to the time of day.
+/// C source of the preloaded library, which adds an hour to the system time.
 pub(crate) const LATER: &str = r#"
 #define _GNU_SOURCE
 #include <dlfcn.h>

@@ -18,10 +18,10 @@ use rustix::fs::{Advice, fadvise};
 
 const KEYS: usize = 4_000;
 
-/// Few records share a page, so most keys need a read of their own.
+/// The value size: large enough that few records share a page, so most keys need their own disk read.
 const VALUE_BYTES: usize = 1_500;
 
-/// The keys of one step of a test.
+/// Number of keys in each step of a test.
 const STEP_KEYS: usize = 300;
 
 /// Nodes with their data on the build's disk, because the temporary folder may be in memory.

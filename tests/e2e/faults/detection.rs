@@ -10,13 +10,13 @@ use quorate_tests::{TEST_TIMEOUT, cluster::Cluster, run, scaled};
 /// The interval of the checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What node `from` knows of node 2.
+/// Returns the status of node 2, as node `from` sees it.
 async fn seen(db: &Client, from: u16) -> PeerStatus {
     let status = db.status(NodeIndex(from)).await.expect("the node says how it is");
     status.peers.into_iter().find(|peer| peer.node == NodeIndex(2)).expect("it knows the other one")
 }
 
-/// Waits until both other nodes have this state of node 2 by gossip; returns the time.
+/// Waits until gossip reports the `expected` state of node 2 on both other nodes. Returns the elapsed time.
 async fn wait_until_said(db: &Client, expected: &str) -> Duration {
     let began = Instant::now();
     for from in [0, 1] {
@@ -56,7 +56,7 @@ fn the_members_tell_each_other_of_a_death_and_of_the_return() {
     });
 }
 
-/// Waits until node `from` sees node 2 in one of `states`, by its own calls; returns the time.
+/// Waits until node `from`, based on its own RPCs, sees node 2 in one of `states`. Returns the elapsed time.
 async fn wait_until_seen(db: &Client, from: u16, states: &[&str]) -> Duration {
     let began = Instant::now();
     loop {

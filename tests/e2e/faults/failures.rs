@@ -44,7 +44,7 @@ async fn assert_all(db: &Client, expected: impl Iterator<Item = (usize, usize)>,
     }
 }
 
-/// For how many keys a read at level `all` finds a replica that is behind.
+/// Counts the keys for which a read at level `all` finds a stale replica.
 async fn count_divergent(db: &Client, keys: usize) -> usize {
     let results = db.get_many((0..keys).map(key)).level(Level::All).await;
     results

@@ -41,7 +41,7 @@ fn get(address: &str, path: &str) -> String {
     response
 }
 
-/// One node with its data and its log on this disk.
+/// Starts a single node whose data and log file are on `disk`.
 fn node_on(disk: &Disk, folder: &Path) -> Cluster {
     fs::create_dir(disk.path().join("data")).unwrap();
     symlink(disk.path().join("data"), folder.join("n1")).unwrap();
@@ -61,7 +61,7 @@ fn a_node_on_a_full_disk_restarts_serves_reads_and_logs_the_outage_once_it_can()
     };
     let mut cluster = node_on(&disk, folder.path());
     assert!(put(&cluster, 0, 50_000));
-    // The ballast may be gone after an earlier shortage.
+    // The node may have released its ballast file (reserved disk space) when the disk was last full.
     cluster.kill(0);
     fs::remove_file(cluster.data(0).join("ballast")).unwrap();
     let hog = Hog::fill(&disk);

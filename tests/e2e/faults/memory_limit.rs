@@ -20,7 +20,7 @@ use quorate_tests::{
 
 const LIMIT_BYTES: u64 = 128 << 20;
 
-/// The file with the limit, below the mount, in cgroup v2 and v1.
+/// Paths of the memory limit file in cgroup v2 and v1, relative to the cgroup mount.
 const LIMIT_FILES: [&str; 2] = ["memory.max", "memory/memory.limit_in_bytes"];
 
 /// A real cgroup, which is removed when this is dropped.
@@ -48,7 +48,7 @@ impl Drop for Cgroup {
     }
 }
 
-/// A shell that runs its arguments where `file` shows a limit, if this machine allows that.
+/// Returns a shell command that runs its arguments with a fake memory limit in `file`, if this machine allows that.
 fn shell_with_limit_file(file: &str, bytes: u64) -> Option<Command> {
     let script = format!(
         "mount -t tmpfs none /sys/fs/cgroup && mkdir /sys/fs/cgroup/memory && echo {bytes} > /sys/fs/cgroup/{file} && exec \"$@\""

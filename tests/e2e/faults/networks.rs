@@ -6,8 +6,7 @@ use std::process::{Command, Stdio};
 
 use quorate_tests::{command::binary, skip};
 
-/// The start of every script: a network with one more address than loopback, a folder, and nodes that end with the
-/// script.
+/// The prelude of every script. It adds a non-loopback address, creates a folder, and stops the nodes on exit.
 const STAGE: &str = r#"
 set -u
 ip link set lo up; ip address add 10.77.0.1/24 dev lo

@@ -16,7 +16,7 @@ const PREPARE: &str = "tc qdisc add dev lo clsact";
 /// A program for the kernel's packet filter that drops one packet in twenty.
 const DROP_SOME: &str = "4,32 0 0 4294963256,53 0 1 214748365,6 0 0 4294967295,6 0 0 2";
 
-/// The same for every packet.
+/// A packet filter program that drops every packet.
 const DROP_ALL: &str = "1,6 0 0 2";
 
 /// A lower bound on the idle time before a keepalive probe, and an upper bound on the interval between probes, as
@@ -58,10 +58,10 @@ fn a_network_that_loses_packets_fails_no_operation() {
     drop_packets(DROP_SOME);
     run(async {
         let mut slowest = Duration::ZERO;
-        // Until the network has lost enough to show something.
+        // Keep going until TCP has retransmitted enough segments for the test to be meaningful.
         for round in (0..).take_while(|round| *round < scaled(40) || sent_again() <= 100) {
             let started = Instant::now();
-            // Each connects anew, as commands do.
+            // Each round opens new connections, as CLI commands do.
             let db = client(&cluster).connect().await.expect("a node is reached");
             for number in 0..20 {
                 let key = format!("key {round} {number}");

@@ -21,7 +21,8 @@ fn key(number: usize) -> String {
     format!("name {number}")
 }
 
-/// Most share blocks, some share leaves, and some have pages of their own.
+/// Returns a value whose size varies by key, to cover each storage form: in a block shared with other records (most
+/// keys), in a shared B-tree leaf, or on dedicated pages.
 fn value(number: usize) -> String {
     let length = match number % 40 {
         0 => 5_000,
@@ -31,7 +32,7 @@ fn value(number: usize) -> String {
     "x".repeat(length)
 }
 
-/// A cluster whose first two nodes have the keys and are stopped, like the third, which has none.
+/// Returns a stopped three-node cluster in which only the first two nodes have the keys.
 async fn written(keys: usize) -> Cluster {
     let settings = ["buckets={names={conflict_rule=\"strong\"}}", "shards=1"];
     let mut cluster = Cluster::start_with(&Options { nodes: 3, ..Options::default() }.set(&settings));

@@ -37,7 +37,7 @@ fn writes_go_round_a_slow_disk_and_status_names_it() {
         let client = Client::builder().endpoints(&cluster.endpoints()).timeout(Duration::from_secs(20));
         let db = client.connect().await.expect("the client connects");
         for level in [Level::Quorum, Level::Available] {
-            // Before the first flushes have ended, the speed of the disks is unknown.
+            // Warm up: nodes don't know the speed of their disks until some flushes have finished.
             for at in 0..30 {
                 db.put(format!("first-{at}"), "v").level(level).await.expect("a put succeeds");
             }
@@ -48,7 +48,8 @@ fn writes_go_round_a_slow_disk_and_status_names_it() {
                 slow += usize::from(started.elapsed() >= FLUSH * 9 / 10);
                 assert_eq!(stored.siblings, 1);
             }
-            // One key in three usually has the slow node as its coordinator; a busy machine makes some others slow.
+            // Without avoidance, the slow node would coordinate a third of the puts. The limit allows for a busy
+            // machine.
             assert!(slow <= 50, "{slow} of 300 puts at {level:?} took as long as a flush of the slow disk");
         }
         let nodes = || cluster.ask(&["status"]).as_array().expect("a list of nodes").clone();

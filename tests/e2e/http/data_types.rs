@@ -19,7 +19,7 @@ fn send(method: &str, url: &str, body: &str, headers: &[&str]) -> Answer {
 #[test]
 fn counters_sets_and_maps_are_changed_read_and_watched() {
     let nodes = Nodes::start(1, &[]);
-    // A session's requests go through a client.
+    // Requests with a session header take a different path in the server, through a client.
     for (scope, headers) in [("shop", &[][..]), ("shop/groups/day", &["Quorate-Session;"][..])] {
         let url = |path: &str| nodes.url(&format!("/v1/buckets/{scope}/{path}"));
         let (get, post) =
@@ -37,7 +37,7 @@ fn counters_sets_and_maps_are_changed_read_and_watched() {
         assert_eq!(get("sets/cart").json(), json!({"set": ["milk", "tea"]}));
         post("maps/ann", r#"{"put":{"n":[ 1.50 ],"x":1,"y":2},"increment":{"tea":7}}"#).expect(204);
         post("maps/ann", r#"{"increment":{"x":2},"remove":["y"]}"#).expect(204);
-        // A change that fails takes the others with it.
+        // If one change in a request fails, none of them is applied.
         post("maps/ann", r#"{"increment":{"n":1,"x":1}}"#).expect(400);
         post("maps/ann", r#"{"put":{"x":"\ud800"}}"#).expect(400);
         assert_eq!(get("maps/ann").body, br#"{"map":{"n":[1.50],"tea":7,"x":3}}"#);

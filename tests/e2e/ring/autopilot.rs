@@ -173,7 +173,7 @@ fn a_leave_can_be_cancelled_and_keeps_newcomers_out() {
     fleet.run("autopilot pause").expect(0);
     assert!(fleet.run("node join n5").expect(0).err.contains("no record of n5"));
     wait_until("n5 asks again", || fleet.json("status --summary")["waiting"][0] == "n5");
-    // A command that waits also turns away a node that starts later.
+    // While the command waits, it also rejects nodes that start later.
     let mut leaving = fleet.command("node leave --all-except n1,n2,n3 --wait-timeout 5m").spawn().unwrap();
     wait_until("n4 is to leave", || fleet.json("autopilot status")["leaving"][0] == "n4");
     fleet.start([5]);

@@ -20,7 +20,8 @@ fn a_replaced_node_disappears_from_reports() {
     {
         wait_until(&format!("`{line}` succeeds without n3"), || {
             let ran = fleet.run(line);
-            // Reaping waits for a replaced node until it is locked out, and reports that.
+            // Reaping (tombstone purging) reports that it waits for the replaced node until that is locked out
+            // (rejected for good).
             let mut lines = ran.text().lines().chain(ran.err.lines());
             ran.code == 0 && lines.all(|line| !line.contains("n3") || line.contains("reaping"))
         });
@@ -52,7 +53,7 @@ fn a_node_that_has_left_is_not_ready_until_it_is_invited_and_has_joined_again() 
     let mut fleet = Fleet::founded(4, "");
     fleet.run("kv put key value --level all").expect(0);
     assert!(fleet.run("node leave n4").expect(8).err.contains("ring stage leave"));
-    // Neither a revoked invitation counts, nor one from before the departure.
+    // A departed node must not rejoin on an invitation that was revoked, or that predates its departure.
     for name in ["n4", "n4.2"] {
         fleet.run(&format!("ring stage leave {name}")).expect(0);
         commit(&fleet.endpoints(), &[]);

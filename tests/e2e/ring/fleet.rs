@@ -37,7 +37,7 @@ impl Fleet {
         }
     }
 
-    /// A ring of `count` nodes, founded by `init` with these options.
+    /// Bootstraps a ring of `count` nodes by running `init` with these options.
     pub(super) fn founded(count: usize, options: &str) -> Self {
         let mut fleet = Self::new();
         fleet.start(0..count);
@@ -49,7 +49,7 @@ impl Fleet {
         Self::founded(count, "--autopilot --join-delay 0s")
     }
 
-    /// Does not wait for the nodes.
+    /// Starts the given nodes, without waiting for them to be ready.
     pub(super) fn start(&mut self, nodes: impl IntoIterator<Item = usize>) {
         let join = addresses(&self.nodes[..3]);
         for at in nodes {

@@ -1,7 +1,6 @@
-//! Tests for which ring a node joins or founds (bootstraps): at its first start, with a new disk, with forgotten
-//! options, with two clusters in one seed list, and after an address change. A node founds a ring only when asked to,
-//! or when it has no seeds. Writes that an accidental one-node ring acknowledged survive when the node rejoins its real
-//! ring.
+//! Tests for which ring a node joins or bootstraps: at its first start, with a new disk, with forgotten options, with
+//! two clusters in one seed list, and after an address change. A node bootstraps a ring only when asked to, or when it
+//! has no seeds. Writes that an accidental one-node ring acknowledged survive when the node rejoins its real ring.
 
 use std::{fs, thread, time::Duration};
 
@@ -11,8 +10,8 @@ use quorate_tests::{
 };
 use tempfile::TempDir;
 
-/// Three nodes that all store one key. They were started with the same command line, except for `--found` at the very
-/// first start.
+/// Three nodes that all store one key. They were started with the same command line, except for `--found` (bootstrap a
+/// ring) at the very first start.
 fn ring_of_three() -> (TempDir, Vec<Node>) {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = ["n1", "n2", "n3"].iter().map(|name| Node::new(folder.path(), name)).collect();

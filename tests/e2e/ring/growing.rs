@@ -25,7 +25,7 @@ use serde_json::Value;
 /// Every node has two workers and two shards.
 const TWO: [&str; 4] = ["--set", "workers=2", "--set", "shards=2"];
 
-/// A ring that began with one node, and the commands that change it.
+/// A cluster that starts with one node, with helpers that run ring commands.
 struct Ring(Cluster);
 
 impl Ring {
@@ -39,7 +39,7 @@ impl Ring {
         self.0.serve(name, &[&TWO[..], &["--join", &first]].concat());
     }
 
-    /// The plan for the staged changes, once it has this many nodes.
+    /// Waits until the plan for the staged changes includes this many nodes, and returns it.
     fn plan_of(&self, nodes: usize) -> Value {
         let mut plan = Value::Null;
         wait_until("what the newcomer staged can be planned", || {
@@ -50,14 +50,14 @@ impl Ring {
         plan
     }
 
-    /// Commits a plan without waiting for what it moves.
+    /// Commits a plan without waiting for the rebalance.
     fn commit(&self, plan: &Value) {
         let line = plan["commit"].as_str().unwrap().replace(" --wait", "");
         let arguments: Vec<&str> = line.split_whitespace().skip(1).collect();
         self.run(&arguments).expect(0);
     }
 
-    /// Waits until nothing moves any more.
+    /// Waits until the rebalance has finished.
     fn settle(&self) {
         self.run(&["ring", "transfers", "--watch", "--wait-timeout", "10m"]).expect(0);
     }

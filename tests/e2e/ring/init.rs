@@ -58,7 +58,7 @@ fn a_member_outside_the_join_list_prevents_a_second_ring_while_it_runs() {
     let mut fleet = Fleet::founded(4, "");
     fleet.nodes[..3].iter_mut().for_each(Node::replace_disk);
     fleet.start(0..3);
-    // The wrong number of nodes keeps it from founding a ring before n4 has called.
+    // A wrong `--nodes` count keeps `init` from bootstrapping a ring before n4 has contacted the node.
     let init = format!("init --wait 1ms --endpoints {}", fleet.nodes[0].address);
     quorate_tests::wait_until("n4 has called", || {
         fleet.run(&format!("{init} --nodes 9")).err.contains("heard from a ring")

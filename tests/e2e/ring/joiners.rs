@@ -37,7 +37,8 @@ fn commit_without_waiting(cluster: &Cluster) {
     cluster.ask(&["ring", "commit", "--epoch", &plan["epoch"].to_string(), "--plan", plan["hash"].as_str().unwrap()]);
 }
 
-/// Runs the command at the end of a text, which must have these words. Nodes are named in the order of their random ids.
+/// Runs the `quorate` command suggested at the end of `text`. Its words must match `expected` in any order, because
+/// nodes are listed by their random ids.
 #[track_caller]
 fn run_named(cluster: &Cluster, text: &str, expected: &str) {
     let words: Vec<&str> = text.split_once("quorate ").unwrap().1.split(' ').collect();
@@ -55,7 +56,7 @@ fn follow_advice(cluster: &Cluster, code: &str, command: &str) {
     run_named(cluster, &text, command);
 }
 
-/// Nothing is left of the joiner, no value is lost, and tombstones are reaped.
+/// Asserts that no trace of the joining node remains, no value is lost, and tombstones are purged.
 #[track_caller]
 fn assert_cleared(cluster: &Cluster, joiner: &str) {
     wait_until("the ring is healthy", || {

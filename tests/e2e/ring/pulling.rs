@@ -11,7 +11,7 @@ const LAYOUTS_KEPT: u64 = 32;
 /// The size of the owner table for 2^8 partitions at N = 3. Every full layout is larger.
 const SLOTS_BYTES: u64 = (2 * 3) << 8;
 
-/// What a node has fetched.
+/// Statistics of the layouts that a node has fetched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Fetched {
     whole: u64,

@@ -21,7 +21,7 @@ async fn client(cluster: &Cluster) -> Client {
     client.connect().await.expect("the client connects")
 }
 
-/// How many of the keys have siblings.
+/// Counts the keys that have siblings (concurrent values).
 async fn conflicts(db: &Client, keys: impl Iterator<Item = String>) -> usize {
     let found = db.get_many(keys).level(Level::Quorum).await;
     found.into_iter().filter(|found| found.as_ref().expect("a read").as_ref().expect("a value").is_conflict()).count()
@@ -39,7 +39,7 @@ fn a_node_that_was_away_replaces_what_was_written_meanwhile() {
             stored.expect("two of three are a majority");
         }
         cluster.restart(0);
-        // A new client connects to the returned node at once, and lets it coordinate a third of the keys.
+        // A new client connects to the restarted node at once, which then coordinates a third of the keys.
         let other = client(&cluster).await;
         for stored in other.put_many(entries(2)).level(Level::Quorum).await {
             assert_eq!(stored.expect("a put").siblings, 1, "it stands beside what it should have replaced");

@@ -19,7 +19,7 @@ const INPUT_BYTES_MAX: usize = 64 << 10;
 /// Numbers that often break parsers.
 const NUMBERS: [u64; 10] = [0, 1, 0x7f, 0x80, 0xff, 0x7fff, 0xffff, 0x7fff_ffff, 0xffff_ffff, u64::MAX];
 
-/// An input that made a body panic.
+/// An input that made a fuzz target panic.
 #[derive(Clone, Debug)]
 pub struct Finding {
     pub input: Vec<u8>,
@@ -27,7 +27,7 @@ pub struct Finding {
     pub tried: u64,
 }
 
-/// Tries a target for a while; returns the number of inputs, or the one that made it panic.
+/// Fuzzes a target for `duration`. Returns the number of inputs tried, or the input that made it panic.
 pub fn drive(target: &Target, seed: u64, duration: Duration) -> Result<u64, Finding> {
     let seeds: Vec<Vec<u8>> = (target.seeds)().into_iter().map(|(_, input)| input).collect();
     let (mut numbers, started, mut tried) = (Random::new(seed), Instant::now(), 0);

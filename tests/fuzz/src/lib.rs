@@ -11,7 +11,7 @@ pub mod seeds;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
-    /// Its name, which is also that of its libFuzzer binary and of its corpus.
+    /// The target's name, which is also the name of its libFuzzer binary and of its corpus.
     pub name: &'static str,
     pub body: fn(&[u8]),
     pub seeds: fn() -> Vec<(&'static str, Vec<u8>)>,
@@ -31,7 +31,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "configurations", body: bodies::node::configurations, seeds: seeds::configurations },
 ];
 
-/// Tries bytes on the target of this name.
+/// Runs the named target on one input.
 pub fn run(name: &str, bytes: &[u8]) {
     let target = TARGETS.iter().find(|target| target.name == name).expect("the binaries and the targets are the same");
     (target.body)(bytes);

@@ -61,7 +61,7 @@ pub fn introduction() -> Vec<u8> {
     [bootstrap(), hello(Role::Client)].concat()
 }
 
-/// A call of these operations, on the answer to the hello of [`introduction`].
+/// Encodes a call of these operations, pipelined on the reply to the `hello` of [`introduction`].
 pub fn call(question: u32, operations: &[Operation]) -> Vec<u8> {
     frame(|root| {
         let mut call = root.init_call();

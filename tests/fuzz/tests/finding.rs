@@ -7,7 +7,7 @@ use quorate_fuzz::{Target, drive::drive};
 
 #[test]
 fn a_body_that_is_wrong_is_found_out() {
-    // It trusts a length in the input: a typical mistake.
+    // A buggy parser that trusts a length field in its input.
     fn trusting(bytes: &[u8]) {
         if let [b'l', length, rest @ ..] = bytes {
             assert!(rest.get(..usize::from(*length)).is_some(), "beyond the end");

@@ -4,7 +4,7 @@ use std::{thread, time::Duration};
 
 use quorate_fuzz::{TARGETS, drive::drive};
 
-/// A target that has tried no more inputs than this has hardly run, so on a busy machine it gets more time.
+/// Each target must try more inputs than this. On a busy machine, it gets extra time to do so.
 const INPUTS_MIN: u64 = 20;
 
 /// The time for each target at scale 1.

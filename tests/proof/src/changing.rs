@@ -27,7 +27,7 @@ pub struct ResizableCluster {
 #[derive(Clone, Debug, Default)]
 pub struct Change {
     pub epoch: u64,
-    /// Copies of partitions that moved, and the fewest that any plan could move.
+    /// Number of partition replicas that moved, and the minimum that any plan could achieve.
     pub moved: u64,
     pub moved_bound: u64,
     pub moved_bytes: u64,
@@ -40,8 +40,8 @@ impl ResizableCluster {
         Self { cluster: Cluster::start_with(&crate::proxied::as_in_production(options.clone())) }
     }
 
-    /// A client whose operations are sent at most `attempts` times, with long timeouts: this tests how often an
-    /// operation is sent, not how fast two busy CPUs serve six processes.
+    /// Returns a client that sends each operation at most `attempts` times. Its timeouts are long, because the tests
+    /// count retries and do not measure speed.
     pub async fn client(&self, attempts: u32) -> Client {
         let builder = unhurried(Client::builder()).endpoints(&self.cluster.running()).attempts(attempts);
         connect(builder).await
@@ -62,12 +62,12 @@ impl ResizableCluster {
         plan
     }
 
-    /// Starts a commit of a plan through the first of these nodes that answers.
+    /// Starts committing a plan through the first of these endpoints that responds.
     pub fn begin(&self, plan: &Change, endpoints: &str) -> Running {
         start(endpoints, &["ring", "commit", "--epoch", &plan.epoch.to_string(), "--plan", &plan.hash])
     }
 
-    /// The numbers of the nodes that are acceptors for the next change.
+    /// Returns the numbers of the nodes that are Paxos acceptors for the next ring change.
     pub fn acceptors(&self, client: &Client) -> Vec<usize> {
         let layout = client.ring();
         let members = layout.electors.iter().filter_map(|acceptor| layout.member(*acceptor));

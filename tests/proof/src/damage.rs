@@ -12,7 +12,7 @@ use bytes::Bytes;
 use dynamo::{ident::StoreKey, random::Random, record};
 use quorate_tests::cluster::data_files;
 
-/// Records start with a checksum, so that this many bytes identify one.
+/// Length of the prefix that identifies a record on disk. It is unique, because records start with a checksum.
 const HEAD_BYTES: usize = 24;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub fn records(
         let file = fs::read(&path)?;
         let out = OpenOptions::new().write(true).open(&path)?;
         for at in 0..file.len().saturating_sub(HEAD_BYTES) {
-            // Most of the file does not match, and comparing eight bytes is cheap.
+            // Most positions in the file don't match, and this lookup rejects them cheaply.
             let Some(key) = wanted.get(&file[at..at + HEAD_BYTES]) else { continue };
             let record = &records[*key];
             if file[at..].starts_with(record) {

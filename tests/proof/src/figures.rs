@@ -19,7 +19,7 @@ pub enum Verdict {
 
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
-    /// Its name, for `--only`.
+    /// The row's name, as given to `--only`.
     pub name: &'static str,
     /// The requirement.
     pub asked: String,

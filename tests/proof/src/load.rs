@@ -14,7 +14,7 @@ use quorate_tests::TEST_TIMEOUT;
 pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A client with these long timeouts.
+/// Sets the long timeouts above on a client builder.
 pub fn unhurried(builder: Builder) -> Builder {
     builder.timeout(OPERATION_TIMEOUT).attempt_timeout(ATTEMPT_TIMEOUT)
 }

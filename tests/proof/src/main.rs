@@ -9,35 +9,36 @@ use quorate_proof::{
     scenario::{self, Settings, progress},
 };
 
-/// Prints the figures of docs/concepts/reliability.md.
+/// Runs the fault injection scenarios, and prints the results table of docs/concepts/reliability.md.
 #[derive(Debug, Parser)]
 #[command(name = "tests/proof/run")]
 struct Arguments {
-    /// Only these rows; may be given several times. Without it, all.
+    /// Run only this row of the table; may be repeated. By default, all rows run.
     #[arg(long, value_name = "ROW")]
     only: Vec<String>,
-    /// All rows but these.
+    /// Skip this row; may be repeated.
     #[arg(long, value_name = "ROW")]
     skip: Vec<String>,
     /// Print the names of the rows instead of running them.
     #[arg(long)]
     list: bool,
-    /// Multiplies every count; long runs take the same command with a larger number.
+    /// Scale factor for all counts; use a larger one for long runs.
     #[arg(long, env = "QUORATE_PROOF", default_value_t = 1.0)]
     times: f64,
-    /// Seconds of the rows "availability", "fallbacks" and "hot-keys", in place of five minutes times --times.
+    /// Duration in seconds of the rows "availability", "fallbacks" and "hot-keys" (default: five minutes, scaled by
+    /// --times).
     #[arg(long)]
     seconds: Option<u64>,
-    /// Calls of each client in the row "client-memory", in place of a million times --times.
+    /// Number of calls per client in the row "client-memory" (default: a million, scaled by --times).
     #[arg(long)]
     calls: Option<u64>,
-    /// Chooses what happens when.
+    /// Random seed for the workload and the fault schedule.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// How the table is printed.
+    /// Output format of the table.
     #[arg(long, value_enum, default_value_t = Output::Text)]
     output: Output,
-    /// Where the histories and logs of runs that failed are kept.
+    /// Directory for the histories and logs of failed runs.
     #[arg(long, default_value = "target/proof")]
     keep: PathBuf,
 }
@@ -56,17 +57,18 @@ const AVAILABILITY_SECONDS: f64 = 300.0;
 /// Records of the Debian package index at scale 1: all of it.
 const DEBIAN_RECORDS: u64 = 65_000;
 
-/// The kinds of fault in the row "harms": it has at least one of each at any scale.
+/// Number of fault kinds in the row "harms", which injects each at least once at any scale.
 const HARM_KINDS: u64 = 8;
 
 /// Operations of each client in the row "forwards", and kills in the row "one-retry", at scale 1.
 const FORWARD_OPERATIONS: u64 = 3_000;
 const RETRY_KILLS: u64 = 3;
 
-/// Kills in the row "reconfigure-kills" at scale 1: each kind of victim twice, once when partitions come and once when they go.
+/// Number of kills in the row "reconfigure-kills" at scale 1. Each kind of victim is killed twice: once while
+/// partitions move to a node, and once while they move off it.
 const RECONFIGURE_KILLS: u64 = 6;
 
-/// How often two administrators commit at once in the row "reshape" at scale 1.
+/// Number of concurrent commits by two administrators in the row "reshape" at scale 1.
 const CONTESTS: u64 = 3;
 
 /// Clients in the row "hot-keys" at any scale.

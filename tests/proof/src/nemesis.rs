@@ -20,7 +20,7 @@ pub enum Fault {
     Breaks,
 }
 
-/// The delay of [`Fault::Delay`]: more than a disk takes, less than any deadline.
+/// The delay of [`Fault::Delay`]: longer than a disk flush, but shorter than any timeout.
 const DELAY: std::time::Duration = std::time::Duration::from_millis(120);
 
 /// [`Fault::Breaks`] breaks a connection once in this many chunks.

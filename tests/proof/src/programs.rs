@@ -26,7 +26,7 @@ use crate::load::{ATTEMPT_TIMEOUT, OPERATION_TIMEOUT};
 
 #[derive(Clone, Debug)]
 pub struct Program {
-    /// Its name in the table.
+    /// The client's name in the results table.
     pub name: &'static str,
     workers: u64,
     command: Vec<PathBuf>,

@@ -19,7 +19,8 @@ use crate::load::{connect, unhurried};
 /// The name of the tests' clusters, from which nodes derive their ids.
 pub const CLUSTER: &str = "test";
 
-/// Nodes with their default threads. They also busy-poll at full scale; small runs share the CPU with other tests.
+/// Gives nodes their default thread counts. They busy-poll only at full scale, since small runs share the CPU with
+/// other tests.
 pub fn as_in_production(options: Options) -> Options {
     options.set(&quorate_tests::cluster::PRODUCTION).set(if quorate_tests::times() < 1.0 {
         &["busy_poll=false"]
@@ -44,7 +45,8 @@ impl Proxied {
         let cluster = Cluster::start_with(&options);
         let proxied = Self { cluster, links, nodes };
         (0..nodes).for_each(|node| proxied.links.set_process(node, proxied.cluster.process_id(node)));
-        // Connections from before the proxies knew the processes are counted as those of clients.
+        // Break the connections that were opened before the proxies could identify nodes, as they count as client
+        // connections.
         proxied.links.ends().for_each(|end| proxied.links.break_connections(LinkEnd::Clients, end));
         if nodes > 1 {
             (0..nodes).for_each(|node| proxied.cluster.node(node).wait_for_log("disconnected"));
@@ -83,7 +85,7 @@ impl Proxied {
         self.connect(Client::builder().timeout(timeout).attempts(attempts)).await
     }
 
-    /// The same with long timeouts: an operation that fails with it fails for another reason than a busy machine.
+    /// Connects a client with long timeouts, so that a busy machine can't make its operations fail.
     pub async fn unhurried_client(&self, attempts: u32) -> Client {
         self.connect(unhurried(Client::builder()).attempts(attempts)).await
     }

@@ -27,7 +27,7 @@ impl Default for Recorder {
 }
 
 impl Recorder {
-    /// An id for a write, unique in the history.
+    /// Returns a new write id that is unique in the history.
     pub fn id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
@@ -41,7 +41,7 @@ impl Recorder {
         self.begin(Event { strict, id: Some(id), basis: Some(basis), ..event })
     }
 
-    /// An operation has ended. `values` and `context` are those of its answer.
+    /// Records the end of an operation, with the `values` and `context` of its response.
     pub fn end(&self, begun: Begun, stage: Stage, mut values: Vec<u64>, context: Option<String>) {
         let mut event = Event::new(self.now(), begun.0.process, begun.0.op, begun.0.key, stage);
         values.sort_unstable();
@@ -65,7 +65,7 @@ impl Recorder {
         self.len() == 0
     }
 
-    /// Microseconds since the beginning.
+    /// Returns the microseconds since the history began.
     pub fn now(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX)
     }

@@ -38,12 +38,12 @@ pub fn read(directory: impl Into<PathBuf>, node: usize) -> Result<Replica, OpenE
     read_with(&config(directory, node))
 }
 
-/// The same for a node that joined later and so has a random id.
+/// Like `read`, for a node that joined later and therefore has a random id.
 pub fn read_of(directory: impl Into<PathBuf>, id: NodeId) -> Result<Replica, OpenError> {
     read_with(&config_of(directory, CLUSTER, id))
 }
 
-/// The same for a node of a cluster with another name.
+/// Like `read_of`, for a node of the cluster with the given name.
 pub fn read_in(directory: impl Into<PathBuf>, name: &str, id: NodeId) -> Result<Replica, OpenError> {
     read_with(&config_of(directory, name, id))
 }
@@ -62,8 +62,8 @@ fn read_with(config: &StoreConfig) -> Result<Replica, OpenError> {
     }
 }
 
-/// The records of some keys at their owners, as the last events of a history. A key that an owner lacks has no values
-/// there.
+/// Converts each owner's record of the given keys to the final events of a history. If an owner lacks a key, its event
+/// has no values.
 pub fn finals<'k>(
     replicas: &[Replica],
     layout: &Layout,

@@ -6,7 +6,7 @@ use dynamo::random::Random;
 /// The id of a value that belongs to no write.
 pub const NOBODY: u64 = u64::MAX;
 
-/// Shortest value: the id and 8 derived bytes.
+/// Minimum value size: the id and 8 derived bytes.
 pub const VALUE_BYTES_MIN: usize = 16;
 
 pub fn encode(id: u64, length: usize) -> Vec<u8> {

@@ -21,7 +21,7 @@ use crate::{recorder::Recorder, values};
 
 pub const BUCKET: &str = "default";
 
-/// How many failures are kept as text: they mostly repeat.
+/// Maximum number of error messages to keep, since they mostly repeat.
 const ERROR_SAMPLES_MAX: usize = 5;
 
 #[derive(Clone, Copy, Debug)]
@@ -35,16 +35,16 @@ pub struct Habits {
     pub pause: Duration,
 }
 
-/// Counters of the operations' results, besides the history.
+/// Counters of the operations' results, kept in addition to the history.
 #[derive(Debug, Default)]
 pub struct Tally {
     pub succeeded: AtomicU64,
-    /// Failed ones by the error's code.
+    /// Number of failed operations, by error code.
     pub failed: Mutex<BTreeMap<&'static str, u64>>,
     /// The longest time an operation took beyond its deadline, in microseconds.
     pub late_us: AtomicU64,
     pub acknowledged: AtomicU64,
-    /// Of these, those that counted a fallback.
+    /// Number of acknowledged writes whose quorum included a fallback node (a sloppy quorum).
     pub with_fallbacks: AtomicU64,
     /// The text of the first failures.
     told: Mutex<Vec<String>>,
@@ -78,7 +78,7 @@ impl Workload {
         Self::start_in(Arc::default(), clients, processes, timeout, habits, seed)
     }
 
-    /// The same in a history that others write, too.
+    /// Like `start`, but records into an existing history that other workloads share.
     pub fn start_in(
         recorder: Arc<Recorder>,
         clients: &[Client],

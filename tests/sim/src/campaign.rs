@@ -59,7 +59,7 @@ const RING_BRANCHES: [&str; 15] = [
     "refused_senders",
 ];
 
-/// Branches that need an extended run.
+/// Branches that need an extended run (one with counters, sets, maps, TTL changes and groups).
 const EXTENDED_BRANCHES: [&str; 8] = [
     "updates",
     "updates_combined",
@@ -146,7 +146,7 @@ impl Campaign {
         self.total += other.total;
     }
 
-    /// Branches that too few seeds took; empty if there were too few seeds to tell.
+    /// Returns the branches that too few seeds took, or nothing if too few seeds ran to judge that.
     pub fn branches_missed(&self) -> Vec<&'static str> {
         if self.seeds < SEEDS_TO_JUDGE {
             return Vec::new();

@@ -9,9 +9,9 @@ use std::{cell::RefCell, collections::BTreeMap};
 /// Whether a different design could do without an exemption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// No: it follows from partitions, bounded memory, wrong clocks or lost disks.
+    /// Unavoidable: it follows from network partitions, bounded memory, wrong clocks or lost disks.
     Inherent,
-    /// Yes, at a cost that the reason names.
+    /// Avoidable, at a cost that the row's reason states.
     Choice,
 }
 

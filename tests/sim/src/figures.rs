@@ -34,21 +34,21 @@ macro_rules! sometimes {
 sometimes! {
     /// Reads that returned several values.
     siblings,
-    /// Reads that had to return a write that was acknowledged before.
+    /// Reads that were required to return a previously acknowledged write.
     bound_reads,
     /// Reads of deleted keys.
     deleted,
     /// Reads that hid an expired value.
     expired,
-    /// Operations that minted two versions.
+    /// Writes that created two versions, because of a retry.
     duplicates,
-    /// Retries that were recognised.
+    /// Retries that were recognized and deduplicated.
     recognised,
-    /// Attempts that were refused because of their limits.
+    /// Write attempts that were rejected because they arrived after their time limit.
     late_attempts,
-    /// Writes of keys whose pins had overflowed.
+    /// Writes to keys that had overflowed their pins (the entries that deduplicate retries).
     pin_overflows,
-    /// Acknowledgements without the coordinator's own disk.
+    /// Writes that were acknowledged without counting the coordinator's own disk.
     without_own_disk,
     /// Writes that were retried with the same id.
     asked_again,
@@ -66,7 +66,7 @@ sometimes! {
     repairs,
     /// Records fetched after the reply.
     fetches,
-    /// Reads from another owner because one failed.
+    /// Reads that were sent to another owner because the first one failed.
     upgrades,
     /// Reads that were hedged because an owner was slow.
     hedges,

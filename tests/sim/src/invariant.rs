@@ -14,7 +14,7 @@ pub enum Invariant {
     I3,
     /// The siblings are exactly those of the oracle.
     I4,
-    /// A dot is minted once.
+    /// A dot (version ID) is never assigned twice.
     I5,
     /// A context never covers a version that its reader was not shown.
     I6,
@@ -26,37 +26,40 @@ pub enum Invariant {
     I9,
     /// Records that fail their checksum are never returned, merged, or taken for absent.
     I10,
-    /// Quorums of all active configurations intersect: there is one layout for an epoch, answers are counted under one
-    /// view, and no configuration is retired and no data deleted too early.
+    /// Quorums intersect during ring changes: each epoch has one layout, responses are counted against one consistent
+    /// set of owners, and no former owners are dropped and no data is deleted too early.
     I11,
     /// Every operation ends by its deadline, and no limit is exceeded.
     I12,
     /// A key of a strong bucket has one value and one order of changes, and every operation takes effect at one moment
     /// between its request and its reply.
     I13,
-    /// A watch delivers every write that a majority acknowledged, those of a key in order, or reports a gap.
+    /// A watch (a stream of writes) delivers every write that a majority acknowledged, in order per key, or reports
+    /// that it may have missed some.
     I14,
     /// A counter, set or map holds exactly the updates that no removal has seen, each once, and stays small.
     I15,
-    /// An acknowledged touch or `expire` holds, and no touch revives a value.
+    /// An acknowledged TTL change (`touch` or `expire`) takes effect, and no touch revives a value.
     I16,
     /// A listing has every acknowledged item of its range, in order, and nothing else.
     I17,
-    /// The autopilot proposes only what was requested or what its policy allows, and never a plan that risks data.
+    /// The autopilot (automatic ring changes) proposes only what was requested or what its policy allows, and never a
+    /// plan that risks data.
     I18,
     /// Once faults have ended, the autopilot serves every request that its policy allows.
     I19,
-    /// Distinct keys have distinct short ids, so that a session never takes one for another.
+    /// Distinct keys have distinct short ids, so that a session never confuses two keys.
     I20,
     /// No operation waits for another region, except at `each_quorum` or on a strong key.
     I21,
     /// Once faults have ended, all regions hold the same records, users and buckets, and stop sending.
     I22,
-    /// After a pass, a region has every write that its source acknowledged at `quorum` before the pass began.
+    /// After an anti-entropy pass, a region has every write that the source region acknowledged at `quorum` before it
+    /// began.
     I23,
     /// A write that is acknowledged at `each_quorum` is on a majority in every active region.
     I24,
-    /// One list of regions is decided for each version.
+    /// Each version of the list of regions is decided only once.
     I25,
     /// Once faults have ended, every change of the regions finishes.
     I26,
@@ -64,10 +67,10 @@ pub enum Invariant {
     I27,
     /// Once a client has overwritten a value, no attempt of its put brings it back.
     I28,
-    /// One client's sequential puts at `available` leave no siblings while one node at a time is away.
+    /// One client's sequential puts at `available` leave no siblings while at most one node is down.
     I29,
-    /// A replaced node is locked out only after it has missed audits for the configured time, and no audit proceeds
-    /// without it until every participant has stored that.
+    /// A replaced node is locked out (permanently rejected) only after it has missed the audits that precede tombstone
+    /// purges for the configured time. No audit proceeds without it until every participant has stored the lock-out.
     I30,
     /// A commit that succeeds has decided the plan that its operator reviewed.
     I31,

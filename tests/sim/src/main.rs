@@ -60,7 +60,8 @@ fn many(campaign: &Campaign, options: &Options) -> bool {
         Format::Text => println!("{}", report::table(campaign)),
         Format::Json => println!("{}", report::json(campaign)),
     }
-    // Shrinking takes dozens of runs, and the JSON already lists every violation.
+    // Shrink only a few failures, and only for text output: it takes dozens of runs, and JSON lists every violation
+    // anyway.
     for (seed, run) in campaign.failures.iter().take(if options.format == Format::Text { 3 } else { 0 }) {
         println!("{}", report::run(*seed, run));
         let smaller = runs::shrink(options.plan(*seed), run);

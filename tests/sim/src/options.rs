@@ -8,7 +8,7 @@ use crate::plan::{FOUNDERS_MAX, Fault, Plan};
 pub enum Task {
     One(u64),
     Many(Range<u64>),
-    /// The bug bank, or one failpoint of it.
+    /// Run all injected bugs (the bug bank), or only the named one.
     Bugs(Option<String>),
     Help,
 }
@@ -39,9 +39,9 @@ pub struct Options {
     pub has_regions: bool,
     /// The number of client operations, if not the default.
     pub operations: Option<u32>,
-    /// The number of clients, if not that of the seed.
+    /// The number of clients, overriding the seed's choice.
     pub clients: Option<usize>,
-    /// The size of the first ring, if not that of the seed.
+    /// The initial number of nodes, overriding the seed's choice.
     pub nodes: Option<usize>,
 }
 

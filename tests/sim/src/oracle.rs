@@ -202,7 +202,7 @@ pub struct Oracle {
     witnesses: ConfirmedTime,
     /// If all keys are in a strong bucket: what was seen of them. Then there are no siblings to judge.
     registers: Option<Registers>,
-    /// The same by key, if they hold numbers.
+    /// The call history of each strong key, if the keys hold numbers.
     strong: Vec<StrongHistory>,
     violation: Option<Violation>,
     /// In a region, this oracle judges only layouts and rows, and [`regions`] judges the records.

@@ -58,11 +58,11 @@ pub struct Levels {
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     pub operations_max: usize,
-    /// Most answered operations that wait for late answers.
+    /// Maximum number of completed operations that still wait for late replica responses.
     pub lingering_max: usize,
-    /// After how long a read is hedged; 0 for never.
+    /// Delay before a read is hedged (speculative retry); 0 for never.
     pub hedge_after_ms: u64,
-    /// How many gets in a burst ask every owner.
+    /// Number of gets in a burst that query every owner, for read repair.
     pub repair_burst: u64,
     /// The round trip that nodes believe they have to other zones; 0 if all zones are close.
     pub distance_ms: u32,
@@ -147,7 +147,7 @@ pub struct Plan {
 /// Client operations of one run: enough for dozens of overwrites of each key, few enough that a failing run can be read.
 pub const OPERATIONS: u32 = 560;
 
-/// Most nodes that wait outside the ring: enough for a join and a replacement or two of most runs.
+/// Maximum number of spare nodes outside the ring: enough for a join and one or two replacements in most runs.
 const SPARES_MAX: u64 = 6;
 
 /// What a new owner asks for at once: a run has less.

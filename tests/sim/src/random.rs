@@ -6,7 +6,7 @@ pub struct Random(u64);
 impl Random {
     /// A generator whose sequence `seed` determines.
     pub fn new(seed: u64) -> Self {
-        // Neighbouring seeds must not start alike.
+        // Scramble the seed, so that adjacent seeds give unrelated sequences.
         Self(seed.wrapping_mul(0xd134_2543_de82_ef95) ^ 0x5851_f42d_4c95_7f2d)
     }
 
@@ -42,7 +42,7 @@ impl Random {
         self.below(1_000) < u64::from(share)
     }
 
-    /// A time around `mean`: from nothing to three times as much, short ones more often.
+    /// Returns a random duration near `mean`: from 0 to three times `mean`, skewed toward short ones.
     pub fn around(&mut self, mean: u64) -> u64 {
         let (first, second) = (self.below(3 * mean + 1), self.below(3 * mean + 1));
         first.min(second) + 1

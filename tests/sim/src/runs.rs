@@ -22,7 +22,7 @@ pub fn run(plan: Plan, is_shown: bool) -> Run {
     run_script(plan, is_shown, Simulation::run)
 }
 
-/// The same, with a script that drives a single ring.
+/// Like `run`, with a script that drives a single ring.
 pub fn run_script(plan: Plan, is_shown: bool, script: fn(&mut Simulation)) -> Run {
     let attempt = panic::catch_unwind(AssertUnwindSafe(|| {
         if let Some(regions) = &plan.regions {
@@ -43,7 +43,7 @@ pub fn run_script(plan: Plan, is_shown: bool, script: fn(&mut Simulation)) -> Ru
     run
 }
 
-/// Rounds over everything that can be removed; the second finds what the first has made unnecessary.
+/// Number of shrinking rounds. The second removes whatever the first has made unnecessary.
 const ROUNDS: usize = 2;
 
 /// The smallest plan found that still breaks the same invariant: removes faults, then operations, then clients. Every

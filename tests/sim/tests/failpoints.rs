@@ -9,7 +9,8 @@ use sim::{
     runs,
 };
 
-/// The bank finds late attempts with plain keys. Those of counters, sets and maps have a check of their own.
+/// True if the simulator detects a late retry of a removal from a counter, set or map. These types have their own
+/// check; the bug bank covers late retries only on plain keys.
 fn finds_late_removal(seed: u64) -> bool {
     let mut plan = Plan { faults: Faults::NONE, ..Plan::new(seed) }.extend().hot(6);
     plan.extended = plan.extended.map(|it| Extended { typed: 1_000, removals: 300, expiring: 0, touches: 0, ..it });
@@ -21,7 +22,7 @@ fn finds_late_removal(seed: u64) -> bool {
     violation.is_some_and(|it| it.what.contains("erases the later")) && runs::run(plan, false).violation.is_none()
 }
 
-// One test, because a failpoint is switched on in the whole process.
+// This is a single test, because a failpoint is enabled process-wide.
 #[test]
 fn every_failpoint_breaks_an_invariant() {
     assert!((0..20).any(finds_late_removal), "no run finds a late removal");

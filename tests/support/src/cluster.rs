@@ -41,7 +41,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// The same options with more settings.
+    /// Adds settings for every node.
     pub fn set(mut self, settings: &[&str]) -> Self {
         self.settings.extend(settings.iter().map(|setting| (*setting).to_owned()));
         self
@@ -183,7 +183,7 @@ impl Cluster {
         run_with(self.command(arguments), b"")
     }
 
-    /// The same with files as the last arguments.
+    /// Like `run`, with file paths as the last arguments.
     pub fn run_on(&self, arguments: &[&str], files: &[impl AsRef<OsStr>]) -> Ran {
         let mut command = self.command(arguments);
         command.args(files);
@@ -239,7 +239,7 @@ impl Cluster {
         self.nodes[node].restart();
     }
 
-    /// The same with these variables in its environment, for this and all later starts.
+    /// Like `restart`, with environment variables that also apply to all later starts.
     pub fn restart_with(&mut self, node: usize, variables: &[(&str, &str)]) {
         let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
         self.nodes[node].variables = variables.iter().map(owned).collect();

@@ -12,13 +12,13 @@ use std::{
     time::Duration,
 };
 
-/// Stops file systems at once, so that unflushed writes are lost: EXT4_IOC_SHUTDOWN without flushing the journal.
+/// A script that shuts file systems down at once, losing unflushed writes: `EXT4_IOC_SHUTDOWN` without a journal flush.
 const POWER_CUT: &str = "import fcntl, os, struct, sys
 for place in [os.open(path, os.O_RDONLY) for path in sys.argv[1:]]:
     fcntl.ioctl(place, 0x8004587d, struct.pack('I', 2))";
 
-/// How often and after which pause unmounting a busy disk is retried: processes that other tests are starting may have
-/// copies of open files until they run their own programs.
+/// Number of tries to unmount a busy disk, and the pause in between. Processes that other tests fork can hold inherited
+/// file descriptors until they exec.
 const UNMOUNT_TRIES: usize = 100;
 const UNMOUNT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -34,7 +34,7 @@ impl Disk {
         Self::mount_made(folder, mebibytes, Command::new("mkfs.ext4").args(["-q", "-F"]))
     }
 
-    /// The same with the file system that `make` creates.
+    /// Like `mount`, with a custom command that creates the file system.
     pub fn mount_made(folder: &Path, mebibytes: u64, make: &mut Command) -> Option<Self> {
         let disk = Self { image: folder.join("image"), mounted: folder.join("mounted") };
         fs::create_dir_all(&disk.mounted).expect("a folder for a disk");
@@ -47,7 +47,7 @@ impl Disk {
         &self.mounted
     }
 
-    /// Unmounts it and mounts it again: unflushed writes are lost.
+    /// Unmounts and remounts the disk, which discards unflushed writes.
     pub fn remount(&mut self) {
         let is_unmounted = (0..UNMOUNT_TRIES).any(|_| {
             let unmounted = Command::new("umount").arg(&self.mounted).output();

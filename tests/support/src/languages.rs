@@ -12,7 +12,8 @@ use crate::{repository, skip};
 /// The newest version that a `go.mod` of this tree asks for.
 const GO_MINOR_MIN: u32 = 23;
 
-/// A Python with the package: that of `QUORATE_PYTHON`, or the one that `tests/support/build-python` builds. `what` is what needs it.
+/// Returns a Python interpreter that has the client package: `QUORATE_PYTHON`, or the one that
+/// `tests/support/build-python` builds. `what` names the test for the skip message.
 pub fn python(what: &str) -> Option<PathBuf> {
     if !succeeds("python3", &["-c", "import ensurepip, sys, venv; assert sys.version_info >= (3, 11)"]) {
         skip(&format!("{what}: no Python >= 3.11 with venv on this machine"));
@@ -21,7 +22,8 @@ pub fn python(what: &str) -> Option<PathBuf> {
     Some(std::env::var_os("QUORATE_PYTHON").map_or_else(|| built("tests/support/build-python"), PathBuf::from))
 }
 
-/// The folder of the built Node package: that of `QUORATE_NODE_PACKAGE`, or the one that `tests/support/build-node` builds. `what` is what needs it.
+/// Returns the folder of the built Node package: `QUORATE_NODE_PACKAGE`, or the one that `tests/support/build-node`
+/// builds. `what` names the test for the skip message.
 pub fn node_package(what: &str) -> Option<PathBuf> {
     let is_recent =
         "const [major, minor] = process.versions.node.split('.'); assert(major > 20 || major == 20 && minor >= 9)";
@@ -32,7 +34,8 @@ pub fn node_package(what: &str) -> Option<PathBuf> {
     Some(std::env::var_os("QUORATE_NODE_PACKAGE").map_or_else(|| built("tests/support/build-node"), PathBuf::from))
 }
 
-/// Go in `folder`, without downloads of another version and without changes to files. `what` is what needs it.
+/// Returns a factory for `go` commands in `folder` that download no other toolchain and modify no files. `what` names
+/// the test for the skip message.
 pub fn go(what: &str, folder: &Path) -> Option<impl Fn() -> Command + use<>> {
     let version =
         Command::new("go").args(["env", "GOVERSION"]).output().map(|output| output.stdout).unwrap_or_default();

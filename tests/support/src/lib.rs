@@ -24,7 +24,7 @@ pub use self::{
     ports::system,
 };
 
-/// Pauses a client in a closed loop. At a small scale, its load must not take the CPU from other tests for as long as its
+/// Adds think time to a closed-loop client. At a small scale, this keeps it from starving other tests of CPU while its
 /// scenario waits for nodes.
 pub async fn think() {
     if times() < 1.0 {
@@ -39,7 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub fn run<T>(scenario: impl Future<Output = T>) -> T {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
-    // A scenario waits for several events in a row.
+    // Allow several timeouts, because a scenario waits for several events in a row.
     let limit = TEST_TIMEOUT.mul_f64(4.0 * times().max(1.0));
     runtime.block_on(async { tokio::time::timeout(limit, scenario).await.expect("the test ends in time") })
 }

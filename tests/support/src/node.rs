@@ -19,7 +19,7 @@ use crate::{
     wait_until,
 };
 
-/// The first settings of every node, which leave the CPU to the tests that run beside it. Later settings override them.
+/// Default settings of every node, which leave CPU for concurrent tests. Later settings override them.
 const SETTINGS: [&str; 3] = ["workers=1", "shards=1", "busy_poll=false"];
 
 /// How many lines of a node's log a failure shows.

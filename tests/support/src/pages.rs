@@ -14,7 +14,7 @@ const PAGE_BYTES: usize = 4_096;
 pub enum Kind {
     Header,
     FreeList,
-    /// The table of tables.
+    /// LMDB's main database, which lists the named tables.
     Main,
     Branch(&'static str),
     Leaf(&'static str),
@@ -23,21 +23,21 @@ pub enum Kind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Harm {
-    /// A bit in the number of entries.
+    /// Flips a bit in the number of entries.
     Count,
-    /// The flag that makes LMDB write into the page.
+    /// Sets the dirty flag, which makes LMDB write into the page.
     Dirty,
-    /// A bit in the offset of an entry.
+    /// Flips a bit in the offset of an entry.
     Offset,
-    /// A bit in the length of a key.
+    /// Flips a bit in the length of a key.
     Length,
-    /// A bit in a key.
+    /// Flips a bit in a key.
     Key,
-    /// A bit in a page number, or at the end of a value.
+    /// Flips a bit in a page number, or at the end of a value.
     Pointer,
-    /// Noise in the last sector.
+    /// Fills the last sector with noise.
     Noise,
-    /// Zeros in the whole page.
+    /// Zeroes the whole page.
     Zeros,
 }
 
@@ -63,7 +63,7 @@ impl Kind {
         matches!(self, Self::Header | Self::Main | Self::Leaf("partitions" | "changes" | "stamps"))
     }
 
-    /// Whether the page has nothing that can't be derived from other pages.
+    /// True if the page's contents can be derived from other pages.
     pub fn is_redundant(self) -> bool {
         matches!(self, Self::FreeList | Self::Branch(_) | Self::Leaf("blocks" | "trees"))
     }

@@ -15,7 +15,7 @@ use std::{
 
 use self::system::{Claim, claim_name};
 
-/// The range of ports: above the well-known ones and those of `quorate dev`, below the system's own.
+/// The port range: above the well-known ports and those of `quorate dev`, and below the ephemeral ones.
 const PORT_FIRST: u16 = 10_000;
 const PORT_LAST: u16 = 31_999;
 
@@ -44,12 +44,12 @@ pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
     addresses
 }
 
-/// One such port.
+/// Reserves and returns a free port.
 pub fn free_port() -> u16 {
     free_addresses(1)[0].port()
 }
 
-/// Another start for each process, so that they seldom compete for a port.
+/// Returns the first port to try. It differs per process, so that processes seldom compete for a port.
 fn first() -> u16 {
     let nanoseconds = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.subsec_nanos());
     let drawn = nanoseconds.wrapping_mul(2_654_435_761).wrapping_add(std::process::id().wrapping_mul(7_919));

@@ -11,7 +11,7 @@ pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate is two folders deep").to_path_buf()
 }
 
-/// The text of a file below the root. It must be there: the rule that needs it would otherwise pass without a check.
+/// Reads a file relative to the repository root. Panics if it is missing, so that no rule passes without a check.
 pub fn read(path: impl AsRef<Path>) -> String {
     let path = root().join(path);
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))

@@ -26,7 +26,7 @@ use super::world::World;
 const UNTIL: Duration = Duration::from_secs(60);
 const UNTIL_PAUSE: Duration = Duration::from_millis(20);
 
-/// Common fields of steps, besides those of each kind.
+/// Fields that any step may have, in addition to those specific to its kind.
 const STEP_FIELDS: [&str; 12] = [
     "do",
     "client",
@@ -58,8 +58,8 @@ pub(crate) struct Scenario<'a> {
 type Running<'a> = Pin<Box<dyn Future<Output = Result<Value, String>> + 'a>>;
 
 impl<'a> Scenario<'a> {
-    /// Runs one scenario of the file with the nodes of `world`; returns the result of its last step. The error names
-    /// the step with an unexpected result, and the difference.
+    /// Runs one scenario against the nodes of `world`, and returns the result of its last step. The error names the
+    /// step with an unexpected result, and the difference.
     pub(crate) async fn run(scenario: &Value, bucket: &str, world: &'a Arc<Mutex<World>>) -> Result<Value, String> {
         let running = Self {
             world,

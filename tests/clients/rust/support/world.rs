@@ -24,27 +24,27 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Real nodes.
+    /// Starts a cluster of real nodes.
     pub(crate) fn testkit(nodes: u64) -> Self {
         Self::testkit_with(nodes, &[])
     }
 
     pub(crate) fn testkit_with(nodes: u64, options: &[&str]) -> Self {
         let mut command = Command::new(binary());
-        // For the scenarios of strong buckets.
+        // Some scenarios need a strong (linearizable) bucket.
         let strong = "buckets={strong={conflict_rule=\"strong\"}}";
         command.args(["testkit", "--nodes", &nodes.to_string(), "--set", strong]).args(options);
         Self::start(command)
     }
 
-    /// Fake nodes.
+    /// Starts a cluster of fake nodes.
     pub(crate) fn stage(nodes: u64) -> Self {
         let mut command = Command::new(stage());
         command.arg(nodes.to_string());
         Self::start(command)
     }
 
-    /// A client that is named after a region connects to that region.
+    /// Returns a client's endpoints. A client that is named after a region connects to that region.
     pub(crate) fn endpoints_for(&self, client: &str) -> String {
         let region = self.regions.iter().find(|region| region["name"] == client);
         region.and_then(|region| region["endpoints"][0].as_str()).unwrap_or(&self.endpoints).to_owned()

@@ -6,14 +6,14 @@ use serde_json::{Value, json};
 
 use crate::support::{golden, scenario::pattern, scenario::results};
 
-/// Bytes of contexts; the last two have the maximum length and one byte more.
+/// Returns sample contexts. The last two have the maximum length, and one byte more than that.
 fn bytes() -> Vec<Value> {
     let short = ["", "00", "fffe", "00fffe", "fbefbe", "6162636465666768"].map(|hex| json!({ "hex": hex }));
     let lengths = [100, 8192, 8193, 65_537].map(|length| json!({ "bytes": length }));
     short.into_iter().chain(lengths).collect()
 }
 
-/// Longer texts would fill pages.
+/// Maximum size of a context whose text form is included, to keep the file short.
 const TEXT_BYTES_MAX: usize = 100;
 
 const TEXTS: &[&str] = &[

@@ -51,7 +51,7 @@ pub(crate) fn check(vectors: &Value) {
             with_expectation(steps[steps.as_array().map_or(0, Vec::len) - 1].clone(), &case["error"]);
         super::play(&json!({ "steps": steps }), 3).unwrap_or_else(|slip| panic!("{}: {slip}", case["name"]));
     }
-    // Each language decodes values itself, so no step of a scenario causes that error.
+    // Each language decodes values itself, so no scenario step can cause a `Decode` error.
     for (kind, _) in KINDS.iter().filter(|(kind, _)| *kind != "Decode") {
         assert!(cases.iter().any(|case| case["error"]["kind"] == *kind), "no case ends with {kind}");
     }
@@ -62,7 +62,7 @@ fn with_expectation(mut step: Value, error: &Value) -> Value {
     step
 }
 
-/// The last node that was asked is random.
+/// Removes the node name from an error, because the client picks the last node that it tries at random.
 fn without_node(mut error: Value) -> Value {
     error.as_object_mut().expect("an error is an object").remove("node");
     error

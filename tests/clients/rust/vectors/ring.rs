@@ -58,7 +58,7 @@ fn items() -> Vec<Value> {
         .into()
 }
 
-/// The steps by which a client shows the partitions and owners of a layout's keys.
+/// Returns the scenario steps that make a client report the partition and owners of each key in a vector.
 fn steps(vector: &Value) -> Value {
     let publish = json!({ "do": "world", "ask": { "do": "publish", "layout": vector["layout"] } });
     let explain = |key: &Value| {

@@ -32,7 +32,7 @@ pub fn address() -> Address {
 pub fn tokens(bytes: &[u8]) {
     let store_key = address().store_key;
     let _ = token::open(&TOKEN_KEY, &store_key, bytes);
-    // The same with a valid tag, so that the content is decoded, too.
+    // Try the input again with a valid authentication tag, so that its content is decoded too.
     let mut tagged = store_key.0.to_vec();
     tagged.extend_from_slice(bytes);
     let tag = blake3::keyed_hash(&TOKEN_KEY.0, &tagged);

@@ -52,7 +52,7 @@ fn node() -> SocketAddr {
         config.listen.set_port(0);
         config.workers = 1;
         let node = RunningNode::start(config).expect("the node starts");
-        // Its files are open, so their names are not needed any more.
+        // The node already has its files open, so the folder can be deleted.
         drop(folder);
         (node.address(), node)
     };

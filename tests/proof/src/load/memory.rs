@@ -5,17 +5,17 @@ use serde_json::json;
 
 use crate::programs::Running;
 
-/// One in this many calls is warm-up, made before the first measurement so that buffers and caches have grown by then.
+/// The first `1 / WARM` of the calls are a warm-up, so that buffers and caches have grown before the first measurement.
 const WARM: u64 = 5;
 
-/// The number of keys and the size of values that many applications have.
+/// A typical application's number of keys and value size.
 const KEYS: u64 = 1000;
 const VALUE_BYTES: usize = 100;
 
 /// Ten gets for every put: this measures the client's memory, and puts are limited by the node's disk.
 const GETS_PER_PUT: u64 = 10;
 
-/// Calls between garbage collections. Left to itself, Node grows by over 10 MiB before it collects, and keeps them.
+/// Calls between forced garbage collections. Otherwise Node grows by over 10 MiB before it collects, and never shrinks.
 const GC_INTERVAL: u64 = 2000;
 
 /// Returns the client's resident bytes after the warm-up and at the end.

@@ -16,10 +16,10 @@ use tokio::task::JoinHandle;
 
 use crate::programs::{Running, programs};
 
-/// Keys of one worker: enough that every node coordinates some.
+/// Number of keys per worker: enough for every node to coordinate some.
 const KEYS: usize = 20;
 
-/// An operation and one retry.
+/// Maximum attempts per operation: the first and one retry.
 const ATTEMPTS: u32 = 2;
 
 /// The running workload of all client languages. They run concurrently, so that they see the same failures.
@@ -28,7 +28,7 @@ pub struct Load {
     tasks: Vec<JoinHandle<Summary>>,
 }
 
-/// What one client saw.
+/// The results of one client.
 #[derive(Default)]
 pub struct Summary {
     name: &'static str,

@@ -26,7 +26,7 @@ const KEYS: u64 = 300;
 /// The timeout of an operation: about as long as a person would wait.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Attempts of two of the clients: the first and two more, as by default.
+/// Maximum attempts per operation for two of the clients: the default of one try and two retries.
 const ATTEMPTS: u32 = 3;
 
 /// A third client sends an operation at most twice, and shows how many succeed within one retry.
@@ -34,14 +34,14 @@ const ATTEMPTS_OF_ONE_RETRY: u32 = 2;
 
 const HARMS: [Fault; 3] = [Fault::Kill, Fault::Pause, Fault::CutOff];
 
-/// How many of a hundred operations may fail. A ring that can't serve without the node that is away fails more than
-/// half of them; one that can fails none, except on a machine so busy that operations miss their deadlines.
+/// Maximum percentage of failed operations. A ring that can't tolerate a down node fails over half of them. A correct
+/// ring fails none, unless the machine is so busy that operations miss their deadlines.
 const FAILED_PERCENT_MAX: u64 = 10;
 
-/// Writes acknowledged before each fault, at least.
+/// Minimum number of acknowledged writes before each fault.
 const WRITES: u64 = 20;
 
-/// Most faults of a run while no fallback has taken a write yet.
+/// Maximum number of faults to inject while waiting for a fallback node to store a hinted write.
 const TURNS_MAX: usize = 200;
 
 /// Runs the scenario with three nodes.
@@ -49,14 +49,15 @@ pub fn availability(settings: &Settings) -> Finding {
     settings.run(run(settings, 3))
 }
 
-/// The same with five nodes, of which each key has three owners: there are fallbacks, and two nodes fail at a time.
+/// Runs the scenario with five nodes and three replicas per key. Two nodes fail at a time, and non-owners act as
+/// fallbacks (sloppy quorum).
 pub fn fallbacks(settings: &Settings) -> Finding {
     settings.run(run(settings, 5))
 }
 
 async fn run(settings: &Settings, nodes: usize) -> Finding {
     let mut cluster = Proxied::start(Options { nodes, ..Options::default() });
-    // With two nodes away an operation may try both before it reaches one that answers.
+    // With two nodes down, an operation may try both before it reaches a live one.
     let (timeout, attempts) = if nodes == 3 { (TIMEOUT, ATTEMPTS) } else { (2 * TIMEOUT, 2 * ATTEMPTS) };
     let name = if nodes == 3 { "availability" } else { "fallbacks" };
     let clients = [cluster.client(timeout, attempts).await, cluster.client(timeout, attempts).await];
@@ -111,7 +112,7 @@ async fn harm_in_turn(
         let what =
             format!("after {age:.0} s: {harm:?} of n{}, {succeeded} operations succeeded, {failed} failed", node + 1);
         progress(name, &what);
-        // With more nodes than owners two may be away at a time.
+        // With more nodes than replicas, two nodes may be down at a time.
         let victims = if cluster.nodes() > 3 { vec![node, (node + 1) % cluster.nodes()] } else { vec![node] };
         victims.iter().for_each(|node| harm.begin(cluster, *node));
         sleep(Duration::from_millis(1_500 + random.below(2_000))).await;

@@ -18,27 +18,28 @@ use crate::{
     programs::programs,
 };
 
-/// Gets that are sent to one node, whichever nodes own their keys: it must forward about two thirds, or the counter is
-/// wrong.
+/// Number of control gets, which are sent to one node regardless of who owns their keys. That node must forward about
+/// two thirds of them, or its forwarding counter is wrong.
 const CARELESS_GETS: usize = 90;
 
 /// The maximum number of runs. The kills are repeated if no operation needed a retry.
 const RUNS_MAX: usize = 5;
 
-/// How long a node is away, and how long all are running before the next kill.
+/// How long a killed node stays down, and how long all nodes then run before the next kill.
 const AWAY: Duration = Duration::from_millis(1200);
 const BACK: Duration = Duration::from_millis(1500);
 
-/// The memory increase that is allowed over four fifths of the calls, whatever their number: allocators and
-/// interpreters take a few megabytes at their own times (Node's up to four), so a smaller limit would measure those.
+/// Allowed memory growth after the warm-up (the first fifth of the calls), regardless of the number of calls.
+/// Allocators and interpreters grow by a few megabytes at unpredictable times (Node by up to four), so a lower limit
+/// would be flaky.
 const RISE_BYTES: u64 = 5 << 20;
 
-/// The additional increase that is allowed for each call. At a million calls both together are less than eleven bytes
-/// for each measured call, and no allocation is smaller than sixteen: anything that is kept for every call, even a
-/// handle, is detected. At a hundred thousand calls they are 70 bytes: a kept result is detected.
+/// Additional allowed memory growth per call. At a million calls, the two limits total under 11 bytes per measured
+/// call. The smallest allocation is 16 bytes, so any per-call leak is detected. At 100,000 calls they total 70 bytes,
+/// which still detects a leaked result.
 const RISE_BYTES_PER_CALL: u64 = 4;
 
-/// Every client makes operations of every kind in a cluster where most nodes own nothing of most keys.
+/// Runs every kind of operation with every client, in a cluster where each key is replicated on a minority of nodes.
 pub fn forwards(settings: &Settings, operations: u64) -> Finding {
     settings.run(async {
         let mut findings = Vec::new();
@@ -53,7 +54,8 @@ pub fn forwards(settings: &Settings, operations: u64) -> Finding {
                 client.finish().await;
                 let after = count(&watcher).await;
                 let [forwards, received, taken, slow_disk] = [0, 1, 2, 3].map(|at| after[at] - before[at]);
-                // An owner whose disk is slow passes writes to another owner, wherever the client sent them.
+                // An owner with a slow disk forwards writes even if the client routed them correctly, so those are not
+                // counted.
                 let [forwards, received] = [forwards, received].map(|count| count.saturating_sub(slow_disk));
                 let is_right = forwards + received == 0 && taken >= operations;
                 let name = program.name;
@@ -106,7 +108,7 @@ async fn kill_under_load(cluster: &mut Cluster, watcher: &Client, kills: u64) ->
         sleep(AWAY).await;
         cluster.restart(node);
         sleep(BACK).await;
-        // Two nodes away at once are another row's subject.
+        // Wait for the node to return: this scenario never has two nodes down at once.
         meet(watcher).await;
     }
     let (mut findings, mut all_retries) = (Vec::new(), 0);

@@ -11,14 +11,14 @@ use quorate_tests::cluster::Options;
 use super::{Settings, conclude, progress, stability::ask_to_repair, wait_until_stable};
 use crate::{damage, figures::Finding, proxied::Proxied, recorder::Recorder, replicas, values, workload::BUCKET};
 
-/// Keys: more than are damaged, so that each round damages others.
+/// Maximum number of keys. It exceeds the number damaged per round, so that each round damages different keys.
 const KEYS_MAX: u64 = 1_000;
 
-/// Records damaged before a node is started again.
+/// Number of records damaged per round, while the node is stopped.
 const PER_ROUND: u64 = 20;
 
-/// Records that were damaged this many rounds ago have been repaired. More recent ones may still await their rebuild,
-/// so damaging them again could not be detected. This many rounds use a quarter of the keys.
+/// Number of rounds before a key may be damaged again. More recent damage may not be repaired yet, which would mask new
+/// damage. This many rounds cover a quarter of the keys.
 const RECENT_ROUNDS: usize = 12;
 
 /// Damages `count` records, some on each node.
@@ -45,13 +45,13 @@ pub fn corruptions(settings: &Settings, count: u64) -> Finding {
             harm(&mut cluster, node, &keys, &mut random);
             damaged.extend(keys.iter().map(|key| (round, *key)));
             for key in &keys {
-                // At `quorum`, and at the level that asks a single node, from which wrong bytes would be returned.
+                // Read at `quorum`, and at `one`, where a single corrupt replica could return wrong bytes.
                 for level in [Level::Quorum, Level::One] {
                     unread += u64::from(!read(&client, &recorder, &format!("k{key}"), level).await);
                 }
             }
         }
-        // A scrub finds the records that no read has met.
+        // A scrub finds the corrupt records that no read has touched.
         ask_to_repair(&client, true).await;
         let rest = wait_until_stable(&client, all_keys).await;
         let layout = client.ring();

@@ -25,7 +25,7 @@ use crate::{damage, figures::Finding, proxied::Proxied, replicas, workload::BUCK
 /// The timeout of a put that must fail.
 const REFUSED_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Records that are written and read together.
+/// Number of records per batch of writes or reads.
 const BATCH: usize = 1_000;
 
 /// Enough records that every node coordinates at least one of them.
@@ -64,7 +64,7 @@ pub fn debian(settings: &Settings, most: u64) -> Finding {
     })
 }
 
-/// One node's records are damaged while all nodes run.
+/// Damages one node's records, and checks them with all nodes running.
 async fn damage_one(
     settings: &Settings,
     cluster: &mut Proxied,
@@ -79,7 +79,7 @@ async fn damage_one(
     is_right && scrub_and_wait(cluster, client, 0, &damaged, steps).await
 }
 
-/// One node's records are damaged while another one is away.
+/// Damages one node's records, and checks them while another node is down.
 async fn damage_with_another_away(
     settings: &Settings,
     cluster: &mut Proxied,

@@ -44,7 +44,7 @@ const ATTACKERS: usize = 1000;
 /// The allowed increase of the node's memory.
 const RISE_BYTES_MAX: u64 = 64 << 20;
 
-/// The anonymous memory of an idle node. A release build's code adds 20 MiB, which makes 64.
+/// Maximum anonymous memory of an idle node. A release build's code adds 20 MiB, for a total of 64 MiB.
 const IDLE_BYTES_MAX: u64 = 44 << 20;
 
 /// The frame sizes that attackers announce.
@@ -57,13 +57,13 @@ const RATIO_GOAL: f64 = 1.5;
 /// How long honest clients are measured, with and without attackers.
 const MEASURED: Duration = Duration::from_secs(4);
 
-/// The number of well-behaved operations in flight, and the pause of each client between two: few enough that they
-/// don't affect each other.
+/// Number of well-behaved operations in flight, and each client's pause between operations. This load is light enough
+/// that the clients don't slow each other down.
 const HONEST: usize = 8;
 const HONEST_PAUSE: Duration = Duration::from_millis(4);
 
-/// The pause before a disconnected attacker reconnects, and before one that calls without end continues: with a shorter
-/// one, the attackers' own work would take two cores, which says nothing about the node.
+/// The pause before a disconnected attacker reconnects, and before a flooding attacker continues. With a shorter pause,
+/// the attackers themselves would use two cores and distort the measurement.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(300);
 const CALL_PAUSE: Duration = Duration::from_millis(400);
 

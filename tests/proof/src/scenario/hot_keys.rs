@@ -30,7 +30,7 @@ const BUCKETS: [&str; 2] = ["siblings", "lww"];
 const KEYS_PER_BUCKET: u64 = 3;
 const FAULTS: [Fault; 5] = [Fault::Pause, Fault::Kill, Fault::CutOff, Fault::Pause, Fault::Split];
 
-/// Longer than any fault, so that few writes end with an unknown outcome.
+/// The operation timeout. It exceeds any fault's duration, so that few writes have an unknown outcome.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const ATTEMPTS: u32 = 100;
 
@@ -38,11 +38,12 @@ const ATTEMPTS: u32 = 100;
 /// unoptimized build, whose proxies would otherwise delay every message by seconds.
 const THINK_MS_MAX: u64 = if cfg!(debug_assertions) { 2_000 } else { 500 };
 
-/// During a fault, one client for each key writes with hardly a pause, so that the key forgets the delayed operations.
+/// Number of clients (one per key) that write almost without pause during a fault. This pushes the delayed writes out
+/// of the key's bounded deduplication history.
 const EAGER_CLIENTS: u32 = 6;
 const EAGER_THINK_MS: u64 = 10;
 
-/// What the clients share.
+/// State shared by all clients.
 #[derive(Default)]
 struct Run {
     /// One history for each bucket.

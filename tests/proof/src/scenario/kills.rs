@@ -14,7 +14,7 @@ use crate::{
     workload::{Habits, Workload},
 };
 
-/// Keys: few enough that most are written in every cycle.
+/// Number of keys: few enough that most are written in every cycle.
 const KEYS: u64 = 120;
 
 /// Timeout of an operation: more than a restart takes.

@@ -33,8 +33,8 @@ use crate::{
     workload::{BUCKET, Habits, Tally, Workload},
 };
 
-/// The last byte of each host's address, and its zone: five machines for nodes, the administrator's desk between the
-/// zones, and a shop in the zone that is cut off once.
+/// The last byte of each host's address, and its zone. There are five hosts for nodes, the administrator's host
+/// (`DESK`) outside all zones, and a client host (`SHOP`) in the zone that gets cut off.
 const HOSTS: [(u8, Option<usize>); 7] =
     [(1, Some(0)), (2, Some(0)), (3, Some(1)), (4, Some(1)), (5, Some(2)), (100, None), (101, Some(1))];
 const DESK: usize = 5;
@@ -46,8 +46,8 @@ const CLIENTS: [(usize, Level); 3] = [(DESK, Level::Quorum), (DESK, Level::Avail
 /// Concurrent operations of each client.
 const PROCESSES: u32 = 4;
 
-/// Nodes that are cut off do not close their connections, so a client waits this long for each before it asks another one.
-/// It must have time to ask them all.
+/// The timeout of one attempt. Connections to unreachable nodes stay open, so a client waits this long for each before
+/// it tries the next. The operation timeout must allow for trying them all.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The default name of a cluster.
@@ -61,7 +61,7 @@ pub fn month(settings: &Settings, cut_seconds: u64) -> Finding {
         Ok(network) => network,
         Err(reason) => return Finding::not_run(reason),
     };
-    // Its threads run in the namespace in which they are created, and so do the connections that its tasks open.
+    // Create the runtime on the `SHOP` host, so that its threads and their connections use that network namespace.
     let shop = network.on(SHOP, || {
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
     });

@@ -18,19 +18,19 @@ use crate::{
     workload::{Habits, Workload},
 };
 
-/// Keys: few enough that most are written between two cuts.
+/// Number of keys: few enough that most are written between two power cuts.
 const KEYS: u64 = 120;
 
 /// Timeout of an operation: more than a restart takes.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Size of each disk: what the store reserves, and many times the data.
+/// Size of each disk: enough for the store's reserved space and many times the test data.
 const DISK_MEBIBYTES: u64 = 128;
 
 /// The minimum number of acknowledged writes before each power cut.
 const WRITES: u64 = 20;
 
-/// One cut of this number hits a single node; the others hit all nodes, so that no other replica can help.
+/// One in this many power cuts hits a single node. The others hit all nodes, so that no replica can mask a loss.
 const ONE_EVERY: u64 = 3;
 
 pub fn power(settings: &Settings, cuts: u64) -> Finding {

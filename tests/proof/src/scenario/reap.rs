@@ -20,10 +20,10 @@ use crate::{
 
 const BUCKET: &str = "sessions";
 
-/// Keys of the same bucket that are not deleted.
+/// Number of keys in the same bucket that are not deleted.
 const LIVE: u64 = 1_000;
 
-/// Keys that are written together: enough to share commits, few enough to be repeated if a node was late.
+/// Number of keys per write batch: enough to share commits, and few enough to retry if a node times out.
 const TOGETHER: u64 = 4_096;
 
 /// The minimum average number of tombstones that a node purges per commit. Without batching, each would take a commit
@@ -43,7 +43,7 @@ pub fn reap(settings: &Settings, tombstones: u64) -> Finding {
 
         let (before, started) = (commits(&cluster), Instant::now());
         let mut removed = 0;
-        // A busy machine may keep some keys back because a node was late or an operation was in flight.
+        // On a busy machine, a slow node or an operation in flight can make `reap` skip some keys, so repeat it.
         while removed < tombstones && started.elapsed() < TEST_TIMEOUT {
             removed += block_in_place(|| lines(&cluster, &["reap", "--bucket", BUCKET, "--yes"], "\"removed\""));
         }

@@ -25,10 +25,10 @@ use crate::{
     workload::{BUCKET, Habits, Workload},
 };
 
-/// Keys of the clients whose history is checked.
+/// Number of keys used by the clients whose history is checked.
 pub(super) const KEYS: u64 = 200;
 
-/// An operation and one retry.
+/// Maximum attempts per operation: the first and one retry.
 const ATTEMPTS: u32 = 2;
 
 /// The allowed deviation of a node from its share by weight.
@@ -40,13 +40,13 @@ const MOVED_MAX: f64 = 1.2;
 /// The final weight of one node, where all others have 100. With four nodes and N = 3 none can have more than a third.
 const WEIGHT: &str = "130";
 
-/// The node that leaves: a founder.
+/// The node that leaves, which is one of the initial members.
 const LEAVER: usize = 0;
 
 struct Done {
     name: &'static str,
     change: Change,
-    /// Bytes of records that nodes received for it.
+    /// Bytes of records that nodes received during the change.
     received: u64,
     took: Duration,
 }

@@ -20,20 +20,20 @@ use crate::{
     figures::Finding,
 };
 
-/// Records besides those that the clients write: enough that a move takes a while.
+/// Number of preloaded records, in addition to the clients' writes: enough for a transfer to take a while.
 const RECORDS: usize = 20_000;
 
-/// The weights of the fourth node, in turn: partitions move to it and away again.
+/// The alternating weights of the fourth node, which make partitions move to it and off it again.
 const WEIGHTS: [&str; 2] = ["40", "100"];
 
 const FOURTH: usize = 3;
 
-/// Three attempts: the operations of a killed node are lost with it, and must not fail for that.
+/// Maximum attempts per operation. Attempts in flight on a killed node are lost, which must not fail the operation.
 const ATTEMPTS: u32 = 3;
 
-/// In a change during which a node was killed, half of the bytes had arrived on average: starting again would transfer
-/// one and a half times the bytes. The limit is below that, and above the effect of records that are written meanwhile
-/// and sent twice.
+/// Maximum ratio of received to expected bytes. On average, half of the data has arrived when a node is killed, so
+/// restarting the transfer would give 1.5. The limit is lower, but allows for records that are written meanwhile and
+/// sent twice.
 const RECEIVED_MAX: f64 = 1.2;
 
 /// A round in which a node was killed too early or too late proves nothing and is repeated, up to this multiple of the
@@ -52,20 +52,20 @@ struct Seen {
     senders: u64,
     receivers: u64,
     acceptors: u64,
-    /// Acceptors that were killed before the commit had ended, and proposers among them.
+    /// Number of acceptors killed before the commit had finished, and how many of them were also its proposer.
     deciding: u64,
     proposers: u64,
     /// Other nodes that were killed during a move.
     in_the_middle: u64,
-    /// Nodes that had more to receive after their restart than before.
+    /// Number of nodes that restarted their transfer: they had more left to receive after the kill than before.
     from_nothing: u64,
     longest: Duration,
-    /// The duration of a commit without a kill, at least.
+    /// The shortest observed duration of a commit without a kill.
     commit_takes: Duration,
-    /// The copies of partitions to move, and the received bytes.
+    /// Number of partition replicas to move, and the bytes received.
     moved: u64,
     received: u64,
-    /// The most bytes for a copy of a partition in one round.
+    /// The highest number of bytes received per partition replica in any round.
     dearest: f64,
 }
 

@@ -22,27 +22,27 @@ use crate::{
     figures::Finding,
 };
 
-/// Records besides those that the clients write.
+/// Number of preloaded records, in addition to the clients' writes.
 const RECORDS: usize = 10_000;
 
 /// Three attempts, as by default: nodes are stopped cleanly here, never killed.
 const ATTEMPTS: u32 = 3;
 
-/// One node may be away, and three owners remain for every key.
+/// Number of nodes: enough to keep three replicas of every key while one node is down.
 const NODES: usize = 4;
 
 const ABSENT: usize = 3;
 
-/// More layouts than nodes normally retain.
+/// Number of layout changes that the down node misses: more than its peers normally retain.
 const CHANGES_MISSED: u64 = 36;
 
-/// The messages of a node that was replaced while it was away, when no node has the layouts in between any more.
+/// Messages expected from a node that was replaced while down, once no peer has the intermediate layouts.
 const TAKEN_OUT: [&str; 2] = ["has left the ring", "no peer still has the intermediate layouts"];
 
-/// The exit code of the command that lost.
+/// The exit code of a commit that lost the race.
 const EXIT_REFUSED: i32 = 8;
 
-/// The results of two administrators at the same time.
+/// The outcomes of concurrent commits by two administrators.
 #[derive(Clone, Debug, Default)]
 struct Contests {
     rounds: u64,
@@ -50,10 +50,10 @@ struct Contests {
     both: u64,
     /// Rounds in which both had to plan again, because the staged changes had changed.
     neither: u64,
-    /// Of the commands that failed, those that reported another decision, and those whose plan was out of date.
+    /// Number of failed commands that reported a conflicting commit, and number that reported an outdated plan.
     conflicts: u64,
     outdated: u64,
-    /// Commands that failed without advice.
+    /// Number of commands that failed without suggesting a next step.
     at_a_loss: u64,
 }
 
@@ -80,7 +80,8 @@ pub fn reshape(settings: &Settings, contests: u64) -> Finding {
         let contests = contest_all(&ring, contests, &mut random).await;
         progress("reshape", &contests.to_string());
         let mut told = vec![contests.to_string()];
-        // Each takes dozens of changes, at any scale. tests/e2e/ring/pulling.rs has a node that is away for as many.
+        // These steps take dozens of ring changes at any scale. tests/e2e/ring/pulling.rs also tests such a long
+        // outage.
         if settings.times >= 1.0 {
             told.extend([be_away(&mut ring).await, be_replaced(&mut ring).await]);
         }

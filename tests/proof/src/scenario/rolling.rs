@@ -17,7 +17,7 @@ use crate::{
     workload::{Habits, Workload},
 };
 
-/// Keys of the clients whose history is checked.
+/// Number of keys used by the clients whose history is checked.
 const KEYS: u64 = 120;
 
 /// Attempts of the clients whose history is checked: an operation and one retry.

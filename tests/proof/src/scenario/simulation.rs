@@ -12,11 +12,11 @@ use serde_json::Value;
 use super::Settings;
 use crate::figures::Finding;
 
-/// The operations that a seed must have on average: 1 M operations and 40,000 faults in 2,000 seeds.
+/// Minimum average operations and faults per seed, from the target of 1 M operations and 40,000 faults in 2,000 seeds.
 const OPERATIONS_PER_SEED: f64 = 500.0;
 const FAULTS_PER_SEED: f64 = 20.0;
 
-/// The fewest failpoints in the bug bank, including those for changing rings.
+/// Minimum number of failpoints (injected bugs) in the bug bank, including those for ring changes.
 const BUGS_MIN: usize = 50;
 
 /// Runs `seeds` seeds with a fixed ring, and as many with a changing one.
@@ -53,7 +53,7 @@ fn campaign(seeds: u64, more: &[&str]) -> Option<(bool, String)> {
     Some((is_good, seen))
 }
 
-/// Switches on every failpoint until it is detected.
+/// Enables each failpoint in turn, and runs seeds until the simulator detects it.
 pub fn bugs(_: &Settings, _: u64) -> Finding {
     let Some(output) = run("QUORATE_SIM_BUGS", &["--bugs", "--output", "json"]) else {
         return Finding::not_run(

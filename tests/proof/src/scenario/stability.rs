@@ -18,7 +18,8 @@ use crate::workload::BUCKET;
 const PAUSE: Duration = Duration::from_millis(300);
 const ASK_EVERY: Duration = Duration::from_secs(5);
 
-/// How long an idle cluster is checked, and how often: repairs from before may still end, later on a busy machine.
+/// How long and how many times an idle cluster is checked for repairs. Earlier repairs may still be finishing,
+/// especially on a busy machine.
 const IDLE: Duration = Duration::from_secs(2);
 const IDLE_LOOKS: usize = 20;
 
@@ -27,7 +28,7 @@ pub struct Stability {
     pub took: Duration,
     /// Whether the nodes converged by themselves, rather than through the test's reads at level `all`.
     pub is_by_itself: bool,
-    /// Repairs after that, which must be 0: otherwise they never stop.
+    /// Number of repairs after convergence. It must be 0; anything else means that repairs never stop.
     pub idle_repairs: u64,
 }
 
@@ -40,7 +41,7 @@ impl fmt::Display for Stability {
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Open {
-    /// Hints for nodes that are running.
+    /// Number of pending hints for nodes that are running.
     hints: u64,
     /// Keys whose owners have different, damaged or unreachable records.
     keys: Vec<String>,

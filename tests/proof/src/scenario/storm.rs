@@ -26,13 +26,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval of the clients' own checks for a newer layout.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Clients that connect at the same time.
+/// Number of clients that connect concurrently.
 const CONNECTING: usize = 50;
 
 const KEYS: u64 = 1_000;
 
-/// Most layouts sent for each client and change: one, and some that were requested when two changes came close
-/// together.
+/// Maximum average number of layouts sent per client and ring change. The margin above 1 allows for extra requests when
+/// two changes come close together.
 const ERROR_SAMPLES_MAX: f64 = 1.1;
 
 /// The counters of the nodes, and when they were read.

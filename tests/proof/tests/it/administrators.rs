@@ -18,7 +18,7 @@ use quorate_tests::{TEST_TIMEOUT, cluster::Options};
 use serde_json::Value;
 use tokio::time::sleep;
 
-/// The node of the first administrator, and that of the second.
+/// The nodes that the first and the second administrator connect to.
 const FIRST: usize = 0;
 const SECOND: usize = 1;
 
@@ -26,8 +26,8 @@ const SECOND: usize = 1;
 /// pause it in the middle.
 const DELAY: Duration = Duration::from_millis(100);
 
-/// The maximum number of tries. Collecting the staged changes waits for a paused node, which the second administrator
-/// does twice, and a proposal times out after five seconds. If a busy machine exceeds that, the first administrator's
+/// Maximum number of tries. The second administrator twice waits for the paused node while collecting the staged
+/// changes, and a proposal times out after five seconds. If a busy machine exceeds that, the first administrator's
 /// commit is not decided, and the test is repeated.
 const MEETINGS_MAX: usize = 4;
 
@@ -37,7 +37,7 @@ const EXIT_REFUSED: i32 = 8;
 /// A node logs this before it asks the acceptors.
 const ASKING: &str = "proposing a layout to the acceptors";
 
-/// A ring in which the first administrator's node is far from the others.
+/// A ring in which the first administrator's node has high latency to the others.
 struct Ring {
     nodes: Proxied,
     client: Client,

@@ -11,13 +11,13 @@ use std::{
 use cli::local::links::{LinkEnd, Links};
 use quorate_tests::{TEST_TIMEOUT, ports::free_addresses};
 
-/// How long a test waits for what must not arrive.
+/// How long a test waits to confirm that no data arrives.
 const MOMENT: Duration = Duration::from_millis(300);
 
 const HERE: LinkEnd = LinkEnd::Clients;
 const THERE: LinkEnd = LinkEnd::Node(0);
 
-/// A server that echoes, and proxies in both directions.
+/// Starts an echo server, with proxies in both directions.
 fn echo() -> Links {
     let listen = free_addresses(1)[0];
     let listener = TcpListener::bind(listen).expect("a port");
@@ -56,7 +56,7 @@ fn receives(stream: &mut TcpStream, word: &[u8; 4]) -> bool {
     stream.read_exact(&mut got).is_ok() && got == *word
 }
 
-/// Whether no answer arrives for a moment.
+/// True if no response arrives within `MOMENT`.
 fn is_silent(stream: &mut TcpStream, word: &[u8; 4]) -> bool {
     stream.write_all(word).expect("the socket takes it");
     stream.set_read_timeout(Some(MOMENT)).expect("a timeout can be set");

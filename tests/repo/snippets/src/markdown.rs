@@ -10,7 +10,7 @@ pub struct Block {
     pub section: String,
     /// The first word after the fence: `python`.
     pub language: String,
-    /// Whether it is only compiled: the fence says `no-run` behind the language.
+    /// True if the block is compiled but not run: `no-run` follows the language on its opening fence.
     pub is_only_compiled: bool,
     /// The file that it is taken from, if the line above the fence is `<!-- from PATH -->`.
     pub source: Option<String>,

@@ -19,7 +19,7 @@ const COPIES: usize = 3;
 /// The number of random placements to average.
 const TRIALS: u64 = 20;
 
-/// Partitions of strategy 2 for each token: the paper asks for many more partitions than tokens.
+/// Partitions per token in strategy 2, for which the paper assumes many more partitions than tokens.
 const PARTITIONS_PER_TOKEN: usize = 4;
 
 /// Bytes of a token (its position and its node) and of a partition's entry (its node, for each copy).
@@ -31,9 +31,9 @@ const KEYS: usize = 500_000;
 /// The number of random choices of popular keys to average.
 const DRAWS: u64 = 5;
 
-/// The popularity of keys: a Pareto distribution with this shape, like Zipf's law with exponent 2/3. The most popular
-/// key gets about one request in two hundred, two thousand times its share. With a single much hotter key, its owners
-/// would be the hottest nodes with any strategy; the paper assumes that there are enough popular keys (section 6.2).
+/// Shape of the Pareto distribution of key popularity, equivalent to Zipf's law with exponent 2/3. The hottest key gets
+/// about 0.5% of the requests, 2,000 times the average. A much hotter key would make its owners the busiest nodes under
+/// any strategy; the paper assumes that there are enough popular keys (section 6.2).
 const PARETO_SHAPE: f64 = 1.5;
 
 #[derive(Clone, Debug)]
@@ -45,9 +45,9 @@ pub struct Line {
 
 #[derive(Clone, Debug)]
 pub enum Requests {
-    /// Even: many keys with the same popularity.
+    /// Uniform load: many keys with the same popularity.
     Even,
-    /// By the popularity of keys: their positions in order, and the sum of popularity up to each.
+    /// Skewed load: the keys' ring positions in order, each with the cumulative popularity up to it.
     Skewed(Vec<(u64, f64)>),
 }
 
@@ -67,7 +67,7 @@ impl Requests {
             .map(|key| {
                 let address = Address::new(bucket.clone(), Bytes::from(format!("key-{key}")));
                 let place = address.store_key.0.first_chunk().map_or(0, |first| u64::from_be_bytes(*first));
-                // Above 0, whose power would be infinite.
+                // The epsilon avoids 0, whose negative power is infinite.
                 (place, (dice.unit() + f64::EPSILON / 2.0).powf(-1.0 / PARETO_SHAPE))
             })
             .collect();

@@ -18,10 +18,10 @@ use crate::zone;
 
 pub const HEAD: &str = "| nodes | idle B/s | peak B/s | epoch s | failure s | recovery s | false positives |";
 
-/// The headers of IPv4 and UDP in a packet.
+/// Size of a packet's IPv4 and UDP headers.
 const HEADERS_BYTES: u64 = 28;
 
-/// The delay of a packet within a zone and between two, in microseconds; it may be up to twice as long.
+/// Base packet delay within a zone and between zones, in microseconds. Actual delays are up to twice as long.
 const NEAR_US: u64 = 200;
 const FAR_US: u64 = 1_000;
 
@@ -31,15 +31,15 @@ const LOST: u64 = 100;
 /// How long a node takes to fetch a newer epoch that it has learned of; from then on it announces that epoch itself.
 const FETCH: Duration = Duration::from_millis(5);
 
-/// The first probes are spread over a period, as if the nodes had been started one by one.
+/// The probe period. The first probes are spread over it, as if the nodes had been started one by one.
 const PERIOD: Duration = Duration::from_secs(1);
 const SETTLE: Duration = Duration::from_secs(5);
 const WATCH: Duration = Duration::from_secs(20);
 
-/// The longest time that news may take.
+/// Maximum time to wait for an update to reach all nodes.
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Most nodes: a node's number is its port.
+/// Maximum number of nodes, since a node's number is used as its port.
 pub const NODES_MAX: usize = 60_000;
 
 #[derive(Clone, Copy, Debug)]
@@ -47,13 +47,13 @@ pub struct Row {
     pub nodes: usize,
     /// Bytes that a node sends per second without any change, including UDP and IP headers.
     pub bytes_per_second: f64,
-    /// Until every node has fetched an epoch that one has committed; NaN if that takes longer than [`measure`] waits.
+    /// Time until every node has fetched a newly committed layout epoch; NaN if [`measure`] times out first.
     pub epoch_seconds: f64,
-    /// Until every node considers a killed node dead.
+    /// Time until every node considers a killed node dead.
     pub death_seconds: f64,
-    /// Until every node considers it alive after its restart.
+    /// Time until every node considers the killed node alive again after its restart.
     pub return_seconds: f64,
-    /// The most bytes that a node sent on average in a second while the death was detected and spread.
+    /// Peak of the average bytes sent per node and second, while the failure was detected and gossiped.
     pub busy_bytes_per_second: f64,
     /// How often a running node was considered dead.
     pub alarms: u64,
@@ -65,7 +65,7 @@ enum Event {
     Begin,
     Packet(Vec<u8>),
     Wake,
-    /// A restarted node asks others to be included again.
+    /// A restarted node contacts its peers to rejoin.
     Look,
     Fetched,
 }

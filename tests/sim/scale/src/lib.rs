@@ -12,7 +12,7 @@ pub mod rings;
 const ZONES: [usize; 5] = [40, 25, 15, 12, 8];
 
 fn zone(node: usize) -> usize {
-    // The stride has no divisor in common with a hundred, so every run of nodes has every zone.
+    // The stride 47 is coprime with 100, so the zones are mixed throughout any range of nodes.
     let percent = node * 47 % 100;
     let sums = ZONES.iter().scan(0, |sum, zone| {
         *sum += zone;

@@ -14,7 +14,7 @@ use scale::{
 
 const SIZES: [usize; 7] = [10, 30, 100, 300, 1_000, 3_000, 10_000];
 
-/// Counting the hops takes quadratic time.
+/// Maximum ring size for the connection estimates, because counting gossip hops takes quadratic time.
 const RING_NODES_MAX: usize = 3_000;
 
 fn main() -> ExitCode {

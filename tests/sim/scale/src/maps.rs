@@ -13,7 +13,7 @@ use crate::zone;
 pub const HEAD: &str = "| nodes | partitions | max load | first plan ms | +1 plan ms | layout B | +1 B | +10 % B | \
                         client B | node B | +1 moves | +1 / bound | +10 % / bound |";
 
-/// The layouts of a ring in which a partition has as many active configurations as are allowed.
+/// Number of layouts that a node holds when a moving partition has the maximum number of active owner sets.
 const LAYOUTS: usize = CONFIGURATIONS_MAX;
 
 #[derive(Clone, Copy, Debug)]
@@ -23,23 +23,23 @@ pub struct Row {
     pub partition_bits: u8,
     /// The load of the fullest node relative to its weight; 1 is ideal.
     pub fullest: f64,
-    /// Time of the first plan, the best of three.
+    /// Time to plan the initial layout, best of three.
     pub full_ms: f64,
-    /// Time of the plan for one more node, the best of three.
+    /// Time to plan adding one node, best of three.
     pub one_ms: f64,
     pub map_bytes: usize,
-    /// The bytes of the delta for one more node.
+    /// Size of the layout delta for adding one node.
     pub one_bytes: usize,
-    /// The same for a tenth more nodes.
+    /// Size of the layout delta for adding 10% more nodes.
     pub tenth_bytes: usize,
     pub client_bytes: usize,
-    /// The memory of a node while as many configurations as allowed are active.
+    /// A node's memory for layouts while it holds the maximum number of them.
     pub node_bytes: usize,
-    /// The share of all copies that move to one more node.
+    /// Fraction of all partition replicas that move when one node is added.
     pub one_moves: f64,
-    /// Moved copies relative to the minimum for the same loads, for one more node.
+    /// Replicas moved when one node is added, relative to the minimum that achieves the same balance.
     pub one_excess: f64,
-    /// The same for a tenth more nodes.
+    /// Like `one_excess`, for adding 10% more nodes.
     pub tenth_excess: f64,
 }
 

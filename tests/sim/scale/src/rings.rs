@@ -27,7 +27,7 @@ const ZONES: usize = 3;
 /// Partners are computed for about this many nodes.
 const SAMPLES: usize = 30;
 
-/// TCP, TLS, `hello`, and the call itself.
+/// Round trips of a call on a new connection: TCP, TLS, `hello`, and the call itself.
 const ROUND_TRIPS: u32 = 4;
 
 /// How long a node waits for a connection to an unresponsive peer.
@@ -36,15 +36,15 @@ const CONNECT_TIMEOUT_MS: u32 = 1_000;
 #[derive(Clone, Copy, Debug)]
 pub struct Row {
     pub nodes: usize,
-    /// Per node, incoming and outgoing.
+    /// Idle connections per node, incoming and outgoing.
     pub idle_connections: f64,
-    /// Sent by the workers of one node.
+    /// Pings sent per second by all workers of one node.
     pub pings_per_second: f64,
-    /// The network time to ask all members: with zones 1 ms apart, 80 ms apart, and while a third of them is silent.
+    /// Network time to query all members: with zones 1 ms apart, 80 ms apart, and with a third of them unresponsive.
     pub survey_seconds: [f64; 3],
     /// The CPU time to evaluate all reports and plan a join.
     pub plan_seconds: f64,
-    /// Hops until a change of users has reached all nodes.
+    /// Gossip hops until a change to the user table has reached all nodes.
     pub news_hops: u32,
     busy_connections: usize,
 }

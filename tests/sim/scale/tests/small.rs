@@ -32,8 +32,8 @@ fn strategy_three_is_the_best_of_the_papers_and_the_planner_better_still() {
         let lines = balance::figure(&requests);
         let most = |at: usize| lines[at].points.last().expect("there are points").1;
         assert!(most(0) < most(2) && most(1) < most(2), "{lines:?}");
-        // With the least memory the planner is better; with much of it only the hottest keys matter, which no strategy
-        // can divide.
+        // The planner wins with the least metadata. With more, only the hottest keys matter, and no strategy can split
+        // those.
         assert!(lines[2].points[0].1 < lines[3].points[0].1 && most(2) < most(3) + 0.02, "{lines:?}");
         let efficiencies = lines.iter().flat_map(|line| &line.points).map(|point| point.1);
         efficiencies.for_each(|efficiency| assert!((0.3..=1.0).contains(&efficiency), "{lines:?}"));

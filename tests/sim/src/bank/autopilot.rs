@@ -5,7 +5,7 @@ use dynamo::{autopilot::Policy, bug::Bug};
 
 use crate::plan::{Fault, Faults, Plan, Reaping};
 
-/// `None` for the failpoints of other features.
+/// Returns the plan that exposes `bug`, or `None` if the bug belongs to another feature.
 pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
     let rates: &[(Fault, u32)] = match bug {
         Bug::AutopilotAcceptsLoss => &[(Fault::Wipe, 5_000), (Fault::LongCrash, 8_000)],

@@ -5,13 +5,13 @@ use dynamo::bug::Bug;
 
 use crate::plan::{Fault, Faults, Limits, Plan, Reaping, Strong};
 
-/// `None` for the failpoints of other features.
+/// Returns the plan that exposes `bug`, or `None` if the bug belongs to another feature.
 pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
     let mut faults = Faults::NONE;
     match bug {
         Bug::PutIfAbsentIgnoresTtl => {}
         Bug::OwnClockTrusted => faults.set(Fault::WrongClock, 1_000),
-        // Requests queue up during a suspension, so they arrive before any sample.
+        // Requests queue up while a machine is suspended, so they arrive before any clock sample from a peer.
         Bug::ServesBeforeClockSamples => faults.set(Fault::Suspend, 500),
         _ => return None,
     }

@@ -1,5 +1,6 @@
 //! Simulation plans tailored to expose the bugs that failpoints inject into counters, sets, maps, touches (TTL
-//! extensions) and groups. Each has only the operations and faults that its bug needs.
+//! extensions) and groups (keys stored together in sorted order). Each plan has only the operations and faults that its
+//! bug needs.
 
 use dynamo::{bug::Bug, crdt::retention::Bounds};
 
@@ -9,7 +10,7 @@ const ONE: Levels = Levels { one: 1, available: 0, quorum: 0, all: 0, explicit: 
 const AVAILABLE: Levels = Levels { one: 0, available: 1, ..ONE };
 const QUORUM: Levels = Levels { one: 0, quorum: 1, ..ONE };
 
-/// A workload of only those counter, set and map updates that add.
+/// A workload of counter, set and map updates that only add, and never remove.
 const ADDITIONS: Extended = Extended {
     typed_keys: 2,
     items: 0,
@@ -25,7 +26,7 @@ const ADDITIONS: Extended = Extended {
 /// Faults that leave attempts with an unknown outcome, and make replicas miss them.
 const DOUBTS: &[(Fault, u32)] = &[(Fault::Loss, 100), (Fault::Stall, 100), (Fault::Isolate, 2_000)];
 
-/// `None` for the failpoints of other features.
+/// Returns the plan that exposes `bug`, or `None` if the bug belongs to another feature.
 pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
     let (mut plan, mut extended) = (staged(seed), ADDITIONS);
     let faults: &[(Fault, u32)] = match bug {
@@ -35,14 +36,14 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             (plan.think_ms, plan.timeout_ms) = (100, 1_000);
             &[(Fault::Loss, 250), (Fault::Delay, 600)]
         }
-        // Only a node that has stopped knows the first attempt, so no replica can have forgotten it.
+        // The first attempt must exist only on a stopped node, so that no other replica can have deduplicated it yet.
         Bug::MarksEvictedBeforeSettling => {
             (extended.bounds.marks, plan.think_ms) = (2, 100);
             &[(Fault::CommitFailure, 60)]
         }
         Bug::UpdateSentBeforeCommit => &[(Fault::CommitFailure, 30), (Fault::DiskFull, 2_000)],
         Bug::NodeResendsUpdate => {
-            // Nodes resend no attempt that has a limit.
+            // Use old clients, because nodes never resend the time-limited attempts of current clients.
             (plan.levels, plan.strong.old_clients) = (ONE, plan.clients);
             &[(Fault::SlowDisk, 500), (Fault::Loss, 150), (Fault::Delay, 500)]
         }
@@ -50,7 +51,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             (plan.replicas, plan.levels) = (1, AVAILABLE);
             &[(Fault::Crash, 1_500)]
         }
-        // A replica starts over, while another has extended what it takes for expired.
+        // One replica must recreate a value that it considers expired, while another has extended its TTL.
         Bug::WriterNotReborn => {
             (extended.expiring, extended.touches) = (700, 100);
             plan.levels = Levels { one: 3, ..QUORUM };

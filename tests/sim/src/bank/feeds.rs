@@ -4,7 +4,7 @@ use dynamo::bug::Bug;
 
 use crate::plan::{Fault, Faults, FeedPlan, Levels, Limits, Plan, Reaping};
 
-/// `None` for the failpoints of other features.
+/// Returns the plan that exposes `bug`, or `None` if the bug belongs to another feature.
 pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
     let mut feed = FeedPlan { entries_max: usize::MAX, page_entries: 16, cache_keys: 1_024, away_ms: 500 };
     let levels = Levels { one: 1, available: 0, quorum: 2, all: 0, explicit: 0 };

@@ -12,31 +12,32 @@ use crate::{
 
 const LOAD: &str = "it only adds load";
 
-/// The reason for a bug that other repair mechanisms compensate for.
+/// Reason for skipping a bug that other repair mechanisms compensate for.
 const COSTS: &str = "costs time but breaks no invariant while everything else works";
 
-/// The reason for a bug that random schedules hardly ever reach.
+/// Reason for skipping a bug that needs a rare sequence of force-removals.
 const REMOVED_ON_THE_WAY: &str = "a partition's new owners must be force-removed while it can't be moved again";
 
-/// The reason for a bug that random schedules hardly ever reach.
+/// Reason for skipping a bug that needs a rare interleaving of Paxos messages.
 const COPIED_IN_BETWEEN: &str = "a majority must change or be repaired between two messages of one proposer";
 
-/// The reason for a bug that needs mixed versions. All simulated nodes run the same one.
+/// Reason for skipping a bug that needs mixed versions. All simulated nodes run the same version.
 const UPGRADES: &str = "upgrades have a simulation of their own, beside their rules";
 
-/// Random schedules hardly ever reach it.
+/// Reason for skipping a bug that needs a rare loss of a key's guard (its protection against late retries).
 const GUARD_MISSED: &str = "a late attempt must find a coordinator that got the guard in no other way";
 
-/// Random schedules hardly ever reach it.
+/// Reason for skipping a bug that needs a node to go down at a precise moment, which random schedules hardly ever do.
 const ABSENT_IN_BETWEEN: &str = "a node must become absent just as its custody changes, or with a write in flight";
 
-/// Unit tests stage this exactly.
+/// Reason for skipping a bug that needs heavy contention on one key. Unit tests reproduce this exactly.
 const BUSY_KEY: &str = "many clients must update a key between two attempts of one update";
 
-/// A property test of the table finds it.
+/// Reason for skipping a bug in the user table, which a property test covers.
 const USERS: &str = "the simulator has no user tables";
 
-/// Failpoints that break no invariant here, and why. The unit tests of the machine that makes the mistake notice them.
+/// Failpoints that violate no invariant in the simulator, each with the reason. The unit tests of the affected state
+/// machine detect them.
 const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::ExchangeOnlyPulls, COSTS),
     (Bug::StreamBuffersRange, LOAD),

@@ -6,28 +6,29 @@ use dynamo::bug::Bug;
 
 use crate::plan::{Fault, Faults, Levels, Limits, Mix, Plan, Reaping};
 
-/// `None` for the failpoints of other features.
+/// Returns the plan that exposes `bug`, or `None` if the bug belongs to another feature.
 pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
     let mut plan = staged(seed);
     let faults: &[(Fault, u32)] = match bug {
-        // A write that is still on its way. Checks of the owners and hints miss it, however often they are repeated.
+        // Needs a write that is still in flight, which no check of the owners and hints can see, however often it is
+        // repeated.
         Bug::ReapByTimer | Bug::ReapWhenOwnersAgree | Bug::AuditWithoutFence => &[(Fault::Delay, 30)],
         Bug::ReapChanged => {
             plan.reaping.delays_removals = true;
             &[(Fault::Delay, 30)]
         }
-        // A clock goes back while one owner has yet to remove the tombstone.
+        // Needs a clock to jump back while one owner still has the tombstone.
         Bug::ClockBelowReaped => {
             (plan.nodes, plan.founders, plan.mix.get, plan.mix.put) = (3, 3, 60, 60);
             plan.levels = Levels { one: 0, available: 0, quorum: 2, all: 1, explicit: 0 };
             (plan.reaping.delays_removals, plan.partition_bits) = (true, 2);
             (plan.keys, plan.operations, plan.think_ms) = (16, 2_000, 400);
-            // Older clients set no write fences, which would keep records from being reaped.
+            // Use old clients. Current ones set write fences (cutoff times for late retries), which delay purging.
             plan.strong.old_clients = plan.clients;
             &[(Fault::Delay, 100), (Fault::ClockJump, 300)]
         }
         Bug::ReapWithOwnerAway => &[(Fault::Crash, 3_000)],
-        // An operation that outlasts the delete.
+        // Needs an operation that is still in flight after the delete.
         Bug::AuditWithoutDrain => {
             (plan.keys, plan.think_ms, plan.clients, plan.mix.get) = (3, 60, 6, 60);
             &[(Fault::Delay, 40), (Fault::Reorder, 30)]
@@ -36,15 +37,15 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             (plan.keys, plan.think_ms, plan.timeout_ms, plan.limits.call_timeout_ms) = (20, 300, 12_000, 3_000);
             &[(Fault::Delay, 200)]
         }
-        // A hint is delivered between an audit's drain and its audit fence, and a duplicate of it arrives after the
-        // removal.
+        // Needs a hint that is delivered after an audit has drained the operations in flight, but before its audit
+        // fence (which rejects older writes). A duplicate of the hint then arrives after the purge.
         Bug::OnlyPresentHintsNoted => {
             (plan.reaping.settle_ms, plan.repair.hints_every_ms, plan.repair.exchange_every_ms) =
                 (4_000, 10_000, 1_000);
             (plan.keys, plan.think_ms, plan.levels.available) = (30, 500, 100);
             &[(Fault::Delay, 700), (Fault::Duplicate, 750)]
         }
-        // A write that begins between an audit's drain and its audit fence.
+        // Needs a write that begins after an audit has drained the operations in flight, but before its audit fence.
         Bug::ConfirmAfterFence => {
             (plan.reaping.settle_ms, plan.repair.hints_every_ms, plan.keys) = (1_500, 3_000, 20);
             &[(Fault::Delay, 100), (Fault::Duplicate, 500)]
@@ -54,12 +55,12 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             (plan.repair.hints_every_ms, plan.keys, plan.think_ms) = (20_000, 20, 300);
             &[(Fault::Crash, 60_000), (Fault::Delay, 150)]
         }
-        // A node that was away while its partitions moved.
+        // Needs a node that was down while its partitions moved.
         Bug::ReapBesideFormerOwner => {
             (plan.keys, plan.think_ms, plan.reaping.operator_every_ms) = (20, 300, Some(40));
             &[(Fault::Reweight, 1_500), (Fault::Isolate, 5_000), (Fault::Crash, 8_000)]
         }
-        // One that has not noticed it yet.
+        // Needs a node that has not yet learned that its partitions moved.
         Bug::AuditSpansEpochs => {
             (plan.keys, plan.partition_bits, plan.reaping.lagging) = (20, 3, Some(4));
             &[(Fault::Reweight, 3_000), (Fault::Isolate, 20_000)]

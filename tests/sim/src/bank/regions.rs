@@ -10,13 +10,13 @@ const RING: RingShape = RingShape { founders: 3, replicas: 3, partition_bits: 1,
 
 const SINGLE_NODE: RingShape = RingShape { founders: 1, replicas: 1, is_healthy: true, ..RING };
 
-/// Faults that delay the commit of votes until a promotion's anti-entropy pass has gone past their keys.
+/// Faults that delay the commit of Paxos votes until the anti-entropy scan of a region promotion has passed their keys.
 const FLAPPING: &[(Fault, u32)] = &[(Fault::Promote, 150), (Fault::SlowDisk, 200)];
 
 /// Adapts the base plan to a group of failpoints.
 type Stage = fn(&mut Plan, &mut Regions);
 
-/// `None` for the failpoints of other features.
+/// Returns the plan that exposes `bug`, or `None` if the bug belongs to another feature.
 pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
     let (stage, rates): (Stage, &[(Fault, u32)]) = match bug {
         Bug::LocalWriteAwaitsStream | Bug::FullQueueBlocks => (tiny, &[(Fault::RegionCut, 1_000)]),

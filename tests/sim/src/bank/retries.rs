@@ -14,12 +14,12 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
     plan.faults.set(Fault::Stall, 60);
     match bug {
         Bug::ReturnedOwnerTrustsItself => plan = plan.sequential(),
-        // The second owner lags behind an acknowledgment without ever being away.
+        // The second owner must miss an acknowledged write because of delays alone, without being down.
         Bug::StandInTrustsItself => {
             plan = Plan { nodes: 3, founders: 3, keys: 1, think_ms: 500, ..plan.sequential() };
             plan.faults.set(Fault::Delay, 250);
         }
-        // A write and its successor stay on their coordinator.
+        // A write and the one that overwrites it must both exist only on their isolated coordinator.
         Bug::OverwrittenRetryNotLogged => {
             (plan.nodes, plan.founders, plan.keys, plan.timeout_ms) = (3, 3, 1, 12_000);
             (plan.faults, plan.limits.memory, plan.levels.available) = (Faults::NONE, Memory::DEFAULT, 2_000);
@@ -27,19 +27,20 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         }
         Bug::CallsOvertake => (plan.has_pipelines, plan.strong.old_clients) = (true, 0),
         Bug::RetrySetsNoFence | Bug::RetryNotPinned => {}
-        // Attempts time out, but stay within their limits.
+        // Attempts must time out at the client, but still arrive before the time limit that they carry.
         Bug::EarlierAttemptAcknowledged => {
             (plan.faults, plan.keys, plan.timeout_ms, plan.think_ms) = (Faults::NONE, 1, 600, 60);
             plan.faults.set(Fault::Reorder, 150);
         }
-        // A key's only owner does not pin the retries of older clients.
+        // Use old clients and one replica. Their retries then get no pin (a deduplication entry in the record) to mask
+        // the bug.
         Bug::ForgetSpent => {
             (plan.replicas, plan.keys, plan.limits.memory, plan.strong.old_clients) =
                 (1, 80, Memory::DEFAULT, plan.clients);
         }
-        // A pin would stop the attempt too.
+        // Keep only one pin per record, because a pin would also reject the late attempt and mask the bug.
         Bug::LateAttemptMinted => plan.limits.memory.pins_max = 1,
-        // So would a correct clock.
+        // A pin or a correct clock would mask this bug, so limit the pins and make clocks jump.
         Bug::ClockBelowFence => {
             plan.limits.memory.pins_max = 1;
             plan.faults.set(Fault::ClockJump, 1_000);
@@ -48,7 +49,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             (plan.keys, plan.mix.delete, plan.think_ms, plan.reaping.operator_every_ms) = (8, 100, 2_000, Some(500));
             plan.faults.set(Fault::ClockJump, 1_000);
         }
-        // A key's only owner changes while a stalled write is on its way.
+        // Needs a key's only owner to change while a stalled write is in flight.
         Bug::FloorNotHandedOver => {
             plan = Plan { replicas: 1, keys: 40, clients: 6, faults: Faults::NONE, ..Plan::strong(seed, false) };
             (plan.strong.has_numbers, plan.strong.old_clients, plan.expiring) = (true, 0, 1_000);

@@ -11,7 +11,7 @@ use crate::{
 
 const REAP_AFTER_MS: u64 = 3_000;
 
-/// `None` for a failpoint without a script.
+/// Runs the script that exposes `bug`, or returns `None` if it has no script.
 pub(super) fn run(bug: Bug, seed: u64, is_shown: bool) -> Option<Run> {
     (bug == Bug::DepartureSkipped).then(|| {
         let reaping = Reaping { after_ms: Some(REAP_AFTER_MS), ..Reaping::OFF };
@@ -19,8 +19,9 @@ pub(super) fn run(bug: Bug, seed: u64, is_shown: bool) -> Option<Run> {
     })
 }
 
-/// Makes an audit the only way for the other nodes to learn of a lock-out. Usually they are acceptors, which the leader
-/// notifies at once, or a survey reaches them.
+/// Makes an audit (the cluster-wide check before a tombstone purge) the only way for other nodes to learn of a lock-out
+/// (the permanent rejection of a replaced node). Normally the leader notifies them at once as acceptors, or a status
+/// query reaches them.
 fn lock_out_by_audit(world: &mut Simulation) {
     world.begin_script();
     world.set_reap_after(None);

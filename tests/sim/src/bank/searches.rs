@@ -22,13 +22,13 @@ use crate::{
 /// After this many seeds a failpoint counts as undetected.
 const SEEDS_MAX: u64 = 2_000;
 
-/// The first seeds of the searches for each failpoint, far apart; the median is reported.
+/// The starting seeds of the three searches for each failpoint. The median search length is reported.
 const STARTS: [u64; 3] = [0, 1_000_000, 2_000_000];
 
 struct Caught {
     seeds: u64,
     seed: u64,
-    /// Earlier seeds that break an invariant without the failpoint, too.
+    /// Number of seeds that were skipped because they violate an invariant even without the failpoint.
     passed_over: u64,
     violation: Violation,
 }

@@ -11,7 +11,7 @@ use dynamo::{
     tick::Tick,
 };
 
-/// The pairs of nodes that can complete a call in this round, in both orders. A running node reaches itself.
+/// Pairs of nodes that can complete an RPC in this round, listed in both orders. A running node reaches itself.
 pub type Links = BTreeSet<(NodeId, NodeId)>;
 
 /// An operator's instruction to the autopilot.
@@ -37,10 +37,11 @@ pub struct Facts {
     pub newcomers: BTreeMap<NodeId, (Member, Option<NodeId>)>,
     /// The present addresses of nodes that have moved.
     pub addresses: BTreeMap<NodeId, String>,
-    /// The dead nodes whose removal was proposed. Runs are shorter than a day.
+    /// Dead nodes whose removal was proposed. Entries never expire, because runs are shorter than a day.
     removed: BTreeSet<NodeId>,
     pub links: Links,
-    /// By observer and node, on the observer's clock: since when it and a majority of its acceptors can't reach the node.
+    /// For each observer and node: the time, on the observer's clock, since which neither it nor a majority of its
+    /// Paxos acceptors can reach the node.
     down_since: BTreeMap<(NodeId, NodeId), Tick>,
 }
 
@@ -49,14 +50,15 @@ pub struct Proposal<'a> {
     pub leader: NodeId,
     pub now: Tick,
     pub policy: Policy,
-    /// As far as they have reached the leader.
+    /// The operators' instructions that have reached the leader.
     pub orders: Orders,
     pub old: &'a Layout,
     pub new: &'a Layout,
 }
 
 impl Facts {
-    /// The effect of the first `count` instructions. One about a node ends when a later layout has it leaving.
+    /// Returns the combined effect of the first `count` instructions. An instruction about a node lapses once a later
+    /// layout marks that node as leaving.
     pub fn orders(&self, count: usize, layouts: &[&Layout]) -> Orders {
         let stayed = |node, epoch| layouts.iter().all(|layout| layout.epoch <= epoch || is_active(layout, node));
         let mut orders = Orders::default();

@@ -46,7 +46,7 @@ impl Dots {
         self.0.iter().all(|word| *word == 0)
     }
 
-    /// The dots, in the order in which they were minted.
+    /// Iterates over the dots in order of creation.
     pub fn iter(&self) -> impl Iterator<Item = usize> + '_ {
         self.0.iter().enumerate().flat_map(|(at, &word)| {
             let mut left = word;

@@ -22,25 +22,25 @@ pub(super) struct Lifetime {
     pub(super) high: u64,
 }
 
-/// The expiries of one key. A version is named by its dot and its clock.
+/// The expiry history of one key. Versions are identified by their dot (version ID) and clock (timestamp).
 #[derive(Debug, Default)]
 pub(super) struct Expiries {
-    /// The touches that nodes have received and not denied: the node's clock, and the expiry that it asks for.
+    /// Touches that nodes have received and not rejected, each with the node's clock and the requested expiry.
     touches: Vec<(u64, u64, OpId)>,
     /// The acknowledged touches of a counter, set or map, with the updates that they found.
     contents: Vec<(Promise, History)>,
-    /// The dots of the writes that knew of an expiry and ended it, with that expiry.
+    /// Writes that cancelled an expiry that they knew of: the number of each write's dot, and that expiry.
     pub(super) cuts: Vec<(usize, u64)>,
     /// All expiries that copies of a version have had.
     seen: HashMap<(Dot, u64), Vec<u64>>,
     promises: Vec<Promise>,
-    /// By version: the latest expiry with which it was stripped.
+    /// The latest expiry at which each version was stripped (its expired value replaced with a tombstone).
     pub(super) stripped: HashMap<Dot, u64>,
     /// In a strong bucket: the highest clock on any disk.
     latest: u64,
 }
 
-/// An acknowledged touch of one version. In a strong bucket, the clock alone names it.
+/// An acknowledged touch of one version. In a strong bucket, the clock alone identifies the version.
 #[derive(Clone, Copy, Debug)]
 struct Promise {
     dot: Option<Dot>,
@@ -57,7 +57,7 @@ impl Lifetime {
 }
 
 impl Request {
-    /// If it is a touch: the expiry that it asks for.
+    /// Returns the requested expiry, if this request is a touch.
     pub(super) fn touches_until(&self) -> Option<u64> {
         let Action::Touch { ttl_ms, .. } = self.operation.action else { return None };
         Some(hlc::clock_of(self.wall_ms + ttl_ms))
@@ -65,7 +65,8 @@ impl Request {
 }
 
 impl Expiries {
-    /// Two clocks have passed the expiry of a strong version, so it is gone even for a node whose clock is behind.
+    /// Drops the touch guarantees of a strong version whose expiry two nodes' clocks have passed. The version is then
+    /// gone, even for a node whose clock is behind.
     pub(super) fn end_promises(&mut self, version: &Version) {
         self.promises.retain(|promise| promise.clock != version.clock || promise.until > version.expires);
     }

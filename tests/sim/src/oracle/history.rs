@@ -23,7 +23,7 @@ use crate::{
     trace::Short,
 };
 
-/// Wall clocks count milliseconds, so they do not order events that are closer than this.
+/// Minimum distance at which wall clocks, which have millisecond resolution, reliably order two events.
 const CLOCK_STEP_US: u64 = 2_000;
 
 /// A call that has succeeded.
@@ -33,9 +33,9 @@ pub struct Call {
     pub ended_us: u64,
     /// The region that replied.
     pub ring: usize,
-    /// It asked for a majority of the owners.
+    /// True if the call required a majority of the owners.
     pub is_quorum: bool,
-    /// Its receipt shows a majority of the owners, whatever it asked for.
+    /// True if a majority of the owners responded, regardless of the requested level.
     pub has_majority: bool,
 }
 
@@ -44,7 +44,7 @@ pub struct Call {
 struct Observation {
     call: Call,
     shown: BTreeSet<usize>,
-    /// The write that it acknowledged.
+    /// The write that this reply acknowledged, if any.
     writer: Option<OpId>,
 }
 
@@ -62,9 +62,9 @@ struct Write {
     value: Option<Bytes>,
     replaces: Replaces,
     began_us: u64,
-    /// The earliest expiry that it or an `expire` has asked for.
+    /// The earliest expiry requested by this write or by an `expire` call.
     expires_us: Option<u64>,
-    /// Its client sends no limits.
+    /// True if the write comes from an old client release, which puts no time limit on its attempts.
     is_released: bool,
     /// Whether every attempt that a replica served before the acknowledgment was pinned.
     is_pinned: Option<bool>,

@@ -28,7 +28,8 @@ pub struct Request {
 }
 
 impl Oracle {
-    /// Checks the reply of a coordinator to a request that it did not forward; `answered` are the nodes of its receipt.
+    /// Checks a coordinator's reply to a request that it did not forward. `answered` are the nodes that responded to
+    /// it.
     pub fn replied(&mut self, node: usize, request: &Request, reply: &Reply, answered: &BTreeSet<usize>) {
         self.judged += 1;
         if self.registers.is_some() {

@@ -46,7 +46,7 @@ pub(super) struct Losses {
 /// intersects the remainder of any majority of all owners, if there is a remainder.
 pub fn majority(all: usize, left: usize) -> usize {
     let lost = all - left;
-    // The fewest that can remain of a majority of all.
+    // The minimum number of owners that remain of any original majority.
     let fewest = (all / 2 + 1).saturating_sub(lost).max(1);
     let meets = |count: &usize| 2 * count > left && count + fewest > left;
     (1..=left).find(meets).unwrap_or(left)
@@ -61,12 +61,12 @@ impl Losses {
         is_new
     }
 
-    /// The removed nodes known to a node that has the layouts up to this one.
+    /// Returns the force-removed nodes as of the layout with this epoch.
     pub(super) fn known_at(&self, epoch: u64) -> BTreeSet<usize> {
         self.nodes.iter().filter(|(since, _)| *since <= epoch).map(|(_, node)| *node).collect()
     }
 
-    /// The same for each state of knowledge before that layout was known, the latest first.
+    /// Returns every set of force-removed nodes that a node may have known up to this epoch, latest first.
     pub(super) fn known_until(&self, epoch: u64) -> Vec<BTreeSet<usize>> {
         let mut epochs: Vec<u64> = self.nodes.iter().map(|(since, _)| *since).filter(|since| *since <= epoch).collect();
         epochs.push(0);

@@ -17,16 +17,16 @@ use dynamo::{
 use super::{Dots, KeyNumber, Kind, Minter, OpNumber, Oracle, Written};
 use crate::{exemption::Exemption, invariant::Invariant};
 
-/// The latest time that two clocks have reached. One clock alone proves nothing, unless the ring has only one.
+/// The latest time that at least two nodes' clocks have reached. A single clock counts only in a one-node ring.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ConfirmedTime {
-    /// The highest time of each node.
+    /// The highest time that each node's clock has shown.
     highest_ms: Vec<u64>,
     confirmed_ms: u64,
 }
 
 impl Oracle {
-    /// Notes the clocks of all nodes, and that of a node which is alone in its ring.
+    /// Records the current clocks of all nodes. `alone_ms` is the clock of a node that is its ring's only member.
     pub fn clocks(&mut self, clocks_ms: impl ExactSizeIterator<Item = u64>, alone_ms: Option<u64>) {
         let ConfirmedTime { highest_ms, confirmed_ms } = &mut self.witnesses;
         highest_ms.resize(clocks_ms.len(), 0);
@@ -37,7 +37,7 @@ impl Oracle {
         *confirmed_ms = second.max(alone_ms).unwrap_or(0).max(*confirmed_ms);
     }
 
-    /// A replica has removed this record, in an audit with this grace period.
+    /// Checks a record that a replica has reaped with the given grace period.
     pub fn reaped(&mut self, key: KeyNumber, record: &Bytes, grace_ms: u64) {
         let Some((known, object)) = self.understand(key, record).zip(self.object(key, record)) else {
             return self.broken(Invariant::I10, || format!("a record of key {key} that does not verify was reaped"));
@@ -52,7 +52,7 @@ impl Oracle {
         truth.history.reaped();
         truth.reaped_fence = truth.reaped_fence.max(object.write_fence());
         truth.forgotten.unite(&known);
-        // A record may cover what was reaped before, without having replaced it.
+        // A record's context may cover versions that were reaped earlier, without having replaced them.
         replaced.subtract(&truth.dead);
         truth.buried.unite(&replaced);
         let written_ms = object.versions.iter().map(|version| hlc::wall_ms_of(version.clock)).max().unwrap_or(0);
@@ -66,7 +66,7 @@ impl Oracle {
         self.keys[key].dead.unite(&standing);
     }
 
-    /// A replica has kept a demoted copy of a record that it has [`Self::reaped`].
+    /// Notes that a replica kept a demoted copy (one with the lowest possible timestamp) of a [`Self::reaped`] record.
     pub fn demoted(&mut self, key: KeyNumber, before: &Bytes, after: &Bytes) {
         let standing = self.standing(key, &self.object(key, before).unwrap_or_default());
         self.keys[key].demoted.unite(&standing);

@@ -16,16 +16,17 @@ use crate::invariant::Invariant;
 pub(super) struct Expected {
     /// The versions that must be present.
     pub(super) must: Dots,
-    /// Versions that may or may not have been dropped: their operation created two, and the other one was replaced.
+    /// Optional versions: a retried write created two versions, and the other one was replaced.
     pub(super) may: Dots,
     /// The versions that were replaced.
     pub(super) gone: Dots,
-    /// Versions of a record that was reaped. A context may cover them although nothing has replaced them.
+    /// Versions of a reaped (purged) record. A causal context may cover them although nothing has replaced them.
     pub(super) reaped: Dots,
 }
 
 impl Oracle {
-    /// The dots that a record of this key knows, checked when its bytes are new. `None` if it fails its checksum.
+    /// Returns the dots (version IDs) that a record knows, or `None` if its checksum fails. Checks the record if it is
+    /// new.
     pub fn understand(&mut self, key: KeyNumber, bytes: &Bytes) -> Option<Rc<Dots>> {
         let truth = &self.keys[key];
         let digest = record::verify(&truth.address.store_key, bytes).ok()?;
@@ -50,8 +51,8 @@ impl Oracle {
         Some(known)
     }
 
-    /// The dots below a context. Each must have been minted for this key; otherwise the context covers versions that
-    /// never existed.
+    /// Returns the dots that a causal context covers. Each must have been created for this key; otherwise the context
+    /// covers versions that never existed.
     pub(super) fn claims(&mut self, key: KeyNumber, context: &CausalContext, whose: &str) -> Dots {
         let mut unknown = None;
         let truth = &mut self.keys[key];

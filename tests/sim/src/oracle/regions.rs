@@ -42,7 +42,7 @@ pub struct RegionOracle {
     /// The lists of regions, by version.
     lists: BTreeMap<u64, RegionList>,
     keys: Vec<KeyHistory>,
-    /// When a primary was last destroyed.
+    /// When a primary region was last destroyed.
     primary_lost_us: u64,
     /// The furthest that any clock has been ahead.
     skew_ms: u64,
@@ -54,9 +54,9 @@ pub struct RegionOracle {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RingHistory {
     pub added_us: Option<u64>,
-    /// The first list in which it served clients.
+    /// The first version of the region list in which this ring served clients.
     pub opened_version: Option<u64>,
-    /// Operators have accepted the loss of its data.
+    /// True if operators have accepted the loss of this ring's data.
     pub is_doomed: bool,
 }
 
@@ -64,7 +64,7 @@ pub struct RingHistory {
 struct KeyHistory {
     address: Address,
     kind: KeyKind,
-    /// Of a plain key.
+    /// The versions created so far, if this is a plain key.
     minted: Vec<Minted>,
     calls: History,
     writes: BTreeMap<OpId, Acknowledgement>,

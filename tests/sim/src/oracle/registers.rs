@@ -21,25 +21,25 @@ pub struct Link {
 /// A write as its client intends it.
 #[derive(Clone, Debug)]
 pub struct Change {
-    /// What it replaces.
+    /// The value that this write replaces.
     pub previous: Link,
     pub name: String,
-    /// The highest position that had been seen when it was first requested.
+    /// The highest position that had been seen when this write was first requested.
     began: usize,
-    /// An earlier request may have stored it.
+    /// True if an earlier attempt may have stored this write.
     is_unclear: bool,
 }
 
 #[derive(Debug, Default)]
 struct Chain {
-    /// The names by place, from 1; `None` where nobody has looked.
+    /// The name of the value at each position, from 1; `None` if no operation has observed it.
     names: Vec<Option<String>>,
-    /// The highest place that an operation has seen that has ended.
+    /// The highest position that any completed operation has seen.
     seen: usize,
     contexts: HashMap<Bytes, Link>,
     /// Writes whose clients received an error saying that nothing was written.
     denied: BTreeSet<String>,
-    /// Writes that were refused because of what they were to replace: that place, and the highest seen when they began.
+    /// Writes that failed their condition: the position that each expected, and the highest one seen when it began.
     refused: Vec<(usize, usize)>,
 }
 
@@ -56,12 +56,13 @@ impl Registers {
         Self { chains: (0..keys).map(|_| Chain::default()).collect(), changes: HashMap::new() }
     }
 
-    /// The highest place of a key that was seen so far.
+    /// Returns the highest position seen so far in a key's chain.
     pub fn seen(&self, key: usize) -> usize {
         self.chains[key].seen
     }
 
-    /// The value that a client writes to take the place after the one it saw under `context`, or that of no value.
+    /// Builds the value that follows the one read with `context`, or the first value of the chain if there is no
+    /// context.
     pub fn next(&mut self, key: usize, context: Option<&Bytes>, op_id: OpId, name: String) -> Bytes {
         let absent = Link { depth: 0, name: String::new() };
         let previous = context.and_then(|context| self.chains[key].contexts.get(context).cloned()).unwrap_or(absent);

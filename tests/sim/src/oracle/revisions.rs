@@ -11,12 +11,12 @@ use super::{Dots, KeyNumber, OpNumber, Oracle, expiries::Lifetime};
 
 #[derive(Debug)]
 pub(super) struct Revision {
-    /// The number of its dot.
+    /// The number of this revision's dot.
     pub(super) number: usize,
-    /// The write whose value it concerns.
+    /// The put whose value this revision applies to.
     pub(super) put: OpNumber,
     pub(super) expires: u64,
-    /// The dots that its replica knew. It overrides the revisions among them.
+    /// The dots that the creating replica knew. This revision overrides any revisions among them.
     known: Dots,
 }
 
@@ -27,7 +27,8 @@ pub fn is_expire(action: &Action) -> bool {
 }
 
 impl Oracle {
-    /// A replica that knows these dots is minting the key's next one, for an `expire`.
+    /// Records the revision that a replica creates for an `expire` call. `known` are the dots that the replica has
+    /// seen.
     pub(super) fn revised(&mut self, key: KeyNumber, put: OpNumber, write: &Write, known: &Dots) {
         let truth = &mut self.keys[key];
         truth.revisions.push(Revision {
@@ -44,8 +45,8 @@ impl Oracle {
         let (truth, minting) = (&self.keys[key], &self.keys[key].minted[number]);
         let revisions = || truth.revisions.iter().filter(|it| it.put == minting.op && known.contains(it.number));
         revisions().next()?;
-        // A duplicate gets a revision only if it is merged with the revised version, and a context still covers what
-        // was reaped.
+        // A retry's duplicate version gets the revision only by merging with the revised version. And a context may
+        // cover a revision that was already purged.
         let may_miss = self.ops[minting.op].dots.iter().nth(1).is_some() || truth.forgotten.contains(number);
         let latest = revisions().filter(|it| may_miss || revisions().all(|later| !later.known.contains(it.number)));
         let lives = latest.map(|it| it.expires).chain(may_miss.then_some(minting.expires)).map(Lifetime::exactly);

@@ -20,7 +20,7 @@ use crate::invariant::Invariant;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Configuration {
     pub epoch: u64,
-    /// Its nodes in order of preference.
+    /// The owners in this configuration (one set of replicas of the key), in order of preference.
     pub owners: Vec<usize>,
 }
 
@@ -30,13 +30,13 @@ pub(super) type ViewEpochs = (u64, u64);
 /// The history of a node's row for a key.
 #[derive(Clone, Debug, Default)]
 struct Row {
-    /// Its views, and since when.
+    /// Each view (range of active configurations) that the row has had, with its start time.
     views: Vec<(u64, ViewEpochs)>,
     full: u64,
     is_moved: bool,
-    /// The dots that it had when it learned of a configuration.
+    /// By configuration epoch: the dots (version IDs) that the node had when it learned of that configuration.
     fenced: BTreeMap<u64, Rc<Dots>>,
-    /// The dots of records that were damaged since: its hash trees still include them.
+    /// The dots of records that were corrupted later, which the node's Merkle trees still include.
     damaged: Dots,
 }
 
@@ -60,12 +60,12 @@ pub struct Demand {
     n: u8,
 }
 
-/// Which of the two numbers applies.
+/// Selects the read quorum or the write quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// R.
+    /// The read quorum, R.
     Read,
-    /// W.
+    /// The write quorum, W.
     Write,
 }
 
@@ -101,7 +101,7 @@ impl Demand {
         if asked == 0 { usual } else { usize::from(asked).min(in_use) }
     }
 
-    /// The same while several configurations are active: strict quorums are majorities at least.
+    /// Like `need`, while several configurations are active. A strict quorum is then at least a majority.
     fn need_among_several(&self, kind: Kind, owners: usize, left: usize) -> usize {
         let whole = Self { n: 0, ..*self };
         let need = whole.need(kind, owners, left);

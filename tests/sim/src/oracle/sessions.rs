@@ -12,20 +12,20 @@ use dynamo::{
 use super::{KeyNumber, Oracle};
 use crate::exemption::Exemption;
 
-/// What has happened to a key in the cluster.
+/// The true state of a key in the cluster, as the oracle (the simulator's checker) knows it.
 pub struct Facts {
-    /// The dot and the clock of each version that no reaped record has covered.
+    /// The dot (version ID) and timestamp of each version that has not been reaped.
     pub versions: Vec<(Dot, u64)>,
     /// Whether an owner may have lost its copy, or given up the partition.
     pub is_disturbed: bool,
-    /// Why even the copies of a majority may be lost.
+    /// The documented exception, if any, under which even data on a majority may be lost.
     pub loss: Option<Exemption>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct SessionHistory {
     seen: CausalContext,
-    /// The part of it that was written at `quorum` or read atomically.
+    /// The part of `seen` that was written at `quorum` or read atomically.
     on_majority: CausalContext,
     /// The clocks of writes that returned no context, and have not been read since.
     unread: Vec<u64>,

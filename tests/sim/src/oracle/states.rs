@@ -20,37 +20,39 @@ const TOTALS_MAX: usize = 256;
 /// The exemptions that can excuse an unexpected value, in the order in which they are tried.
 const EXEMPTIONS: [Exemption; 3] = [Exemption::RetriedMapPut, Exemption::FenceNotSeen, Exemption::UpdateForgotten];
 
-/// Generous sizes of the parts of an encoded state.
+/// Generous size estimates for the parts of an encoded state.
 const HEADER_BYTES: usize = 48;
 const PART_BYTES: usize = 32;
 const ENTRY_BYTES: usize = 36;
 
-/// The attempts that a state includes, by the numbers of their dots. The two sets differ once a version has expired.
+/// The attempts that a state certainly and possibly includes, by the numbers of their dots (version IDs). The two sets
+/// differ once a version has expired.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
     pub(super) sure: Dots,
     pub(super) possible: Dots,
-    /// The expired versions that its updates may have left out. Each is a reason for writers to start over.
+    /// Expired versions that the state's updates may have omitted. Each can make a replica restart from an empty state.
     pub(super) expired: Dots,
-    /// Its latest life began no earlier than at this clock.
+    /// A lower bound on the timestamp at which the state was last created from scratch.
     pub(super) born: u64,
 }
 
-/// One attempt of an update, at the replica that minted it.
+/// One attempt of an update, as applied by the replica that created its version.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Attempt {
     pub(super) op: OpNumber,
     pub(super) lane: u64,
     pub(super) is_retry: bool,
-    /// Whether a checkpoint or the watermark can miss it, so that only the attempts that are always kept protect it.
+    /// True if the time-based protection against late retries can miss this attempt, as with an old client or wrong
+    /// clocks. Then only the fixed number of attempts that a state always keeps can deduplicate it.
     pub(super) is_exposed: bool,
     pub(super) clock: u64,
     pub(super) node: usize,
-    /// Changes whenever the node may take a new writer.
+    /// Changes whenever the node may switch to a new writer ID.
     pub(super) generation: u64,
     pub(super) effects: Effects,
     pub(super) before: History,
-    /// Of a removal: the updates whose calls had succeeded when it began, each with whether their quorums must overlap.
+    /// For a removal: the updates that had succeeded when it began, each with whether their quorums must overlap.
     pub(super) follows: BTreeMap<OpNumber, bool>,
 }
 
@@ -64,7 +66,7 @@ pub(super) struct Effects {
 #[derive(Clone, Copy, Debug, Default)]
 struct Effect {
     replaces: bool,
-    /// A register's number; 0 for a member.
+    /// The number in a map's register field; 0 for a set member.
     value: Option<i64>,
     amount: Option<i64>,
 }
@@ -214,7 +216,7 @@ impl States {
         self.entries.iter().any(|it| it.applied != Applied::No && one.contains(it.number) && other.contains(it.number))
     }
 
-    /// The versions of touches that include no update besides those `seen`.
+    /// Returns the versions created by touches (TTL extensions) that include no update outside `seen`.
     pub(super) fn touches_of(&self, seen: &Dots) -> Dots {
         let touches: Dots =
             self.entries.iter().filter(|it| it.attempt.node == usize::MAX).map(|it| it.number).collect();

@@ -19,10 +19,10 @@ pub const EPOCH: i64 = 1_000_000;
 
 const NEVER: u64 = u64::MAX;
 
-/// Both the writer's and the reader's time are rounded to milliseconds.
+/// Allowed rounding error: both the writer's and the reader's time are rounded to milliseconds.
 const ROUNDING_MS: u64 = 2;
 
-/// What a client asks for. A TTL of 0 is none.
+/// The operation that a client requests. A TTL of 0 means no expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Intent {
     Read,
@@ -33,7 +33,7 @@ pub enum Intent {
         ttl_ms: u64,
     },
     Delete,
-    /// The TTL applies only if it creates the key.
+    /// Adds 1. The TTL applies only if the increment creates the key.
     Increment {
         ttl_ms: u64,
     },
@@ -48,7 +48,7 @@ pub enum Intent {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Response {
     pub value: Option<i64>,
-    /// 0 if the key is absent, or if another write had already replaced this one's version.
+    /// The version's timestamp; 0 if the key is absent, or if another write had already replaced this call's version.
     pub clock: u64,
     expires_ms: Option<u64>,
 }
@@ -56,9 +56,9 @@ pub struct Response {
 /// How far a node's time may be from the true time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ClockError {
-    /// What the guarantees allow.
+    /// The clock error that the guarantees allow.
     pub allowed_ms: u64,
-    /// What faults beyond the guarantees have caused.
+    /// The clock error caused by faults that the guarantees do not cover.
     pub excused_ms: u64,
 }
 

@@ -35,11 +35,12 @@ const VERSIONS_MAX: usize = 4;
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     calls: Vec<Call>,
-    /// By update: the calls that it carries.
+    /// The calls that each update batches.
     carried: HashMap<OpNumber, Vec<usize>>,
-    /// By node: how often it has had a reason to take a new writer.
+    /// For each node, how many times it may have switched to a new writer ID.
     generations: HashMap<usize, u64>,
-    /// By write: when its client learned that it had succeeded, and whether that client sends no limits.
+    /// For each write: when its client saw it succeed, and whether that is an old client, whose attempts have no time
+    /// limit.
     confirmed: HashMap<OpNumber, (u64, bool)>,
 }
 
@@ -53,7 +54,7 @@ struct Call {
     result: Option<ClientResult>,
 }
 
-/// The replica that mints a version.
+/// The replica that creates a version.
 #[derive(Clone, Copy, Debug)]
 pub struct Minter {
     pub node: usize,
@@ -61,7 +62,7 @@ pub struct Minter {
 }
 
 impl Oracle {
-    /// From now on, this key holds a counter, set or map.
+    /// Declares that this key holds a counter, set or map.
     pub fn declare(&mut self, key: KeyNumber, kind: Kind, bounds: Bounds) {
         self.keys[key].states = Some(States::new(kind, bounds));
     }

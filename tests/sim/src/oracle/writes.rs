@@ -22,15 +22,16 @@ use crate::{exemption::Exemption, invariant::Invariant};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientResult {
     Stored,
-    /// It failed, but may have been stored anyway.
+    /// The write failed, but may have been stored anyway.
     Unclear,
-    /// It failed, and nothing was stored.
+    /// The write failed, and nothing was stored.
     Denied,
 }
 
 impl Oracle {
     pub fn asked(&mut self, operation: &Operation) {
-        // A touch mints nothing, and an update gets its id when it is sent.
+        // Only plain puts and deletes are recorded here. A touch creates no version, and an update gets its id when
+        // sent.
         if self.registers.is_some() {
             return;
         }
@@ -303,8 +304,8 @@ impl Oracle {
         let active_owners = truth.ownership.active_owners();
         let others: Vec<usize> = active_owners.into_iter().filter(|&owner| owner != node && is_sound(owner)).collect();
         if self.registers.is_some() {
-            // A majority has accepted what was acknowledged. Of two owners, one may be new and have nothing yet.
-            // While a key moves away from a sole owner, all the others may have nothing.
+            // A majority has accepted what was acknowledged. Of two owners, one may be new and have nothing yet. While
+            // a key moves off a sole owner, all the others may have nothing.
             return others.len() > 1 && self.oldest_owners(key) != [node];
         }
         let is_elsewhere = |number: usize| {

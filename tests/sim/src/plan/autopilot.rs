@@ -12,7 +12,7 @@ const STREAM: u64 = 0xa070;
 const SPARES: usize = 6;
 
 impl Plan {
-    /// This plan with the autopilot on. Operators commit their own changes beside it if the plan has ring faults.
+    /// Enables the autopilot in this plan. If the plan has ring faults, operators also commit changes of their own.
     #[must_use]
     pub fn with_autopilot(mut self) -> Self {
         let random = &mut Random::new(self.seed ^ STREAM);

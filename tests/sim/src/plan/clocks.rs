@@ -10,8 +10,8 @@ use crate::random::Random;
 const STREAM: u64 = 0xc10c;
 
 impl Plan {
-    /// Switches cluster time on, and replaces the clock faults of a third of the seeds with those of a single node. Some
-    /// of the other seeds with wrong clocks stay uncorrected, to test what must hold even then.
+    /// Enables cluster time. In a third of the seeds, replaces the clock faults with faults of a single node's clock.
+    /// Some other seeds with wrong clocks run without correction, to test what must hold even then.
     #[must_use]
     pub fn with_cluster_time(mut self) -> Self {
         let random = &mut Random::new(self.seed ^ STREAM);
@@ -28,13 +28,13 @@ impl Plan {
         Self { has_cluster_time: !stays_uncorrected, ..self }
     }
 
-    /// The only node whose clock fails. The oracles excuse nothing for it.
+    /// Returns the only node with a faulty clock. The simulator's checkers allow no exceptions for that fault.
     pub fn faulty_clock(&self) -> Option<usize> {
         let is_on = self.faults.rate(Fault::WrongClock) > 0 || self.faults.rate(Fault::Suspend) > 0;
         is_on.then_some(self.seed as usize % self.founders)
     }
 
-    /// How far that node's time may be from the true time: as far as the guarantees allow a healthy clock to be.
+    /// Returns the faulty node's allowed clock error, which is the same as the guarantees allow for a healthy clock.
     pub fn clock_tolerance_ms(&self) -> u64 {
         self.faulty_clock().map_or(0, |_| TOLERANCE_MS)
     }

@@ -1,5 +1,6 @@
 //! Generates the parameters of *extended* simulation runs, whose clients also use counters, sets, maps, touches (TTL
-//! extensions) and groups. They come from a separate random stream, so they don't affect other runs.
+//! extensions) and groups (keys stored together in sorted order). They come from a separate random stream, so they
+//! don't affect other runs.
 
 use dynamo::crdt::retention::Bounds;
 
@@ -16,20 +17,20 @@ const OPERATIONS: u32 = 300;
 /// The workload of an extended run. Rates are per thousand operations.
 #[derive(Clone, Copy, Debug)]
 pub struct Extended {
-    /// The number of keys, from the first on, that are counters, sets and maps in turn.
+    /// Number of keys, starting with the first, that hold counters, sets and maps in rotation.
     pub typed_keys: usize,
-    /// The number of keys after those that are items of groups.
+    /// Number of keys after the typed ones that are items of groups.
     pub items: usize,
-    /// Operations on counters, sets and maps.
+    /// Rate of operations on counters, sets and maps (*typed* operations).
     pub typed: u32,
-    /// Of those, the ones that remove or replace something.
+    /// Share of typed updates that remove or replace something.
     pub removals: u32,
-    /// Of those, plain deletes.
+    /// Share of typed writes that are plain deletes.
     pub deletes: u32,
-    /// Of the updates, the ones that set a TTL.
+    /// Share of typed updates that set a TTL.
     pub expiring: u32,
     pub touches: u32,
-    /// How often a client starts a listing beside an operation.
+    /// Rate at which a client lists a group concurrently with an operation.
     pub listings: u32,
     pub bounds: Bounds,
 }
@@ -49,7 +50,7 @@ impl Plan {
         Self { cold_reads: self.extended.map_or(0, |_| cold_reads), ..self }
     }
 
-    /// This plan with all other kinds of operations. A strong bucket gains only touches.
+    /// Adds the extended operations to this plan. A strong bucket gains only touches.
     #[must_use]
     pub fn extend(mut self) -> Self {
         let random = &mut Random::new(self.seed ^ STREAM);
@@ -57,7 +58,7 @@ impl Plan {
         let usual = Bounds::DEFAULT;
         let [marks, retries, notes, duplicates] =
             [usual.marks, usual.retries, usual.notes, usual.duplicates].map(&mut bound);
-        // Runs last only seconds, so most get a window that ends within them.
+        // Runs last only seconds, so most get a deduplication window short enough to end during the run.
         let window_ms = [0, 100, 1_000, usual.window_ms][self.seed as usize % 4];
         let attempts_max = if retries < usual.retries { 4 * retries } else { usual.attempts_max };
         let settled_notes = notes.min(marks).min(usual.settled_notes);

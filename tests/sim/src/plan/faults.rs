@@ -3,7 +3,7 @@
 
 use crate::random::Random;
 
-/// How many of a thousand runs with a changing ring have force-removals.
+/// Share of runs with a changing ring that include force-removals, per thousand.
 const LOSING: u32 = 400;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -12,7 +12,7 @@ pub enum Fault {
     Crash,
     /// A process is paused (SIGSTOP, a long pause of the machine).
     Pause,
-    /// Two parties can't reach each other.
+    /// Two nodes or clients can't reach each other.
     Cut,
     /// Messages between two parties arrive in one direction only.
     OneWayCut,
@@ -22,7 +22,7 @@ pub enum Fault {
     Clog,
     Loss,
     Duplicate,
-    /// Messages overtake each other by a long time.
+    /// Messages are reordered by long delays.
     Reorder,
     /// Records are damaged in transit between nodes.
     Damage,
@@ -50,22 +50,22 @@ pub enum Fault {
     Reweight,
     /// The last change is reverted, whether or not its rebalance has finished.
     Abort,
-    /// Two administrators decide different changes at the same time.
+    /// Two administrators commit different ring changes concurrently.
     DoubleCommit,
     /// The number of replicas changes.
     ChangeN,
     /// The number of partitions doubles.
     DoubleQ,
-    /// A node is force-removed: a lost one, one that is away and comes back, or a healthy one; alone, together with
-    /// another one, or with a replacement.
+    /// A node is force-removed (like `nodetool removenode`). It may be lost, temporarily down or healthy, and is
+    /// removed alone, together with a second node, or with a replacement.
     ForceRemove,
     /// A request of a client, or one that a node forwards, arrives up to minutes late.
     Stall,
-    /// A write or repair from one node to another, or an audit's request to remove records, arrives long after its call has timed out.
+    /// A write or repair between nodes, or a request to purge tombstones, arrives long after its call has timed out.
     Delay,
     /// One or two new nodes ask to join.
     ScaleUp,
-    /// An operator asks the autopilot to take out one or two nodes.
+    /// An operator asks the autopilot (automatic ring changes) to remove one or two nodes.
     RequestLeave,
     /// A new node asks to replace a member, which may be healthy.
     RequestReplace,
@@ -73,7 +73,7 @@ pub enum Fault {
     Readdress,
     /// A member is down for about as long as the autopilot waits for dead nodes.
     LongCrash,
-    /// So are all members of a zone.
+    /// All members of a zone are down for about as long as the autopilot waits for dead nodes.
     ZoneOutage,
     /// Messages between the autopilot's leader and one member are lost for as long, in one direction.
     LeaderCut,

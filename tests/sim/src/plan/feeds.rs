@@ -6,11 +6,11 @@ use crate::random::Random;
 
 #[derive(Clone, Copy, Debug)]
 pub struct FeedPlan {
-    /// The entries that each shard retains.
+    /// Maximum number of change log entries that each shard retains.
     pub entries_max: usize,
     pub page_entries: usize,
     pub cache_keys: usize,
-    /// The mean time for which a consumer stays away after a crash.
+    /// Mean downtime of a feed consumer after a crash.
     pub away_ms: u64,
 }
 

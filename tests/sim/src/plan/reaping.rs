@@ -7,7 +7,8 @@ use crate::random::Random;
 const STREAM: u64 = 0x4ea9;
 const CACHE_STREAM: u64 = 0xcac4e;
 
-/// Longer than any outage that ends, because a lock-out loses the writes that only its node has.
+/// Time before a replaced node is locked out (its data is rejected for good). It exceeds any temporary outage, because
+/// a lock-out loses the writes that only that node has.
 const LOCK_OUT_AFTER_MS: u64 = 30_000;
 
 #[derive(Clone, Copy, Debug)]
@@ -16,11 +17,12 @@ pub struct Reaping {
     pub after_ms: Option<u64>,
     /// The setting `reap.lock_out_after`.
     pub lock_out_after_ms: u64,
-    /// The mean time between two audits that operators request, which have no grace period.
+    /// Mean time between operator-requested audits (the cluster-wide checks before a purge). These have no grace
+    /// period.
     pub operator_every_ms: Option<u64>,
-    /// The pause between an audit's drain and its audit fence.
+    /// The pause between an audit's drain of operations in flight and its audit fence, which rejects older writes.
     pub settle_ms: u64,
-    /// Most records that a node lists in one audit.
+    /// Maximum number of records that a node lists in one audit.
     pub listed_max: usize,
     /// Whether [`Fault::Delay`] also hits requests to remove records, which ends their audit.
     pub delays_removals: bool,
@@ -28,15 +30,15 @@ pub struct Reaping {
     pub wrong_clock: Option<(usize, i64)>,
     /// A node that is short of space, so that it frees values soon after they expire, and shrinks its caches.
     pub nearly_full: Option<usize>,
-    /// The buckets that evict, in the order of their names.
+    /// The cache buckets, which evict entries to stay within a quota, sorted by name.
     pub caches: &'static [&'static str],
     /// The quota of a cache on each node, in bytes for each key of its bucket.
     pub quota_per_key: u64,
-    /// How many of a thousand drains are followed by a restart of the node, in runs with crashes.
+    /// Probability per thousand that a node restarts after an audit's drain, in runs with crashes.
     pub restarts: u32,
     /// Whether force-removed nodes keep working as members until the faults end, because they get no newer layout.
     pub hides_removals: bool,
-    /// A node that gets no layouts for seconds at a time, and answers all the same.
+    /// A node that receives no layouts for seconds at a time, but keeps serving requests.
     pub lagging: Option<usize>,
 }
 
@@ -59,7 +61,8 @@ impl Reaping {
 }
 
 impl Plan {
-    /// Whether audits run. They don't beside older clients of strong keys, whose late duplicates would return.
+    /// True if audits run. They are off when old clients write strong keys, since a late retry could restore purged
+    /// data.
     pub fn reaps(&self) -> bool {
         let is_on = self.reaping.after_ms.or(self.reaping.operator_every_ms).is_some();
         is_on && !(self.strong.has_numbers && self.strong.old_clients > 0)

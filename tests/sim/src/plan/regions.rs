@@ -34,13 +34,14 @@ pub struct Regions {
     /// The one-way delay between regions.
     pub latency_ms: u64,
     pub config: Config,
-    /// The kinds that keys have in turn.
+    /// The kinds of keys, assigned in rotation.
     pub kinds: &'static [KeyKind],
-    /// Whether plain keys are the items of [`Regions::GROUP`].
+    /// True if plain keys are stored in the group [`Regions::GROUP`] (a sorted set of keys, like a Cassandra
+    /// partition).
     pub has_group: bool,
     /// Whether plain keys are in an `lww` bucket.
     pub is_lww: bool,
-    /// Out of a thousand operations.
+    /// Rate of operations at `each_quorum`, per thousand.
     pub each_quorum: u32,
     pub touches: u32,
     pub deletes: u32,
@@ -58,7 +59,7 @@ pub enum Script {
     TouchWhileCutOff,
     MissTouch,
     CallDepartedGateway,
-    /// In this ring.
+    /// Pauses a gateway (a node that receives records from other regions) in the given ring.
     PauseGateway(usize),
     LoseReplacedAcceptor,
     AbsentAcceptor,

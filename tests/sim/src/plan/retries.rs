@@ -13,12 +13,13 @@ pub enum Workload {
     Mixed,
     /// Hundreds of clients write one or two keys, mostly at `quorum`.
     Hot,
-    /// One client puts without contexts at `available`, one call at a time, while one node at a time is away.
+    /// One client makes sequential puts without contexts at `available`, while one node at a time is down.
     Sequential,
 }
 
 impl Plan {
-    /// Varies the workload, the clients and the bounds of a plan without a strong bucket or the autopilot.
+    /// Varies the workload, the client versions and the deduplication limits. Plans with a strong bucket or the
+    /// autopilot are left unchanged.
     #[must_use]
     pub fn with_retries(mut self) -> Self {
         if self.is_strong || self.autopilot.is_some() {
@@ -45,13 +46,14 @@ impl Plan {
                 *bound = random.between(1, 4) as usize;
             }
         }
-        // A duplicate returns only if the record has dropped both its pin and its entry among the overwritten writes.
+        // A retry's duplicate version reappears only once the record has dropped both of its deduplication entries: its
+        // pin (as a retried write) and its entry as an overwritten write. So limit both.
         if memory.pins_max < PINS_MAX && random.chance(700) {
             memory.spent_max = memory.pins_max;
             self.faults.set(Fault::CrashAfterMint, Fault::CrashAfterMint.draw(random));
         }
         if self.extended.is_some() {
-            // The model of states knows neither pruning nor attempts without limits.
+            // The reference model for counters, sets and maps supports neither sibling pruning nor old clients.
             self.limits.siblings_max = Limits::WIDE.siblings_max;
         } else if random.chance(200) {
             self.strong.old_clients = 1 + random.index(self.clients);

@@ -9,7 +9,7 @@ use crate::random::Random;
 
 const STREAM: u64 = 0x5ca1e;
 
-/// The oracle has 128 bits for the founders and the spare nodes.
+/// Maximum number of initial members (founders). The checker's 128-bit node sets must also fit the spare nodes.
 pub const FOUNDERS_MAX: usize = 120;
 
 impl Plan {
@@ -17,7 +17,7 @@ impl Plan {
     pub fn with_low_thresholds(mut self) -> Self {
         let random = &mut Random::new(self.seed ^ STREAM);
         if random.chance(500) {
-            // Some rings cross it as they grow or shrink.
+            // Some rings cross the large-cluster threshold as they grow or shrink.
             self.large_from = *random.pick(&[2, 2, self.founders, self.founders + 1]);
         }
         if self.workload == Workload::Sequential || !random.chance(400) {
@@ -33,13 +33,14 @@ impl Plan {
         self.reaping.operator_every_ms.get_or_insert(2_000);
         self.keys += if self.workload == Workload::Mixed && self.extended.is_none() { 4 } else { 0 };
         self.lose_less(4);
-        // Every partition leaves out at least two nodes.
+        // For every partition, at least two nodes must be neither owners nor fallbacks.
         let needed = |replicas: u8| usize::from(replicas + fallbacks) + 2;
         if let Some(regions) = &mut self.regions {
             let ring = &mut regions.rings[random.index(regions.linked)];
             (ring.replicas, ring.partition_bits, regions.deletes) = (ring.replicas.min(2), 3, 300);
             (ring.founders, ring.is_healthy) = (needed(ring.replicas), false);
-            // Most other faults block an audit of all regions, and so does an absent node of a smaller ring.
+            // Most other faults would block the cross-region audit that precedes tombstone purging, as would a down
+            // node in a smaller ring.
             let founders = ring.founders;
             if random.chance(500) {
                 for other in &mut regions.rings {
@@ -58,7 +59,7 @@ impl Plan {
         self.resized(founders)
     }
 
-    /// This plan with a first ring of the given size, the product's thresholds, and nearly always a node away.
+    /// Sets the initial ring size, uses the production thresholds, and keeps some node down nearly all the time.
     #[must_use]
     pub fn with_founders(mut self, founders: usize) -> Self {
         if self.workload != Workload::Sequential {

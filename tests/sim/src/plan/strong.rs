@@ -13,11 +13,12 @@ pub struct Strong {
     /// Whether keys hold numbers that clients put, increment and delete ([`crate::oracle::strong`]). Otherwise clients replace
     /// what they have read ([`crate::oracle::registers`]).
     pub has_numbers: bool,
-    /// How many lanes (sequences of one client's writes) a register remembers. With a low limit, it forgets them
-    /// constantly.
+    /// Maximum number of lanes (sequences of one client's writes) that a strong key remembers, to deduplicate retries.
+    /// With a low limit, it forgets them constantly.
     pub lanes_max: usize,
-    /// The number of clients, from the first on, that act like an older release and put no stamps on their writes. If
-    /// there are any and keys hold numbers, nothing is reaped, because their late duplicates could return.
+    /// Number of clients, starting with the first, that act like an older release and send no deduplication timestamps.
+    /// If there are any and keys hold numbers, tombstones are never purged, because a late retry could restore deleted
+    /// data.
     pub old_clients: usize,
     /// Whether a client starts operations while others of its own are in flight.
     pub overlaps: bool,
@@ -31,8 +32,8 @@ impl Strong {
 }
 
 impl Plan {
-    /// The plan of a seed whose keys are in a strong bucket. Operators force-remove nodes only if a majority remains: what they
-    /// give up otherwise may be part of the order of changes.
+    /// Generates a plan whose keys are in a strong bucket. Operators force-remove nodes only if a majority remains,
+    /// since the lost data could otherwise include committed writes.
     pub fn strong(seed: u64, changes_ring: bool) -> Self {
         let (mut plan, mut random) =
             (Self { is_strong: true, ..Self::draw(seed, changes_ring) }, Random::new(seed ^ STREAM));
@@ -47,7 +48,8 @@ impl Plan {
         if random.chance(100) {
             (plan.clients, plan.keys, plan.strong.old_clients) = (random.between(100, 300) as usize, 1, 0);
         }
-        // Few clients would hardly ever meet at a key. But a key must also stay deleted while all its owners are replaced.
+        // Use few keys, so that clients contend. Runs with numbers and ring changes keep more, so that a key can stay
+        // deleted while all its owners are replaced.
         if !(changes_ring && plan.strong.has_numbers) {
             plan.keys = plan.keys.min(6);
         }

@@ -60,7 +60,7 @@ impl World {
     pub(super) fn has_received(&self, node: usize, partition: u32) -> bool {
         let (state, view) = (&self.nodes[node], self.nodes[node].ring.newest().view(partition));
         let row = state.disk.row_of(&view.first_key(), view.bits).filter(|row| row.view.bits == view.bits);
-        // A real node publishes a layout only once its rows follow it.
+        // A real node publishes a layout only after it has updated its partition metadata to match.
         state.process.as_ref().is_some_and(|process| !process.is_follow_due)
             && self.position(node, node).zip(row).is_some_and(|(me, row)| row.status().is_complete(me, &state.ring))
     }

@@ -21,18 +21,19 @@ use crate::{
 
 const ROUND_US: u64 = 500_000;
 
-/// The gap is less than two rounds on the slowest clock, so the oracle can check timers exactly.
+/// Autopilot options. The maximum gap between rounds is under two rounds on the slowest clock, so that the checker can
+/// verify timers exactly.
 const OPTIONS: Options = Options { round_gap_ms_max: 800, splits_partitions: false };
 
-/// A setting with one byte for each instruction that a node's settings reflect. Only the oracle reads it.
+/// Name of a setting that has one byte per operator instruction that a node has received. Only the checker reads it.
 const INSTRUCTIONS: &str = "sim.instructions";
 
-/// In how many of a thousand rounds a node gossips its settings and repeats its own requests.
+/// Probability per thousand rounds that a node gossips its settings and repeats its own requests.
 const GOSSIPS: u32 = 200;
 
 #[derive(Debug, Default)]
 pub(super) struct Piloting {
-    /// False in runs without the autopilot, and once it has been judged.
+    /// False in runs without the autopilot, and after its final check.
     is_on: bool,
     /// The tasks that wait for the next round, each with its node.
     sleepers: Vec<(usize, Promise<()>)>,

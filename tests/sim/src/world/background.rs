@@ -25,7 +25,7 @@ use crate::invariant::Invariant;
 /// The maximum number of inputs to a scheduler at one instant; more means that it is in a busy loop.
 const STEPS_AT_ONCE_MAX: u32 = 20_000;
 
-/// A few records are enough to exceed this limit.
+/// Rate limit for background work under stress. It is so low that a few records exceed it.
 const STRESSED_WORK_PER_SECOND: u64 = 500_000;
 
 impl World {
@@ -129,7 +129,7 @@ impl World {
         None
     }
 
-    /// Charges a call to the peer's rate limit, and tells the caller to pause, as the header of a reply does.
+    /// Charges a call to the peer's rate limit, and asks the caller to back off, as a real reply's header does.
     pub(super) fn charge_peer(&mut self, node: usize, peer: Party, call: CallId, cost: Cost) {
         let [tick, peer_tick] = [node, peer].map(|node| self.nodes[node].tick(self.now_us));
         let Some(source) = &self.nodes[peer].process else { return };

@@ -43,7 +43,7 @@ pub(super) const NODE_LIMITS: NodeLimits = NodeLimits {
     value_bytes_max: 1 << 20,
     batch_operations_max: 1_024,
     batch_bytes_max: 4 << 20,
-    // Sixteen for each of a client's local queues.
+    // This allows sixteen calls for each of a client's local queues.
     calls_in_flight_max: 64,
 };
 
@@ -166,7 +166,7 @@ impl World {
         token
     }
 
-    /// The same for an operation that keeps its order among those that are submitted in this way.
+    /// Submits an operation that stays in order with the other operations submitted through this method.
     pub(super) fn submit_ordered(&mut self, client: usize, operation: Operation) -> Promise<Result<Reply, Error>> {
         let (now, timeout_ms, result) = (self.now(), self.plan.timeout_ms, Promise::new());
         let token = self.begin_operation(client, &operation, false, timeout_ms);

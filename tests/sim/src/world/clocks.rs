@@ -23,16 +23,17 @@ use super::{
 };
 use faults::Window;
 
-/// How often a node checks for due samples and for the end of a wait.
+/// How often a node checks whether a clock sample is due, or whether a wait for samples has ended.
 const TIMER_US: u64 = 1_000 * SAMPLE_INTERVAL_MS / 4;
 
 #[derive(Debug)]
 pub(super) struct ClusterClock {
     time: ClusterTime,
     peers: Vec<usize>,
-    /// For how long the monotonic clock was stopped. Only cluster time is affected: to timers, it was a pause.
+    /// Total time for which the monotonic clock was suspended. Only cluster time is affected; timers see an ordinary
+    /// pause.
     suspended_ms: u64,
-    /// Pings rotate among the peers.
+    /// Position of the next peer to ping, in round-robin order.
     turn: usize,
     window: Option<Window>,
     messages: Vec<Message>,
@@ -48,7 +49,7 @@ pub(super) struct HeldRequest {
 }
 
 impl Node {
-    /// The time by which it serves.
+    /// Returns the wall-clock time that the node uses for requests, after any correction.
     pub(super) fn wall_ms(&self, now_us: u64) -> u64 {
         self.clock().map_or(self.system_ms(now_us), |clock| clock.time.base().wall_ms(self.reading(now_us)))
     }

@@ -66,7 +66,7 @@ impl Simulation {
         }
         self.judge_end();
         if self.plan.is_strong {
-            // These reads may write: a value that was copied has to be accepted first.
+            // These reads may write, because Paxos must first get a copied value accepted.
             (0..self.plan.keys).for_each(|key| self.read_everywhere(key));
             self.judge_strong_keys();
             if let Err(what) = self.oracle.registers().judge_end() {
@@ -225,7 +225,7 @@ impl World {
     }
 
     /// Whether a member was destroyed before its join was decided, and one of its configurations has no majority left.
-    /// The fault could not foresee that layout, and the others can't tell that the node never stored a write.
+    /// The fault could not foresee that layout, and the others can't know that the node never stored a write.
     fn has_added_lost_member(&self) -> bool {
         (0..self.plan.nodes).any(|node| {
             let Some(index) = self.newest().index_of(identity(node)) else { return false };
@@ -303,7 +303,7 @@ impl World {
     pub(super) fn heal(&mut self) {
         self.has_active_faults = false;
         self.network.heal();
-        // So that replicas can be compared.
+        // Stop reaping, so that replicas can be compared.
         self.set_reap_after(None);
         for node in self.locked_out.clone() {
             self.switch_off(node);

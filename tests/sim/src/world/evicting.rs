@@ -27,11 +27,11 @@ use crate::{
     },
 };
 
-/// What the evictor of one process has last seen of each key.
+/// The state of each key as one process's evictor last saw it.
 #[derive(Debug, Default)]
 pub(super) struct Evictions {
     sampled: BTreeMap<StoreKey, Object>,
-    /// With the read's context.
+    /// The siblings and causal context that the evictor's last read of each key returned.
     found: BTreeMap<StoreKey, (Vec<Sibling>, Bytes)>,
 }
 
@@ -40,14 +40,15 @@ pub(super) struct ReaperOperation {
     pub(super) operation: Operation,
     key: KeyNumber,
     began_us: u64,
-    /// The number of its call, if it evicts a strong key.
+    /// The operation's number in the strong key's call history, if it evicts a strong key.
     call: Option<usize>,
-    /// For the oracle of all regions.
+    /// The operation's outcome, for the multi-region checker.
     outcome: Promise<Outcome>,
 }
 
 impl World {
-    /// Eviction ends with the faults, so that replicas can be compared.
+    /// Returns a node's cache buckets with their sizes. Once faults have ended it returns none, so that eviction stops
+    /// and replicas can be compared.
     pub(super) fn caches(&self, node: usize) -> Vec<Cache> {
         let cache = |name: &&str| {
             let records = self.nodes[node].disk.records.values().filter(|stored| is_in(name, stored));

@@ -14,15 +14,15 @@ use std::{
 /// `P` identifies the process that owns a task.
 pub(super) struct Executor<P> {
     now_us: Cell<u64>,
-    /// The last number of a task or a timer.
+    /// The last ID assigned to a task or timer.
     serial: Cell<u64>,
     tasks: RefCell<BTreeMap<u64, Task<P>>>,
     woken: Woken,
-    /// By time and number.
+    /// Pending timers, ordered by deadline and ID.
     timers: RefCell<BTreeMap<(u64, u64), Waker>>,
 }
 
-/// A value that one task awaits. The first that is set counts.
+/// A one-shot value that one task awaits. Only the first value that is set counts.
 #[derive(Debug)]
 pub(super) struct Promise<T>(Rc<RefCell<(Option<T>, Option<Waker>)>>);
 
@@ -52,7 +52,7 @@ impl<P: Copy> Executor<P> {
         self.tasks.borrow_mut().insert(number, Task { owner, future, waker });
     }
 
-    /// The result is `None` if the task is cancelled.
+    /// Spawns a task whose result can be awaited. The result is `None` if the task is cancelled.
     pub(super) fn spawn_joinable<F: Future + 'static>(
         &self,
         owner: Option<P>,

@@ -20,13 +20,13 @@ use crate::{oracle::is_expire, plan::Extended, trace::Short};
 const MEMBERS: u64 = 6;
 const FIELDS: u64 = 3;
 
-/// Amounts are below this: large enough to identify an increment in a sum, and small enough never to overflow.
+/// Exclusive upper bound of increments: large enough to identify each one in a sum, and small enough never to overflow.
 const AMOUNT_END: u64 = 1 << 40;
 
 const TTL_MS_MAX: u64 = 20_000;
 
 impl World {
-    /// Tells the oracle which keys are counters, sets and maps.
+    /// Declares to the checker which keys are counters, sets and maps.
     pub(super) fn declare_kinds(&mut self) {
         let Some(Extended { typed_keys, bounds, .. }) = self.plan.extended else { return };
         for key in 0..typed_keys {
@@ -65,7 +65,7 @@ impl World {
         (Operation { address: self.oracle.address(key).clone(), consistency, action }, is_forged)
     }
 
-    /// The write with which `expire` sets or shortens a TTL, or else the read before it.
+    /// Generates the next step of an `expire` call: the read of the value, or the write that sets or shortens its TTL.
     fn draw_expire(&mut self, client: usize, key: usize) -> Action {
         let Some((value, clock)) = self.clients[client].values.remove(&key) else {
             return Action::Get { without_values: false };

@@ -12,7 +12,7 @@ use dynamo::{
 use super::{World, disk::Disk, hint_store::HintStore, network::flipped, queue::Event, regions::Notice, ring::number};
 use crate::plan::{Fault, KeyKind};
 
-/// Long enough after an outage for every node to have probed its peers.
+/// Time after an outage within which every node has probed its peers.
 const RECONNECT_US: u64 = 1_500_000;
 
 #[derive(Clone, Copy, Debug)]
@@ -319,7 +319,7 @@ impl World {
         is_first && are_held && is_quiet && (0..self.plan.keys).all(|key| self.may_destroy(node, key))
     }
 
-    /// Empties a data directory. Peers then reject the node, so it stays away; its machine comes back as a new node.
+    /// Empties a data directory. Peers then reject the node for good, and its machine comes back as a new node.
     fn wipe(&mut self, node: usize) -> bool {
         if !self.may_lose_directory(node) {
             return false;
@@ -365,7 +365,7 @@ impl World {
         self.keeps_majorities(node, |_| true)
     }
 
-    /// The same for the configurations that `selects` picks by their owners.
+    /// True if the configurations that `selects` picks by their owners all keep a majority without this node.
     pub(super) fn keeps_majorities(&self, node: usize, selects: impl Fn(&[NodeIndex]) -> bool) -> bool {
         let mut layouts = self.decided.values();
         let Some(first) = layouts.next() else { return false };

@@ -33,16 +33,16 @@ use logs::{Log, SHARDS};
 /// How often consumers take a step.
 const STEP_US: u64 = 10_000;
 
-/// The timeout of a call, apart from the time for which a node may hold it.
+/// The timeout of a call, not counting the time that a node may hold it as a long poll.
 const CALL_MS: u64 = 2_000;
 
 #[derive(Debug)]
 pub(super) struct Feeds {
-    /// By node.
+    /// The change logs of each node, one per shard.
     logs: Vec<[Log; SHARDS]>,
     consumers: Vec<Consumer>,
     due_us: u64,
-    /// When the last check began.
+    /// When the final check began.
     ending_us: Option<u64>,
     /// When a node last logged a change.
     logged_us: u64,
@@ -65,7 +65,7 @@ struct Consumer {
     saved: Option<(Vec<u8>, Mirror)>,
     observed: Observed,
     away_until_us: u64,
-    /// By node: until when it can't be reached.
+    /// The time until which each node is unreachable for this consumer.
     cut_until_us: BTreeMap<usize, u64>,
 }
 

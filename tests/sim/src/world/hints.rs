@@ -30,7 +30,7 @@ pub(super) struct HintCommit {
 }
 
 impl Process {
-    /// How many of the submitted hint operations have their results.
+    /// Returns the number of submitted hint operations that have completed.
     pub(super) fn hints_ended(&self) -> u64 {
         let keeping = self.keeping.as_ref().map_or(0, |keeping| keeping.outcomes.len());
         self.hints_submitted - (self.hint_queue.len() + keeping) as u64

@@ -25,7 +25,7 @@ use super::{
     ring::{identity, number},
 };
 
-/// The mean wait for a thread that may block.
+/// Mean delay of work that a real node runs on a blocking thread.
 const BLOCKING_US: u64 = 300;
 
 /// The longest time between two exchanges of settings. It is long, so that nodes often act on old ones.
@@ -34,16 +34,19 @@ const SETTINGS_GOSSIP_US: u64 = 10_000_000;
 #[derive(Clone)]
 pub(super) struct NodeHost {
     control: Rc<Control>,
-    /// Whether its calls and sleeps follow the autopilot's rounds instead of the network; see [`super::autopilot`].
+    /// True if this host's RPCs and sleeps follow the synchronized rounds of [`super::autopilot`] instead of the
+    /// network.
     is_in_rounds: bool,
-    /// Keeps [`World::is_reaping`] true. Each task of the reaper forks its host.
+    /// Keeps [`World::is_reaping`] true while a task of the reaper (tombstone purging) runs. Each has its own copy of
+    /// the host.
     _reaping: Option<Rc<()>>,
 }
 
 impl World {
     /// Starts the control plane of a new process.
     pub(super) fn start_control(&mut self, node: usize) {
-        // With custodians, it also refreshes the lock-outs, without which a leaving node is refused.
+        // If only some nodes may hold each partition (its custodians), the reaper also refreshes the list of locked-out
+        // nodes. Without that list, a leaving node would be rejected.
         if self.plan.reaps() || self.plan.custody != Custody::OFF {
             self.spawn(node, async |host| reaper::run(&host).await);
         }
@@ -55,7 +58,8 @@ impl World {
         }
         if self.plan.custody != Custody::OFF {
             self.spawn(node, async |host| custodians::run(&host).await);
-            // The daemon's gossip, which spreads clearances.
+            // Gossip the settings as the daemon does. This spreads clearances (confirmations of which nodes may hold
+            // data).
             self.spawn(node, async |host| {
                 loop {
                     host.timer(host.random() % SETTINGS_GOSSIP_US).await;
@@ -67,7 +71,7 @@ impl World {
         self.start_pilot(node);
     }
 
-    /// Starts a task in a node's process. Its result is `None` if that is down or ends first.
+    /// Starts a task in a node's process. The result is `None` if the process is down, or ends before the task does.
     pub(super) fn spawn<F: Future + 'static>(
         &mut self,
         node: usize,

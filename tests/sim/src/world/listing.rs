@@ -28,7 +28,7 @@ use crate::{
     plan::Plan,
 };
 
-/// Buckets and names of groups. The ids of the first two begin with the same 32 bits.
+/// The bucket and name of each test group. The ids of the first two collide in their first 32 bits.
 const GROUPS: [(&str, &str); 4] =
     [("default", "user 24733"), ("default", "user 70552"), ("default", "user 24733"), (BUCKET_LWW, "user 24733")];
 
@@ -36,14 +36,14 @@ const GROUPS: [(&str, &str); 4] =
 #[derive(Debug)]
 pub(super) struct Listing {
     query: Query,
-    /// Also identifies its calls.
+    /// Start time of the listing, which also identifies its calls.
     began_us: u64,
     stage: Stage,
 }
 
 #[derive(Debug)]
 enum Stage {
-    /// `counted` has the owner and the wall clock of each list that counts.
+    /// Merging the owners' lists. `counted` has the owner and wall clock of each list that counts toward the quorum.
     Merging {
         merge: Merge,
         owners: RangeRead<usize>,

@@ -22,23 +22,23 @@ use crate::{
     plan::Fault,
 };
 
-/// How long a node is away before it is force-removed for that, at least and at most, in milliseconds: long enough to
-/// be taken for dead, and in most runs not longer than they last.
+/// Minimum and maximum downtime before a node is force-removed, in milliseconds: long enough for it to be considered
+/// dead, but shorter than most runs.
 const AWAY_MS: (u64, u64) = (2_000, 25_000);
 
-/// How many of a thousand nodes that are away when they are force-removed never come back.
+/// Probability per thousand that a node which is down when it is force-removed never returns.
 const DEAD: u32 = 400;
 
-/// How many of a thousand force-removed nodes are replaced.
+/// Probability per thousand that a force-removed node is replaced.
 const REPLACED: u32 = 600;
 
-/// How many of a thousand force-removals with accepted losses remove two nodes at once.
+/// Probability per thousand that a force-removal with accepted data loss removes two nodes at once.
 const IN_PAIRS: u32 = 300;
 
 impl World {
     /// An administrator force-removes a node, and perhaps a second one.
     pub(super) fn force_remove(&mut self) -> bool {
-        // `repair status` names unreadable records: while another copy may be the last valid one, an operator waits.
+        // An operator waits while `repair status` lists unreadable records, as the node may have the last valid copy.
         let counts = |node: &usize| !self.nodes[*node].is_out && !self.oracle.is_force_removed(*node);
         if (0..self.plan.nodes).filter(counts).any(|node| !self.nodes[node].unreadable.is_empty()) {
             return false;

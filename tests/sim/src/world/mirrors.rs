@@ -1,5 +1,5 @@
-//! A check shared by watches and change feeds: once writes have stopped, the *mirror* that a consumer has built from
-//! the events must equal the store.
+//! A check shared by watches and change feeds (both are streams of changes): once writes have stopped, the *mirror*
+//! that a consumer has built from the events must equal the store.
 
 use dynamo::{
     hlc,
@@ -12,7 +12,7 @@ use dynamo::{
 use super::{World, ring::number};
 use crate::{exemption::Exemption, invariant::Invariant, oracle::KeyNumber};
 
-/// A clock at which no value has expired.
+/// A sentinel timestamp that is so early that no value has expired.
 pub(super) const EARLY: u64 = EXPIRES_EMPTIED + 1;
 
 impl World {
@@ -21,7 +21,8 @@ impl World {
         (!self.plan.changes_ring() || self.is_stable()) && (0..self.plan.keys).all(|key| self.is_key_in_sync(key))
     }
 
-    /// A ring that has lost a majority needs an operator, and consumers may wait for that too.
+    /// True if mirrors can be checked. A ring that has lost a majority needs an operator, and consumers may stall until
+    /// then.
     pub(super) fn can_judge_mirrors(&self) -> bool {
         self.has_converged() && self.has_majorities() || !Exemption::LostMajority.excuses(self.has_lost_majority())
     }
@@ -30,7 +31,7 @@ impl World {
         !self.has_majorities() || self.plan.changes_ring() && self.has_lost_acceptors()
     }
 
-    /// Whether most owners of every partition are left.
+    /// True if a majority of every partition's owners remains.
     fn has_majorities(&self) -> bool {
         let layout = self.newest();
         let is_left = |node: &usize| !self.nodes[*node].is_out && !self.oracle.is_force_removed(*node);
@@ -41,8 +42,8 @@ impl World {
         (0..layout.partitions()).all(has_majority)
     }
 
-    /// Requires that a mirror `shows` what a read of the key returns. Expiry alone produces no event, so any time that
-    /// a clock has reached will do for the read.
+    /// Checks that a mirror `shows` what a read of the key returns. Expiry alone produces no event, so the read may use
+    /// any time that some clock has reached.
     pub(super) fn judge_mirror(
         &mut self,
         consumer: &str,
@@ -67,7 +68,7 @@ impl World {
         }
     }
 
-    /// `None` if the record is damaged.
+    /// Returns a node's stored versions of a key; `None` if the record is damaged.
     pub(super) fn object_at(&self, node: usize, key: KeyNumber) -> Option<Object> {
         let address = self.oracle.address(key);
         let stored = self.nodes[node].disk.records.get(&address.store_key);

@@ -22,18 +22,18 @@ use crate::invariant::Invariant;
 /// A request that waits until a row has caught up with its view.
 #[derive(Clone, Debug)]
 pub(super) enum Waiting {
-    /// A read of this node's coordinator.
+    /// A read by this node's coordinator.
     Read { call: CallId, operation: ReplicaRequest },
-    /// A read of a peer.
+    /// A read by a peer.
     Peer { from: Party, incarnation: u64, call: Option<Caller>, operation: ReplicaRequest },
-    /// A query of a peer's maintenance to a hash tree.
+    /// A peer's Merkle tree query, for anti-entropy.
     Tree { from: Party, incarnation: u64, call: CallId, question: TreeRequest },
-    /// A request of a peer's maintenance about a move.
+    /// A peer's request about a partition transfer.
     Move { from: Party, incarnation: u64, call: CallId },
 }
 
 impl World {
-    /// Whether a row is older than a view with as many partition bits.
+    /// True if the node's row is older than a view with the same partition count.
     pub(super) fn is_behind(&self, node: usize, view: &View) -> bool {
         let row = self.nodes[node].disk.row_of(&view.first_key(), view.bits);
         row.is_some_and(|row| row.view.bits == view.bits && !row.view.covers(view) && !row.is_moved)
@@ -52,7 +52,7 @@ impl World {
         self.submit(node, Origin::Waiting(Box::new(waiting)), adopt);
     }
 
-    /// The row has caught up, or could not.
+    /// Resumes a waiting request after the update of its row has succeeded or failed.
     pub(super) fn caught_up(&mut self, node: usize, waiting: Waiting, outcome: ReplicaReply) {
         match waiting {
             Waiting::Read { call, operation } => {

@@ -17,10 +17,10 @@ use crate::plan::Fault;
 /// The interval at which a waiting request is checked again.
 const HOLD_US: u64 = 20_000;
 
-/// The longest stalls of requests.
+/// The possible upper bounds on how long a request is stalled.
 const STALLS_US: [u64; 3] = [2_000_000, 20_000_000, 180_000_000];
 
-/// The longest delays of writes between nodes.
+/// The possible upper bounds on how long a write between nodes is delayed.
 const DELAYS_US: [u64; 3] = [1_000_000, 5_000_000, 30_000_000];
 
 #[derive(Debug)]
@@ -28,9 +28,9 @@ pub(super) struct Network {
     /// When the last stalled request arrives.
     pub(super) stalled_until_us: u64,
     parties: usize,
-    /// How many partitions separate one party from another.
+    /// For each pair of nodes or clients, the number of active network partitions between them.
     cuts: Vec<u32>,
-    /// Until when a link delays all messages.
+    /// For each link, the time until which it holds back all messages.
     clogged_until_us: Vec<u64>,
 }
 

@@ -55,18 +55,18 @@ pub(super) struct Node {
     pub(super) hint_store: HintStore,
     pub(super) process: Option<Process>,
     pub(super) paused_until_us: u64,
-    /// When it last resumed after a pause: events that were due before may be late.
+    /// When the node last resumed after a pause. Events that were due before then may be late.
     pub(super) resumed_us: u64,
-    /// Its last [`Fault::Absence`].
+    /// The time span of the node's last [`Fault::Absence`].
     pub(super) absent_us: Range<u64>,
     /// The speed of its clocks, in millionths of the true speed.
     pub(super) rate: u64,
     pub(super) wall_offset_ms: i64,
-    /// A further offset, if it is the [`Plan::faulty_clock`].
+    /// An additional clock offset, if this node is the [`Plan::faulty_clock`].
     pub(super) clock_error_ms: i64,
     pub(super) is_full: bool,
     pub(super) slow_ms: u64,
-    /// Its directory was emptied or rolled back: its peers reject it, so it stays away for ever.
+    /// True if the data directory was wiped or rolled back. Peers then reject the node permanently.
     pub(super) is_out: bool,
     /// Its directory was wiped, or replaced with an old copy.
     pub(super) has_lost_directory: bool,

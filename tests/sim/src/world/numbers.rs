@@ -50,7 +50,7 @@ impl World {
                 Action::Increment { increment, op_id, seen_clock: 0, ttl_ms }
             }
             (28..70, Some((number, context))) => {
-                // In a strong bucket, `expire` is such a put with a TTL.
+                // In a strong bucket, `expire` is implemented as a conditional put with a TTL.
                 put(number + 1, Basis::Context(context), if self.plan.expires > 0 { ttl_ms } else { 0 })
             }
             _ => Action::Get { without_values: false },

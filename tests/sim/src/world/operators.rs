@@ -50,7 +50,7 @@ pub enum Outcome {
 }
 
 impl Simulation {
-    /// Runs an operator's session up to the moment at which a condition holds.
+    /// Runs an operator's ring change until the condition `holds`.
     pub fn change_ring_until(&mut self, office: usize, change: Change, holds: impl Fn(&Self) -> bool) {
         let session = self.operate(office, vec![change], Intent::Commit);
         while !holds(self) {
@@ -65,7 +65,7 @@ impl World {
         sealed_epoch(&self.nodes[node].tables.settings()) == self.newest().epoch
     }
 
-    /// Whether a node has accepted a layout that no node knows to be decided.
+    /// True if a node has accepted a Paxos proposal for a layout that no node knows to be decided.
     pub fn has_accepted(&self, node: usize) -> bool {
         let (layout, ballot) = (self.newest(), Ballot { round: u64::MAX, ..Ballot::NONE });
         let mut copy = Acceptor::restore(layout.epoch, self.nodes[node].promises.as_deref());

@@ -25,14 +25,14 @@ use super::{
     store::Origin,
 };
 
-/// The server's settings with two differences, which keep the runs of recorded seeds as they were: only timeouts in a row
-/// open the breaker, and the world's next probe is the trial.
+/// The server's circuit breaker settings, with two differences that keep recorded seeds reproducible: only consecutive
+/// timeouts open the breaker, and the simulator's next probe serves as the half-open trial call.
 const SETTINGS: Settings = Settings { calls_min: u32::MAX, rest: None, ..Settings::NODE };
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Peer {
     breaker: Breaker,
-    /// Nothing is sent until a probe reaches the peer: its breaker opened, or it refused a connection.
+    /// True if the peer's breaker opened, or it refused a connection. Nothing is sent to it until a probe succeeds.
     pub(super) is_away: bool,
 }
 
@@ -152,7 +152,7 @@ impl World {
         }
     }
 
-    /// Records a call to a peer, unless the peer counts as away.
+    /// Records a call to a peer, unless the peer is considered down.
     pub(super) fn begin_call(&mut self, node: usize, peer: usize, call: Caller) -> bool {
         let Some(process) = self.nodes[node].process.as_mut() else { return false };
         if process.peers[peer].is_away {

@@ -25,7 +25,7 @@ impl World {
         }
     }
 
-    /// Puts and gets, the last of which is `atomic`, so that nodes answer it.
+    /// Generates a sequence of puts and gets. The last get is `atomic`, so that it must be served by the nodes.
     fn draw_pipeline(&mut self, key: KeyNumber) -> Vec<Operation> {
         let (address, get) = (self.oracle.address(key).clone(), Action::Get { without_values: false });
         let consistency = Consistency { level: Some(Level::Quorum), ..Consistency::default() };

@@ -34,13 +34,13 @@ pub(super) enum Event {
     Broken { client: usize, node: usize },
     /// A node's coordinator or maintenance is woken.
     WakeNode { node: usize, incarnation: u64 },
-    /// A node's writer handles its queue.
+    /// A node's storage writer processes its queue.
     Write { node: usize, incarnation: u64 },
     /// The commit of a node's transaction returns.
     Commit { node: usize, incarnation: u64 },
-    /// The writer of its hints handles its queue.
+    /// A node's hint writer processes its queue.
     WriteHints { node: usize, incarnation: u64 },
-    /// The commit of its hints returns.
+    /// The commit of a node's hint transaction returns.
     CommitHints { node: usize, incarnation: u64 },
     /// A coordinator's read of its own store has waited for the disk.
     ColdRead { node: usize, incarnation: u64, call: CallId, operation: Box<ReplicaRequest> },
@@ -50,13 +50,13 @@ pub(super) enum Event {
     Scrub { node: usize, incarnation: u64 },
     /// A node's coordinator checks whether it has stalled or fallen behind.
     Heartbeat { node: usize, incarnation: u64 },
-    /// A node samples a clock if that is due, and ends a wait for samples.
+    /// A node samples a peer's clock if a sample is due, and stops waiting for overdue samples.
     ClockTimer { node: usize, incarnation: u64 },
-    /// A node pings its peers, because a request has put its time in doubt.
+    /// A node pings its peers, because a request suggests that its clock is wrong.
     ClockDoubt { node: usize, incarnation: u64 },
     /// A call to a peer has timed out.
     Overdue { node: usize, incarnation: u64, call: Caller },
-    /// A node checks whether a peer that counts as away can be reached.
+    /// A node probes a peer that it considers down.
     Probe { node: usize, incarnation: u64, peer: usize },
     /// A node sends the epoch of its layout to another.
     Gossip { node: usize, incarnation: u64 },
@@ -66,7 +66,7 @@ pub(super) enum Event {
     ServeAgain { node: usize, incarnation: u64, message: Box<Message> },
     /// A node's process starts.
     Start(usize),
-    /// An operator requests a reaping audit.
+    /// An operator requests an audit (the cluster-wide check that precedes a tombstone purge).
     RequestAudit,
     /// Every node runs a round of its autopilot.
     AutopilotRound,

@@ -31,24 +31,25 @@ use crate::{exemption::Exemption, invariant::Invariant, oracle::KeyNumber, plan:
 /// How long the last audits of a run may take.
 const LAST_AUDITS_MS: u64 = 60_000;
 
-/// Longer than reapers pause after an audit before they outbid abandoned promises.
+/// An idle period, longer than a reaper waits after an audit before it supersedes abandoned Paxos promises.
 const IDLE_MS: u64 = 1_500;
 
-/// An interrupted change of the acceptors may block audits for this long, which allows two attempts to end it.
+/// Maximum time for which an interrupted change of the Paxos acceptors may block audits. It allows two recovery
+/// attempts.
 const ABANDONED_SEAL_MS: u64 = 35_000;
 
-/// What the simulator tracks of the audits of one process.
+/// The audit state of one simulated process.
 #[derive(Debug, Default)]
 pub(super) struct Audits {
     /// During an audit, the keys of the hint operations that were submitted.
     pub(super) noted: Option<Notes>,
     /// Whether an operator's audit has yet to start.
     is_requested: bool,
-    /// Whether the last audit that it led has listed pins or hidden records.
+    /// True if the last audit that this node led listed pins (deduplication entries of retries) or hidden records.
     has_listed_live: bool,
-    /// The grace period of the audit that it leads, and its departures at the start.
+    /// The grace period of the audit that this node is leading, and the departed nodes that it knew at the start.
     current: Option<(u64, Departures)>,
-    /// Since when each node has missed all of its audits, starting with a scheduled one.
+    /// For each node, the time since which it has missed every audit led by this one, starting with a scheduled audit.
     missed_since: BTreeMap<NodeId, Tick>,
     /// The nodes that have missed the audit that is ending.
     pub(super) absent: Vec<NodeIndex>,
@@ -67,7 +68,7 @@ impl World {
         }
     }
 
-    /// An operator requests an audit from the leader that some node names.
+    /// Simulates an operator who asks some node for the current leader, and requests an audit there.
     pub(super) fn request_audit(&mut self) {
         let is_on = self.has_active_faults && self.plan.reaps();
         let Some(every_ms) = self.plan.reaping.operator_every_ms.filter(|_| is_on) else { return };
@@ -317,7 +318,7 @@ impl Simulation {
         true
     }
 
-    /// At the end of a run, an operator's audits must remove every key that reads don't find, unless a member is away
+    /// At the end of a run, an operator's audits must remove every key that reads don't find, unless a member is down
     /// or has hints. A key with an abandoned promise needs a second audit.
     pub fn reap_at_last(&mut self) {
         if self.nodes.iter().any(|node| sealed_epoch(&node.tables.settings()) >= self.newest().epoch) {

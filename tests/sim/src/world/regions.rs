@@ -67,7 +67,7 @@ struct MultiRegionWorld {
     figures: RefCell<Figures>,
     /// Whether faults still happen.
     has_active_faults: Cell<bool>,
-    /// Each running command of an operator holds a clone.
+    /// A reference count of running operator commands, each of which holds a clone.
     commands: Rc<()>,
 }
 

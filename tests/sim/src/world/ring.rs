@@ -25,7 +25,7 @@ const GOSSIP_EVERY_US: u64 = 300_000;
 /// The delay before a needed layout is requested.
 const WANT_US: u64 = 2_000;
 
-/// For how long a lagging node gets no layouts, and how often.
+/// A lagging node receives no layouts for the first duration, in every period of the second duration.
 const LAG_US: (u64, u64) = (15_000_000, 20_000_000);
 
 pub(super) fn identity(node: usize) -> NodeId {
@@ -37,12 +37,12 @@ pub(super) fn number(id: NodeId) -> usize {
 }
 
 impl World {
-    /// The index of a node in the layout of another.
+    /// Returns the index of `node` in the newest layout that `viewer` has.
     pub(super) fn position(&self, viewer: usize, node: usize) -> Option<NodeIndex> {
         self.nodes[viewer].ring.newest().index_of(identity(node))
     }
 
-    /// The node with an index in the layout of another.
+    /// Returns the number of the node at `index` in the newest layout that `viewer` has.
     pub(super) fn number_at(&self, viewer: usize, index: NodeIndex) -> Option<usize> {
         let newest = self.nodes[viewer].ring.newest();
         newest.member(index).map(|member| number(member.id)).filter(|node| *node < self.plan.nodes)
@@ -52,7 +52,7 @@ impl World {
         self.decided.last_key_value().map_or(self.nodes[0].ring.newest(), |(_, layout)| layout)
     }
 
-    /// A node learns of a decided layout. Its rows and components follow later.
+    /// Adds a decided layout to a node's ring. Its rows and components are updated later.
     pub(super) fn learn(&mut self, node: usize, layout: &Arc<Layout>) {
         if self.nodes[node].process.is_none() {
             return;
@@ -151,7 +151,7 @@ impl World {
             self.drive(node, Input::View { view: row.view });
         }
         self.step_maintenance(node, maintenance::Input::Ring { me, ring, rows: partition_statuses });
-        // Peers that were away before they had an index.
+        // Report the peers that went down before they had an index in this node's layout.
         for peer in 0..self.plan.nodes {
             let is_away = self.nodes[node].process.as_ref().is_some_and(|process| process.peers[peer].is_away);
             if is_away {

@@ -24,12 +24,12 @@ use super::{
 };
 use crate::plan::Plan;
 
-/// How long a group of writes takes at most.
+/// Maximum time that a batch of writes takes.
 const WRITE_MS: u64 = 20;
 
 const REQUEST_MS: u64 = 2_000;
 
-/// Long enough for the syncs with which new processes catch up.
+/// Time for newly started processes to finish their catch-up syncs.
 const START_MS: u64 = 2_000;
 
 impl Simulation {
@@ -52,7 +52,7 @@ impl Simulation {
         assert!(self.violation().is_none(), "{:?}", self.violation());
     }
 
-    /// Writes new values of about this length under these keys, which exactly these nodes get.
+    /// Writes new values of about `bytes` bytes to these keys, on exactly the given nodes.
     pub fn put_at(&mut self, nodes: &[usize], keys: impl IntoIterator<Item = usize>, bytes: usize) {
         self.write_at(nodes, keys, Some(bytes));
     }
@@ -60,7 +60,7 @@ impl Simulation {
     /// Sends a put at `available` to a coordinator, and calls `meanwhile` once that has had time to store it.
     pub fn put_through(&mut self, node: usize, key: usize, ttl_ms: u64, meanwhile: impl FnOnce(&mut Self)) -> Reply {
         let op_id = self.op_id(0);
-        // Short values are not stripped.
+        // Pad the value, because short values are not freed when they expire.
         let value = format!("{key}-{:.<64}", op_id.sequence).into();
         let action = Action::Put { value, hash: None, basis: Basis::Local, op_id, seen_clock: 0, ttl_ms };
         let consistency = Consistency { level: Some(Level::Available), ..Consistency::default() };
@@ -154,7 +154,7 @@ impl Simulation {
         is_stored
     }
 
-    /// The same through `quorate reap --yes`, which asks the acceptors first.
+    /// Locks out a node as `quorate reap --yes` does, which asks the acceptors first.
     pub fn request_lock_out(&mut self, at: usize, node: usize) -> bool {
         let id = identity(node);
         let stored = self.spawn(at, async move |host| control::lock_out::reject_for_operator(&host, id).await.is_ok());

@@ -5,7 +5,7 @@ use std::ops::{Deref, DerefMut};
 use super::{World, executor::Promise, queue::Event};
 use crate::{exemption::Exemption, plan::Plan};
 
-/// Owns the world, and lends it to the tasks while they are polled.
+/// Owns the simulated cluster, and lends it to the tasks while they are polled.
 #[derive(Debug)]
 pub struct Simulation(Option<Box<World>>);
 
@@ -15,7 +15,7 @@ impl Simulation {
         Self(Some(Box::new(World::new(plan, is_shown))))
     }
 
-    /// Runs both phases, up to the first broken invariant.
+    /// Runs the fault phase and the convergence phase, stopping at the first violated invariant.
     pub fn run(&mut self) {
         Exemption::UnstampedStrongWrite.excuses(self.plan.strong.has_numbers && self.plan.strong.old_clients > 0);
         while self.violation().is_none() && !self.is_safety_over() {
@@ -40,7 +40,7 @@ impl Simulation {
         self.finish();
     }
 
-    /// Handles all events of this time, or those up to the first broken invariant.
+    /// Handles the events of the next `duration_ms`, stopping at the first violated invariant.
     pub fn run_for(&mut self, duration_ms: u64) {
         let until_us = self.now_us + duration_ms * 1_000;
         self.queue.push(until_us, Event::Rest);

@@ -25,13 +25,13 @@ use crate::{invariant::Invariant, oracle::Minter, plan::Fault};
 
 #[derive(Clone, Debug)]
 pub(super) enum Origin {
-    /// This node's coordinator, or none.
+    /// The write came from this node's coordinator, which may not need a reply.
     Here(Option<CallId>),
-    /// A request with a view that this node's row must know first.
+    /// A waiting request, for which this node must first update its record of the partition's owners.
     Waiting(Box<Waiting>),
     /// This node's maintenance.
     Maintenance(CallId),
-    /// This node's reaper or replicator.
+    /// This node's tombstone purging or cross-region replication task.
     Task(Promise<ReplicaReply>),
     /// A peer.
     Peer { node: Party, incarnation: u64, call: Option<Caller>, doubled: bool },
@@ -46,13 +46,13 @@ pub(super) struct Committing {
     outcomes: Vec<(Origin, ReplicaReply)>,
 }
 
-/// The result of applying a group of writes.
+/// The result of applying a batch of writes.
 struct Applied {
     changes: Changes,
     outcomes: Vec<(Origin, ReplicaReply)>,
-    /// Minted versions that are reported before the commit.
+    /// Newly created versions that are reported to the coordinator before the commit.
     shown: Vec<(CallId, Minted)>,
-    /// What the oracle has to check.
+    /// The applied operations, for the simulator's checker to verify.
     notes: Vec<Note>,
 }
 
@@ -66,7 +66,7 @@ struct Note {
 }
 
 impl Process {
-    /// How many of the submitted writes have their results.
+    /// Returns the number of submitted writes that have completed.
     pub(super) fn writes_ended(&self) -> u64 {
         let committing = self.committing.as_ref().map_or(0, |committing| committing.outcomes.len());
         self.writes_submitted - (self.queue.len() + committing) as u64

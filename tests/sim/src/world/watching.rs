@@ -36,16 +36,16 @@ use crate::{
 };
 use checks::Observed;
 
-/// Watchers of all keys. One more watches a segment.
+/// Number of watchers that watch all keys. One additional watcher watches a segment (a range of key hashes).
 const WATCHERS: usize = 2;
 
 /// How often watchers take a step.
 const STEP_US: u64 = 25_000;
 
-/// How long a node holds a request for which it has no change.
+/// How long a node holds a long-poll request when it has no changes to return.
 const HOLD_US: u64 = 2_000_000;
 
-/// Steps at the end of a run, in which no link is lost: enough to settle a vote and to retry a probe.
+/// Number of fault-free steps at the end of a run: enough to finish a Paxos round and to retry a quorum read.
 const LAST_STEPS: u64 = 200;
 
 /// A version, by its key and its clock.
@@ -54,10 +54,10 @@ type Version = (StoreKey, u64);
 #[derive(Debug)]
 pub(super) struct Watches {
     random: Random,
-    /// For the watcher of a segment, so that it does not change what a seed does to the others.
+    /// A separate random stream for the segment's watcher, so that it does not affect the other watchers of a seed.
     segment_random: Random,
     log_bytes: usize,
-    /// By node. That of a node that has stopped is the one it has saved.
+    /// Each node's log of recent writes. For a stopped node, this is the log that it saved.
     logs: BTreeMap<usize, WriteLog<LoggedWrite>>,
     /// The nodes that have had a log.
     started: BTreeSet<usize>,
@@ -66,7 +66,7 @@ pub(super) struct Watches {
     /// Whether writes have stopped and the cluster has converged. Only watchers take steps then, so no call can end.
     is_ending: bool,
     pub(super) logged: BTreeMap<Version, Logged>,
-    /// The writes that a majority acknowledged, each from its beginning to its acknowledgement.
+    /// The writes that a majority acknowledged, each with the time span from its start to its acknowledgement.
     pub(super) acknowledged: BTreeMap<Version, Range<u64>>,
     /// The clocks of the versions that each operation has minted.
     minted: BTreeMap<(StoreKey, OpId), BTreeSet<u64>>,

@@ -7,7 +7,7 @@ use sim::{
     runs,
 };
 
-/// Three nodes whose values all expire, with this fault alone.
+/// Returns a three-node plan in which all values expire, and `fault` is the only fault.
 fn with_only(fault: Fault, plan: Plan) -> Plan {
     let mut faults = Faults::NONE;
     faults.set(fault, 2_000);
@@ -33,7 +33,8 @@ fn values_and_locks_expire_by_the_true_time_despite_one_wrong_clock() {
             let run = runs::run(with_only(fault, plan), false);
             assert!(run.violation.is_none(), "{fault:?}: {:?}", run.violation);
             assert!(!run.figures.exemptions.contains_key(&Exemption::FastClock), "{fault:?}");
-            // A step has no window, and neither has a start beside two peers.
+            // Only a suspension leaves a window in which the node has yet to sample two peers' clocks. A clock step
+            // does not, nor does a start with two peers running.
             assert!(fault == Fault::Suspend || run.figures.sometimes.clock_windows == 0);
             corrected += run.figures.sometimes.clock_corrected;
         }

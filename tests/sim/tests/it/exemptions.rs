@@ -9,7 +9,8 @@ use sim::{
 
 #[test]
 fn a_duplicate_returns_as_a_sibling_only_after_pins_overflow() {
-    // Overflows, and reads that show a duplicate. The oracle checks that it replaces nothing.
+    // Returns whether a key's pins (deduplication entries of retried writes) overflowed, and whether a read showed a
+    // duplicate version. The checker verifies that the duplicate replaces nothing.
     let run = |seed, pins_max| {
         let plan = Plan { replicas: 3, expiring: 0, faults: Faults::NONE, reaping: Reaping::OFF, ..Plan::new(seed) };
         let mut plan = plan.hot(8);

@@ -46,8 +46,8 @@ fn copies(world: &Simulation) -> usize {
     (0..=FOUNDERS).filter(|node| *node != REPLACED).map(|node| world.records(node)).sum()
 }
 
-/// The replaced node has missed two deletes, and is locked out of the first key. Also returns a custodian of each key.
-/// That of the second is down.
+/// Builds a cluster in which the replaced node has missed deletes of two keys, and is locked out for the first key.
+/// Also returns a custodian of each key; the second key's custodian is down.
 fn partly_locked_out() -> (Simulation, usize, usize) {
     let mut world = cleared(1);
     // Two keys of the replaced node, each with a custodian that the other lacks.

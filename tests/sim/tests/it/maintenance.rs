@@ -61,7 +61,7 @@ fn a_partition_is_at_work_from_the_first_query_to_the_last_write() {
     assert!(world.differences() == 0 && world.maintenance(0).partitions_at_work().is_empty());
 }
 
-/// About 500 small records per second.
+/// A rate limit for background work, of about 500 small records per second.
 const BUSY: Option<u64> = Some(1_100_000);
 
 /// Lets time pass until a condition holds, and returns the seconds that it took.
@@ -156,7 +156,7 @@ fn an_expired_value_is_stripped_from_a_hint_while_its_owner_is_down() {
     assert_eq!((world.hints(fallback), world.figures().sometimes.stripped_hints), (1, 1));
 }
 
-/// Most records of a new node's pages in [`moving`].
+/// Maximum number of records per page that the new node receives in [`moving`].
 const PAGE: u64 = 12;
 
 /// Three nodes with all of these keys. A fourth one replaces the first, and gets some ten records at once.

@@ -46,7 +46,7 @@ fn a_replaced_node_blocks_reaping_until_it_is_locked_out() {
     assert_eq!((world.departure(1, 2), world.records(0)), (Some(Departure::Replaced), 1));
     world.pass(15_000);
     assert_eq!([0, 1, 3].map(|node| world.departure(node, 2)), [Some(Departure::Rejected); 3]);
-    // Audit fences do not survive a restart, so only the lock-out is left.
+    // Restart the nodes to clear their audit fences (which also reject old writes), so that only the lock-out applies.
     for node in [0, 1, 3] {
         world.stop(node);
         world.start(node);

@@ -34,7 +34,7 @@ const KEYS: u64 = 12;
 const SCRIPTS: u64 = 6;
 const GROUPS: usize = 40;
 
-/// Longer than any disk takes for a group.
+/// The timeout for a batch of writes, generous for any disk.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn view(prefix: u32) -> View {
@@ -63,7 +63,7 @@ impl Simulated {
         node
     }
 
-    /// Applies a group without making it durable.
+    /// Applies a batch of writes without making it durable.
     fn stage(&mut self, group: &[WriteOperation]) -> (Changes, Vec<ReplicaReply>) {
         let mut transaction = self.disk.begin();
         let mut batch = self.replica.begin();

@@ -15,8 +15,8 @@ use sim::{
 
 use crate::harness::scaled;
 
-/// The number of seeds in this test. `quorate-sim` runs more; these take every branch dozens of times within a minute
-/// or two.
+/// Number of seeds in this test: enough to take every tracked branch dozens of times in a minute or two. `quorate-sim`
+/// runs more.
 const SEEDS: u64 = 440;
 
 /// Runs a plan that must not break an invariant.
@@ -41,10 +41,10 @@ fn no_seed_breaks_an_invariant_and_every_branch_is_taken() {
     assert!(campaign.branches_missed().is_empty(), "nothing tests {:?} any more", campaign.branches_missed());
 }
 
-/// The number of seeds with rings that change. `QUORATE_RING_SEEDS` sets another one: 2,000 are the long test.
+/// Number of seeds with ring changes. `QUORATE_RING_SEEDS` overrides it; the long test uses 2,000.
 const RING_SEEDS: u64 = 90;
 
-/// With fewer, it is chance whether an audit refuses any sender.
+/// Minimum number of seeds. With fewer, the check before tombstone purges might never happen to reject a stale write.
 const RING_SEEDS_MIN: u64 = 24;
 
 #[test]
@@ -62,8 +62,8 @@ fn no_seed_whose_ring_changes_while_it_serves_breaks_an_invariant() {
     assert!(seen.reaped > 0 && seen.refused_senders > 0, "reaping is not tested: {seen:?}");
 }
 
-/// The number of seeds with a strong bucket, for a fixed ring and for one that changes. `QUORATE_STRONG_SEEDS` sets
-/// another one: 2,000 are the long test.
+/// Number of seeds with a strong bucket, each for a fixed and for a changing ring. `QUORATE_STRONG_SEEDS` overrides it;
+/// the long test uses 2,000.
 const STRONG_SEEDS: u64 = 130;
 
 #[test]

@@ -23,7 +23,7 @@ use key::{KeyHistory, Read, Replaces, Write};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Rules {
-    /// How many replicas of each key must be in the history at the end; 0 skips all checks of the end.
+    /// Number of replicas of each key whose final state must be in the history; 0 skips the final-state checks.
     pub replicas: usize,
     /// Whether all replicas must have the same bytes, or only the same values.
     pub bytes_equal: bool,
@@ -59,15 +59,15 @@ pub enum ViolationKind {
     Lost,
     /// I2: a value that was never written, or was rejected, or whose write had not started yet.
     Invented,
-    /// I3 and I4: a value is there although a write that was certainly applied had replaced or deleted it.
+    /// I3 and I4: a value is present although a write that was certainly applied had replaced or deleted it.
     Returned,
-    /// I7: a strict read missed its own process's earlier strict write.
+    /// I7: a strict read (`quorum` or `all`) missed an earlier strict write of its own process.
     OwnWriteMissed,
     /// I7: a strict read missed another process's strict write that had been acknowledged before it began.
     WriteMissed,
     /// I9: replicas have different values or bytes.
     Diverged,
-    /// A key is missing on some of the replicas that the rules demand at the end, so it can't be checked.
+    /// The history lacks the final state of a key on some required replicas, so the key can't be checked.
     NotLookedAt,
 }
 

@@ -25,17 +25,17 @@ pub struct Event {
     /// Whether a read at this level returns every write that was acknowledged before it started: `quorum` or `all`.
     #[serde(default, skip_serializing_if = "is_false")]
     pub strict: bool,
-    /// Of writes: their id, unique in the history. A delete has one too.
+    /// For writes, including deletes: an id that is unique in the history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<u64>,
-    /// Of writes: the versions that they replace.
+    /// For writes: the versions that they replace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub basis: Option<Basis>,
-    /// Of answered reads and of replicas: the ids of the values, ascending.
+    /// For successful reads and final replica states: the ids of the values, in ascending order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub values: Vec<u64>,
-    /// Of answers: a hash of their context, by which a later write of the same process names what it replaces. Of
-    /// replicas: a hash of the stored bytes.
+    /// For responses: a hash of the causal context, which a later write of the same process uses to name what it
+    /// replaces. For final replica states: a hash of the stored bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub context: Option<String>,
 }
@@ -52,11 +52,11 @@ pub enum Kind {
 #[serde(rename_all = "lowercase")]
 pub enum Stage {
     Invoke,
-    /// It succeeded: a write is acknowledged.
+    /// The operation succeeded; a write is acknowledged.
     Ok,
-    /// It failed, and was and will not be applied.
+    /// The operation failed, and will never be applied.
     Fail,
-    /// It failed, and a write may have been applied or still may be.
+    /// The operation failed, but a write may have been applied, or still may be.
     Unclear,
     /// Not an operation: the record of a replica at the end, without faults.
     Final,
@@ -66,7 +66,7 @@ pub enum Stage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Basis {
-    /// None: it adds a sibling.
+    /// The write replaces nothing, and adds a sibling.
     Beside,
     /// Those of its coordinator, which the client does not know.
     Local,

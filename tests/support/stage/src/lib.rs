@@ -30,27 +30,27 @@ pub use node::Node;
 pub enum Act {
     /// Executes the call and responds.
     Serve,
-    /// The same, a little later.
+    /// Executes the call and responds after a delay.
     ServeAfter(Duration),
-    /// Does nothing and answers every operation with this.
+    /// Executes nothing, and fails each operation with this error.
     Fail(Failure),
-    /// Does nothing and answers with one error for all operations.
+    /// Executes nothing, and fails the whole call with this error.
     Refuse(Failure),
-    /// Does nothing and answers every operation with this.
+    /// Executes nothing, and returns this reply for each operation.
     Answer(Box<Reply>),
     /// Does nothing and never answers.
     Hang,
-    /// Carries it out, then closes the connection without an answer.
+    /// Executes the call, then closes the connection without responding.
     ServeAndHangUp,
     HangUp,
-    /// Carries it out and damages the values in transit.
+    /// Executes the call, and corrupts the values in transit.
     Damage,
 }
 
 #[derive(Clone, Debug)]
 pub struct Seen {
     pub operation: Operation,
-    /// The number of its call at this node.
+    /// The sequence number of the call that carried this operation to the node.
     pub call: usize,
     /// The time budget that the client sent.
     pub budget_ms: u32,

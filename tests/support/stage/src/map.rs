@@ -47,7 +47,7 @@ impl Map {
         Reply { outcome, receipt: Receipt { epoch: 1, need: 1, durable: 1, replicas: 3, ..Receipt::default() } }
     }
 
-    /// The keys of a partition after `cursor`, in order, with their live values.
+    /// Returns the keys of a partition in order, with their live values.
     pub fn partition(&self, bits: u8, partition: u32) -> Vec<(Address, Vec<Bytes>)> {
         let state = self.0.lock().unwrap();
         let inside = state.keys.iter().filter(|(key, _)| key.id().prefix(bits) == partition);

@@ -28,7 +28,7 @@ macro_rules! each_quorum {
     };
 }
 
-/// Gives a request the options of its step; `$replicas` is `r` for reads and `w` for writes.
+/// Applies a step's options to a request; `$replicas` is `r` for reads and `w` for writes.
 macro_rules! with_options {
     ($request:expr, $step:expr, $replicas:ident) => {{
         let (mut request, step): (_, &Value) = ($request, $step);

@@ -17,7 +17,7 @@ const RULES: [(&str, ConflictRule); 3] = [
 ];
 
 impl Scenario<'_> {
-    /// A method of a counter, set or map.
+    /// Executes a step that calls a method of a counter, set or map.
     pub(super) async fn data_type(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
         self.check_call(
             step,
@@ -59,7 +59,7 @@ impl Scenario<'_> {
         Ok(exists.map(|exists| json!({ "is": "exists", "exists": exists })))
     }
 
-    /// A put or a `get_value` through a codec.
+    /// Executes a put or a `get_value` through a codec.
     pub(super) async fn with_codec(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
         self.check_call(step, &["key", "codec", "value"])?;
         let (bucket, key) = (self.with_defaults(bucket, step)?, bytes(&step["key"])?);

@@ -6,7 +6,7 @@
 
 use serde_json::{Value, json};
 
-/// A longer byte string is shown as its length, if it consists of the fill pattern.
+/// Byte strings longer than this are printed as their length, if they consist of the fill pattern.
 const SHOWN_BYTES_MAX: usize = 64;
 
 /// Returns `length` bytes of the fill pattern, which reveals where a value was truncated or shifted.
@@ -37,8 +37,8 @@ pub(crate) fn show(bytes: &[u8]) -> Value {
     }
 }
 
-/// Compares `actual` with `expected`: an object has at least the given fields, a list has as many elements, and
-/// `$words` are weaker than equality. The error has the position and both values.
+/// Matches `actual` against `expected`. Objects need at least the expected fields, lists need the same length, and
+/// strings that start with `$` are looser matchers. The error contains the position and both values.
 pub(crate) fn matches(expected: &Value, actual: &Value, place: &str) -> Result<(), String> {
     let unlike = || Err(format!("{place}: expected {expected}, was {actual}"));
     match (expected, actual) {

@@ -44,7 +44,7 @@ pub(crate) fn error(error: &Error) -> Value {
     })
 }
 
-/// Live values, those of siblings in the order of their bytes.
+/// Converts the live values of a read to JSON, with siblings sorted by their bytes.
 pub(crate) fn found(found: &Found, layout: &Layout) -> Value {
     let mut siblings: Vec<&Sibling> = found.siblings().iter().collect();
     siblings.sort_by(|a, b| a.value.cmp(&b.value));
@@ -63,7 +63,7 @@ pub(crate) fn found(found: &Found, layout: &Layout) -> Value {
     })
 }
 
-/// The result of a read with its context.
+/// Converts the result of a read to JSON, including its causal context.
 pub(crate) fn lookup(lookup: &Lookup, layout: &Layout) -> Value {
     match lookup {
         Lookup::Found(it) => found(it, layout),

@@ -30,8 +30,8 @@ impl Manual {
         Self(PAGES.map(repository::read).join("\n").lines().flat_map(shown).collect())
     }
 
-    /// Whether a guide has this command: the same words, with other names, addresses and numbers, and no option that
-    /// it does not show with them.
+    /// True if a guide shows this command. Names, addresses and numbers may differ, but every option must be one that
+    /// the guide shows with the command.
     pub(super) fn has(&self, typed: &str) -> bool {
         let words = leading(typed);
         let is_same = |shown: &&Shown| {

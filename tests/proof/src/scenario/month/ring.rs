@@ -20,12 +20,12 @@ use crate::workload::Tally;
 /// The exit code of `status` when a node is missing.
 const EXIT_AT_RISK: i32 = 6;
 
-/// The states of a ring, the best first: in the summary, in the first line, and as an exit code.
+/// The health states of a ring, best first. Each has its name in the summary, its first-line prefix, and its exit code.
 const STATES: [(&str, &str, i32); 3] =
     [("ok", "OK: ", 0), ("at-risk", "AT RISK: ", EXIT_AT_RISK), ("outage", "OUTAGE: ", 12)];
 
-/// The expected warnings of `status`: reaping waits for absent nodes, there is no secret and no TLS, and at first
-/// one node.
+/// The warnings that `status` may print. For example, tombstone purging waits for down nodes, there is no secret or
+/// TLS, and the ring starts with only one node.
 const WARNINGS: [&str; 6] = [
     "reaping is waiting for",
     "cluster.secret is not set",
@@ -35,14 +35,14 @@ const WARNINGS: [&str; 6] = [
     "is not responding",
 ];
 
-/// How often `status` is repeated when it reports something worse than the truth, and after which pause.
+/// Maximum number of times to run `status` while it reports a worse state than the true one, and the pause in between.
 const LOOKS_MAX: u32 = 20;
 const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
 
-/// A slow node on a busy machine must not be taken for one that is away.
+/// A long timeout for `status`, so that a slow node on a busy machine is not reported as down.
 const TIMEOUT: &str = "--timeout 10s";
 
-/// Writes of each client that must be acknowledged in each state: enough to reach every owner.
+/// Number of acknowledged writes that each client must make in each state: enough to reach every owner.
 const WRITES: u64 = 100;
 
 /// The ring as its operator knows it.
@@ -57,14 +57,14 @@ pub(super) struct Ring<'n> {
     client: Option<Client>,
     /// Whether a data transfer is in progress that can't finish.
     pub(super) is_moving: bool,
-    /// How often `status` was compared with the truth, and how often it was worse.
+    /// Number of `status` checks, and the number that reported a worse state than the true one.
     pub(super) looks: u64,
     pub(super) false_alarms: u64,
     since: Instant,
 }
 
 impl<'n> Ring<'n> {
-    /// Machines without running nodes.
+    /// Creates the state for a site on which no node runs yet.
     pub(super) fn new(site: Site<'n>) -> Self {
         Self {
             site,
@@ -91,8 +91,8 @@ impl<'n> Ring<'n> {
         self.tallies.iter().for_each(|tally| tally.note_outage(is_out));
     }
 
-    /// Keeps the current state for so long, and until every client has written some more: an operation that hangs
-    /// because a node is away must not be saved by its return.
+    /// Keeps the current state for at least `least`, and until every client has made more writes. This way, an
+    /// operation that hangs on a down node is not rescued by the node's return.
     pub(super) fn work(&self, least: Duration) {
         let written = |tally: &Arc<Tally>| tally.acknowledged.load(Ordering::Relaxed);
         let before: Vec<u64> = self.tallies.iter().map(written).collect();
@@ -154,7 +154,8 @@ impl<'n> Ring<'n> {
         assert!(haunted.is_none(), "{haunted:?} has gone, and `status` speaks of it:\n{said}");
     }
 
-    /// Waits until `status` reports these nodes, which are away or wait to join, and checks the rest of its report.
+    /// Waits until `status` lists the nodes that are down (`away`) or waiting to join, and checks the rest of its
+    /// report.
     pub(super) fn expect_soon(&mut self, away: &[&str], waiting: &[&str]) {
         self.site.wait_until(&format!("{away:?} are away and {waiting:?} wait"), || {
             let (summary, _) = self.site.json(&format!("status --summary {TIMEOUT}"));
@@ -179,11 +180,11 @@ impl<'n> Ring<'n> {
         assert!(is_said && said.code == EXIT_AT_RISK, "{name} is drained, `status` says {said:?}");
     }
 
-    /// The report of `status` must be true in each of its forms: these members do not answer and all others serve; so
-    /// many partitions therefore lack a majority of their owners; these nodes wait to join; and whether data is moving.
+    /// Checks every output format of `status` against the true state: which members are down (`away`), how many
+    /// partitions therefore lack a majority, which nodes wait to join, and whether data is moving.
     ///
-    /// A node that a busy machine kept from answering in time is reported as away, and a busy disk as slow. Then
-    /// `status` is repeated, and this is counted. It must never report a better state than the truth.
+    /// On a busy machine, a slow node may be reported as down, or a disk as slow. Then `status` is repeated, and the
+    /// false alarm is counted. It must never report a better state than the true one.
     pub(super) fn expect(&mut self, away: &[&str], waiting: &[&str]) {
         self.looks += 1;
         let mut wrong = String::new();
@@ -257,7 +258,7 @@ fn names(list: &Value) -> Vec<&str> {
     names
 }
 
-/// The number of partitions with a majority of their owners away.
+/// Returns the number of partitions with a majority of their owners down.
 fn without_majority(layout: &Layout, away: &[&str]) -> u32 {
     let is_away = |owner| layout.member(owner).is_none_or(|member| away.contains(&member.name.as_str()));
     let lacks = |partition: &u32| {

@@ -27,7 +27,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// The exit code of a command that the cluster refused.
 const EXIT_REFUSED: i32 = 8;
 
-/// How often an administrator's commit may lose the race against another's. Each of the two has one change to make.
+/// Maximum number of times that an administrator's commit may lose the race against the other's. Each makes one change.
 const REFUSALS_MAX: u32 = 10;
 
 /// The interval of repeated checks.
@@ -64,7 +64,7 @@ impl<'n> Site<'n> {
         }
     }
 
-    /// The administrator moves to another host, where the next commands run. Returns the previous one.
+    /// Makes later commands run on another host. Returns the previous host.
     pub(super) fn sit_down_at(&mut self, host: usize) -> usize {
         self.note(&format!("at host {}:\n", host + 1));
         std::mem::replace(&mut self.desk, host)

@@ -7,10 +7,10 @@ use std::{
 
 use super::{SHOP, ring::Ring};
 
-/// How long a state is kept.
+/// How long the cluster stays in each state.
 const MOMENT: Duration = Duration::from_secs(2);
 
-/// The addresses of the machines at first, and then new ones: for the last machine, and for all of them.
+/// The last bytes of the machines' addresses: initially, after the last machine moves, and after all of them move.
 const FIRST: [u8; 5] = [1, 2, 3, 4, 5];
 const LAST_MOVED: [u8; 5] = [1, 2, 3, 4, 9];
 const ALL_MOVED: [u8; 5] = [11, 12, 13, 14, 15];
@@ -24,14 +24,14 @@ fn list(addresses: &[u8]) -> String {
     addresses.iter().map(|address| format!("10.0.0.{address}:7601")).collect::<Vec<_>>().join(",")
 }
 
-/// "How a node starts": the command of a machine's node, when the machines are at these addresses.
+/// "How a node starts": starts a machine's node, given the addresses of all machines.
 fn serve(ring: &mut Ring<'_>, machine: usize, addresses: &[u8], first_start: &str) {
     let (number, address, others) = (machine + 1, addresses[machine], list(addresses));
     let line = format!("serve --name n{number} --listen 10.0.0.{address}:7601 --data /var/lib/quorate --join {others}");
     ring.site.serve(machine, format!("{line} {first_start}").trim());
 }
 
-/// "Stage, plan, commit": the very first start.
+/// "Stage, plan, commit": bootstraps the cluster.
 pub(super) fn found(ring: &mut Ring<'_>) {
     ring.site.export(&list(&FIRST));
     ring.site.serve(0, "serve --name n1 --listen 10.0.0.1:7601 --data /var/lib/quorate --found --zone a");
@@ -65,8 +65,8 @@ fn grow(ring: &mut Ring<'_>) {
     ring.done("grown to five nodes");
 }
 
-/// Two of five nodes are cut off, and each key has one owner among them. The shop in that zone continues at
-/// `available`, and `status` there reports the others as away.
+/// Cuts off a zone with two of the five nodes, which hold one replica of each key. The client in that zone keeps
+/// working at level `available`, and `status` there reports the other nodes as down.
 fn lose_a_zone(ring: &mut Ring<'_>, cut: Duration) {
     ring.site.network().connect_zone(1, false);
     ring.expect(&["n3", "n4"], &[]);
@@ -171,7 +171,7 @@ fn change_replicas(ring: &mut Ring<'_>) {
     ring.done("two owners, and three again");
 }
 
-/// Drains a node. This is refused while another one seems to be away, as on a busy machine.
+/// Drains a node. This is refused while another node appears to be down, which can happen on a busy machine.
 fn drain(ring: &Ring<'_>, name: &str) {
     ring.site.wait_until(&format!("{name} can be drained"), || {
         ring.site.run(&format!("node drain {name} --wait")).code == 0

@@ -15,16 +15,16 @@ use super::{Call, Checker, EPOCH, Intent, Moment, Verdict};
 
 struct Version<'c> {
     value: Option<i64>,
-    /// The calls that have returned its clock.
+    /// The calls that returned this version's clock.
     calls: Vec<&'c Call>,
 }
 
-/// A call without a clock. Gap `n` leads from version `n` to version `n + 1`, and includes the write of that one.
+/// A call that returned no clock. Gap `n` lies between versions `n` and `n + 1`, and includes the write of `n + 1`.
 #[derive(Clone)]
 struct Unplaced<'c> {
     call: &'c Call,
     gaps: Range<usize>,
-    /// The last version that it can have read.
+    /// The last version that the call can have read.
     last_version: usize,
     has_written: bool,
     has_erased: bool,
@@ -32,13 +32,14 @@ struct Unplaced<'c> {
 
 struct Replay<'c> {
     checker: Checker<'c>,
-    /// The first stands for the key before any write.
+    /// The versions in clock order. The first represents the key before any write.
     versions: Vec<Version<'c>>,
-    /// In the order in which to use them.
+    /// The calls without a clock, in the order in which they are used to fill gaps.
     unplaced: Vec<Unplaced<'c>>,
     /// The gaps in which the key was erased.
     erased: BTreeSet<usize>,
-    /// The latest time at which a value was found erased. As it only grows, writes in doubt are interchangeable.
+    /// The latest time at which a value was found erased. It only grows, so writes with unknown outcomes are
+    /// interchangeable.
     erased_by_ms: u64,
 }
 
@@ -52,7 +53,7 @@ pub(super) fn run(checker: Checker<'_>) -> Verdict {
         if let Some(next) = replay.versions.get(gap + 1).map(|version| version.calls[0]) {
             replay.fill(gap).map_err(|problem| format!("{next} follows {}, but {problem}", replay.text(gap)))?;
         }
-        // The later the key is erased, the more calls that explains.
+        // Erase the key as late as possible, because that explains the most calls.
         for (_, at) in successes.extract_if(.., |(last, _)| *last == gap) {
             let it = replay.unplaced[at].clone();
             if it.call.finds_absent() && !it.has_written && !replay.explain_absence(&it, gap) {

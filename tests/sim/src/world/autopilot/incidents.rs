@@ -24,10 +24,10 @@ use crate::{
     },
 };
 
-/// The length of an outage or a pause: on either side of the times after which runs remove dead nodes.
+/// Range of outage and pause durations. It spans the timeouts after which the autopilot removes dead nodes.
 const OUTAGE_US: (u64, u64) = (1_000_000, 12_000_000);
 
-/// How many of a thousand wiped nodes come back with an empty disk.
+/// Probability per thousand that a wiped node returns with an empty disk.
 const RETURNING: u32 = 750;
 
 impl World {

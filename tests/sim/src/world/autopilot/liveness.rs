@@ -24,10 +24,10 @@ use crate::{
     },
 };
 
-/// Longer than a process stays paused, so that all nodes receive the operators' last commands.
+/// Time to wait for all nodes to receive the operators' last commands. It exceeds the longest process pause.
 pub(in crate::world) const RESUME_MS: u64 = 6_000;
 
-/// Longer than a proposal may take.
+/// An upper bound on the duration of a Paxos proposal.
 pub(in crate::world) const PROPOSAL_TIMEOUT_MS: u64 = 6_000;
 
 impl Simulation {

@@ -23,7 +23,8 @@ pub(super) struct Window {
     since_us: u64,
     /// Whether the node has had a reason to doubt its time.
     can_notice: bool,
-    /// By peer: whether its last sample took less than the tolerance. A slower one can be off by its round trip.
+    /// For each peer, whether its last clock sample took less than the tolerance. A sample's error is up to its round
+    /// trip.
     is_prompt: BTreeMap<usize, bool>,
     refused: BTreeSet<usize>,
 }
@@ -35,7 +36,7 @@ impl Window {
 }
 
 impl World {
-    /// [`Fault::WrongClock`].
+    /// Injects [`Fault::WrongClock`].
     pub(in crate::world) fn step_clock(&mut self, node: usize) -> bool {
         if self.clock_peers(node).len() < 2 {
             return false;
@@ -50,7 +51,7 @@ impl World {
         true
     }
 
-    /// [`Fault::Suspend`]. Some hypervisors set the system clock forward afterward.
+    /// Injects [`Fault::Suspend`]. Some hypervisors set the system clock forward afterward.
     pub(in crate::world) fn suspend(&mut self, node: usize) -> bool {
         let (duration_ms, is_set_forward) = (self.random.between(1_000, 10_000), self.random.chance(500));
         let (state, until_us) = (&mut self.nodes[node], self.now_us + 1_000 * duration_ms);

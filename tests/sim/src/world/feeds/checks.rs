@@ -28,21 +28,21 @@ const CATCH_UP_US: u64 = 120_000_000;
 /// For how long calls must fail before a consumer gives up on a former owner: a minute, less the pauses between calls.
 const RESET_WAIT_US: u64 = 50_000_000;
 
-/// What a consumer saves with its token.
+/// The state that a consumer saves with its resume token: its copy of the data, and its progress.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Mirror {
     values: BTreeMap<KeyNumber, Vec<Sibling>>,
-    /// It needs the writes that began after this time; 0 once it has been reset.
+    /// The mirror must include the writes that began after this time; 0 after a reset.
     pub(super) since_us: Option<u64>,
-    /// The beginning of the last pass that it has completed.
+    /// Start time of the consumer's last completed pass over the nodes' change logs.
     complete_us: u64,
-    /// By node: when it last reported trimmed entries.
+    /// When each node last reported that log entries had been trimmed.
     pub(super) gaps: BTreeMap<usize, u64>,
     /// When a node last reported that it had removed a corrupt record.
     pub(super) lost_key_us: Option<u64>,
 }
 
-/// What the oracle remembers of a consumer, across crashes and resets.
+/// The checker's record of a consumer, which survives crashes and resets.
 #[derive(Debug, Default)]
 pub(super) struct Observed {
     pub(super) pass_began_us: u64,
@@ -50,7 +50,8 @@ pub(super) struct Observed {
     pub(super) failures: BTreeSet<(usize, u64)>,
     /// The context of each key's last event, and the highest clock of all.
     events: BTreeMap<KeyNumber, (CausalContext, u64)>,
-    /// The writes that a key's values stand for. A read that finds the same values again produces no event.
+    /// The writes covered by each state of a key that was read. A read that finds the same values produces no new
+    /// event.
     reads: BTreeMap<(KeyNumber, Vec<u64>), CausalContext>,
 }
 
@@ -63,7 +64,7 @@ impl Observed {
 }
 
 impl World {
-    /// `epoch` is that of the token before the event.
+    /// Checks one feed event. `epoch` is the layout epoch in the consumer's token before the event.
     pub(super) fn judge_event(&mut self, consumer: &mut Consumer, event: Event, epoch: Option<u64>) {
         match event {
             Event::Change(address, reply) => {

@@ -13,13 +13,13 @@ use dynamo::{
 
 use crate::world::World;
 
-/// Enough for a cursor to have several positions.
+/// Number of shards per node: more than one, so that a cursor has several positions.
 pub(super) const SHARDS: usize = 2;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Log {
     bounds: Bounds,
-    /// Each with the node's epoch at the time.
+    /// The log entries, each with the node's layout epoch when it was logged.
     entries: VecDeque<(Entry, u64)>,
     lost_epoch: u64,
     lost_key_index: u64,

@@ -27,7 +27,7 @@ use crate::{
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How many of a thousand votes are followed by a crash of the acceptor.
+/// Probability per thousand that an acceptor crashes right after a Paxos vote.
 const ACCEPTOR_CRASHES: u32 = 60;
 
 /// A callback that runs when a message arrives. It receives whether the destination process is still running.

@@ -25,11 +25,12 @@ const PAGE_RECORDS: usize = 2;
 /// The first and the longest pause between two checks of a condition.
 const POLL_US: (u64, u64) = (1_000, 100_000);
 
-/// Attempts of a reaper's operation: enough for a timeout and a refusal by a write fence.
+/// Maximum attempts of a reaper's operation: enough for one timeout and one rejection as a late attempt.
 const ATTEMPTS_MAX: usize = 3;
 
 impl NodeHost {
-    /// Like the server, it uses the node's own coordinator, and retries an operation in doubt under the same id.
+    /// Executes an operation as the server does: through the node's own coordinator, retrying with the same id if the
+    /// outcome is unknown.
     async fn execute_one(self, operation: Operation) -> Outcome {
         self.wait_for_cluster_time().await;
         let (node, issued) = (self.node, self.world().issue(self.node, operation));

@@ -32,7 +32,7 @@ use schema::convert::StageReply;
 
 use crate::world::{Lent, World, ring::identity};
 
-/// All nodes run one release.
+/// The cluster version. All simulated nodes run the newest release.
 const VERSION: ClusterVersion = ClusterVersion::NEWEST;
 
 /// The control plane state of one process. Event handlers may use its tables and its ring. Only tasks may call methods
@@ -40,7 +40,7 @@ const VERSION: ClusterVersion = ClusterVersion::NEWEST;
 pub(in crate::world) struct Control {
     pub(in crate::world) node: usize,
     pub(in crate::world) reaping: ReapState,
-    /// The custody rule in the settings, and the clock at which it was set.
+    /// The custody setting (which nodes may hold a partition's data), and the timestamp at which it was set.
     pub(in crate::world) custody: Cell<(Custody, u64)>,
     /// The tasks that wait for a layout.
     pub(super) ring_waiters: RefCell<Vec<Waker>>,

@@ -10,14 +10,14 @@ use dynamo::{
 
 use super::{MultiRegionWorld, Place};
 
-/// Long enough for a few audits that wait for an unresponsive node.
+/// How long the gateway is paused: enough for a few audits (the checks before a purge) that wait for it.
 const ABSENCE_MS: u64 = 180_000;
 
 const SETTLE_MS: u64 = 5_000;
 
 impl MultiRegionWorld {
-    /// Needs two regions. Only in `ring` are a partition's custodians (the nodes that may hold its data) a subset of
-    /// the nodes.
+    /// Runs the script, which needs two regions. Only in `ring` are a partition's custodians (the nodes that may hold
+    /// its data) a strict subset of the nodes.
     pub(super) async fn pause_gateway(&self, ring: usize) {
         self.link_and_put(0).await;
         self.sleep(SETTLE_MS).await;

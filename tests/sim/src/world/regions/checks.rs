@@ -34,8 +34,8 @@ const PASS_CHECK_MS: u64 = 400;
 /// How long the regions may take to reach each goal after the last fault, in checks that are a second apart.
 const CHECKS_MAX: u32 = 200;
 
-/// A late call can be an operator's command, which takes a few round trips to decide a list. Until then, the regions
-/// look settled.
+/// Extra wait after the last delayed call. It may be an operator's command, which needs a few round trips to change the
+/// list of regions, and until then the regions look stable.
 const LATE_COMMAND_US: u64 = 3_000_000;
 
 type Verdict = Result<(), (Invariant, String)>;
@@ -52,7 +52,8 @@ impl MultiRegionWorld {
         if list.term > term {
             let rings: Vec<_> = list.regions.iter().map(|region| (region.id.0, &region.name)).collect();
             self.log(|| format!("list {:x}: {rings:?}, primary {}, {:?}", list.version, list.primary.0, list.change));
-            // The manual has operators stop a primary that they remove. This one was promoted after their command.
+            // The manual instructs operators to stop a primary region that they remove. This one became primary after
+            // their command.
             if list.regions.iter().all(|region| ring_of(region) != primary) {
                 self.destroy(primary);
             }
@@ -60,7 +61,8 @@ impl MultiRegionWorld {
         self.oracle().decided(list, &self.majorities());
     }
 
-    /// The server accepts the siblings of each owner, and those of one fallback.
+    /// Checks a stored record against the server's size limit, which allows for the siblings of each owner and one
+    /// fallback.
     pub(super) fn check_frame(&self, place: Place, record: &Bytes) {
         let world = self.ring(place.ring);
         let remote = world.region.stored[place.node].membership.as_ref().map_or(0, |known| known.remote_owners());
@@ -177,9 +179,9 @@ impl MultiRegionWorld {
         }
     }
 
-    /// A key's only owner can't rebuild a corrupt record. Once an operator gives it up, a former owner restores it: a
-    /// record is damaged only while a second owner has it, which is before that owner's hand-over. If the key is moving
-    /// away from its only owner, that second owner is a new one.
+    /// Accepts the loss of corrupt records that have no other owner to rebuild them from. A former owner then restores
+    /// them, because a record is damaged only while a second owner has it, before that owner hands it over. If the key
+    /// is moving off its only owner, the second owner is a new one.
     fn accept_losses(&self) {
         let listed = self.oracle().listed();
         for mut world in listed.into_iter().map(|ring| self.ring(ring)) {

@@ -30,18 +30,18 @@ use crate::{
     world::{WALL_MS, serving::Asker},
 };
 
-/// A local operation in a healthy ring takes a few commits. This is less than most round trips between regions.
+/// Maximum latency of a local operation in a healthy ring: a few commits, and less than most cross-region round trips.
 const LOCAL_US_MAX: u64 = 75_000;
 
-/// Attempts of a plain write: enough for a timeout, a refusal by a write fence and a failover.
+/// Maximum attempts of a plain write: enough for a timeout, a rejection as a late attempt, and a failover.
 const ATTEMPTS_MAX: usize = 4;
 
-/// The longest time that an attempt is stalled on its way.
+/// Maximum time for which an attempt is stalled in transit.
 const STALL_MS_MAX: u64 = 10_000;
 
 const TTL_MS_MAX: u64 = 6_000;
 
-/// Short, so that some values are stripped before they are replaced.
+/// TTL of strong values. It is short, so that some expire and are freed before they are overwritten.
 const STRONG_TTL_MS: u64 = 500;
 
 pub(super) const GET: Action = Action::Get { without_values: false };
@@ -50,7 +50,7 @@ struct Client {
     globe: Rc<MultiRegionWorld>,
     id: u64,
     sequence: u64,
-    /// The stamp of its last strong write.
+    /// The timestamp that identifies this client's last strong write.
     stamp: u64,
     /// By key, the last context that it received.
     contexts: Vec<Option<Bytes>>,

@@ -67,7 +67,7 @@ impl FailoverClient {
         }
     }
 
-    /// Returns the ring that replied, and whether the operation has moved.
+    /// Runs an operation. Returns the ring that replied, whether the operation failed over, and its outcome.
     pub(super) async fn run(&mut self, key: KeyNumber, operation: Operation) -> (usize, bool, Outcome) {
         self.current = (key, operation.action.op_id().unwrap_or(OpId::NONE));
         self.session = Session::from_token(&self.session.token()).expect("it was issued");

@@ -16,7 +16,7 @@ use crate::world::{
     ring::identity,
 };
 
-/// Longer than it takes to verify a generation and start the next.
+/// An upper bound on the time to verify a generation and start the next.
 const GENERATION_MS: u64 = 4_000;
 
 impl MultiRegionWorld {
@@ -34,7 +34,7 @@ impl MultiRegionWorld {
         self.links.borrow_mut().episodes.clear();
         self.restart_and_verify(successor).await;
         assert_eq!(sealed_epoch(&self.settings_of(acceptor)), epoch);
-        // The partitions still have to move.
+        // Restart the old acceptor, because its partitions still have to move.
         self.ring(1).start(acceptor);
     }
 

@@ -33,12 +33,12 @@ pub(in crate::world) struct RegionState {
     pub(in crate::world) notices: VecDeque<(usize, Notice)>,
 }
 
-/// What a node keeps on its disk.
+/// The region state that a node keeps on disk.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stored {
     pub(super) membership: Option<Arc<Membership>>,
     pub(super) votes: Bytes,
-    /// Stands for the shared tables: a set of users, as bits.
+    /// A bit set of users, which models the tables that regions share.
     pub(super) users: u64,
     /// Whether the directory was replaced by an old copy.
     pub(super) is_old_copy: bool,
@@ -48,24 +48,24 @@ pub(super) struct Stored {
 pub(in crate::world) enum Notice {
     Started,
     Stopped,
-    /// With the new offset of the wall clock, in milliseconds.
+    /// The wall clock has jumped to this new offset, in milliseconds.
     ClockJumped(i64),
     Work(RegionWork),
     NewerTerm(NodeIndex),
     Ask(RegionAsk, Promise<Result<Reply, Failure>>),
     Drain(Promise<Result<(), Failure>>),
     Sync(Vec<StoreKey>),
-    /// The read or the delete of an eviction has begun.
+    /// The read or the delete of a cache eviction has begun.
     Evicting(KeyNumber, Action, Promise<Outcome>),
     Minted(KeyNumber, Bytes),
     Committed(KeyNumber, Bytes),
-    /// An audit has released pins or dropped hidden values.
+    /// Background cleanup has dropped a record's pins (deduplication entries of retries) or hidden values.
     Collapsed {
         key: KeyNumber,
         before: Bytes,
         after: Bytes,
     },
-    /// A record was reaped or stripped.
+    /// A record was purged, or its expired values were freed.
     Removed {
         key: KeyNumber,
         before: Bytes,

@@ -50,7 +50,7 @@ const POLL_MS: u64 = 20;
 
 const FETCH_TIMEOUT_MS: u64 = 1_000;
 
-/// The longest time between two exchanges of settings. It is long, so that nodes often act on old lists.
+/// Maximum time between two exchanges of settings. It is long, so that nodes often act on an outdated list of regions.
 const GOSSIP_MS_MAX: u64 = 4_000;
 
 pub(super) struct SimHost {
@@ -61,12 +61,12 @@ pub(super) struct SimHost {
     pub(super) linked: RefCell<BTreeMap<RegionId, Tick>>,
 }
 
-/// Fetches the list and the users from other members, forever, as the server does with its settings.
+/// Periodically fetches the list of regions and the users from other members, as the server does with its settings.
 pub(super) async fn gossip(replicator: Rc<Replicator<SimHost>>) {
     let host @ SimHost { globe, place, .. } = replicator.host();
     loop {
         globe.sleep(globe.below(GOSSIP_MS_MAX)).await;
-        // A handover may have brought a list that no remaining member has stored.
+        // A change of Paxos acceptors may have delivered a list of regions that no remaining member has stored.
         let own = host.settings();
         if sealed_epoch(&own) > 0 && Membership::of(&own).is_some_and(|known| host.store(&known)) {
             replicator.on_list_changed();

@@ -9,7 +9,8 @@ use dynamo::operation::{ErrorCode, Failure};
 use super::{MultiRegionWorld, Place, Promise};
 use crate::{invariant::Invariant, plan::Fault};
 
-/// The longest episode of a fault, and the longest delay of a single call. The latter exceeds an import's timeout.
+/// Maximum duration of a link fault, and maximum delay of a single call. That delay exceeds the timeout for replicating
+/// a record to another region.
 const EPISODE_MS_MAX: u64 = 10_000;
 const LATE_MS_MAX: u64 = 20_000;
 
@@ -19,7 +20,7 @@ const SLOW_MS_MAX: u64 = 3_000;
 /// The longest time until a connection that has lost a message is reset.
 const RESET_MS_MAX: u64 = 1_000;
 
-/// How many of a thousand messages are encoded and decoded.
+/// Probability per thousand that a message goes through the real encoder and decoder.
 const ENCODED: u32 = 200;
 
 #[derive(Debug, Default)]
@@ -33,7 +34,7 @@ pub(super) struct Links {
 pub(super) struct Episode {
     fault: Fault,
     place: Place,
-    /// The ring at the other end; the ring of `place` stands for all.
+    /// The ring at the other end of the faulty link. If it is the ring of `place`, all other rings are affected.
     other: usize,
     until_us: u64,
 }

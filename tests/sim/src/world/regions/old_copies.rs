@@ -12,7 +12,7 @@ use dynamo::{
 use super::{MultiRegionWorld, Place, hooks::Stored};
 use crate::invariant::Invariant;
 
-/// Longer than an audit.
+/// An upper bound on the duration of an audit (the cluster-wide check that precedes a tombstone purge).
 const AUDIT_MS: u64 = 4_000;
 
 impl MultiRegionWorld {

@@ -17,10 +17,10 @@ use crate::{
 /// The time between two attempts at a command that has to succeed.
 const RETRY_MS: u64 = 400;
 
-/// The longest time until a node without a link is replaced.
+/// Maximum time until a node without a cross-region link is replaced.
 const REPLACE_MS_MAX: u64 = 3_000;
 
-/// Buckets without keys. Operators change the level of one, and make the other strong.
+/// Names of empty buckets. Operators change the consistency level of one, and make the other strong.
 const BUCKET_TUNED: &str = "tuned";
 const BUCKET_UPGRADED: &str = "upgraded";
 
@@ -40,7 +40,7 @@ impl MultiRegionWorld {
         }
     }
 
-    /// Repeats the commands that must not be left half done, forever.
+    /// Keeps retrying the commands that must not be left incomplete.
     async fn insist(self: Rc<Self>) {
         loop {
             let (listed, is_idle) = (self.oracle.borrow().listed(), self.oracle.borrow().change().is_none());

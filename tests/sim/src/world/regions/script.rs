@@ -21,16 +21,16 @@ use crate::{
     world::{WALL_MS, operators, ring::identity},
 };
 
-/// Longer than a join or a promotion.
+/// An upper bound on the time to add a region or promote one to primary.
 const CHANGE_MS: u64 = 2_000;
 
-/// After this time a writer has begun a commit, and has not finished it.
+/// A delay after which a storage writer has begun a commit, but not finished it.
 const MID_COMMIT_US: u64 = 250;
 
 const TTL_MS: u64 = 3_000;
 
 impl MultiRegionWorld {
-    /// Each region in turn accepts a write only after the other was promoted. Then the first one is read.
+    /// Each region in turn accepts a write only after the other was promoted to primary. Then the first region is read.
     /// Needs two single-node regions and a strong key.
     pub(super) async fn vote_after_promotions(self: &Rc<Self>) {
         let put = |epoch| Intent::Put { epoch, if_absent: false, ttl_ms: 0 };
@@ -50,7 +50,8 @@ impl MultiRegionWorld {
         self.run_strong(0, Intent::Read).await;
     }
 
-    /// Operators force-remove the third region, which keeps running, and the primary dies before it has removed it.
+    /// Operators force-remove the third region, which keeps running. The primary region dies before the removal is
+    /// complete.
     pub(super) async fn lose_primary_during_removal(&self) {
         self.link_and_put(0).await;
         let office = |ring| Place { ring, node: 0 };
@@ -64,7 +65,8 @@ impl MultiRegionWorld {
         self.assert_found(1).await;
     }
 
-    /// One of three owners and a single-node region miss a touch: their disks are full until their copies have expired.
+    /// One of three owners and a single-node region miss a touch (a TTL extension), because their disks are full until
+    /// their copies have expired.
     pub(super) async fn miss_touch(&self) {
         self.link_and_put(TTL_MS).await;
         self.sleep(100).await;

@@ -30,37 +30,39 @@ use crate::{
 /// The time within which the manual promises that a watch reports a gap.
 const GAP_REPORTED_US: u64 = 30_000_000;
 
-/// What the oracle knows of a watch and of those that continue it.
+/// The checker's record of a watch, across resumptions.
 #[derive(Debug, Default)]
 pub(super) struct Observed {
     first_epoch: u64,
-    /// The token with which it last began or resumed.
+    /// The token with which the watch last started or resumed.
     pub(super) start: Token,
-    /// The keys whose last event a later probe did not know.
+    /// Keys whose last event was not confirmed by a later probe (a quorum read by the watch).
     unconfirmed: BTreeSet<StoreKey>,
     delivered: BTreeSet<Version>,
     mirror: BTreeMap<KeyNumber, StoredChange>,
-    /// What the last probe of each key has found.
+    /// The causal context that the last probe of each key returned.
     probed: BTreeMap<StoreKey, CausalContext>,
-    /// The same when each key's last event was delivered.
+    /// The probed context of each key at the time when its last event was delivered.
     sources: BTreeMap<KeyNumber, CausalContext>,
-    /// Since the watch was last resumed: the highest clock of each key, and what its changes have overwritten.
+    /// The highest clock of each key, and the versions that its changes have overwritten, since the watch last resumed.
     latest: BTreeMap<KeyNumber, (u64, CausalContext)>,
-    /// Since then: what the last read had seen that produced an event, and the clock of the value that it showed.
+    /// For each key, the context of the last read that produced an event, and the clock of its value, since the last
+    /// resume.
     shown_reads: BTreeMap<StoreKey, (CausalContext, Option<u64>)>,
-    /// Since then, by node: the changes that were read.
+    /// The changes read from each node since the last resume.
     read: BTreeMap<usize, Vec<StoredChange>>,
-    /// Since then: the notices that were read, with their nodes, and the operations that were delivered.
+    /// The notices (log entries for overwritten retries) read from each node, and the operations delivered, since the
+    /// last resume.
     notices: Vec<(usize, Notice)>,
     operations: BTreeSet<u64>,
-    /// Since then: the nodes whose logs were read to their ends, and the ids of the changes that were read until then.
+    /// The nodes whose logs were read to the end, and the ids of the changes read until then, since the last resume.
     caught_up: BTreeSet<usize>,
     backlog: BTreeSet<u64>,
-    /// Since then, by node: when the first request after its last reply failed.
+    /// For each node, when its current run of failed requests began, since the last resume.
     pub(super) failing_ms: BTreeMap<usize, u64>,
     /// The nodes that have lost a part of their log before it was read.
     losses: BTreeSet<usize>,
-    /// The nodes that have reported the announcement of a write which they had not logged.
+    /// The nodes that have announced a write (reported that it is coming) which they had not logged.
     announced: BTreeSet<usize>,
     /// How far the nodes' clocks were ahead, in seconds.
     offsets: BTreeSet<u64>,

@@ -17,7 +17,8 @@ const UNCLEAR_GRACE_US: u64 = 10_000_000;
 /// The conflict rule of the keys in a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resolution {
-    /// From the time at which pins may have overflowed, an overwritten value may return as an extra sibling.
+    /// Concurrent writes become siblings. Once the key's pins (deduplication entries of retries) may have overflowed,
+    /// an overwritten value may reappear as an extra sibling.
     Siblings {
         overflow_us: Option<u64>,
     },

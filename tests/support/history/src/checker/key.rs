@@ -11,7 +11,7 @@ use crate::{
 pub(super) struct KeyHistory<'h> {
     pub(super) name: &'h str,
     pub(super) writes: BTreeMap<u64, Write>,
-    /// The answered reads in the order of their ends.
+    /// The successful reads, ordered by end time.
     pub(super) reads: Vec<Read>,
     pub(super) replicas: Vec<&'h Event>,
     /// For each write, the writes with a context that replaced it.
@@ -23,9 +23,10 @@ pub(super) struct KeyHistory<'h> {
 pub(super) struct Write {
     pub(super) process: u32,
     pub(super) began: u64,
-    /// When it was acknowledged or rejected. `None`: unclear, so it may be applied at any later time.
+    /// When the write was acknowledged or rejected. `None` if its outcome is unknown, so it may apply at any later
+    /// time.
     pub(super) ended: Option<u64>,
-    /// When the call returned, even if unclear; `u64::MAX` if it never did.
+    /// When the call returned, even with an unknown outcome; `u64::MAX` if it never did.
     pub(super) returned: u64,
     /// When the call that returned its context began; without a context, `began`.
     pub(super) basis_at: u64,
@@ -37,9 +38,9 @@ pub(super) struct Write {
 
 #[derive(Debug)]
 pub(super) enum Replaces {
-    /// Exactly these, and those that they had replaced.
+    /// The write replaces exactly these writes, and those that they had replaced.
     Known(BTreeSet<u64>),
-    /// Any write that had started before it ended.
+    /// The write may replace any write that started before it ended.
     Anything,
 }
 
