@@ -58,8 +58,7 @@ impl World {
         }
         if self.plan.custody != Custody::OFF {
             self.spawn(node, async |host| custodians::run(&host).await);
-            // Gossip the settings as the daemon does. This spreads clearances (confirmations of which nodes may hold
-            // data).
+            // Gossip the settings as the daemon does. They carry the clearances that let purges skip a down node.
             self.spawn(node, async |host| {
                 loop {
                     host.timer(host.random() % SETTINGS_GOSSIP_US).await;
