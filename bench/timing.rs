@@ -15,13 +15,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The best of this many rounds counts, because other load can only make a round slower.
+/// The number of rounds. The fastest is reported, because other load can only make a round slower.
 const ROUNDS: u32 = 5;
 
-/// Long enough that the clock's own cost vanishes.
+/// The duration of one round: long enough that the cost of reading the clock is negligible.
 const ROUND: Duration = Duration::from_millis(150);
 
-/// Long enough for a few hundred large commits.
+/// The duration of a comparison: long enough for a few hundred large commits.
 const COMPARISON: Duration = Duration::from_secs(12);
 
 pub fn is_measuring() -> bool {
@@ -54,7 +54,7 @@ pub fn nanoseconds<T>(name: &str, count: usize, mut work: impl FnMut() -> T) {
     println!("{best:10.0} ns  {name}");
 }
 
-/// A way to do something: its name, and what does some of it and returns how much.
+/// An implementation to compare: its name, and a function that does some work and returns the amount done.
 pub type Way<'w> = (&'w str, &'w mut dyn FnMut() -> usize);
 
 /// Compares alternative implementations in turns, so that other load on the machine slows all of them alike. Prints
@@ -66,7 +66,7 @@ pub fn compare(name: &str, ways: &mut [Way<'_>]) {
     let (began, mut sums) = (Instant::now(), vec![[0.0; 4]; ways.len()]);
     for round in 0.. {
         for turn in 0..ways.len() {
-            // The first in a round is another one each time, too.
+            // Rotate which implementation runs first in each round.
             let at = (round + turn) % ways.len();
             let (before, started) = (used(), Instant::now());
             let done = (ways[at].1)() as f64;

@@ -8,18 +8,18 @@ use crate::workload::Distribution;
 /// The length of each key: that of a typical short name, and enough for the key's number in hexadecimal.
 pub const KEY_BYTES: usize = 16;
 
-/// Chooses numbers below a count.
+/// A distribution of random key numbers in `0..count`.
 #[derive(Clone, Debug)]
 pub enum Chooser {
-    /// Every number equally.
+    /// The uniform distribution.
     Uniform {
-        /// How many there are.
+        /// The number of keys.
         count: u64,
     },
     /// Zipf's law, by the closed approximation of Gray et al. ("Quickly generating billion-record synthetic databases",
     /// SIGMOD 1994): constant time per choice after one pass over the count.
     Zipf {
-        /// How many there are.
+        /// The number of keys.
         count: u64,
         /// The exponent, 0 ≤ θ < 1.
         theta: f64,
@@ -31,7 +31,7 @@ pub enum Chooser {
 }
 
 impl Chooser {
-    /// Chooses among `count` numbers, at least one.
+    /// Creates a distribution over `count` numbers. `count` must be at least 1.
     pub fn new(count: u64, distribution: Distribution) -> Self {
         match distribution {
             Distribution::Uniform => Self::Uniform { count },
@@ -44,7 +44,7 @@ impl Chooser {
         }
     }
 
-    /// The next choice.
+    /// Returns the next random key number.
     pub fn choose(&self, random: &mut Random) -> u64 {
         match *self {
             Self::Uniform { count } => random.below(count),
@@ -54,7 +54,7 @@ impl Chooser {
         }
     }
 
-    /// The next choice by popularity: 0 is the most popular.
+    /// Returns a random popularity rank, where 0 is the most popular key.
     fn rank(&self, random: &mut Random) -> u64 {
         match *self {
             Self::Uniform { count } => random.below(count),

@@ -25,7 +25,7 @@ use crate::{
 /// How long operations may still complete after the measured period: longer than any client deadline.
 const DRAIN: Duration = Duration::from_secs(10);
 
-/// The store under load. A slot has at most one operation in flight.
+/// The store under load. Each slot (concurrent task) has at most one operation in flight.
 pub trait Target {
     /// Reads a key whose value should have `value_bytes` bytes.
     fn read(&self, slot: Slot, key: Bytes, value_bytes: usize) -> impl Future<Output = OperationResult>;

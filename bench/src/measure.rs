@@ -9,20 +9,20 @@ use std::{
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-/// The longest latency that a histogram distinguishes; longer ones count as this.
+/// The maximum latency that a histogram records. Longer ones are clamped to it.
 const LATENCY_MAX: Duration = Duration::from_secs(100);
 
-/// Significant digits of a latency: errors below a thousandth.
+/// The histograms' precision in significant digits, which keeps the error below 0.1%.
 const DIGITS: u8 = 3;
 
 /// The result of one operation of the load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OperationResult {
-    /// It succeeded.
+    /// The operation succeeded.
     Success,
     /// A read returned something other than what was written: no value, or one of another length.
     Wrong(&'static str),
-    /// An error of this kind.
+    /// The operation failed with an error of this kind.
     Failed(&'static str),
 }
 
@@ -36,7 +36,7 @@ impl fmt::Display for OperationResult {
     }
 }
 
-/// Which kind of operation.
+/// The type of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// A get.

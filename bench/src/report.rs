@@ -40,16 +40,16 @@ pub struct Batches {
     pub operations_per_call: f64,
     /// Writes in an average commit of the nodes' stores; 0 without writes.
     pub writes_per_commit: f64,
-    /// Attempts of the client beyond the first.
+    /// The number of client retries.
     pub retries: u64,
 }
 
 /// CPU time per operation, warm-up included, in microseconds; `None` where it could not be read.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Cost {
-    /// Of this process: the load generator and the client.
+    /// CPU time of this process: the load generator and the client.
     pub client_us: Option<f64>,
-    /// Of all nodes together, if they run on this machine and were started for the run.
+    /// CPU time of all nodes together, if they run on this machine and were started for the run.
     pub nodes_us: Option<f64>,
 }
 
@@ -65,9 +65,9 @@ pub struct Stores {
 /// The limits of this machine, and the measured rates as shares of them.
 #[derive(Clone, Debug, Serialize)]
 pub struct Limits {
-    /// The transport without a store.
+    /// The throughput of the transport alone, without a store.
     pub echo: EchoLimit,
-    /// LMDB without a node.
+    /// The throughput of LMDB alone, without a node.
     pub lmdb: LmdbLimit,
     /// Reads per second that LMDB would allow all nodes together.
     pub lmdb_reads_per_second: f64,

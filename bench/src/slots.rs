@@ -19,19 +19,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The longest sleep, which bounds how late a missed stop signal is noticed.
+/// The maximum sleep time, which bounds the delay in noticing a missed stop signal.
 const SLEEP_MAX: Duration = Duration::from_millis(20);
 
 /// The number of a slot.
 pub type Slot = usize;
 
-/// Decides when slots are polled without a wake.
+/// Schedules slots to be polled at a given time, without being woken.
 pub trait Pacer {
-    /// Adds the slots whose time has come, and returns when to call again.
+    /// Appends the slots that are due to `slots`, and returns when to call this method again.
     fn due(&mut self, now: Instant, slots: &mut Vec<Slot>) -> Option<Instant>;
 }
 
-/// A pacer for slots that never wait for a time.
+/// A pacer that never schedules a slot.
 #[derive(Debug)]
 pub struct Unpaced;
 

@@ -27,13 +27,13 @@ pub struct Access {
     pub consistency: Consistency,
     /// The timeout of one operation.
     pub timeout: Duration,
-    /// Most operations in flight.
+    /// Maximum number of operations in flight.
     pub in_flight: usize,
-    /// The client's I/O threads.
+    /// The number of client I/O threads.
     pub io_threads: usize,
     /// Whether operations go to random nodes instead of owners of their keys.
     pub random_node: bool,
-    /// Whether nodes may delay the writes for other clients.
+    /// Whether writes are background writes, which nodes may delay in favor of other clients.
     pub is_background: bool,
     /// Whether writes increment counters instead of putting values.
     pub increments: bool,
@@ -54,7 +54,7 @@ pub struct ClusterTarget {
 pub struct Calls {
     calls: u64,
     operations: u64,
-    /// Attempts beyond the first.
+    /// The number of retries.
     pub retries: u64,
 }
 

@@ -15,15 +15,15 @@ pub struct Workload {
     pub value_bytes: usize,
     /// The share of reads among the operations, in percent.
     pub reads_percent: u8,
-    /// How many operations are in flight at most.
+    /// Maximum number of operations in flight.
     pub in_flight: usize,
     /// Operations per second that arrive whether or not earlier ones have ended (open loop); `None` starts the next when
     /// one ends (closed loop).
     pub rate: Option<f64>,
-    /// How long is measured.
+    /// The duration of the measurement.
     #[serde(serialize_with = "seconds")]
     pub duration: Duration,
-    /// How long the same load runs unmeasured before: it opens connections and warms caches.
+    /// How long the load runs before the measurement starts, to open connections and warm caches.
     #[serde(serialize_with = "seconds")]
     pub warm_up: Duration,
     /// The seed of the random choices; the same seed requests the same keys.
@@ -34,11 +34,11 @@ pub struct Workload {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Distribution {
-    /// Every key equally.
+    /// All keys are equally likely.
     Uniform,
-    /// The k-th most popular key with a frequency of 1/k^exponent, popular keys spread over the ring.
+    /// The k-th most popular key has a frequency of 1/k^exponent. Popular keys are spread over the ring.
     Zipf {
-        /// 0 is uniform; 0.99 is what benchmarks of stores use; below 1.
+        /// The skew, which must be below 1. 0 is uniform, and 0.99 is usual in database benchmarks.
         exponent: f64,
     },
 }

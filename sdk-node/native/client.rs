@@ -45,11 +45,11 @@ const LOCK_CALLS: [LockCall; 4] = [LockCall::Acquire, LockCall::Renew, LockCall:
 pub struct Native {
     outbox: Arc<Outbox>,
     settings: Option<ConnectOptions>,
-    /// `None` before the client is connected; includes the last bucket that was used.
+    /// The connected client and its most recently used bucket; `None` before it has connected.
     connected: Option<Connected>,
-    /// The tickets of calls that can be canceled.
+    /// The tickets (cancellation IDs) of the calls that can be canceled, by call token.
     tickets: HashMap<u64, Ticket>,
-    /// Held only while TypeScript polls.
+    /// The right to do the client's socket I/O on this thread. It is held only while TypeScript polls.
     lease: Option<Lease>,
     fresh: Vec<Ended>,
     ended: VecDeque<Ended>,

@@ -14,7 +14,7 @@ use quorate::bridge::log::{self, Level, Record};
 /// The lowest level that is recorded.
 const LEVEL: Level = Level::DEBUG;
 
-/// The most records queued for one environment. A flood of records is repetitive, so the excess is dropped.
+/// Maximum number of records queued per environment. A flood of records is repetitive, so the excess is dropped.
 const RECORDS_MAX: usize = 4096;
 
 static LISTENERS: Mutex<Vec<Weak<Listener>>> = Mutex::new(Vec::new());

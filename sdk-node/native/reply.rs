@@ -12,7 +12,7 @@ use quorate::{Context, Error, Found, Lookup, Page, Receipt, Scanned, Sibling, St
 
 use crate::codes::Kind;
 
-/// Larger values are passed separately.
+/// The maximum size of a value in the shared buffer. Larger values are passed separately.
 const VALUE_BYTES_WITHIN: usize = 4096;
 
 /// A sentinel in a length field, for a value that is passed separately or for absent text.

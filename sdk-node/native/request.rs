@@ -20,10 +20,10 @@ use crate::{
 /// A sentinel in the context's length field, for a request without a context.
 const NO_CONTEXT: u32 = u32::MAX;
 
-/// The length field before a request, which is included in the length.
+/// The size of a request's length prefix, which counts toward that length.
 const LENGTH_BYTES: u32 = 4;
 
-/// The levels in the order in which requests number them, from 1.
+/// The consistency levels, in the order of their numbers in a request, starting at 1.
 pub(crate) const LEVELS: [Level; 4] = [Level::One, Level::Available, Level::Quorum, Level::All];
 
 /// The numbers of the levels `atomic` and `each_quorum`, which [`Level`] does not have.
@@ -37,32 +37,32 @@ const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
 pub(crate) struct Call {
     /// The token of the call in TypeScript and Rust.
     pub(crate) token: u64,
-    /// Whether the call can be canceled, in which case its ticket is kept.
+    /// Whether the call can be canceled, in which case its ticket (cancellation ID) is kept.
     pub(crate) withdrawable: bool,
     pub(crate) target: Target,
     pub(crate) options: CallOptions,
     pub(crate) want: RequestKind,
 }
 
-/// The bucket of a call.
+/// The bucket that a call addresses, and the options of its handle.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Target {
-    /// Its name.
+    /// The bucket's name.
     pub(crate) bucket: Bytes,
     /// The application's trace that the call belongs to.
     pub(crate) trace: Option<Bytes>,
-    /// The number of its session; 0 for none.
+    /// The number of the call's read-your-writes session; 0 for none.
     pub(crate) session: u32,
-    /// How old its answer may be.
+    /// The maximum age of a cached answer.
     pub(crate) max_staleness: Option<Duration>,
-    /// The group whose items the call's keys are.
+    /// The group (like a Cassandra partition) that contains the call's keys, if any.
     pub(crate) group: Option<Bytes>,
-    /// When that group expires.
+    /// The group's expiry time.
     pub(crate) expires_at: Option<SystemTime>,
 }
 
 impl Target {
-    /// The same with bytes of its own, so that those of a request are not kept.
+    /// Returns a deep copy, which does not keep the request's buffer alive.
     pub(crate) fn copied(&self) -> Self {
         let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
         Self {

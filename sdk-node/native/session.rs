@@ -62,7 +62,7 @@ impl NativeSession {
     }
 }
 
-/// The session with this number.
+/// Returns the session with this number, if it exists.
 pub(crate) fn numbered(number: u32) -> Option<Session> {
     lock().by_number.get(&number).cloned()
 }

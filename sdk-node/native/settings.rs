@@ -22,7 +22,7 @@ impl ConnectOptions {
     }
 }
 
-/// Sets the default level, numbered as in requests.
+/// Sets the client's default consistency level from its number in the request encoding.
 fn client_at_level(builder: Builder, level: u32) -> Builder {
     match u8::try_from(level) {
         Ok(ATOMIC) => builder.atomic(),
@@ -37,12 +37,12 @@ pub(crate) fn milliseconds(milliseconds: f64) -> Option<Duration> {
     (milliseconds > 0.0).then(|| Duration::try_from_secs_f64(milliseconds / 1e3).unwrap_or(Duration::MAX))
 }
 
-/// A text; empty for none.
+/// Converts an empty string into `None`.
 fn text(text: String) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
-/// A count; 0 for none.
+/// Converts a count of 0 into `None`.
 fn count(count: u32) -> Option<u32> {
     (count > 0).then_some(count)
 }

@@ -22,7 +22,7 @@ use crate::{
 /// The Python type that the caller expects, where the answer alone does not determine it. Reads carry their keys for
 /// `DecodeError`.
 pub(crate) enum Shape {
-    /// Whatever the answer is.
+    /// The answer alone determines the type.
     Plain,
     /// `Found` or `None`.
     Found(Bytes),
@@ -32,11 +32,11 @@ pub(crate) enum Shape {
     Many(Vec<Bytes>),
     /// A list of decoded values.
     Decoded(Bytes),
-    /// A `Page` of a group.
+    /// A `Page` of a group (keys stored together in sorted order, like a Cassandra partition).
     Page,
 }
 
-/// What the conversion of an answer needs.
+/// The context needed to convert an answer.
 pub(crate) struct Conversion<'a, 'py> {
     pub(crate) py: Python<'py>,
     pub(crate) names: &'a Names,
@@ -44,7 +44,7 @@ pub(crate) struct Conversion<'a, 'py> {
 }
 
 impl<'py> Conversion<'_, 'py> {
-    /// The Python object for an answer.
+    /// Converts an answer into a Python object.
     pub(crate) fn object(&self, answer: Answer, shape: Shape) -> PyResult<Bound<'py, PyAny>> {
         static PAGE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         let py = self.py;

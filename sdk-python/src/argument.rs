@@ -42,7 +42,7 @@ pub(crate) fn data(object: &Bound<'_, PyAny>, what: &str) -> PyResult<Bytes> {
     Ok(Bytes::copy_from_slice(bytes.cast::<PyBytes>()?.as_bytes()))
 }
 
-/// The options of reads and writes.
+/// Converts the options of a read or write.
 pub(crate) fn options(
     level: Optional<'_, '_>,
     r: Optional<'_, '_>,
@@ -65,7 +65,7 @@ pub(crate) fn options(
     })
 }
 
-/// A level by its name.
+/// Parses the name of a consistency level.
 pub(crate) fn level_by_name(level: &Bound<'_, PyAny>) -> PyResult<Consistency> {
     const NAMES: &str = "'one', 'available', 'quorum', 'atomic', 'each_quorum' or 'all'";
     let Ok(name) = level.cast::<PyString>() else {

@@ -51,7 +51,8 @@ struct Mailbox {
     outbox: ProcessBound<Arc<Outbox>>,
     signal: Arc<Signal>,
     calls: Mutex<Calls>,
-    /// `{"loop": loop}` if the loop uses standard futures, which are then created without its method.
+    /// The keyword arguments `{"loop": loop}`, if the loop uses standard futures. These are then constructed directly
+    /// instead of through `loop.create_future()`.
     future_options: Option<Py<PyDict>>,
 }
 
@@ -206,7 +207,7 @@ impl Mailbox {
         Ok(Arc::new(Self { outbox, signal, calls: Mutex::default(), future_options }))
     }
 
-    /// The same as `loop.create_future()`.
+    /// Equivalent to `loop.create_future()`.
     fn future<'py>(&self, event_loop: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
         static FUTURE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         let py = event_loop.py();

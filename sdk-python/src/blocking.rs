@@ -22,12 +22,12 @@ use crate::{answer::Shape, client_bucket::ClientBucket, error, fork, gevent};
 /// call.
 const SIGNALS_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The address of the latest call's waiter, to detect a single calling thread. Threads that alternate gain nothing from
-/// a lease (doing their own socket I/O).
+/// The memory address of the `Waiter` that the latest call blocked on, used to detect that only one thread makes calls.
+/// Threads that alternate gain nothing from a lease (doing their own socket I/O).
 static LAST_WAITER: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
-    /// The thread's waiter between calls, and the fork generation that it belongs to.
+    /// This thread's reusable `Waiter`, and the fork generation (number of forks) in which it was created.
     static WAITER: RefCell<Option<(u64, Arc<Waiter>)>> = const { RefCell::new(None) };
 }
 

@@ -40,14 +40,14 @@ pub(crate) struct Defaults {
     pub(crate) w: u8,
     pub(crate) timeout: Option<Duration>,
     pub(crate) ttl: Option<Duration>,
-    /// Only of a group.
+    /// The expiry time of a group (keys stored together, like a Cassandra partition); `None` for a bucket.
     pub(crate) expires_at: Option<SystemTime>,
     pub(crate) traceparent: Option<String>,
     pub(crate) session: Option<quorate::Session>,
     pub(crate) max_staleness: Option<Duration>,
 }
 
-/// What all buckets of a client share.
+/// The state that all buckets of a client share.
 struct Connection {
     /// The settings of a lazy client. Any other client belongs to the process that connected.
     builder: Option<Builder>,
@@ -66,7 +66,8 @@ impl ClientBucket {
         Self::first(Connection { builder: None, client: PerProcess::of(client) }, name)
     }
 
-    /// The same for a client that connects at its first call in each process. Only checks the settings.
+    /// Like `of_client`, for a lazy client, which connects at its first call in each process. Only validates the
+    /// settings.
     pub(crate) fn lazy(py: Python<'_>, builder: Builder) -> PyResult<Self> {
         let checked = builder.clone().lazy().map_err(|cause| error::raised(py, &cause))?;
         let connection = Connection { builder: Some(builder), client: PerProcess::new() };

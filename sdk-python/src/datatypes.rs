@@ -29,7 +29,7 @@ pub(crate) fn kind(py: Python<'_>, name: &str) -> PyResult<Kind> {
     known.ok_or_else(|| error::unforeseen(py, "unknown data type"))
 }
 
-/// Edits from tuples of a verb, a member or field, and an operand.
+/// Converts Python tuples of `(verb, member or field, operand)` into edits.
 pub(crate) fn edits(kind: Kind, edits: &Bound<'_, PyAny>) -> PyResult<Vec<Edit>> {
     let _guard = ExitGuard::new();
     let what = if kind == Kind::Set { "member" } else { "field" };

@@ -18,7 +18,7 @@ use crate::thread_exit::ExitGuard;
 
 include!("generated/errors.rs");
 
-/// The exception for an error.
+/// Creates the Python exception object for an error.
 pub(crate) fn exception<'py>(py: Python<'py>, error: &Error) -> PyResult<Bound<'py, PyAny>> {
     let (need, got) = error.need_and_got().unzip();
     let story = (
@@ -37,7 +37,7 @@ pub(crate) fn exception<'py>(py: Python<'py>, error: &Error) -> PyResult<Bound<'
     built(py, story)
 }
 
-/// The exception for an error, as a call raises it.
+/// Like `exception`, but returns a `PyErr` that a call can raise.
 pub(crate) fn raised(py: Python<'_>, error: &Error) -> PyErr {
     exception(py, error).map_or_else(|failed| failed, PyErr::from_value)
 }
@@ -54,19 +54,19 @@ pub(crate) fn siblings(py: Python<'_>, count: usize) -> PyErr {
     raised_here(py, SIBLINGS, &message)
 }
 
-/// The client was made before `fork`.
+/// The error for using a client that was created before `fork`.
 pub(crate) fn forked() -> PyErr {
     let message = "the client was created before fork and belongs to the parent process; connect again in the child, \
                    or connect with lazy=True";
     Python::attach(|py| raised_here(py, FORKED_CLIENT, message))
 }
 
-/// An error for a condition that is a bug.
+/// The error for an unexpected state, which indicates a bug.
 pub(crate) fn unforeseen(py: Python<'_>, message: &str) -> PyErr {
     raised_here(py, INTERNAL, message)
 }
 
-/// Runs `work`, and converts a panic into `InternalError`; otherwise it would pass every `except Exception`.
+/// Runs `work`, and converts a panic into `InternalError`. Otherwise `except Exception` would not catch it.
 pub(crate) fn guarded<T>(py: Python<'_>, work: impl FnOnce() -> PyResult<T>) -> PyResult<T> {
     let _guard = ExitGuard::new();
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {

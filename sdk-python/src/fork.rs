@@ -18,7 +18,7 @@ use quorate::bridge;
 
 use crate::error;
 
-/// Incremented in each child of `fork`.
+/// The fork generation: a counter that is incremented in each child of `fork`.
 static GENERATION: AtomicU64 = AtomicU64::new(0);
 
 /// A value that only the process that made it may use or drop.
@@ -27,7 +27,7 @@ pub(crate) struct ProcessBound<T> {
     value: Option<T>,
 }
 
-/// A value that each process makes for itself. Those of its ancestors stay in the list, unused.
+/// A value that each process creates for itself. Values inherited from ancestors stay in this linked list, unused.
 pub(crate) struct PerProcess<T>(OnceLock<Box<(ProcessBound<T>, Self)>>);
 
 /// Records that this process is a child of `fork`, in which earlier clients can't be used. Called by the interpreter.
@@ -37,7 +37,7 @@ pub(crate) fn forked() {
     bridge::forked_child();
 }
 
-/// Also counts the forks that the interpreter does not report, such as those of uWSGI with its default settings.
+/// Registers a hook for forks that the interpreter does not report, such as those of uWSGI with its default settings.
 #[cfg(unix)]
 #[allow(unsafe_code)]
 pub(crate) fn count_native_forks() {
@@ -52,7 +52,7 @@ pub(crate) fn count_native_forks() {
     unsafe { pthread_atfork(None, None, Some(in_child)) };
 }
 
-/// Differs from that of every ancestor of this process.
+/// Returns the fork generation, which differs from that of every ancestor of this process.
 pub(crate) fn generation() -> u64 {
     GENERATION.load(Ordering::Relaxed)
 }

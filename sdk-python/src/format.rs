@@ -54,12 +54,13 @@ impl Format {
         Self { codec: self.codec.as_ref().map(own), resolver: self.resolver.as_ref().map(own) }
     }
 
-    /// The bytes to store for a value.
+    /// Encodes a value into the bytes to store.
     pub(crate) fn encode(&self, value: &Bound<'_, PyAny>, what: &str) -> PyResult<Bytes> {
         encode(self.codec.as_ref(), value, what)
     }
 
-    /// A resolver may refer to its bucket: `self.carts = db.bucket("carts", resolver=self.merge)`.
+    /// Visits the Python objects for the garbage collector. A resolver can form a reference cycle with its bucket:
+    /// `self.carts = db.bucket("carts", resolver=self.merge)`.
     pub(crate) fn traverse(&self, visit: &PyVisit<'_>) -> Result<(), PyTraverseError> {
         visit.call(&self.codec)?;
         visit.call(&self.resolver)
@@ -67,7 +68,7 @@ impl Format {
 }
 
 impl Origin {
-    /// The value that stored bytes stand for.
+    /// Decodes stored bytes into a value.
     pub(crate) fn decode<'py>(
         &self,
         codec: Option<&Py<PyAny>>,

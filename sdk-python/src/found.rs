@@ -62,10 +62,10 @@ pub(crate) struct Stored {
     proof: Proof,
 }
 
-/// The data of a receipt, which is converted only when it is accessed.
+/// The data of a receipt (the list of nodes that responded), which is converted only when it is accessed.
 pub(crate) struct Proof {
     receipt: Receipt,
-    /// For the names of the nodes.
+    /// Resolves the names of the nodes.
     names: Names,
 }
 

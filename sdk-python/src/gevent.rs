@@ -33,7 +33,7 @@ pub(crate) struct Inbox {
 #[pyclass(frozen, module = "quorate._native")]
 struct Reply(Mutex<Option<Result<Answer, Error>>>);
 
-/// One call of the current greenlet.
+/// A call made by the current greenlet.
 pub(crate) struct Call<'py> {
     dispatcher: Bound<'py, PyAny>,
     pub(crate) outbox: Arc<Outbox>,

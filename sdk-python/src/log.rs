@@ -10,15 +10,15 @@ use crate::thread_exit::ExitGuard;
 /// Whether there are records to pass on.
 static WAITING: AtomicBool = AtomicBool::new(false);
 
-/// The numbers of Python's levels.
+/// The numeric values of Python's log levels.
 const DEBUG: u8 = 10;
 const INFO: u8 = 20;
 const WARNING: u8 = 30;
 const ERROR: u8 = 40;
-/// Below Python's standard levels, following the convention of other libraries.
+/// A trace level below Python's standard levels, following the convention of other libraries.
 const TRACE: u8 = 5;
 
-/// Starts recording, from the current level of the logger `quorate` up.
+/// Starts recording at the current level of the logger `quorate` and above.
 pub(crate) fn install(py: Python<'_>) -> PyResult<()> {
     static LEVEL: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let _guard = ExitGuard::new();
@@ -58,7 +58,7 @@ fn emit(py: Python<'_>, number: u8, target: &str, message: &str, at: Option<f64>
     let emit = EMIT.import(py, "quorate._logging", "emit");
     let Err(raised) = emit.and_then(|emit| emit.call1((number, target, message, at))) else { return };
     if raised.is_instance_of::<PyKeyboardInterrupt>(py) {
-        // Ctrl-C arrived while a handler ran. It is meant for the program, which gets it again after this.
+        // Ctrl-C arrived while a log handler ran. It is meant for the program, so raise it again afterward.
         let again = py.import("_thread").and_then(|thread| thread.call_method0("interrupt_main"));
         if again.is_ok() {
             return;

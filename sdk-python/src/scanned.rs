@@ -21,7 +21,7 @@ use crate::{
 /// A key returned by a scan, or an item of a group.
 #[pyclass(frozen, eq, generic, module = "quorate")]
 pub(crate) struct Scanned {
-    /// Without its values.
+    /// The listed key, without its values.
     listed: quorate::Scanned,
     found: Option<Py<Found>>,
 }

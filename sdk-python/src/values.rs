@@ -12,10 +12,10 @@ use quorate::{Explanation, Layout, MemberState, NodeIndex, NodeStats, Receipt, S
 
 use crate::thread_exit::ExitGuard;
 
-/// Hexadecimal digits of a hash or an identifier: 128 bits.
+/// The length of a 128-bit hash or ID in hexadecimal digits.
 const HEXADECIMAL_DIGITS: usize = 32;
 
-/// Names the nodes and the region of a receipt.
+/// Resolves the node and region names in a receipt.
 #[derive(Clone)]
 pub(crate) struct Names {
     pub(crate) layout: Arc<Layout>,

@@ -42,7 +42,7 @@ async fn main() -> Result<(), Error> {
     Ok(())
 }
 
-/// All results, or the first error.
+/// Returns all values, or the first error.
 fn check<T>(results: Vec<Result<T, Error>>) -> Result<Vec<T>, Error> {
     results.into_iter().collect()
 }

@@ -29,7 +29,7 @@ async fn main() -> Result<(), Error> {
         println!("merged; versions now: {}", stored.siblings);
     }
 
-    // The same in one call: read, merge, write, and again if another writer stored a value in between.
+    // `update` does all this in one call: it reads, merges and writes, and repeats if another writer intervened.
     carts
         .update("ann", |values| {
             let mut merged = union(values);
@@ -45,7 +45,7 @@ async fn main() -> Result<(), Error> {
     Ok(())
 }
 
-/// The items of all carts. A pure function whose result does not depend on the order of the carts.
+/// Returns the union of the carts' items. It is a pure function that does not depend on the order of the carts.
 fn union(carts: &[Bytes]) -> String {
     let items: BTreeSet<String> = carts
         .iter()

@@ -28,9 +28,10 @@ use crate::{
 #[derive(Clone)]
 pub struct Bucket {
     handle: Arc<Handle>,
-    /// The name that its keys are stored under.
+    /// The bucket name under which the keys are stored.
     name: Bytes,
-    /// Set in the handle of a [`Group`](crate::Group): its keys are sort keys.
+    /// The group's name, if this is the handle of a [`Group`](crate::Group) (like a Cassandra partition). The handle's
+    /// keys are then sort keys within the group.
     group: Option<Bytes>,
     defaults: Defaults,
 }
@@ -40,7 +41,8 @@ impl Bucket {
         Self { handle, name: name_bytes(name), group: None, defaults }
     }
 
-    /// For calls that only strong buckets take, which the client may not know to be strong yet. They accept `quorum`.
+    /// Returns a handle that uses `quorum` in place of the client's default level, unless that is `each_quorum`. It is
+    /// for calls that need a strong (linearizable) bucket, since the client may not know yet that the bucket is strong.
     pub(crate) fn without_client_level(&self) -> Self {
         let client = self.handle.shared.config.level;
         let is_left_to_client =
@@ -156,7 +158,7 @@ impl Bucket {
         self
     }
 
-    /// The same bucket without a session, and with reads that ask nodes and wait for no other call.
+    /// Returns a handle to this bucket that has no session, bypasses the read cache, and waits for no other call.
     pub(crate) fn outside(&self) -> Self {
         Self { handle: Arc::clone(self.handle.own()), ..self.clone() }.unordered()
     }

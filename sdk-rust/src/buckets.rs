@@ -35,7 +35,7 @@ pub use usage::{Contents, count};
 /// The delay before a failed step is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The shortest timeout of a request for which a node waits for other nodes.
+/// The minimum timeout of a request in which a node waits for other nodes.
 const NODE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
 /// A bucket with its properties, as returned by [`Client::buckets`].
@@ -44,7 +44,7 @@ const NODE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 pub struct BucketInfo {
     /// The bucket's name.
     pub name: String,
-    /// What happens to concurrent writes.
+    /// How concurrent writes are resolved.
     pub conflict_rule: ConflictRule,
     /// The default consistency level. For a strong bucket, always [`Level::Quorum`].
     pub level: Level,
@@ -52,9 +52,9 @@ pub struct BucketInfo {
     pub r: u8,
     /// How many replicas a write waits for; 0 for the level's count.
     pub w: u8,
-    /// The quota on each node. Only the bucket's owners see it.
+    /// The bucket's quota on each node. It is visible only to the users who own the bucket.
     pub max_bytes: Option<u64>,
-    /// What the bucket does at its quota. Users who may not read the bucket see the default.
+    /// The bucket's behavior when it reaches its quota. Users who may not read the bucket see the default.
     pub when_full: WhenFull,
     /// How nodes compress its records. Users who may not read the bucket see the default.
     pub compression: Compression,

@@ -25,13 +25,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an idle connection stays open. After this long, the cost of reopening it is negligible in comparison.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The most operations in flight. Others wait in the client; otherwise they would only wait at the nodes.
+/// The default limit on operations in flight. Excess operations wait in the client rather than at the nodes.
 const IN_FLIGHT: usize = 1024;
 
-/// Most operations that one client holds, waiting ones included: a limit on its memory. Further ones are rejected.
+/// The default limit on pending operations, including queued ones, which bounds the client's memory. Further operations
+/// are rejected.
 const WAITING: usize = 65_536;
 
-/// Most I/O threads. One is enough for half a million small operations a second.
+/// Maximum number of I/O threads. One is enough for half a million small operations a second.
 const IO_THREADS_MAX: usize = 64;
 
 /// Interval of the checks for a newer layout. A client that sends requests learns of it sooner, from the replies.
@@ -41,13 +42,14 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until `connect` or `lazy`"]
 pub struct Builder {
-    /// The defaults, and the settings that no URL can carry.
+    /// The defaults, and the settings that can't be given in a URL.
     config: Config,
-    /// The other settings, from three sources in descending order of precedence.
+    /// The settings that a URL can hold. This and the next two fields are their sources, in descending order of
+    /// precedence.
     explicit: Url,
     url: Url,
     environment: Url,
-    /// The first malformed URL or address.
+    /// The error for the first malformed URL or address.
     error: Option<Error>,
 }
 

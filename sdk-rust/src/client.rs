@@ -64,7 +64,7 @@ impl Client {
         Self { bucket: Bucket::new(Arc::new(Handle::new(Arc::clone(&shared))), &shared.config.bucket, defaults) }
     }
 
-    /// The client of a bucket, with that bucket and its options as its own.
+    /// Returns the client that `bucket` belongs to, with that bucket and its options as the defaults.
     pub(crate) fn of(bucket: &Bucket) -> Self {
         Self { bucket: bucket.outside() }
     }

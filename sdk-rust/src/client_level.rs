@@ -10,7 +10,7 @@ use dynamo::{
     operation::{Consistency, Operation, WriteQuorum},
 };
 
-/// The consistency of a read in one bucket.
+/// Returns the effective consistency of a read in one bucket.
 pub(crate) fn of_read(asked: Consistency, client: Consistency, layout: &Layout, bucket: &[u8]) -> Consistency {
     match overriding_bucket(client, layout, bucket) {
         None => filled(asked, client),
@@ -21,7 +21,7 @@ pub(crate) fn of_read(asked: Consistency, client: Consistency, layout: &Layout, 
     }
 }
 
-/// The consistency of a write in one bucket.
+/// Returns the effective consistency of a write in one bucket.
 pub(crate) fn of_write(
     asked: Consistency,
     client: Consistency,
@@ -46,7 +46,8 @@ pub(crate) fn of_write(
     }
 }
 
-/// Nodes before version 0.3 refuse `each_quorum` in strong buckets, even where it means no more than `quorum`.
+/// Removes `each_quorum` from an operation in a strong bucket where it is equivalent to `quorum`, because nodes before
+/// version 0.3 reject it even there.
 pub(crate) fn spare_older_nodes(operation: &mut Operation, layout: &Layout, has_regions: bool) {
     if str::from_utf8(&operation.address.bucket).is_ok_and(|name| layout.is_strong(name)) {
         if !operation.action.is_write() {
@@ -57,7 +58,8 @@ pub(crate) fn spare_older_nodes(operation: &mut Operation, layout: &Layout, has_
     }
 }
 
-/// The consistency of a scan of all buckets, which has one level for all: the client's, unless that weakens a bucket.
+/// Returns the effective consistency of a scan of all buckets, which uses a single level. The client's default applies,
+/// unless it would weaken some bucket's level.
 pub(crate) fn in_all_buckets(asked: Consistency, client: Consistency, layout: &Layout) -> Consistency {
     let is_weak = matches!(client.level, Some(Level::One | Level::Available));
     let applies = !is_weak || layout.buckets.values().all(|properties| leaves_level_to(properties, client));

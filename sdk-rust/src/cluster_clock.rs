@@ -28,17 +28,18 @@ impl Sample {
 }
 
 impl ClusterClock {
-    /// The time since 1970.
+    /// Returns the estimated cluster time, since the Unix epoch.
     pub fn now(&self) -> Duration {
         self.sample().filter(|sample| sample.is_system_clock_wrong).map_or_else(system_time, Sample::now)
     }
 
-    /// The same, but ignores a backward step of the system clock. For decisions that may be early, but not late.
+    /// Like `now`, but ignores a backward step of the system clock. Use it for decisions that may be early, but not
+    /// late.
     pub(crate) fn latest(&self) -> Duration {
         self.now().max(self.sample().map_or(Duration::ZERO, Sample::now))
     }
 
-    /// A node has reported this time in a handshake that began at `sent`.
+    /// Records the time that a node reported in a handshake that began at `sent`.
     pub(crate) fn note(&self, sent: Instant, time: Duration) {
         let is_system_clock_wrong = system_time().abs_diff(time) > TOLERANCE + sent.elapsed();
         let sample = Sample { received: Instant::now(), time, is_system_clock_wrong };

@@ -8,7 +8,7 @@ use dynamo::token;
 
 use crate::Error;
 
-/// The longest token that a node accepts.
+/// The maximum size of a context that a node accepts, in bytes.
 const CONTEXT_BYTES_MAX: usize = schema::convert::CONTEXT_BYTES_MAX;
 
 /// A causal context: an opaque token that identifies the versions of a key that a read returned.

@@ -15,7 +15,7 @@ use crate::Error;
 #[derive(Clone, Default)]
 pub(crate) struct Credentials {
     pub(crate) files: TlsFiles,
-    /// Loaded before the first connection.
+    /// The TLS configuration, which is loaded before the first connection.
     pub(crate) tls: OnceLock<Arc<Tls>>,
     pub(crate) token: Option<TokenSource>,
 }
@@ -37,7 +37,7 @@ impl Credentials {
         Ok(())
     }
 
-    /// Loads the files for TLS, unless there are none or they are loaded.
+    /// Loads the TLS files, unless none are configured or they are already loaded.
     pub(crate) fn load(&self) -> Result<(), Error> {
         if !self.files.ca.as_os_str().is_empty() && self.tls.get().is_none() {
             let tls = Tls::load(self.files.clone());
@@ -46,13 +46,13 @@ impl Credentials {
         Ok(())
     }
 
-    /// The token as it is now; empty for none.
+    /// Returns the current access token; empty if there is none.
     pub(crate) fn token(&self) -> Result<Bytes, Error> {
         match &self.token {
             None => Ok(Bytes::new()),
             Some(TokenSource::Text(token)) => Ok(Bytes::copy_from_slice(token.trim().as_bytes())),
             Some(TokenSource::File(path)) => match fs::read_to_string(path) {
-                // A mark at the beginning is no part of it.
+                // Strip a leading byte order mark.
                 Ok(token) => Ok(Bytes::copy_from_slice(token.trim_start_matches('\u{feff}').trim().as_bytes())),
                 Err(error) => Err(Error::invalid(format!("token_file: {}: {error}; nothing was sent", path.display()))),
             },

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-/// The longest timeout, a year: longer ones may exceed what an `Instant` can hold.
+/// The maximum timeout, one year. Longer ones could overflow an `Instant`.
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// The deadline of something that begins now.
+/// Returns the deadline for a timeout that starts now.
 pub(crate) fn after(timeout: Duration) -> Instant {
     Instant::now() + timeout.min(TIMEOUT_MAX)
 }

@@ -54,19 +54,19 @@ pub(crate) use shared::{Config, Shared};
 /// How often the access token file is reread.
 const TOKEN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The shortest interval between two checks for idle connections.
+/// The minimum interval between two checks for idle connections.
 const IDLE_CHECK_MIN: Duration = Duration::from_millis(50);
 
-/// How long the timer is set for when nothing is due.
+/// The timer's duration when nothing is due.
 const IDLE: Duration = Duration::from_secs(3600);
 
 pub(crate) struct Driver {
     shared: Arc<Shared>,
-    /// The number of this I/O thread among the client's.
+    /// This thread's index among the client's I/O threads.
     thread: usize,
     dispatcher: Arc<Mutex<Dispatcher>>,
     connections: RefCell<HashMap<LinkId, Connection>>,
-    /// How many attempts to connect have timed out since each link last connected.
+    /// For each link (the connection to one node): the number of connection timeouts since it last connected.
     connect_timeouts: RefCell<HashMap<LinkId, u32>>,
     /// Wakes the main loop, which owns the timer.
     waker: RefCell<Waker>,

@@ -66,19 +66,19 @@ use subset::Subset;
 use table::{Entry, OperationTicket, Stage, Table};
 use updates::Updates;
 
-/// A queue may have this many calls in flight, however small they are. The node works on one while the client handles
-/// the other's replies and submits new operations.
+/// The number of calls that a send queue may have in flight regardless of batch size. The node works on one call while
+/// the client handles the other's replies and submits new operations.
 const CALLS_IN_FLIGHT_MIN: u32 = 2;
 
 /// Once `CALLS_IN_FLIGHT_MIN` calls are in flight, another batch is sent when it has this many operations: enough to amortize
 /// the call's overhead, but few enough that the node always has the next batch while it works on one.
 const BATCH_WANTED: usize = 128;
 
-/// The same in bytes.
+/// Like `BATCH_WANTED`, as a threshold in bytes.
 const BATCH_BYTES_WANTED: usize = 64 * 1024;
 
-/// The most operations in one call. With more, node and client would alternate instead of working in parallel, and the
-/// call's overhead is already amortized. Only the rest of a [`pipeline`] may exceed it.
+/// Maximum number of operations per call. With more, node and client would alternate instead of working in parallel,
+/// and the call's overhead is already amortized. Only the rest of a [`pipeline`] may exceed it.
 const CALL_OPERATIONS_MAX: usize = if BATCH_OPERATIONS_MAX < 256 { BATCH_OPERATIONS_MAX } else { 256 };
 
 /// How many nodes may fail an operation before all nodes are considered again.
@@ -89,13 +89,13 @@ const TRIED_MAX: usize = 8;
 pub(crate) struct Settings {
     /// Timeout of one attempt.
     pub(crate) attempt_timeout: Duration,
-    /// The most times an operation is sent; `None` for as often as its deadline allows, where a retry may help.
+    /// Maximum number of attempts per operation. With `None`, retryable errors are retried until the deadline.
     pub(crate) attempts_max: Option<u32>,
     /// Whether an operation fails as soon as no other node can help, instead of waiting for a node to recover.
     pub(crate) fail_fast: bool,
     /// Whether nodes may throttle this client's writes, so that a slow reply is no sign of failure.
     pub(crate) is_background: bool,
-    /// Most operations in flight at a time; more wait.
+    /// Maximum number of operations in flight. The excess is queued.
     pub(crate) in_flight_max: usize,
     /// The client's own zone.
     pub(crate) zone: Option<String>,

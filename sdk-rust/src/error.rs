@@ -60,7 +60,7 @@ struct Fields {
     retryable: bool,
     maybe_applied: bool,
     node: Option<String>,
-    /// The nodes that were asked without success.
+    /// The nodes that were tried without success.
     asked: Vec<String>,
     attempts: u32,
     elapsed: Duration,

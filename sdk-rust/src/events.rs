@@ -13,7 +13,7 @@ use dynamo::ident::NodeId;
 pub enum Event {
     /// The client switched to a new layout: nodes joined or left, or partitions changed owners.
     Topology {
-        /// The layout's epoch.
+        /// The layout's epoch (version number).
         epoch: u64,
         /// The layout's generation: how many times the cluster has been rebuilt from its surviving nodes.
         generation: u64,
@@ -36,7 +36,7 @@ pub enum Event {
 
 /// Receives events. It is called on an I/O thread, which is blocked meanwhile.
 pub(crate) trait Subscriber: Send + Sync {
-    /// Whether it wants further events. If not, it is forgotten.
+    /// Whether the subscriber wants further events. If not, it is removed.
     fn is_wanted(&self) -> bool;
 
     fn notify(&self, event: &Event);
@@ -49,7 +49,8 @@ pub(crate) struct Subscribers(Mutex<State>);
 #[derive(Default)]
 struct State {
     subscribers: Vec<Arc<dyn Subscriber>>,
-    /// The last event of each node: every I/O thread has its own connections and notices a change by itself.
+    /// Whether each node was last reported as up. It deduplicates events, since each I/O thread has its own connections
+    /// and notices a change independently.
     up: HashMap<NodeId, bool>,
 }
 

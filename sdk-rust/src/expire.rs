@@ -29,7 +29,7 @@ impl Bucket {
         self.start_expire(key.into_bytes(), ttl).await
     }
 
-    /// Takes its place among the client's calls on the key at once.
+    /// Starts `expire` immediately, which fixes its position among the client's calls on the key.
     pub(crate) fn start_expire(&self, key: Bytes, ttl: Option<Duration>) -> Started<bool> {
         let (own, client) = (self.defaults().consistency, self.handle().shared.config.level);
         let is_each_quorum = own.is_each_quorum() || own.level.is_none() && client.is_each_quorum();

@@ -42,7 +42,8 @@ impl Get {
         self.start_renewing(ttl).await
     }
 
-    /// Later writes of the key wait for the renewal, which could otherwise extend their values.
+    /// Starts a read with a sliding expiry. Later writes of the key wait for the renewal, which could otherwise extend
+    /// the TTL of their values.
     pub(crate) fn start_renewing(mut self, ttl: Duration) -> Started<Lookup> {
         let Some((handle, defaults, address)) = self.0.source() else { return Box::pin(self.lookup()) };
         let (shared, guard) = (Arc::clone(&handle.shared), self.0.submit_holding(false));
@@ -55,7 +56,7 @@ pub(crate) fn touch(ttl: Duration) -> Action {
     Action::touch(request::ttl_ms(ttl))
 }
 
-/// Renews what a read has found, if that is due. It runs on an I/O thread.
+/// Extends the TTL of the value that a read found, if a renewal is due. It runs on an I/O thread.
 async fn renew(mut lookup: Lookup, handle: Arc<Handle>, defaults: Defaults, address: Address, ttl: Duration) -> Lookup {
     let Lookup::Found(found) = &mut lookup else { return lookup };
     let now = SystemTime::UNIX_EPOCH + handle.shared.config.clock.latest();

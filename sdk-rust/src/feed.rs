@@ -26,7 +26,8 @@ use task::{Batch, Plan};
 pub enum FeedEvent {
     /// A key was written or deleted, or has expired.
     Change(FeedChange),
-    /// Discard your copy of the bucket, or of the segment. All existing values follow.
+    /// Discard your copy of the bucket, or of the segment (hash range) that the feed covers. All existing values
+    /// follow.
     Reset,
     /// All existing values have been delivered since the last `Reset`.
     Synced,
@@ -41,18 +42,19 @@ pub enum FeedEvent {
 pub struct FeedChange {
     /// The bucket that contains the key.
     pub bucket: String,
-    /// The group, if the key is an item of one.
+    /// The key's group (keys stored together in sorted order, like a Cassandra partition), if it has one.
     pub group: Option<Bytes>,
     /// The key. For an item of a group, its sort key.
     pub key: Bytes,
-    /// What a get returns: `None` if the key was deleted or has expired.
+    /// The result of a get of the key: `None` if the key was deleted or has expired.
     pub found: Option<Found>,
 }
 
 /// An endless stream that keeps a copy of a bucket up to date. It ends after an error.
 ///
-/// The events of a key never go back, but they can repeat, and can skip intermediate values. A token stays valid for the
-/// bucket's retention time, through crashes and ring changes. The feed waits while too few owners are reachable.
+/// A key's events never revert to an older state, but they can repeat, and can skip intermediate values. A token stays
+/// valid for the bucket's retention time, through crashes and ring changes. The feed waits while too few owners are
+/// reachable.
 ///
 /// ```no_run
 /// # use futures_util::TryStreamExt;

@@ -19,7 +19,7 @@ pub struct Found {
     siblings: Vec<Sibling>,
     context: Context,
     receipt: Receipt,
-    /// For the errors of decoding. Answers of the bridge have none.
+    /// The bucket and key, for decoding errors; `None` in answers to language bindings.
     origin: Option<Origin>,
 }
 

@@ -31,7 +31,7 @@ use crate::{
     submission::Submission,
 };
 
-/// What a simulator provides in place of the I/O threads.
+/// The services that a simulator provides in place of the I/O threads.
 pub trait Backend {
     /// The time since the simulation began.
     fn now(&self) -> Duration;
@@ -39,7 +39,7 @@ pub trait Backend {
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()>;
     /// Runs an operation in a [`crate::machine::Machine`]. Its id is random, so a repeatable run must replace it.
     fn execute(&self, operation: Operation) -> impl Future<Output = Result<Reply, Error>>;
-    /// Asks a node for a page.
+    /// Requests one page of a scan from a node.
     fn scan(&self, node: NodeId, epoch: u64, scan: Scan) -> impl Future<Output = Result<ScanPage, Failure>>;
 }
 
@@ -47,7 +47,7 @@ pub trait Backend {
 pub struct Frontend(pub Client);
 
 impl Frontend {
-    /// A client that is connected to this ring.
+    /// Creates a client that is connected to the ring with this layout.
     pub fn new(layout: &Layout) -> Result<Self, Error> {
         let mut shared =
             Shared::new(Client::builder().endpoints("simulated:1").io_threads(1).into_config()?, 1, layout.clone());
@@ -56,7 +56,7 @@ impl Frontend {
         Ok(Self(Client::new(Arc::new(shared))))
     }
 
-    /// Follows a layout. All rings that it is given count as linked regions.
+    /// Switches to another layout. All rings passed here are treated as regions that replicate with each other.
     pub fn set_layout(&self, layout: &Layout) {
         self.0.shared().move_to(layout.clone());
     }

@@ -18,8 +18,8 @@ use dynamo::{
 
 use crate::{Bucket, Client, Error, IntoBytes, List, Session, deadline, list::Part};
 
-/// How many items are listed when the owners first disagree about which ones to skip. Usually they disagree only about
-/// the newest.
+/// When counting or trimming, the number of items to list the first time that the owners disagree about which items
+/// exist. Usually they disagree only about the newest.
 const DISPUTED_ITEMS: usize = 8;
 
 /// The items of a bucket that share a partition, and can be listed in byte order of their sort keys.

@@ -21,13 +21,13 @@ pub(crate) struct Handle {
     pub(crate) shared: Arc<Shared>,
     /// Notifies the lock tasks that the client is closing. Each holds a receiver for as long as it runs.
     pub(crate) closing: watch::Sender<bool>,
-    /// The session that its operations belong to.
+    /// The read-your-writes session that this handle's operations belong to.
     session: Option<Session>,
     /// The staleness bound of its reads; `None` if they never use the cache.
     max_staleness: Option<Duration>,
     /// The client's root handle, if this one is derived from it.
     own: Option<Arc<Self>>,
-    /// The same handle without the staleness bound, for reads that must bypass the cache.
+    /// A copy of this handle without the staleness bound, for reads that must bypass the cache.
     fresh: Option<Arc<Self>>,
 }
 
@@ -49,24 +49,24 @@ impl Handle {
         })
     }
 
-    /// A handle whose operations belong to a session.
+    /// Returns a handle whose operations belong to `session`.
     pub(crate) fn within(self: &Arc<Self>, session: &Session) -> Arc<Self> {
         self.with(Some(session.clone()), self.max_staleness)
     }
 
-    /// A handle whose reads may be as old as this.
+    /// Returns a handle whose reads may be served from the cache if they are at most `max` old.
     pub(crate) fn with_staleness(self: &Arc<Self>, max: Duration) -> Arc<Self> {
-        // From here on the client notes its writes.
+        // Create the read cache, so that the client's writes invalidate it from here on.
         self.shared.recent_reads();
         self.with(self.session.clone(), Some(max).filter(|max| !max.is_zero()))
     }
 
-    /// The client's own handle.
+    /// Returns the client's root handle.
     pub(crate) fn own(self: &Arc<Self>) -> &Arc<Self> {
         self.own.as_ref().unwrap_or(self)
     }
 
-    /// The same handle for reads on which a write is based.
+    /// Returns this handle without its staleness bound, for reads on which a write is based.
     pub(crate) fn fresh(self: &Arc<Self>) -> &Arc<Self> {
         self.fresh.as_ref().unwrap_or(self)
     }
@@ -87,7 +87,8 @@ impl Handle {
         self.submit_as(self.shared.config.level, u64::MAX, operation, (deadline, trace), token, completer)
     }
 
-    /// The same with another level in place of the client's, and after only the batches with a number below `batch`.
+    /// Like `submit`, with `level` in place of the client's default level. The operation is ordered after only the
+    /// batches whose number is below `batch`.
     pub(crate) fn submit_as(
         &self,
         level: Consistency,

@@ -40,7 +40,7 @@ pub struct List {
     bucket: Bucket,
     defaults: Defaults,
     options: ListOptions,
-    /// Whether to get the values that the owners' lists lack.
+    /// Whether to fetch values that the owners' listings do not include.
     gets_values: bool,
 }
 

@@ -26,17 +26,18 @@ use crate::{
 pub struct MachineSettings {
     /// Timeout of one attempt.
     pub attempt_timeout: Duration,
-    /// The most times an operation is sent; `None` for as often as its deadline allows.
+    /// Maximum number of attempts per operation; `None` to retry until the deadline.
     pub attempts_max: Option<u32>,
-    /// Most operations in flight at a time.
+    /// Maximum number of operations in flight.
     pub in_flight_max: usize,
     /// The client's own zone.
     pub zone: Option<String>,
-    /// The client's time since 1970 at the start. `None` for an older client, whose writes have no stamps or limits.
+    /// The client's initial time since the Unix epoch. `None` simulates an older client, whose writes carry none of the
+    /// timestamps by which nodes recognize retries and reject late attempts.
     pub wall: Option<Duration>,
 }
 
-/// An effect for the driver to perform. Nodes are named by their ids: node indexes can change hands when the ring does.
+/// An action for the simulator to perform. Nodes are identified by ID, because a ring change can reassign node indexes.
 #[derive(Debug)]
 pub enum MachineEffect {
     /// Open a connection, then call [`Machine::connected`] or [`Machine::unreachable`].
@@ -63,8 +64,8 @@ pub enum MachineEffect {
         /// Its result.
         result: Result<Reply, Error>,
     },
-    /// This node has a newer layout: fetch it there, a little later and once, then call [`Machine::set_layout`]. Until
-    /// then every reply with the newer epoch causes this effect again.
+    /// This node has a newer layout. After a short delay, fetch it from the node once, then call
+    /// [`Machine::set_layout`]. Until then, every reply with the newer epoch causes this effect again.
     Refresh(NodeId),
 }
 
@@ -99,7 +100,7 @@ impl Machine {
         self.submit_with(Order::Unordered, now, operation, deadline, token);
     }
 
-    /// The same for an operation that keeps its order, like an application's call.
+    /// Like `submit`, but the operation keeps its order among those on its key, as an application's call does.
     pub fn submit_ordered(&mut self, now: Duration, operation: Operation, deadline: Duration, token: u64) {
         self.submit_with(Order::Ordered, now, operation, deadline, token);
     }

@@ -23,7 +23,7 @@ use running::{BatchOptions, Receiver, Replies, RunningBatch};
 /// independently. Those on the same key take effect in input order.
 #[must_use = "a request does nothing unless it is awaited"]
 pub struct Batch<T> {
-    /// Taken, like the operations, when it is first polled.
+    /// The batch's options. They and the operations are moved out when the future is first polled.
     terms: Option<BatchOptions>,
     operations: Vec<Result<Operation, Error>>,
     /// The receiver of the results, and the number of operations.

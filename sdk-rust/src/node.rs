@@ -339,7 +339,7 @@ impl Node {
         }
     }
 
-    /// The same with a request and a reply that are not JSON yet. A node of an older release fails with `unsupported`.
+    /// Like `call_json`, but serializes the request and deserializes the reply. An older node fails with `unsupported`.
     #[doc(hidden)]
     pub async fn call_serialized<Reply: DeserializeOwned>(
         &self,

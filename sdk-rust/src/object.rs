@@ -15,7 +15,7 @@ use dynamo::{
 /// The versions that a replica has of one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Object {
-    /// The versions that were not overwritten, including tombstones, ordered by dot.
+    /// The versions that were not overwritten, including tombstones, ordered by dot (a version's unique ID).
     pub versions: Vec<Version>,
     /// All dots of this key that the replica has seen.
     pub context: CausalContext,
@@ -26,7 +26,7 @@ pub struct Object {
 }
 
 impl Object {
-    /// The object of a key that was never written.
+    /// Creates the empty object of a key that was never written.
     pub fn new() -> Self {
         Self::default()
     }
@@ -46,7 +46,7 @@ impl Object {
         self.internal().value_bytes()
     }
 
-    /// The versions that a read at the clock `now` returns.
+    /// Returns the versions that a read would return at the timestamp `now`.
     pub fn present(&self, rule: ConflictRule, now: u64) -> impl Iterator<Item = &Version> + Clone {
         let dots: Vec<Dot> = self.internal().present(rule, now).map(|version| version.dot).collect();
         self.versions.iter().filter(move |version| dots.contains(&version.dot))

@@ -43,7 +43,7 @@ impl OpenCalls {
         self.lock().remove(&call).is_some()
     }
 
-    /// Cancels a call without delivering a result. Returns false if it is not one of these.
+    /// Cancels a call without delivering a result. Returns false if the call is not registered here.
     pub(crate) fn withdraw(&self, call: u64) -> bool {
         let Some(open) = self.lock().remove(&call) else { return false };
         open.withdrawn.store(true, Ordering::Release);

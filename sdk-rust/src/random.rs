@@ -5,7 +5,7 @@
 pub(crate) struct Random(u64);
 
 impl Random {
-    /// A generator whose sequence `seed` determines.
+    /// Creates a deterministic generator from `seed`.
     pub(crate) fn new(seed: u64) -> Self {
         Self(seed | 1)
     }
@@ -24,7 +24,7 @@ impl Random {
 
     /// A number below `bound`, or 0 when the bound is 0.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        // The upper half of a product spreads evenly enough for any bound that occurs here.
+        // Multiply-shift reduction, whose bias is negligible for the bounds used here.
         ((u128::from(self.next()) * u128::from(bound)) >> 64) as u64
     }
 }

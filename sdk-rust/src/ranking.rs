@@ -18,8 +18,8 @@ use crate::{
 };
 pub use pages::RankingPage;
 
-/// Once a member has this many versions, even a write of a lower score collapses them into the highest one, long before
-/// the sibling limit.
+/// Once a member has this many concurrent versions, even a write of a lower score merges them into the highest one.
+/// That keeps the member well below the sibling limit.
 const VERSIONS_MAX: usize = 16;
 
 /// Members with integer scores, the highest first. Ties are in byte order of the members.
@@ -90,7 +90,7 @@ impl Ranking {
 
     /// Removes all members, and returns how many there were. See [`Group::clear`].
     pub async fn clear(&self) -> Result<u64, Error> {
-        // This fails if the group is not a ranking, or is too large to tell.
+        // This fails if the group is not a ranking, or is too large to check.
         self.count().await?;
         self.0.clear().await
     }

@@ -32,7 +32,7 @@ pub(crate) struct ReadCache {
 struct CacheUpdate {
     shared: Arc<Shared>,
     key: StoreKey,
-    /// When a read was begun.
+    /// When the read started; `None` for a write.
     read_at: Option<Instant>,
     _write: Option<PendingWrite>,
     completer: Arc<dyn Completer>,
@@ -55,7 +55,7 @@ impl ReadCache {
                 operation.consistency = self.fresh(&operation);
                 Some(Instant::now())
             }
-            // Without such reads there is nothing to note.
+            // Writes need to invalidate the cache only if bounded-staleness reads are in use.
             (action, _) if action.is_write() && shared.has_recent_reads() => None,
             _ => return shared.submit(operation, deadline, trace, token, completer),
         };
@@ -64,7 +64,7 @@ impl ReadCache {
         shared.submit(operation, deadline, trace, token, Arc::new(cache_update))
     }
 
-    /// The consistency of a read that is current when it begins.
+    /// Returns the consistency for a read that fills the cache, which must be up to date as of its start.
     fn fresh(&self, operation: &Operation) -> Consistency {
         let name = std::str::from_utf8(&operation.address.bucket).unwrap_or_default();
         match self.shared.layout().bucket(name).conflict_rule {

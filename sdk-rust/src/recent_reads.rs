@@ -28,9 +28,9 @@ pub(crate) struct RecentReads {
 }
 
 struct Read {
-    /// When it was begun, or a write ended.
+    /// When the read started, or when the write that invalidated the entry completed.
     at: Instant,
-    /// `None` after a write by this client: earlier reads do not count any more.
+    /// The cached reply; `None` after a write by this client, which invalidates earlier reads.
     reply: Option<Reply>,
 }
 
@@ -49,12 +49,12 @@ impl RecentReads {
         self.lock().get(key).filter(|read| read.at.elapsed() <= limit).and_then(|read| read.reply.clone())
     }
 
-    /// Keeps the reply to a read that was begun at this time, unless something later is known.
+    /// Caches the reply to a read that started at `at`, unless the cache has a newer entry.
     pub(crate) fn keep(&self, key: StoreKey, at: Instant, reply: &Reply) {
         copied(reply).into_iter().for_each(|copy| self.note(key, at, Some(copy)));
     }
 
-    /// Nothing is found for the key until [`RecentReads::end_write`].
+    /// Makes lookups of the key miss until [`RecentReads::end_write`].
     pub(crate) fn begin_write(&self, key: StoreKey) {
         *self.writes().entry(key).or_default() += 1;
     }
@@ -66,7 +66,7 @@ impl RecentReads {
         }
     }
 
-    /// The client has written: what was read before does not count any more.
+    /// Invalidates all earlier reads of a key that the client has written.
     pub(crate) fn forget(&self, key: StoreKey) {
         self.note(key, Instant::now(), None);
     }

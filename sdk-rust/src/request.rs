@@ -63,7 +63,7 @@ pub(crate) struct Request {
     trace: Option<TraceContext>,
     order: Order,
     stage: Stage,
-    /// For the result of a get.
+    /// The bucket and key, which are attached to the result of a get.
     origin: Option<Origin>,
     lease: Option<Lease>,
 }

@@ -12,11 +12,11 @@ use dynamo::{
 
 use crate::{random::Random, routing::Kind};
 
-/// First and longest pause before a retry at the same node.
+/// The initial and the maximum backoff before a retry at the same node.
 const PAUSE_BASE: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// First pause after a node has reported that it is overloaded.
+/// The initial backoff after a node has reported that it is overloaded.
 const PAUSE_BASE_OVERLOADED: Duration = Duration::from_millis(100);
 
 /// How many times a full budget can retry every operation in flight. When a node freezes, each operation sent to it is
@@ -24,25 +24,25 @@ const PAUSE_BASE_OVERLOADED: Duration = Duration::from_millis(100);
 /// successes, at one retry per fourteen operations.
 const BUDGET_RETRIES_PER_OPERATION: u32 = 2;
 
-/// How often an operation is sent if it does not wait for nodes to recover: once to each of three owners.
+/// The number of attempts for an operation that does not wait for nodes to recover: one for each of three owners.
 pub(crate) const ATTEMPTS_AT_ONCE: u32 = 3;
 
 /// An empty budget refills in this time even without a success. During a long outage, a client with a thousand
 /// operations in flight then sends about a hundred retries per second instead of thousands.
 const BUDGET_FILLS_IN: Duration = Duration::from_secs(60);
 
-/// The price of a retry after an attempt that may have cost a node work, and after one that was rejected.
+/// The budget tokens that a retry costs: after an attempt that may have caused work on a node, and after a rejection.
 const BUDGET_COST_UNCLEAR: u32 = 14;
 const BUDGET_COST_REFUSED: u32 = 5;
 
 /// Why an attempt failed.
 #[derive(Clone, Debug)]
 pub(crate) enum AttemptError {
-    /// It was not sent: there was no connection.
+    /// The attempt was not sent, because there was no connection.
     NotSent,
-    /// It was sent, and no answer arrived in time: a write may have been applied.
+    /// No answer arrived in time. A write may have been applied.
     TimedOut,
-    /// It was sent, and the connection broke before the answer: a write may have been applied.
+    /// The connection broke before the answer arrived. A write may have been applied.
     ConnectionLost,
     /// A node answered with an error.
     Refused(Failure),
@@ -57,7 +57,7 @@ impl AttemptError {
         }
     }
 
-    /// The owners that the node named: it follows another layout than the client.
+    /// Returns the key's owners according to a node whose layout differs from the client's.
     pub(crate) fn owners(&self) -> &[NodeIndex] {
         match self {
             Self::Refused(failure) if failure.code == ErrorCode::StaleView => &failure.owners,

@@ -23,9 +23,9 @@ use crate::random::Random;
 /// The health of a node as routing sees it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Health {
-    /// Whether it may be used: its breaker is closed and it has not asked for a pause.
+    /// Whether the node may be used: its circuit breaker is closed, and it has not asked the client to back off.
     pub(crate) usable: bool,
-    /// Whether it is in the client's zone.
+    /// Whether the node is in the client's zone.
     pub(crate) near: bool,
     /// The operations that are queued for it or in flight to it.
     pub(crate) in_flight: u32,
@@ -47,15 +47,16 @@ pub(crate) enum Kind {
 pub(crate) struct Route<'a> {
     pub(crate) id: &'a Id,
     pub(crate) kind: Kind,
-    /// Only this many of the first owners count; 0 for all.
+    /// Restricts routing to the first this many owners; 0 for all.
     pub(crate) owners_used: u8,
     /// Whether fallbacks may coordinate in the owners' place.
     pub(crate) fallbacks: bool,
-    /// Nodes that have failed this operation.
+    /// Nodes on which this operation has failed.
     pub(crate) tried: &'a [NodeIndex],
 }
 
-/// The node for an operation, or `None` if every node of the layout was tried. `health` has an entry for each member.
+/// Chooses the coordinator, or returns `None` if every node was tried. `health` has an entry for each node of the
+/// layout.
 pub(crate) fn coordinator(
     layout: &Layout,
     health: &[Health],

@@ -66,7 +66,7 @@ pub struct Scan {
     first_partition: u32,
     segment: Segment,
     consistency: Consistency,
-    /// Waits for the first layout of a lazy client.
+    /// Resolves when a lazy client (one that connects on first use) has fetched its first layout.
     connecting: Option<BoxFuture<'static, Result<(), Error>>>,
     running: Option<Running>,
 }

@@ -18,7 +18,7 @@ use seen::Seen;
 ///
 /// Reads through [`Bucket::session`](crate::Bucket::session) reflect everything the session has written or read, at any
 /// consistency level and on any node. If that is impossible, they fail with `session_behind`. A key that was deleted or
-/// has expired is not found, also after it has been reaped.
+/// has expired is reported as not found, even after its tombstones have been purged.
 ///
 /// The session's [`token`](Self::token) fits in a cookie, so the user's next request can resume the session in another
 /// process or language.
@@ -59,7 +59,7 @@ impl Session {
         token::to_text(&self.lock())
     }
 
-    /// A number that distinguishes it from other sessions.
+    /// Returns a number that distinguishes this session from others.
     pub(crate) fn number(&self) -> usize {
         Arc::as_ptr(&self.0) as usize
     }

@@ -32,8 +32,8 @@ pub trait Completer: Send + Sync {
         true
     }
 
-    /// Wakes the future that awaits a result, so that it can take over a [`Lease`](crate::bridge::Lease). Returns
-    /// whether there is one.
+    /// Wakes the future that awaits a result, so that it can take over a [`Lease`](crate::bridge::Lease) (the right to
+    /// do the client's I/O on its own thread). Returns whether there is such a future.
     #[doc(hidden)]
     fn wake(&self, _token: u64) -> bool {
         false
@@ -45,7 +45,7 @@ pub trait Completer: Send + Sync {
         false
     }
 
-    /// How its operations are ordered among the others on their keys.
+    /// Returns how this completer's operations are ordered among the others on their keys.
     #[doc(hidden)]
     fn order(&self) -> Order {
         Order::Ordered
@@ -55,16 +55,17 @@ pub trait Completer: Send + Sync {
 /// How an operation is ordered among the client's other operations on its key.
 #[derive(Clone, Default)]
 pub enum Order {
-    /// It takes effect after those that were submitted before it.
+    /// The operation takes effect after those that were submitted before it.
     #[default]
     Ordered,
-    /// It neither waits for others nor delays them.
+    /// The operation neither waits for others nor delays them.
     Unordered,
-    /// It is ordered, and later operations also wait for the rest of its call, whose other steps are unordered.
+    /// The operation is the ordered first step of a multi-step call. Later operations also wait for the call's other
+    /// steps, which are unordered.
     Holding(Hold),
 }
 
-/// A call's claim on its key.
+/// A multi-step call's claim on its key, which makes later operations wait.
 #[derive(Clone)]
 pub struct Hold {
     pub(crate) guard: Weak<dyn Send + Sync>,

@@ -45,7 +45,7 @@ pub(crate) trait Tracer: fmt::Debug + Send + Sync {
 pub(crate) struct Work<'a> {
     pub(crate) action: &'static str,
     pub(crate) bucket: &'a str,
-    /// How many operations it has.
+    /// The number of operations.
     pub(crate) count: usize,
 }
 

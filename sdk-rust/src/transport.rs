@@ -18,17 +18,18 @@ use wire::{Budget, ConnectionHandle, DirectAnswers, DirectCalls, Limits, Method}
 
 use crate::{Error, cluster_clock::ClusterClock, credentials::Credentials};
 
-/// The longest value that a node can be configured for: replies with such a value must be accepted before the node has
-/// announced its limit.
+/// The highest value size limit that a node can be configured with. Replies with such a value must be accepted before
+/// the node has announced its limit.
 pub(crate) const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// A reply can hold siblings from the owners in all regions, up to the 512 MiB that nodes can send as one record.
+/// The maximum frame size. A reply can hold siblings from the owners in all regions, up to the 512 MiB that nodes can
+/// send as one record.
 const FRAME_BYTES_MAX: usize = 512 << 20;
 
 /// The part of a connection that any thread can use: it carries batches of operations.
 pub(crate) struct Channel {
     pub(crate) execute: Method,
-    /// Each call has the engine's number for it, and the count of its operations.
+    /// The RPCs in flight, each tagged with its call number and its number of operations.
     pub(crate) calls: DirectCalls<(u64, usize)>,
 }
 
@@ -39,7 +40,7 @@ pub(crate) type Opened = (Connection, Channel, DirectAnswers);
 pub(crate) struct Connection {
     pub(crate) node: node::Client,
     pub(crate) kv: kv::Client,
-    /// `None` from a node that is too old to have it.
+    /// The admin interface; `None` if the node is too old to have it.
     pub(crate) admin: Option<admin::Client>,
     pub(crate) hello: HelloReply,
     handle: CloseOnDrop,
@@ -55,11 +56,12 @@ pub(crate) struct Caller<'c> {
     pub(crate) credentials: &'c Credentials,
     pub(crate) clock: &'c ClusterClock,
     pub(crate) connect_timeout: Duration,
-    /// Earlier attempts that timed out. Each doubles the time for the handshake, so that a busy node can finish one.
+    /// The number of earlier attempts that timed out. Each doubles the handshake timeout, so that a busy node can
+    /// finish.
     pub(crate) timeouts: u32,
 }
 
-/// The node that must answer; `None` for a client that has no layout yet.
+/// The identity that the responding node must have; `None` for a client that has no layout yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Expected {
     pub(crate) cluster: u128,

@@ -18,11 +18,12 @@ pub(crate) trait UnsentEntries: Send + Sync {
 
 #[derive(Default)]
 pub(crate) struct UnsentBatches {
-    /// By their numbers, which are in the order of the calls.
+    /// The batches by sequence number, which is the order of their calls.
     batches: Mutex<BTreeMap<u64, Weak<dyn UnsentEntries>>>,
-    /// Spares most calls the lock.
+    /// Whether `batches` is non-empty, so that most calls can skip the lock.
     has_any: AtomicBool,
-    /// The entries that were submitted for later calls. They do not count against the limit of waiting operations.
+    /// The number of entries submitted early for later calls. They do not count against the limit of waiting
+    /// operations.
     pub(crate) forced: AtomicUsize,
 }
 

@@ -24,14 +24,14 @@ use crate::{
     update_queue::{Handover, QueuePosition, ReadVersions, ResultSender, TURN_MAX, TurnSignal, UpdateOptions},
 };
 
-/// Most rounds of an update.
+/// Maximum number of read-merge-write rounds per update.
 const ROUNDS_MAX: u32 = 5;
 
-/// The most updates that are combined into one write. The first of them waits until the last has merged.
+/// Maximum number of updates that are combined into one write. The first of them waits until the last has merged.
 const COMBINED_UPDATES_MAX: usize = 32;
 
-/// The bounds on the limit of the random backoff after a conflict. The limit starts at twice `PAUSE_MIN` and doubles
-/// each time.
+/// The random backoff after a conflict has an upper limit between `PAUSE_MIN` and `PAUSE_MAX`. That limit starts at
+/// twice `PAUSE_MIN` and doubles each time.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
@@ -48,22 +48,22 @@ pub struct Update {
 
 #[derive(Default)]
 struct State {
-    /// Its position in the queue of the key's updates, from the first read to the end.
+    /// This update's position in the client's queue of updates for the key, held from the first read to the end.
     position: Option<Arc<QueuePosition>>,
-    /// Signals its turn; `None` once the turn has come.
+    /// Signals that this update has reached the front of the queue; `None` afterward.
     turn: Option<TurnSignal>,
-    /// What the last read returned; `None` before a read and after a write.
+    /// The result of the last read; `None` before a read and after a write.
     seen: Option<ReadVersions>,
     /// The merged value that is being written, and the read it is based on.
     merged: Option<(Bytes, ReadVersions)>,
     /// Earlier updates whose changes are in this one's value, and which wait for its write.
     others: Vec<ResultSender>,
-    /// Since when the first of them has been waiting.
+    /// When the first update in `others` began waiting.
     unwritten_since: Option<Instant>,
     /// When the last read was started.
     read_at: Option<Instant>,
     rounds: u32,
-    /// How often another writer of a strong bucket was faster, and whether to wait for that before the next read.
+    /// The number of conflicts with other writers in a strong bucket, and whether to back off before the next read.
     conflicts: u32,
     must_pause: bool,
     /// Whether an earlier round has stored a value.
@@ -101,7 +101,7 @@ impl Bucket {
         self.try_update(key.into_bytes(), |values| Ok(merge(values).into_bytes())).await
     }
 
-    /// The same with a merge that can fail, which ends the update.
+    /// Like `update`, with a merge function that can fail. An error from it ends the update.
     pub(crate) async fn try_update(
         &self,
         key: Bytes,

@@ -37,7 +37,7 @@ struct UpdateQueue {
     /// The update whose turn it is, and since when.
     first: u64,
     since: Instant,
-    /// The updates behind it. The receiver of one that has ended is closed.
+    /// The updates queued behind `first`. One that has ended has a closed receiver.
     others: VecDeque<Waiting>,
 }
 
@@ -54,9 +54,9 @@ pub(crate) type UpdateOptions = (Consistency, (Option<Duration>, Option<u64>), O
 /// The relevant part of a read's result.
 #[derive(Clone, Debug)]
 pub(crate) struct ReadVersions {
-    /// Covers the versions that were read.
+    /// A causal context that covers the versions that were read.
     pub(crate) context: Context,
-    /// The clock at which the last of them expires; 0 for never.
+    /// The timestamp at which the last of those versions expires; 0 for never.
     pub(crate) expires: u64,
     /// When the read was started: it saw every write acknowledged before.
     pub(crate) read_at: Instant,

@@ -24,10 +24,10 @@ const PARAMETERS: &str = "level, timeout, attempt_timeout, connect_timeout, idle
                           failover, failover_quorum, failover_after, failback_after, \
                           tls_ca, tls_certificate, tls_key, tls_server_name and token_file";
 
-/// The longest unknown parameter that an error names. Tokens are longer, and contain a dot.
+/// The maximum length of an unknown parameter name that an error quotes. Tokens are longer, and contain a dot.
 const NAME_SHOWN_MAX: usize = 24;
 
-/// The endpoint if the environment names none, as for the command: the first node of `quorate dev`.
+/// The default endpoint if the environment names none: the first node of `quorate dev`. The CLI has the same default.
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:7601";
 
 /// The settings that a URL can carry. Public only for the `quorate` command.
@@ -35,7 +35,7 @@ const ENDPOINT_DEFAULT: &str = "127.0.0.1:7601";
 #[non_exhaustive]
 #[allow(missing_docs)]
 pub struct Url {
-    /// Each is `host:port`.
+    /// The seed addresses, each as `host:port`.
     pub endpoints: Vec<String>,
     pub requires_tls: bool,
     pub bucket: Option<String>,

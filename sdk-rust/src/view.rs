@@ -16,13 +16,14 @@ use crate::{
 /// A key's partition and owners, and the nodes that would currently coordinate its requests.
 #[derive(Clone, Debug)]
 pub struct Explanation {
-    /// The key's position on the ring: MD5(bucket, 0, key). The items of a group share the first 32 bits.
+    /// The key's position on the ring: MD5(bucket, 0, key). The items of a group (like a Cassandra partition) share the
+    /// first 32 bits.
     pub id: Id,
     /// The key's partition.
     pub partition: u32,
-    /// The active configurations of the partition.
+    /// The partition's active configurations (sets of owners). There are several while it moves to new owners.
     pub view: View,
-    /// The epoch of the layout that this result is based on.
+    /// The epoch (version number) of the layout that this result is based on.
     pub epoch: u64,
     /// The owners in order of preference.
     pub owners: Vec<NodeStats>,

@@ -1,4 +1,5 @@
-//! The API for watches, which stream the writes to a bucket, a group or a key prefix as they happen.
+//! The API for watches, which stream writes as they happen. A watch covers a bucket, a key prefix or a group (keys
+//! stored together in sorted order, like a Cassandra partition).
 
 mod polling;
 mod resync;
@@ -25,7 +26,7 @@ use tokio::{sync::mpsc, task::spawn_local};
 use crate::{Bucket, Client, Error, IntoBytes};
 use polling::{Batch, Plan};
 
-/// The most batches that are buffered for a slow application before the watch stops polling the nodes.
+/// Maximum number of batches buffered for a slow application before the watch stops polling the nodes.
 const BATCHES_WAITING: usize = 2;
 
 /// A write reported by a watch, or a [`Marker`].
@@ -49,7 +50,7 @@ pub struct Change {
     pub marker: Option<Marker>,
 }
 
-/// Marks where a watch with [`resync`](Watch::resync) recovers from a gap.
+/// Marks where a watch with [`resync`](Watch::resync) recovers from a gap (a point at which it may have missed writes).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Marker {

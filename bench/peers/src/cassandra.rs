@@ -12,7 +12,7 @@ use crate::{
     store::{Item, Slot, Store},
 };
 
-/// Uncompressed, because the values are random.
+/// The table definitions. Compression is off, because the values are random.
 const TABLES: [&str; 2] = [
     "pairs (key blob PRIMARY KEY, value blob) WITH compression = {'enabled': false}",
     "items (name blob, key blob, value blob, PRIMARY KEY (name, key)) WITH compression = {'enabled': false}",
@@ -25,10 +25,10 @@ const SCAN: &str = "SELECT value FROM bench.items WHERE name = ? AND key >= ? LI
 /// How long the nodes may take to discover each other and agree on the schema.
 const AGREEMENT: Duration = Duration::from_secs(45);
 
-/// How often the nodes are polled for that agreement.
+/// How often the nodes are polled for schema agreement.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
-/// A connection to each node, with the slots spread over them.
+/// The Cassandra client: one connection per node, with the slots (concurrent tasks) spread over the connections.
 pub(crate) struct Cassandra(Vec<Node>);
 
 struct Node {

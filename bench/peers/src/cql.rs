@@ -31,7 +31,7 @@ const WARNINGS: u8 = 0x08;
 /// Query flags: values are bound, and the result omits its metadata.
 const VALUES_WITHOUT_METADATA: u8 = 0x03;
 
-/// How many replicas have to answer.
+/// A consistency level: how many replicas must respond.
 #[derive(Clone, Copy)]
 pub(crate) enum Level {
     Quorum = 4,

@@ -27,7 +27,7 @@ const LOG_BYTES: usize = 64 << 20;
 /// The size of the writes that create a log.
 const BLOCK_BYTES: usize = 1 << 20;
 
-/// Logs that are written at the same time.
+/// A set of log files that are written concurrently.
 pub(crate) struct Logs {
     logs: Vec<File>,
     record_bytes: usize,

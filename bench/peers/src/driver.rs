@@ -15,8 +15,8 @@ use tokio::{io::AsyncReadExt, net::unix::pipe, sync::Semaphore, task::JoinSet, t
 
 use crate::{Outcome, TIMEOUT, histogram::Histogram, store::Slot, workload::Operation};
 
-/// The schedule starts this much later for each slot (concurrent task), so that spawning the slots does not delay the
-/// first operations.
+/// The schedule's start is delayed by this much per slot (concurrent task), so that spawning the slots does not delay
+/// the first operations.
 const SPAWN_TIME: Duration = Duration::from_micros(20);
 
 #[derive(Clone, Debug, Deserialize)]
@@ -24,7 +24,7 @@ pub(crate) struct Run {
     pub(crate) operation: Operation,
     pub(crate) in_flight: usize,
     pub(crate) seconds: f64,
-    /// Operations per second. Without it, each slot starts an operation when its previous one ends.
+    /// Target operations per second. If `None`, each slot starts an operation when its previous one ends.
     pub(crate) rate: Option<f64>,
     /// A run at a fixed rate continues past `seconds` while this file exists.
     pub(crate) hold: Option<PathBuf>,
@@ -42,12 +42,13 @@ pub(crate) struct Tally {
     pub(crate) first_error: Option<String>,
     /// Reads with a missing or wrong value.
     pub(crate) invalid: u64,
-    /// The writes among `buckets` and `errors`.
+    /// The latencies and the error count of writes only: a subset of `buckets` and `errors`.
     pub(crate) write_buckets: Histogram,
     pub(crate) write_errors: u64,
 }
 
-/// Calls `step` as `run` specifies. Its argument is whether to write, and it returns whether its result was valid.
+/// Calls `step` repeatedly, as `run` specifies. `step` receives a slot and whether to write, and returns whether its
+/// result was valid.
 pub(crate) async fn run(run: &Run, step: impl AsyncFn(Slot, bool) -> Outcome<bool> + 'static) -> Outcome<Tally> {
     let (random, write_percent) = (Rc::new(RefCell::new(Random::new(0))), run.operation.write_percent());
     let draw_write = move || random.borrow_mut().below(100) < write_percent;

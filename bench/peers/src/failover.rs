@@ -18,10 +18,10 @@ use crate::{
     store::{Item, Slot, Store},
 };
 
-/// Short compared with a failover, which takes a second or more.
+/// How often members are polled for their role. It is short compared with a failover, which takes a second or more.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// After an error, while the leader stays the same. Faster retries would take CPU from the election.
+/// The retry delay after an error while the leader is unchanged. Faster retries would take CPU from the election.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A client of one member of a replicated store.

@@ -23,10 +23,10 @@ const NO_GROUPS: &str = "Garage is measured with gets and puts only";
 const REGION: &str = "garage";
 const SIGNED_HEADERS: &str = "host;x-amz-content-sha256;x-amz-date";
 
-/// Saves the client and the server from hashing each value.
+/// The payload hash to sign. This placeholder saves the client and the server from hashing each value.
 const PAYLOAD: &str = "UNSIGNED-PAYLOAD";
 
-/// A connection for each slot, spread over the nodes: each of them has all keys.
+/// The Garage client: one connection per slot (concurrent task), spread over the nodes. Every node stores all keys.
 pub(crate) struct Garage {
     connections: Vec<Connection>,
     signer: Signer,
@@ -53,7 +53,7 @@ impl Garage {
         Ok(Self { connections, signer: Signer::new(key, secret, UtcDateTime::now()) })
     }
 
-    /// Each key is a partition of its own, with one item.
+    /// Sends a signed request for a key. Each key is a separate K2V partition with one item.
     async fn call(&self, slot: Slot, method: Method, key: &[u8], body: Bytes) -> Outcome<Response<Bytes>> {
         let Connection { host, sender } = &self.connections[slot];
         let (path, query) = (format!("/{BUCKET}/{}", str::from_utf8(key)?), "sort_key=v");

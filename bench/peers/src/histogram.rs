@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Serialize, Serializer};
 
-/// A bucket is at most a 128th of its value wide.
+/// The histogram's precision in bits: a bucket's width is at most 1/128 of its value.
 const BUCKET_BITS: u32 = 7;
 
 /// How many operations fell into each bucket.

@@ -43,10 +43,10 @@ use crate::{
     workload::Workload,
 };
 
-/// Loading keeps this many writes in flight, like the workers for Python and Node.
+/// Number of writes in flight while the data is loaded, as in the Python and Node.js workers.
 const LOAD_IN_FLIGHT: usize = 64;
 
-/// An operation that takes longer counts as an error. No stall of a shared disk is this long.
+/// The operation timeout, after which an operation counts as an error. It exceeds any stall of a shared disk.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The bucket in Quorate and in Garage.
@@ -60,7 +60,7 @@ struct LoadSpec {
     client: ClientKind,
     /// Comma-separated addresses, prefixed with `key:secret@` for Garage. For the disk baseline, a folder.
     endpoint: String,
-    /// Most operations in flight that a run will ask for.
+    /// Maximum number of operations in flight in any run.
     most: usize,
     keys: u64,
     value_bytes: usize,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::Outcome;
 
-/// Numbers the concurrent operations: no two that are in flight have the same slot.
+/// The index of a concurrent task. No two operations in flight have the same slot.
 pub(crate) type Slot = usize;
 
 pub(crate) trait Store: 'static {
@@ -14,7 +14,7 @@ pub(crate) trait Store: 'static {
     /// Returns when the value is on disk on a majority of the replicas.
     async fn put(&self, slot: Slot, key: Bytes, value: Bytes) -> Outcome<()>;
 
-    /// Adds an item to an ordered group, as durably as `put`.
+    /// Adds an item to a group (keys stored together in sorted order, like a Cassandra partition), as durably as `put`.
     async fn insert(&self, slot: Slot, item: Item, value: Bytes) -> Outcome<()>;
 
     /// Calls `found` with the values of up to `limit` items of a group, in order.

@@ -13,7 +13,7 @@ use crate::{
     store::{Item, Slot, Store},
 };
 
-/// Enough connections that batches overlap.
+/// The connection pool size: enough for batches to overlap.
 pub(crate) const POOL_SIZE: usize = 4;
 
 type Write = (Cmd, oneshot::Sender<Result<(), String>>);
@@ -63,7 +63,7 @@ impl Member for Valkey {
         Self::connect_to(endpoint, true, POOL_SIZE, in_flight).await
     }
 
-    /// Asks on the oldest connection, which is closed if Sentinel has closed any.
+    /// Queries the role on the oldest connection, so that the check fails if Sentinel has closed any connection.
     async fn is_leader(&self) -> Outcome<bool> {
         Ok(cmd("INFO").arg("replication").query_async::<String>(&mut self.reader(0)).await?.contains("role:master"))
     }

@@ -17,14 +17,14 @@ use crate::{
     store::{Item, Slot, Store},
 };
 
-/// YCSB's defaults.
+/// YCSB's defaults for the key distribution and the maximum scan length.
 const ZIPF: Distribution = Distribution::Zipf { exponent: 0.99 };
 const SCAN_ITEMS_MAX: u64 = 100;
 
-/// Large enough that few scans reach the end of their group.
+/// Items per group (sorted keys, like a Cassandra partition): enough that few scans reach the end of their group.
 const GROUP_ITEMS: u64 = 1_000;
 
-/// Values are cut from this many random bytes: far more than a store compresses at once.
+/// The size of the pool of random bytes that values are sliced from: far more than a store compresses at once.
 const POOL_BYTES: usize = 1 << 20;
 
 const VERSION_BYTES: usize = size_of::<u32>();

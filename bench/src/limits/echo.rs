@@ -31,7 +31,7 @@ use crate::keys;
 /// The message bytes that either end may buffer; large enough never to be the bottleneck.
 const BUDGET_BYTES: usize = 256 << 20;
 
-/// Bytes of a context token in a reply to a read: about what one actor takes.
+/// The size of the causal context in a read reply: about that of a vector clock with one entry.
 const CONTEXT_BYTES: usize = 48;
 
 /// The parameters of the measurement, taken from the load.
@@ -43,7 +43,7 @@ pub struct Shape {
     pub operations_in_flight: usize,
     /// Bytes of a key.
     pub key_bytes: usize,
-    /// Bytes of a value, in replies to reads and in requests to write.
+    /// The value size in read replies and write requests, in bytes.
     pub value_bytes: usize,
     /// How long each measurement takes.
     pub duration: Duration,

@@ -31,7 +31,7 @@ const KEY_BYTES: usize = 32;
 pub struct Shape {
     /// Records in each store.
     pub records: u64,
-    /// Bytes of each.
+    /// The size of each value, in bytes.
     pub value_bytes: usize,
     /// Records per commit.
     pub puts_per_commit: usize,
@@ -56,7 +56,7 @@ pub struct LmdbLimit {
     pub gets_per_snapshot: usize,
     /// Threads that read at the same time.
     pub get_threads: usize,
-    /// Records read per second by all of them.
+    /// Records read per second by all threads together.
     pub gets_per_second: f64,
 }
 

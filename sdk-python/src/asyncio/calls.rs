@@ -18,22 +18,22 @@ pub(super) struct Open {
     pub(super) purpose: Purpose,
 }
 
-/// How an answer is to be converted.
+/// The kind of a pending call, which determines how its answer is converted.
 pub(super) enum Purpose {
     Call { caller: Py<AsyncBucket>, ticket: Ticket, shape: Shape },
     Connection,
 }
 
-/// The open calls of one loop.
+/// The pending calls of one event loop.
 #[derive(Default)]
 pub(super) struct Calls {
     last_token: u64,
     by_token: HashMap<u64, Open, FastHasher>,
-    /// The tokens by the address of the future, which the entry in the first map keeps alive.
+    /// Maps the memory address of each future to its token. The entry in `by_token` keeps the future alive.
     tokens: HashMap<u64, u64, FastHasher>,
-    /// Reused to avoid allocations.
+    /// A buffer for completed calls, reused to avoid allocations.
     buffer: Vec<Ended>,
-    /// Whether another call was open when the latest was made.
+    /// Whether another call was pending when the latest call was made.
     was_concurrent: bool,
     pub(super) habit: CallLatency,
 }
@@ -45,7 +45,7 @@ type FastHasher = BuildHasherDefault<MultiplyHasher>;
 struct MultiplyHasher(u64);
 
 impl Calls {
-    /// A new token.
+    /// Returns a new token.
     pub(super) fn next_token(&mut self) -> u64 {
         self.last_token += 1;
         self.last_token
@@ -60,7 +60,7 @@ impl Calls {
         }
     }
 
-    /// Whether a single call is open that will be answered so soon that polling costs less than sleeping.
+    /// Whether exactly one call is pending, and its answer is expected so soon that polling costs less than sleeping.
     pub(super) fn is_worth_looking(&self) -> bool {
         self.by_token.len() == 1 && self.habit.looking_pays()
     }

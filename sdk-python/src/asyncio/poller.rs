@@ -20,13 +20,13 @@ use crate::{error, fork::ProcessBound, log, thread_exit::ExitGuard};
 /// How long a loop polls: a few times the latency of a nearby node.
 const POLL_DURATION: Duration = Duration::from_micros(200);
 
-/// With more calls than this, answers arrive in batches, and one wake serves many.
+/// Maximum number of pending calls for polling. With more, answers arrive in batches, and one wakeup serves many.
 const CALLS_MAX: usize = 4;
 
-/// Longer waits are clamped to this, so that the average recovers within a few calls.
+/// The cap on a latency sample, so that the moving average recovers within a few calls.
 const WAIT_MAX: Duration = Duration::from_millis(1);
 
-/// The weight of the last wait in the average is 1 / PART.
+/// The latest sample has a weight of `1 / PART` in the moving average.
 const PART: u32 = 4;
 
 /// Whether polling can help. With a single CPU, the I/O thread can't run while the loop polls.
@@ -46,12 +46,12 @@ impl Default for CallLatency {
 }
 
 impl CallLatency {
-    /// A call was made, and no other is open.
+    /// Records that a call was made while no other was pending.
     pub(super) fn asked(&mut self) {
         self.asked = Some(Instant::now());
     }
 
-    /// Answers have arrived.
+    /// Records that answers have arrived.
     pub(super) fn answered(&mut self) {
         if let Some(asked) = self.asked.take() {
             self.usual = (self.usual * (PART - 1) + asked.elapsed().min(WAIT_MAX)) / PART;

@@ -5,9 +5,9 @@ use std::io;
 
 /// A level-triggered signal: raising it several times has the same effect as raising it once.
 pub(crate) enum Signal {
-    /// Raised while readable.
+    /// A file descriptor that is readable while the signal is raised.
     Descriptor(Descriptor),
-    /// Called whenever the signal is raised.
+    /// A callback that runs whenever the signal is raised.
     Calls(Box<dyn Fn() + Send + Sync>),
 }
 
@@ -20,7 +20,7 @@ impl Signal {
         Self::Calls(Box::new(call))
     }
 
-    /// Called on an I/O thread.
+    /// Raises the signal. Called on an I/O thread.
     pub(crate) fn raise(&self) {
         match self {
             Self::Descriptor(descriptor) => descriptor.raise(),
@@ -28,7 +28,7 @@ impl Signal {
         }
     }
 
-    /// Called by the loop before it drains answers.
+    /// Clears the signal. Called by the loop before it drains answers.
     pub(crate) fn lower(&self) {
         match self {
             Self::Descriptor(descriptor) => descriptor.lower(),
@@ -65,7 +65,7 @@ mod platform {
         }
 
         pub(super) fn raise(&self) {
-            // Fails only when the counter is full; then the signal is raised.
+            // This fails only if the counter is full, in which case the signal is already raised.
             let _ = rustix::io::write(&self.0, &1_u64.to_ne_bytes());
         }
 

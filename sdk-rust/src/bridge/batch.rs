@@ -24,7 +24,7 @@ struct BatchCall<S: Sink> {
     answer: fn(Replies) -> Answer,
 }
 
-/// Begins a batch. An operation that is already an error keeps it as its result.
+/// Starts a batch. If an entry of `operations` is already an error, that error becomes its result.
 pub(super) fn begin<S: Sink + 'static>(
     asking: &CallBuilder<'_, S>,
     operations: impl Iterator<Item = Result<Operation, Error>>,

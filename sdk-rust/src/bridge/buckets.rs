@@ -13,9 +13,9 @@ use crate::{
     deadline,
 };
 
-/// A call about the bucket that it is made on. Each is answered with [`Answer::Values`].
+/// A management call for the bucket that it is made on. Each is answered with [`Answer::Values`].
 ///
-/// These calls take as long as their work does. A timeout in the call's options limits the whole call.
+/// These calls have no default time limit. A timeout in the call's options limits the whole call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum BucketCall {
@@ -23,7 +23,7 @@ pub enum BucketCall {
     Ensure {
         /// The conflict rule, or `None` to accept any. See [`parse_conflict_rule`](super::parse_conflict_rule).
         conflict_rule: Option<ConflictRule>,
-        /// The level, or `None` to accept any.
+        /// The default consistency level, or `None` to accept any.
         level: Option<Level>,
     },
     /// [`Client::buckets`], on any bucket: one value, a JSON array of objects such as
@@ -39,7 +39,7 @@ pub enum BucketCall {
 }
 
 impl BucketCall {
-    /// [`Self::EnsureWith`], from the text of `max_bytes`, `when_full`, `compression`, `feed` and `deletion_protection`.
+    /// Parses `max_bytes`, `when_full`, `compression`, `feed` and `deletion_protection` into [`Self::EnsureWith`].
     pub fn ensure(
         rule: Option<ConflictRule>,
         level: Option<Level>,

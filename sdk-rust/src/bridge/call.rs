@@ -26,7 +26,7 @@ pub fn connect<S: Sink + 'static>(builder: Builder, token: u64, sink: &Arc<S>) -
     let client = builder.loaded()?;
     sink.expect(token, deadline, false);
     let (sink, connected) = (Arc::clone(sink), client.clone());
-    // The attempt has timeouts of its own.
+    // No deadline is needed here, because the connection attempt has its own timeouts.
     client.shared().when_connected(deadline::after(Duration::MAX), move |result| {
         if sink.is_wanted(token) {
             sink.deliver(token, result.map(|()| Answer::Connected(connected)));
@@ -36,7 +36,7 @@ pub fn connect<S: Sink + 'static>(builder: Builder, token: u64, sink: &Arc<S>) -
     Ok(())
 }
 
-/// One call and the sink of its answer. If it is dropped before it has delivered a result, it delivers `ClientClosed`.
+/// A call and the sink that receives its result. If it is dropped before delivering one, it delivers `ClientClosed`.
 pub(super) struct Call<S: Sink> {
     shared: Arc<Shared>,
     id: OpId,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{Answer, Event, Sink};
 use crate::{Client, events::Subscriber};
 
-/// A sink, and the token under which it receives events.
+/// A sink (the binding's receiver of results), and the token that its events are tagged with.
 struct Subscription<S> {
     token: u64,
     sink: Arc<S>,

@@ -1,4 +1,5 @@
-//! Calls on whole groups and rankings, on behalf of a language binding.
+//! Executes a language binding's calls on a whole group (keys stored together in sorted order, like a Cassandra
+//! partition) or ranking (a group ordered by score, like a Redis sorted set).
 
 use bytes::Bytes;
 
@@ -7,7 +8,8 @@ use crate::{Bucket, Error, Ranking, RankingPage};
 
 /// A call about the group that the handle belongs to. The timeout applies to each request to a node.
 ///
-/// Each is answered with [`Answer::Values`]. A number is one decimal text, and an absent number is no value.
+/// Each is answered with [`Answer::Values`]. A number is returned as one value in decimal text, and `None` as no
+/// values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum GroupCall {
@@ -26,7 +28,7 @@ pub enum GroupCall {
     /// [`Ranking::clear`](crate::Ranking::clear).
     ClearMembers,
     /// [`Ranking::top_after`](crate::Ranking::top_after), with its limit and token. The first value is the token of the
-    /// next page, empty on the last one. Members and scores follow in turn.
+    /// next page, which is empty on the last page. The other values alternate between members and scores.
     Top(usize, String),
     /// [`Ranking::around`], with its member and count. The first value is the rank of the first member, or 0. The rest
     /// are as for [`GroupCall::Top`].

@@ -23,10 +23,10 @@ use tracing::{
 
 pub use tracing::Level;
 
-/// The most records that are buffered. Warnings are rare, and a flood of them is repetitive.
+/// Maximum number of buffered records. Warnings are rare, and a flood of them is repetitive.
 const RECORDS_MAX: usize = 4096;
 
-/// Most bytes of one message; the rest is cut off.
+/// Maximum message length in bytes. Longer messages are truncated.
 const MESSAGE_BYTES_MAX: usize = 4096;
 
 /// A threshold above every level, which disables recording.

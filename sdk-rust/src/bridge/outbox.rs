@@ -22,7 +22,7 @@ pub struct Outbox {
     contents: Mutex<Contents>,
     /// Whether `wake` was called since the last drain.
     woken: AtomicBool,
-    /// Whether the owner polls and needs no wake.
+    /// Whether the event loop is polling, and so needs no wakeup.
     attended: AtomicBool,
     wake: Box<dyn Fn() + Send + Sync>,
 }
@@ -47,7 +47,7 @@ impl Outbox {
     /// Appends all answers to `into`, in completion order. For best performance, reuse the same vector and empty it
     /// between calls.
     pub fn drain(&self, into: &mut Vec<Ended>) {
-        // First, so that answers that arrive from here on wake the owner again.
+        // Clear the flag first, so that answers that arrive from here on wake the event loop again.
         self.woken.store(false, Ordering::SeqCst);
         let ended = &mut self.lock().ended;
         if into.is_empty() {

@@ -1,4 +1,5 @@
-//! Lets language bindings read scans, watches, change feeds and group listings one page at a time.
+//! Lets language bindings read results one page at a time: scans, watches (streams of writes), change feeds, and
+//! listings of groups (keys stored together in sorted order, like a Cassandra partition).
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -20,11 +21,11 @@ use crate::{
     Watch, deadline,
 };
 
-/// The most keys in a page: as many as a scan reads in one batch.
+/// Maximum number of keys per page: as many as a scan reads in one batch.
 const PAGE_KEYS_MAX: usize = 256;
 
-/// The sequential steps that one page may need: an owner that times out, another that responds, and a read of the keys.
-/// The timeout is divided equally among them.
+/// The number of sequential steps that one page may need: an owner that times out, another that responds, and a read of
+/// the keys. The timeout is divided equally among the steps.
 const STEPS: u32 = 3;
 
 /// Options for a scan. A field that is `None` or 0 uses the bucket's default.
@@ -48,7 +49,7 @@ pub struct ScanOptions {
     pub first_partition: u32,
 }
 
-/// The part of the keys that a scan returns. See the methods of [`Scan`] with the same names.
+/// Selects the keys that a scan returns. See the methods of [`Scan`] with the same names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ScanRange {
@@ -58,7 +59,7 @@ pub struct ScanRange {
     pub after: String,
     /// The maximum number of keys.
     pub limit: Option<usize>,
-    /// Only the keys of this segment.
+    /// Only the keys of this segment (hash range).
     pub segment: Segment,
 }
 

@@ -20,8 +20,8 @@ pub enum Request {
     Ask(Ask),
     /// A call on a lock created with `LockRequest::begin`. Canceling it only stops waiting for the answer.
     Lock(LockHandle, LockCall),
-    /// List a page of the group that the handle belongs to: [`Answer::Page`], which [`Page::from`](crate::Page) turns into
-    /// the items and the token of the next page.
+    /// List a page of the handle's group (sorted keys, like a Cassandra partition). Returns [`Answer::Page`], which
+    /// [`Page::from`](crate::Page) turns into the items and the token of the next page.
     List(ListOptions),
     /// Wait until a lazy client is connected, so that [`Client::ring`](crate::Client::ring) does not block: an empty
     /// [`Answer::Values`]. Other requests connect by themselves.
@@ -60,7 +60,7 @@ pub enum Request {
     Expire(Bytes, Option<Duration>),
     /// Write a value that expires at this time, whatever TTL the entry has: [`Answer::Stored`].
     PutUntil(PutEntry, SystemTime),
-    /// Extend a key's life to at least this TTL: [`Answer::Exists`]. See [`Bucket::touch`](crate::Bucket::touch).
+    /// Extend a key's TTL to at least this: [`Answer::Exists`]. See [`Bucket::touch`](crate::Bucket::touch).
     Touch(Bytes, Duration),
     /// Read a key with a sliding expiry: [`Answer::Read`]. See [`Get::renew`](crate::Get::renew).
     GetAndRenew(Bytes, Duration),
@@ -85,7 +85,8 @@ pub enum Request {
     Group(GroupCall),
     /// [`Ranking::set`](crate::Ranking::set) of a member, with a TTL that overrides the handle's: [`Answer::Stored`].
     SetScore(String, i64, Option<Duration>),
-    /// The same for [`Ranking::set_best`](crate::Ranking::set_best): [`Answer::Values`], with the result as decimal text.
+    /// Like `SetScore`, for [`Ranking::set_best`](crate::Ranking::set_best): [`Answer::Values`], with the result as
+    /// decimal text.
     SetBestScore(String, i64, Option<Duration>),
     /// [`Ranking::remove`](crate::Ranking::remove) of a member: [`Answer::Stored`].
     RemoveMember(String),

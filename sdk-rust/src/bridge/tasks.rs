@@ -22,7 +22,8 @@ where
     Ok(spawn(asking, call, work))
 }
 
-/// The same for a call on one key. `start` runs at once, and must submit its first operation, which fixes its order.
+/// Like `begin`, for a call on one key. `start` runs immediately and must submit the call's first operation, which
+/// fixes the call's position among the other calls on that key.
 pub(super) fn begin_ordered<S, F>(asking: &CallBuilder<'_, S>, start: impl FnOnce(Bucket) -> F) -> Result<Ticket, Error>
 where
     S: Sink + 'static,
@@ -59,12 +60,12 @@ where
     ticket
 }
 
-/// Closes the client. Operations that were accepted end by their own deadlines, so this ends, too.
+/// Closes the client. This always completes, because every accepted operation ends by its deadline.
 pub(super) fn close<S: Sink + 'static>(asking: &CallBuilder<'_, S>) -> Ticket {
     let shared = &asking.bucket.handle().shared;
     let (token, sink) = (asking.token, Arc::clone(asking.sink));
     let ticket = shared.next_id().into();
-    // The longest deadline, because that of the last operation in flight is not known here.
+    // Use the maximum deadline, because the deadlines of the operations in flight are not known here.
     asking.sink.expect(token, deadline::after(Duration::MAX), false);
     shared.when_ended(move || {
         if sink.is_wanted(token) {

@@ -18,21 +18,21 @@ use crate::{Completer, Error};
 /// How long a thread spins for its answer before it sleeps: about the cost of a wakeup, or of a call to a nearby node.
 const SPIN: Duration = Duration::from_micros(150);
 
-/// How long after a call's deadline its answer may arrive. The I/O thread's timers are exact to a millisecond; the rest
-/// is for a busy machine.
+/// The grace period after a call's deadline in which its answer may still arrive. The I/O thread's timers are accurate
+/// to a millisecond; the rest is a margin for a busy machine.
 const GRACE: Duration = Duration::from_millis(250);
 
 /// The number of waiting threads. A thread spins only if it is alone, because several would take CPU time from each
 /// other and from the I/O thread.
 static WAITING: AtomicUsize = AtomicUsize::new(0);
 
-/// The average wait of the last calls, in nanoseconds. Polling pays off while it is below [`SPIN`].
+/// The average wait of recent calls, in nanoseconds. Spinning pays off while it is below [`SPIN`].
 static USUAL_NANOS: AtomicU64 = AtomicU64::new(0);
 
-/// Longer waits are clamped to this, so that the average recovers within a few calls.
+/// The cap on a measured wait, so that the average recovers within a few calls.
 const NANOS_MAX: u64 = 1_000_000;
 
-/// With a single CPU, the I/O thread can't run while this one spins.
+/// Whether spinning can help. With a single CPU, the I/O thread can't run while the caller spins.
 static SPINNING_PAYS: LazyLock<bool> =
     LazyLock::new(|| thread::available_parallelism().is_ok_and(|count| count.get() > 1));
 
@@ -49,13 +49,13 @@ pub struct Waiter {
 #[derive(Default)]
 struct State {
     answer: Option<Result<Answer, Error>>,
-    /// The thread that sleeps here.
+    /// The thread that is parked on this waiter, if any.
     asleep: Option<Thread>,
     /// The token of the expected answer.
     token: Option<u64>,
     deadline: Option<Instant>,
     writes: bool,
-    /// The call itself, if it has a result for each of its parts.
+    /// The pending call, if it is a batch with a separate result for each entry.
     parts: Option<Weak<dyn Parts>>,
     left: bool,
 }

@@ -26,17 +26,17 @@ use super::{
 };
 use crate::{Client, Error, Scanned};
 
-/// How many groups of partitions are emptied concurrently, each with one batch of deletes in flight. A cluster with
-/// more nodes than this gets one group per node.
+/// How many sets of partitions with the same owners are emptied concurrently, each with one batch of deletes in flight.
+/// A cluster with more nodes than this empties one set per node.
 const GROUPS_IN_FLIGHT_MIN: usize = 4;
 
-/// The most deletes in flight, if the client sends them itself.
+/// Maximum number of deletes in flight, if the client sends them itself.
 const DELETES_IN_FLIGHT: usize = 256;
 
-/// How many keys are deleted before the progress is reported again.
+/// The number of keys deleted between two progress reports.
 const KEYS_PER_REPORT: u64 = 1_000;
 
-/// Counts the keys that [`empty`] would delete. `on_progress` is that of [`super::count`].
+/// Counts the keys that [`empty`] would delete. `on_progress` works as in [`super::count`].
 pub async fn count_all_keys(client: &Client, name: &str, on_progress: impl FnMut(u32, u64)) -> Result<u64, Error> {
     let (partition_scan, level) = complete_scan(client, name).await?;
     Ok(count_on(&partition_scan, Some(name), Some(level), on_progress).await?.keys())
@@ -49,8 +49,8 @@ pub async fn empty(client: &Client, name: &str, on_progress: impl FnMut(u32, u64
     Ok(delete_keys(&partition_scan, name, level, false, on_progress).await?.0)
 }
 
-/// The same, and then resets the bucket's properties. That comes last: if the call is interrupted, the remaining keys are
-/// still read with the properties that they were written with.
+/// Like [`empty`], and then resets the bucket's properties. The reset comes last, so that after an interruption the
+/// remaining keys are still read with the properties that they were written with.
 pub async fn remove(client: &Client, name: &str, on_progress: impl FnMut(u32, u64)) -> Result<u64, Error> {
     let (partition_scan, level) = complete_scan(client, name).await?;
     // This changes nothing, but fails if the caller may not reset the bucket.
@@ -64,7 +64,7 @@ pub async fn remove(client: &Client, name: &str, on_progress: impl FnMut(u32, u6
     }
     options::reset(client, name).await.map_err(|error| error.in_context(&format!("{name} was only emptied")))?;
     let usual = |before: BucketProperties| {
-        // The tombstones of a strong bucket are registers, which no other rule can continue.
+        // A strong bucket stays strong, because its tombstones hold Paxos state that no other conflict rule can use.
         let conflict_rule = match before.conflict_rule {
             ConflictRule::Strong => ConflictRule::Strong,
             ConflictRule::Siblings | ConflictRule::LastWriterWins => ConflictRule::default(),

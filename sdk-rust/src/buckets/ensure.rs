@@ -26,7 +26,7 @@ const ROLLOUT_WAIT: Duration = Duration::from_secs(1);
 
 const ROLLOUT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The properties and options that the caller has named.
+/// The bucket properties and options that the caller has requested.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Wanted {
     pub(crate) conflict_rule: Option<ConflictRule>,

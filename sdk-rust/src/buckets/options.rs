@@ -7,12 +7,12 @@ use schema::bucket_options::{ChangeMode, Compression, OptionChange, Options, Opt
 use super::{NODE_TIMEOUT_MIN, Survey, properties::no_node, retrying, timeout};
 use crate::{Client, Error, node::Node};
 
-/// The options of the buckets that the caller may read, as one node has them.
+/// Fetches one node's copy of the options of all buckets that the caller may read.
 pub async fn options_at(node: &Node) -> Result<OptionsReply, Error> {
     node.bucket_options(&OptionsRequest::List { with_sizes: false }).await
 }
 
-/// The options of the buckets that the caller may read. Sizes are totals over the nodes that respond.
+/// Fetches the options of all buckets that the caller may read. Sizes are totals over the nodes that respond.
 pub async fn list_options(client: &Client, with_sizes: bool) -> Result<OptionsReply, Error> {
     let (survey, request) = (Survey::with_newest_layout(client).await?, OptionsRequest::List { with_sizes });
     let ask = async |node| client.node(node).timeout(timeout(client)).bucket_options(&request).await;
@@ -20,7 +20,7 @@ pub async fn list_options(client: &Client, with_sizes: bool) -> Result<OptionsRe
     for reply in join_all(survey.proposers().into_iter().map(ask)).await {
         match reply {
             Ok(reply) => replies.push(reply),
-            // A cluster with such a node has no options.
+            // A cluster with a node that is too old to support options has none.
             Err(error) if error.code() == "unsupported" => replies.push(OptionsReply::new()),
             Err(error) => last = error,
         }
@@ -33,8 +33,8 @@ pub async fn list_options(client: &Client, with_sizes: bool) -> Result<OptionsRe
     Ok(listed)
 }
 
-/// Fails as [`set_options`] would, but changes nothing. Options are set after properties, so that a bucket which turns
-/// out to be someone else's never evicts; this check comes before both.
+/// A dry run of [`set_options`]: fails as that would, but changes nothing. Call it before setting a bucket's properties
+/// and then its options. That order ensures that eviction is never enabled on another user's bucket.
 pub async fn check_options(client: &Client, name: &str, change: OptionChange) -> Result<(), Error> {
     if change.is_empty() {
         return Ok(());
@@ -48,7 +48,7 @@ pub async fn set_options(client: &Client, name: &str, change: OptionChange) -> R
     set_on(client, &Survey::with_newest_layout(client).await?, name, change).await
 }
 
-/// Parses the retention of a feed, such as `1d`, into milliseconds. `off` is 0.
+/// Parses the retention time of a change feed, such as `1d`, into milliseconds. `off` is 0.
 pub fn parse_retention(text: &str) -> Result<u64, String> {
     match text {
         "off" => Ok(0),
@@ -56,7 +56,8 @@ pub fn parse_retention(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Restores the default options. An operator's quota stays, and so does a feed, whose consumers need the deletes.
+/// Restores the default options, except for a quota set by an operator and for the change feed, whose consumers need to
+/// see the deletes.
 pub(super) async fn reset(client: &Client, name: &str) -> Result<(), Error> {
     let defaults = OptionChange::new(Some(0), Some(WhenFull::Reject), Some(Compression::None));
     let reset = async {

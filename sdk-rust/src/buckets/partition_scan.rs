@@ -22,7 +22,7 @@ use schema::bucket_report::{Cursor, PARTITIONS_MAX};
 use super::survey::fetch_layout;
 use crate::{Client, Error};
 
-/// How long a partition may lack owners because the ring is changing.
+/// How long to wait for a partition's owners to become available during a ring change.
 const RING_TIMEOUT: Duration = Duration::from_secs(10);
 
 const RING_PAUSE: Duration = Duration::from_millis(100);
@@ -30,16 +30,17 @@ const RING_PAUSE: Duration = Duration::from_millis(100);
 /// The concurrency limits of a partition scan.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Concurrency {
-    /// Groups of partitions.
+    /// Maximum number of partition groups (partitions with the same owners) that are visited at a time.
     pub(crate) groups: usize,
-    /// Owners of each group.
+    /// Maximum number of owners of each partition group that are visited at a time.
     pub(crate) owners: usize,
 }
 
 pub(crate) struct PartitionScan<'c> {
     pub(crate) client: &'c Client,
     required: Required,
-    /// Nodes that have failed. They are asked only where the others are too few, so that not every partition waits for them.
+    /// Nodes that have failed. They are queried only if too few other owners remain, so that not every partition waits
+    /// for them.
     failed: RefCell<BTreeSet<NodeIndex>>,
 }
 
@@ -53,9 +54,9 @@ impl<'c> PartitionScan<'c> {
         Self { failed: RefCell::new(nodes.clone()), ..self }
     }
 
-    /// Calls `visit` for the owners of each group of partitions, with the group's first cursor.
-    /// `on_answers` gets their answers, once for each key range, and `on_done` the number of finished partitions
-    /// of the layout at the start. After a failure, the groups in flight are still finished.
+    /// Calls `visit` for the owners of each partition group, with a cursor at the group's start. `on_answers` receives
+    /// the owners' answers, once per key range. `on_done` receives the number of finished partitions, counted in the
+    /// initial layout. After a failure, the groups in flight are still finished.
     pub(crate) async fn run<T>(
         &self,
         concurrency: Concurrency,

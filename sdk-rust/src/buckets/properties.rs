@@ -19,10 +19,10 @@ use super::{
 };
 use crate::{Client, Error};
 
-/// The most attempts at a change. It is retried when another client has changed the same bucket first.
+/// Maximum number of attempts at a change. A change is retried if another client has changed the same bucket first.
 const ATTEMPTS: u32 = 10;
 
-/// Whether a bucket has keys that must read the same after a change of its properties.
+/// Whether a bucket has existing keys, whose values must be preserved when its properties change.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Keys {
     Kept,
@@ -38,8 +38,9 @@ pub async fn set_properties<E: From<Error>>(
     commit_properties(client, name, change, Keys::Kept).await
 }
 
-/// Must precede a change of a bucket's properties. An `lww` bucket stores deleted and overwritten values that the rule
-/// `siblings` would show, and this discards them. It needs every owner, since only one may know that a value has lost.
+/// Prepares a change of a bucket's properties, and must be called before it. A last-writer-wins bucket retains deleted
+/// and overwritten values that would reappear under the rule `siblings`, so this discards them. It needs every owner,
+/// since a single owner may be the only one that knows that a value was superseded.
 pub async fn prepare_change(client: &Client, name: &str, after: &BucketProperties) -> Result<(), Error> {
     let rules = (client.cached_ring().bucket(name).conflict_rule, after.conflict_rule);
     if rules != (ConflictRule::LastWriterWins, ConflictRule::Siblings) {
@@ -61,7 +62,7 @@ pub async fn prepare_change(client: &Client, name: &str, after: &BucketPropertie
     visit_owners(client, |cursor| DropRequest::Losers { prune: name.to_owned(), cursor }).await.map_err(unchanged)
 }
 
-/// Sends a request for each page of every owner.
+/// Pages through the data of every owner, sending one request per page.
 async fn visit_owners(client: &Client, request: impl Fn(Cursor) -> DropRequest) -> Result<(), Error> {
     let visit = async |owner: NodeIndex, start: Cursor| -> Result<(), Error> {
         let (node, mut next) = (client.node(owner).timeout(timeout(client).max(NODE_TIMEOUT_MIN)), Some(start));

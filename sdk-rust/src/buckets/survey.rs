@@ -17,11 +17,11 @@ use tokio::time::timeout_at;
 use super::{retrying, timeout};
 use crate::{Client, Error, deadline};
 
-/// How long a quick survey waits for the other nodes once one has answered, so that a node which hangs does not cost
-/// every application start a whole timeout.
+/// How long a quick survey waits for the other nodes once one has answered, so that a hung node does not delay every
+/// application start by a whole timeout.
 const STRAGGLER_WAIT: Duration = Duration::from_millis(500);
 
-/// What the nodes have reported.
+/// The status replies of the nodes.
 pub struct Survey {
     statuses: BTreeMap<NodeIndex, Status>,
     pub(super) silent: BTreeSet<NodeIndex>,
@@ -30,7 +30,7 @@ pub struct Survey {
 }
 
 impl Survey {
-    /// Waits for each node for the client's timeout.
+    /// Requests the status of every node, waiting up to the client's timeout for each.
     pub async fn of(client: &Client) -> Self {
         Self::take(client, Duration::MAX).await
     }
@@ -40,7 +40,7 @@ impl Survey {
         retrying(client, async || Self::take(client, STRAGGLER_WAIT).await.follow(client).await).await
     }
 
-    /// Fetches the newest layout that a node has reported, unless the client has it.
+    /// Fetches the newest layout that any node has reported, unless the client already has it.
     pub(super) async fn follow(self, client: &Client) -> Result<Self, Error> {
         match (self.statuses.iter().max_by_key(|(_, status)| status.epoch), &self.problem) {
             (Some((node, status)), _) if status.epoch > client.cached_ring().epoch => {

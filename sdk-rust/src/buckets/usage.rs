@@ -1,5 +1,5 @@
-//! Counts the live and dead records of buckets. The nodes count their own replicas, and each partition is taken from
-//! its most up-to-date owner.
+//! Counts the live and dead (deleted or expired) records of buckets. The nodes count their own replicas, and each
+//! partition is taken from its most up-to-date owner.
 
 use std::{cell::Cell, collections::BTreeMap};
 
@@ -19,14 +19,14 @@ use super::{
 };
 use crate::{Client, Error, Scan};
 
-/// Groups of partitions that are counted at a time, per node. A node serves one page of a connection at a time, for up
-/// to 50 ms, so many more would make calls time out.
+/// Per node, the number of partition groups (partitions with the same owners) that are counted concurrently. A node
+/// serves one page per connection at a time, for up to 50 ms, so many more would make calls time out.
 const GROUPS_PER_NODE: usize = 2;
 
-/// What the buckets contain. A bucket without records is absent.
+/// The record counts and sizes of the buckets. A bucket without records is omitted.
 #[derive(Debug, Default)]
 pub struct Contents {
-    /// By name.
+    /// The usage of each bucket, by bucket name.
     pub buckets: BTreeMap<String, Usage>,
     /// Whether buckets may have been left out because the caller may not read them.
     pub is_restricted: bool,
@@ -34,11 +34,11 @@ pub struct Contents {
     pub is_keys_only: bool,
 }
 
-/// What one node has, by partition and bucket.
+/// One node's usage, by partition and bucket.
 type Replica = BTreeMap<(u32, String), Usage>;
 
 impl Contents {
-    /// The live keys of all its buckets.
+    /// Returns the total number of live keys in all buckets.
     pub fn keys(&self) -> u64 {
         self.buckets.values().map(|usage| usage.keys).sum()
     }
@@ -50,8 +50,8 @@ pub async fn count(client: &Client, name: Option<&str>, on_progress: impl FnMut(
     count_on(&PartitionScan::new(client, Required::Count(1)), name, None, on_progress).await
 }
 
-/// Like [`count`], with a given partition scan. `level` applies to the key scan that is used instead in an older
-/// cluster.
+/// Like [`count`], with a given partition scan. An older cluster is counted by scanning its keys instead, at the
+/// consistency level `level`.
 pub(super) async fn count_on(
     partition_scan: &PartitionScan<'_>,
     name: Option<&str>,

@@ -17,21 +17,22 @@ use tokio::task::{spawn_local, yield_now};
 
 use super::Driver;
 
-/// The longest that the thread spins on its queue: several times the cost of two sleeps and wakeups, and more than an
-/// interpreter needs between two calls.
+/// The maximum time that the thread spins on its queue: several times the cost of two sleeps and wakeups, and more than
+/// an interpreter needs between two calls.
 const LINGER_MAX: Duration = Duration::from_micros(50);
 
 /// How long the thread polls its sockets for a reply before it sleeps: a few times the latency of a nearby node.
 const WATCH_MAX: Duration = Duration::from_micros(150);
 
-/// With more operations in flight than this, replies arrive in batches, and one wakeup serves many.
+/// Maximum number of operations in flight for socket polling. With more, replies arrive in batches, and one wakeup
+/// serves many.
 const WATCHED_MAX: usize = 16;
 
-/// The most writes that the thread waits to collect into one batch. With more, it is better for a node to flush one
-/// batch while the next is in transit.
+/// Maximum number of writes that the thread waits to collect into one batch. With more, it is better for a node to
+/// flush one batch while the next is in transit.
 const GATHERED_MAX: usize = 32;
 
-/// Longer pauses are clamped to this, so that the average recovers within a few operations.
+/// The cap on a measured pause, so that the moving average recovers within a few operations.
 const PAUSE_MAX: Duration = Duration::from_micros(400);
 
 /// Weight of a new measurement in the average.
@@ -45,15 +46,15 @@ pub(super) static PAYS: LazyLock<bool> =
 pub(super) struct BusyPoll {
     /// When the last operation ended, if none has arrived since.
     idle_since: Cell<Option<Instant>>,
-    /// The average time until the next operation arrived.
+    /// The average idle time before the next operation arrives.
     pause_micros: Cell<f32>,
-    /// When the first operation after a pause arrived, if they have not all ended.
+    /// When the current burst of operations began; `None` while idle.
     busy_since: Cell<Option<Instant>>,
-    /// The average time until all operations had ended.
+    /// The average time until all operations of a burst have completed.
     answer_micros: Cell<f32>,
     /// Whether the sockets are being polled.
     watching: Cell<bool>,
-    /// When writes ended last and how many, if no operation has arrived since.
+    /// The completion time and count of the last writes, if no operation has arrived since.
     ended: Cell<Option<(Instant, usize)>>,
 }
 

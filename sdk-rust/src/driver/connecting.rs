@@ -30,16 +30,16 @@ use crate::{Completer, Error, deadline};
 
 #[derive(Default)]
 pub(super) struct Gate {
-    /// Set while `state` is locked.
+    /// Whether the client has connected, so that calls need not wait. It is written only while `state` is locked.
     is_open: AtomicBool,
     state: Mutex<State>,
-    /// An attempt is wanted, there is an earlier deadline, or the client is closing.
+    /// Notified when a connection attempt is needed, a call has an earlier deadline, or the client is closing.
     changed: Notify,
 }
 
 #[derive(Default)]
 struct State {
-    /// By sequence number, which is the order of arrival.
+    /// The waiting calls by sequence number, which is their order of arrival.
     waiting: BTreeMap<u64, Waiting>,
     /// When the deadlines are checked next.
     due: Option<Instant>,
@@ -66,7 +66,7 @@ enum Call {
 type Submit = Box<dyn FnOnce() -> Result<OpId, Error> + Send>;
 
 impl Shared {
-    /// Whether the client has a real layout. Once true, it stays true.
+    /// Whether the client has fetched a layout from the cluster. Once true, it stays true.
     pub(crate) fn is_connected(&self) -> bool {
         self.gate.is_open.load(Ordering::Acquire)
     }
@@ -81,7 +81,7 @@ impl Shared {
         receiver.await.unwrap_or_else(|_| Err(Error::closed()))
     }
 
-    /// The same with a callback, which is called once, usually on an I/O thread.
+    /// Like `ready`, with a callback, which is called once, usually on an I/O thread.
     pub(crate) fn when_connected(&self, deadline: Instant, then: impl FnOnce(Result<(), Error>) + Send + 'static) {
         match self.enter() {
             Ok(Some(state)) => _ = self.wait(state, Waiting { deadline, call: Call::Callback(Box::new(then)) }),

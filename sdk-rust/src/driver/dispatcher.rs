@@ -21,7 +21,8 @@ use crate::{
     transport::Channel,
 };
 
-/// The words that a request preallocates for its header and for each operation: enough for short keys and values.
+/// The Cap'n Proto words (8 bytes each) that a request preallocates for its header and for each operation: enough for
+/// short keys and values.
 const OPERATION_WORDS: u32 = 32;
 
 pub(super) struct Dispatcher {
@@ -31,7 +32,7 @@ pub(super) struct Dispatcher {
     layouts_seen: u64,
     /// When the I/O thread takes the sockets back, if a lease may have borrowed some.
     pub(super) leased_until: Option<Instant>,
-    /// Reused to avoid allocations.
+    /// A buffer for the submissions that a lease holder has deferred, reused to avoid allocations.
     pub(super) deferred: Contents,
 }
 
@@ -40,12 +41,12 @@ impl Dispatcher {
         Self { engine, channels: BTreeMap::new(), layouts_seen: 0, leased_until: None, deferred: Contents::default() }
     }
 
-    /// When the I/O thread has to make its next pass.
+    /// Returns when the I/O thread must next run its event loop.
     pub(super) fn due(&self) -> Option<Instant> {
         self.engine.next_event().into_iter().chain(self.leased_until).min()
     }
 
-    /// Gives the engine the newest layout, if it has not got it yet.
+    /// Passes the newest layout to the engine, unless the engine already has it.
     pub(super) fn follow_layouts(&mut self, shared: &Shared, now: Instant) {
         let layouts = shared.layouts();
         if std::mem::replace(&mut self.layouts_seen, layouts) != layouts {
@@ -54,7 +55,8 @@ impl Dispatcher {
         }
     }
 
-    /// Sends what can be sent, and returns whether there was anything. The other effects stay in the engine.
+    /// Sends all batches that are ready, and returns whether there were any. The engine's other effects (actions for
+    /// the I/O thread) stay queued.
     pub(super) fn dispatch(&mut self, now: Instant) -> bool {
         let before = self.engine.effects.len();
         self.engine.pump(now);

@@ -22,21 +22,22 @@ use crate::{
     transport::{self, Connection},
 };
 
-/// The next endpoint is tried in parallel after at most the connect timeout divided by this.
+/// Staggers connection attempts: the next endpoint is tried in parallel after at most `connect_timeout / STAGGERS_MIN`.
 const STAGGERS_MIN: u32 = 4;
 
-/// The pause before an endpoint that did not answer in time is asked again; doubled each time.
+/// The initial delay before retrying an endpoint that timed out. It doubles each time.
 const PAUSE_FIRST: Duration = Duration::from_millis(50);
 
 /// The cluster that was found.
 pub(crate) struct DiscoveredCluster {
     pub(crate) layout: Layout,
     pub(crate) region: Region,
-    /// The nodes that answered at addresses which the layout does not have: behind a port map, or moved a moment ago.
+    /// Nodes that responded at an address that is not in the layout, because of port mapping or a recent address
+    /// change.
     pub(crate) observed_addresses: Vec<(NodeId, String)>,
-    /// The longest value that the first node to answer accepts.
+    /// The value size limit of the first node that responded.
     pub(crate) value_bytes_max: u32,
-    /// That node, and its round-trip time to its farthest peer.
+    /// The first node that responded, and its round-trip time to its farthest peer.
     pub(crate) node: NodeId,
     pub(crate) distance_ms: u32,
 }
@@ -51,9 +52,9 @@ struct EndpointReply {
     distance_ms: u32,
 }
 
-/// Asks the endpoints for the layout, in random order and soon in parallel, until one has sent it; then checks whether
-/// the others belong to the same cluster. When the client already follows a layout, endpoints of other clusters are
-/// ignored.
+/// Requests the layout from the endpoints, in random order with staggered parallel attempts, until one responds. Then
+/// checks that the others belong to the same cluster. If the client already has a layout (`followed`), endpoints of
+/// other clusters are ignored.
 pub(crate) async fn find_cluster(config: &Config, followed: Option<&Layout>) -> Result<DiscoveredCluster, Error> {
     let first = first_told(config, followed).await?;
     let mut observed_addresses = Vec::new();
@@ -61,12 +62,12 @@ pub(crate) async fn find_cluster(config: &Config, followed: Option<&Layout>) -> 
     if !is_at_home {
         observed_addresses.push((first.node, first.endpoint.clone()));
     }
-    // Endpoints that the layout has need no check: a connection to them is checked when it is made. But where the first
-    // node answered at another node's address, all nodes may have swapped addresses.
+    // Endpoints that are in the layout are not checked now, because each connection is verified when it opens. The
+    // exception is if the first node responded at another node's address: all nodes may have swapped addresses.
     let is_unknown = |one: &&String| **one != first.endpoint && !(is_at_home && has_address(&first.layout, one));
     let unknown = config.endpoints.iter().filter(is_unknown);
     let mut greeted: FuturesUnordered<_> = unknown.map(|endpoint| connect_to(config, endpoint)).collect();
-    // An address where no node answers costs this wait once; one of another cluster would cost writes.
+    // An unresponsive endpoint costs this wait once, whereas missing one of another cluster could lose writes.
     let until = Instant::now() + config.connect_timeout / 2;
     while let Ok(Some((endpoint, greeted))) = timeout_at(until, greeted.next()).await {
         let Ok(connection) = greeted else { continue };

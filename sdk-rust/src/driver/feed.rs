@@ -1,5 +1,5 @@
-//! Makes the RPCs of a change feed. They bypass the client's usual routing and retries, because each must reach one
-//! specific node.
+//! Makes the RPCs of a change feed (change data capture). They bypass the client's usual routing and retries, because
+//! each must reach one specific node.
 
 use std::{rc::Rc, time::Duration};
 
@@ -34,7 +34,7 @@ impl Driver {
             })?;
             let reply = response.get().and_then(|results| results.get_reply()).map_err(connection_lost)?;
             let header = ReplyHeader::decode(reply.get_header());
-            // Without a failover region, the feed would wait forever in one that was removed.
+            // Without a failover region, retrying would make the feed wait forever in a region that was removed.
             let can_retry = !header.is_region_closed || !self.shared.config.failover.regions.is_empty();
             let refusal = |failure: Failure| Failure { retryable: failure.retryable && can_retry, ..failure };
             Ok((header, convert::decode_feed_page(reply).map_err(refusal)))
@@ -51,7 +51,8 @@ impl Driver {
         let replies = self.within(budget, async {
             let mut call = self.capabilities(node).await?.kv.execute_request();
             let mut wire = call.get().init_request();
-            // The node gives up first, so that one slow key does not cost the results of the others.
+            // Give the node a shorter timeout than the client's, so that one slow key does not lose the others'
+            // results.
             self.header(budget * 3 / 4).encode(wire.reborrow().init_header());
             convert::encode_operations(wire.init_operations(gets.len() as u32), &gets);
             let response = call.send().promise.await.map_err(connection_lost)?;

@@ -12,7 +12,8 @@ use crate::{
     submission::{Hold, Order},
 };
 
-/// Keeps later calls on a key waiting after the operation with its [`KeyGuard::order`] has ended.
+/// Blocks later calls on a key until the guard is dropped, even after the operation that was submitted with
+/// [`KeyGuard::order`] has completed.
 pub(crate) struct KeyGuard {
     shared: Arc<Shared>,
     key: StoreKey,
@@ -20,7 +21,7 @@ pub(crate) struct KeyGuard {
     _write: Option<PendingWrite>,
 }
 
-/// Keeps reads of a key away from the cache, so that they queue behind a write.
+/// Makes reads of a key bypass the client's read cache, so that they queue behind a write in flight.
 pub(crate) struct PendingWrite {
     shared: Arc<Shared>,
     key: StoreKey,
@@ -30,7 +31,7 @@ pub(crate) struct PendingWrite {
 pub(crate) struct TaskGuard(Arc<Shared>);
 
 impl KeyGuard {
-    /// Unless it `is_exclusive`, other reads do not wait.
+    /// Creates a guard for a key. It blocks reads only if `is_exclusive` is set.
     pub(crate) fn new(shared: &Arc<Shared>, key: StoreKey, is_exclusive: bool) -> Arc<Self> {
         let _write = (is_exclusive && shared.has_recent_reads()).then(|| PendingWrite::new(shared, key));
         Arc::new(Self { shared: Arc::clone(shared), key, is_exclusive, _write })

@@ -1,5 +1,5 @@
-//! Implements the jobs that an I/O thread runs besides key operations: fetching pages of scans and group listings,
-//! requesting node status, pinging, and collecting client statistics.
+//! Implements the jobs that an I/O thread runs besides key operations: requesting node status, pinging, collecting
+//! client statistics, and fetching pages of scans and of groups (sorted keys, like a Cassandra partition).
 
 use std::{
     rc::Rc,

@@ -18,7 +18,8 @@ use std::{
 use super::{Shared, busy_poll::PAYS, deliver, dispatcher::Dispatcher, queue::this_thread};
 use crate::engine::Effect;
 
-/// How long after the last poll the I/O thread takes over. It wakes this often during a lease.
+/// How long after the lease holder's last poll the I/O thread takes the sockets back. The I/O thread also wakes at this
+/// interval during a lease.
 const TERM: Duration = Duration::from_millis(2);
 
 /// How long a caller polls without a reply: a few times the latency of a nearby node.
@@ -27,22 +28,24 @@ const WAIT_MAX: Duration = Duration::from_micros(250);
 /// A lease is granted only this soon after a reply, so that a client with occasional calls never polls.
 const PAUSE_MAX: Duration = Duration::from_micros(400);
 
-/// With more operations, one handoff serves many, and the I/O thread should work in parallel.
+/// Maximum number of operations under a lease. With more, one handoff serves many, and the I/O thread should work in
+/// parallel.
 const OPERATIONS_MAX: usize = 128;
 
-/// After a lease has failed, the next is refused for this long, doubled for each point of penalty.
+/// The base delay before another lease is granted after one has failed. It doubles with each penalty point.
 const BACKOFF: Duration = Duration::from_micros(25);
 
-/// A failure adds this many points and a reply removes one, so leases stop unless most of them succeed.
+/// The penalty points for a failed lease. Each reply removes one point, so leases stop unless most of them succeed.
 const PENALTY: u32 = 3;
 
-/// Makes the longest backoff 100 ms: polling in vain then takes a quarter of a percent of the time.
+/// The maximum penalty, which caps the backoff at 100 ms. Wasted polling then takes 0.25% of the time.
 const PENALTY_MAX: u32 = 12;
 
 /// The right to drive a client's connections from the current thread.
 ///
 /// While it lasts, operations that this thread submits wait for [`Lease::poll`] or [`Lease::send`], which also run the
-/// completers. If the holder stops calling them, the I/O thread takes over within a few milliseconds.
+/// completion callbacks. If the holder stops calling these methods, the I/O thread takes over within a few
+/// milliseconds.
 pub struct Lease {
     shared: Arc<Shared>,
     thread: u64,
@@ -52,17 +55,17 @@ pub struct Lease {
 
 /// Decides whether a client grants a lease. Races between threads only make that decision less exact.
 pub(super) struct Leases {
-    /// Set if the client has a single I/O thread.
+    /// The I/O thread's dispatcher, which a lease borrows. It is set only if the client has a single I/O thread.
     pub(super) dispatcher: OnceLock<Weak<Mutex<Dispatcher>>>,
     origin: Instant,
     /// Leases are granted between these times, in microseconds since `origin`.
     from_micros: AtomicU64,
     until_micros: AtomicU64,
     penalty: AtomicU32,
-    /// Results are waiting behind the one that is being delivered. The caller that it wakes may take the I/O thread's CPU,
-    /// and with a lease it would keep that for a whole time slice.
+    /// True while more results are queued behind the one being delivered. The caller that is woken may preempt the I/O
+    /// thread, and with a lease it would keep the CPU for a whole time slice.
     pub(super) is_delivering: AtomicBool,
-    /// The last lease holder has left operations in flight, and has woken one of their futures to take over.
+    /// True if the last lease holder left operations in flight, and has woken one of their futures to take over.
     is_offered: AtomicBool,
 }
 

@@ -33,7 +33,7 @@ pub(super) fn mark_io_thread() {
     THREAD.set(0);
 }
 
-/// Rare work on an I/O thread: scans, status, statistics.
+/// An occasional task for an I/O thread, such as a scan, a status request or collecting statistics.
 pub(crate) type Job = Box<dyn FnOnce(Rc<Driver>) + Send>;
 
 #[derive(Default)]
@@ -53,7 +53,7 @@ pub(crate) struct Queue {
 pub(crate) struct Contents {
     pub(crate) submissions: Vec<Submission>,
     pub(crate) cancelled: Vec<u64>,
-    /// The keys that calls have stopped holding.
+    /// Keys that a multi-step call has released, so that later calls on them may start.
     pub(crate) released: Vec<StoreKey>,
     pub(crate) jobs: Vec<Job>,
     closed: bool,

@@ -29,16 +29,16 @@ const JITTER: Duration = Duration::from_millis(500);
 /// Pause between two refreshes.
 const SPACING: Duration = Duration::from_millis(100);
 
-/// The most times the pause doubles while refreshes return no newer layout. A node that reports an epoch but doesn't
-/// send its layout must not be queried ten times a second by every client.
+/// Maximum number of times that the pause doubles while refreshes return no newer layout. A node that reports an epoch
+/// but doesn't send its layout must not be queried ten times a second by every client.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// The most times the fetch timeout doubles along with the pause. Each refresh starts over, so on a slow link none
-/// would finish otherwise.
+/// Maximum number of times that the fetch timeout doubles along with the pause. Each refresh starts over, so with a
+/// fixed timeout none would finish on a slow network.
 const TIMEOUT_DOUBLINGS_MAX: u32 = 3;
 
 impl Driver {
-    /// A node has a layout of this epoch: fetches it from there, unless a refresh is scheduled already.
+    /// Fetches the layout from a node that has reported a newer `epoch`, unless a refresh is already scheduled.
     pub(super) fn refresh_from(self: &Rc<Self>, link: LinkId, epoch: u64) {
         // Another I/O thread may have fetched it already.
         if self.shared.layout().epoch >= epoch {

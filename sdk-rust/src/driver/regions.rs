@@ -40,13 +40,13 @@ const FAILOVER_AFTER: Duration = Duration::from_secs(5);
 /// The default delay before a failback, which keeps clients from following a flapping link.
 const FAILBACK_AFTER: Duration = Duration::from_secs(60);
 
-/// How often a region is checked during either of those periods.
+/// The number of health checks of a region during a failover or failback delay.
 const CHECKS: u32 = 6;
 
-/// The shortest pause between two checks or searches.
+/// The minimum pause between two health checks, or between two searches for another region.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 
-/// A very short `failover_after` must not make the pings to a healthy region time out.
+/// The minimum ping timeout, so that a very short `failover_after` does not make pings to a healthy region time out.
 const PING_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
 /// How many nodes are pinged in each check after one has failed, so that a few dead nodes cause no failover.

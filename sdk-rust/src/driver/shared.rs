@@ -43,17 +43,17 @@ use crate::{
     update_queue::UpdateQueues,
 };
 
-/// Most bytes of replies that a client reads at a time. A larger frame is read alone.
+/// Maximum number of reply bytes that a client reads at a time. A larger frame is read alone.
 pub(crate) const REPLY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// How often the client checks whether an older cluster has been upgraded to support increments.
 const UPGRADE_POLL: Duration = Duration::from_secs(30);
 
-/// What all handles and all I/O threads of a client share.
+/// The state that all handles and I/O threads of a client share.
 pub(crate) struct Shared {
     pub(crate) config: Config,
-    /// 64 random bits: the upper half of every operation id. Drawn at the first call, so that processes which inherit
-    /// an unused client through `fork` do not share them.
+    /// The client's ID: 64 random bits that form the upper half of every operation ID. It is generated at the first
+    /// call, so that processes which inherit an unused client through `fork` get different IDs.
     pub(super) client: LazyLock<u64>,
     /// Holds calls until the client has its first layout.
     pub(super) gate: Gate,
@@ -63,9 +63,9 @@ pub(crate) struct Shared {
     admitted: AtomicUsize,
     pub(crate) seen_clocks: Arc<dynamo::command::SeenClocks>,
     closed: AtomicBool,
-    /// The longest value that every node accepts that the client has connected to.
+    /// The lowest value size limit among the nodes that the client has connected to.
     value_bytes_max: AtomicU32,
-    /// When the cluster last turned out to be too old to apply increments: without bounds, and with them.
+    /// When the cluster was last found too old to support increments: one entry for unbounded and one for bounded ones.
     lacked_increments_at: Mutex<[Option<Instant>; 2]>,
     layout: RwLock<Arc<Layout>>,
     /// Addresses at which nodes answered, where the layout has others.
@@ -245,7 +245,7 @@ impl Shared {
         Error::overloaded(format!("{waiting} operations are already waiting in this client; nothing was sent"))
     }
 
-    /// A trace with the client's own part in it for some operations, if it sends traces.
+    /// Adds the client's own span for `count` operations to a trace, if the client exports traces.
     pub(crate) fn with_part(&self, trace: Option<Trace>, first: &Operation, count: usize) -> Option<Trace> {
         let trace = trace?;
         Some(match self.config.tracer.get() {
@@ -254,7 +254,7 @@ impl Shared {
         })
     }
 
-    /// The same for a batch, whose operations share a part.
+    /// Like `with_part`, for a batch, whose operations share one span.
     pub(crate) fn with_batch_part(
         &self,
         trace: Option<Trace>,
@@ -387,7 +387,7 @@ impl Shared {
         }
     }
 
-    /// The same without regard to calls that wait for the first connection.
+    /// Like `close`, but ignores calls that are waiting for the first connection.
     pub(super) fn close_now(&self) {
         self.closed.store(true, Ordering::Release);
         self.queues.iter().for_each(Queue::wake);

@@ -36,8 +36,8 @@ impl Shared {
         self.simulated().map_or_else(Instant::now, |it| it.start + it.elapsed)
     }
 
-    /// The time since 1970. A simulated client's clock starts at 0, so its sessions never discard a version for its
-    /// age.
+    /// Returns the time since the Unix epoch. A simulated client's clock starts at 0, so its sessions never discard a
+    /// version for being too old.
     pub(crate) fn wall(&self) -> Duration {
         self.simulated().map_or_else(|| self.config.clock.now(), |it| it.elapsed)
     }

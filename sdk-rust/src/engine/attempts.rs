@@ -24,12 +24,12 @@ use super::{
 };
 use crate::{retry::ATTEMPTS_AT_ONCE, routing::Kind};
 
-/// How long writes ask a first owner to catch up after it has returned. By then its peers have reconnected and notified
-/// it too.
+/// How long after a first owner returns that writes still ask it to catch up. By then its peers have reconnected and
+/// notified it too.
 const CATCH_UP_FOR: Duration = Duration::from_secs(10);
 
-/// An owner that was bypassed for less than this time, and for fewer than `PAUSE_KEYS_MAX` keys, has only stalled
-/// briefly. Busy nodes do that every few seconds.
+/// The threshold for a brief stall (a *pause*): an owner was bypassed for less than this time, and for fewer than
+/// `PAUSE_KEYS_MAX` keys. Busy nodes stall like that every few seconds.
 const PAUSE_MAX: Duration = Duration::from_millis(300);
 const PAUSE_KEYS_MAX: usize = 4_096;
 
@@ -39,10 +39,11 @@ pub(super) struct Bypass {
     began: Instant,
     /// Set once the owner has returned: the time until which writes ask it to catch up.
     until: Option<Instant>,
-    /// After a longer absence, it catches up on all keys, to cover the writes of other clients.
+    /// True after an absence longer than a pause. The owner then catches up on all keys, to cover other clients'
+    /// writes.
     is_long: bool,
     all_until: Instant,
-    /// The keys that it has missed during pauses, and until when each counts.
+    /// The keys whose writes the owner missed during pauses, each with the time at which its entry expires.
     keys: HashMap<StoreKey, Instant>,
 }
 

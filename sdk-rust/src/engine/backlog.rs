@@ -14,7 +14,7 @@ const PLACES_PER_RESERVED: usize = 16;
 
 #[derive(Default)]
 pub(super) struct Backlog {
-    /// Both by [`Kind`]. Waiting operations are numbered as they arrive.
+    /// The in-flight counts and the queues, both indexed by [`Kind`]. Queued operations are numbered as they arrive.
     in_flight: [usize; 2],
     waiting: [VecDeque<(u64, OperationTicket)>; 2],
     arrivals: u64,
@@ -47,7 +47,7 @@ impl Backlog {
         self.waiting[kind as usize].push_back((self.arrivals, ticket));
     }
 
-    /// Removes the oldest operation for which there is a place.
+    /// Removes and returns the oldest queued operation for which an in-flight slot is free.
     pub(super) fn pop_startable(&mut self, in_flight_max: usize) -> Option<OperationTicket> {
         let arrival = |kind: Kind| Some((self.waiting[kind as usize].front()?.0, kind));
         let fronts = [Kind::Read, Kind::Write].into_iter().filter_map(arrival);

@@ -16,16 +16,16 @@ use crate::retry::{ATTEMPTS_AT_ONCE, AttemptError};
 /// Whether an operation may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RetryDecision {
-    /// Yes, at once.
+    /// Retry now.
     Given,
-    /// Yes, when the budget allows it.
+    /// Retry when the retry budget allows it.
     Later,
-    /// No: it was tried often enough.
+    /// Do not retry: the operation has used up its attempts.
     Refused,
 }
 
 impl Engine {
-    /// Decides whether an operation may be retried after this error, and pays for the retry.
+    /// Decides whether an operation may be retried after this error, and charges the retry to the budget.
     pub(super) fn decide_retry(
         &mut self,
         now: Instant,
@@ -47,8 +47,8 @@ impl Engine {
         }
     }
 
-    /// Notes a node that has no space. Returns whether retries have found no second one, so that the write should wait
-    /// for the other owners.
+    /// Records a node that reported a full disk. Returns true if the write has been retried and no second node was
+    /// full, in which case it should wait for the other owners.
     fn note_full(&mut self, ticket: OperationTicket, error: &AttemptError) -> bool {
         let (AttemptError::Refused(failure), Some(entry)) = (error, self.table.get_mut(ticket)) else { return false };
         if failure.code != ErrorCode::StorageFull {
@@ -60,8 +60,8 @@ impl Engine {
         entry.sent > 1 && entry.full.len() == 1 && self.layout.owners(partition).count() > 1
     }
 
-    /// Pauses an operation before it is routed again, to `prefer` if that is given. Nodes that have failed it are tried
-    /// again only when every other node that looks healthy has failed it, too.
+    /// Makes an operation back off before it is routed again, to `prefer` if that is given. A node on which the
+    /// operation has failed is tried again only after it has failed on every other node that looks healthy.
     pub(super) fn pause(&mut self, now: Instant, ticket: OperationTicket, prefer: Option<LinkId>) {
         let Some(entry) = self.table.get_mut(ticket) else { return };
         let error = entry.last_error.as_ref().unwrap_or(&AttemptError::NotSent);

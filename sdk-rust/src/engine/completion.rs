@@ -25,10 +25,10 @@ use crate::{
     retry::{self, AttemptError, NextStep},
 };
 
-/// The longest that the client avoids a node which asks it to back off.
+/// The maximum time for which the client avoids a node that asks it to back off.
 const AVOID_MAX: Duration = Duration::from_secs(1);
 
-/// The most nodes that an error names.
+/// Maximum number of nodes that an error message lists.
 const ASKED_MAX: usize = 5;
 
 /// After this many attempts, a write whose stamp (the timestamp in its ID) was rejected backs off before the next.
@@ -38,7 +38,7 @@ const RESTAMPS_AT_ONCE: u32 = 8;
 const AVOID_DRAINING: Duration = Duration::from_secs(1);
 
 impl Engine {
-    /// A call was answered, with one reply for each of its operations.
+    /// Handles the response to a call (an RPC), which has one reply for each of its operations.
     pub(crate) fn answered(&mut self, now: Instant, call: u64, header: &ReplyHeader, replies: Vec<Reply>) {
         let Some(call) = self.calls.remove(&call) else { return };
         let failures_only = replies.iter().all(|reply| matches!(reply.outcome, Outcome::Failed(_)));
@@ -55,7 +55,7 @@ impl Engine {
         }
     }
 
-    /// A call was answered with one error for all of its operations.
+    /// Handles a call that failed as a whole, with one error for all of its operations.
     pub(crate) fn refused(&mut self, now: Instant, call: u64, header: &ReplyHeader, failure: &Failure) {
         let Some(call) = self.calls.remove(&call) else { return };
         self.links[call.link.0].call_ended(&call);
@@ -65,7 +65,7 @@ impl Engine {
         }
     }
 
-    /// The connection broke before a call was answered.
+    /// Handles a call whose connection broke before the response arrived.
     pub(crate) fn lost(&mut self, now: Instant, call: u64) {
         self.unanswered(now, call, &AttemptError::ConnectionLost);
     }

@@ -4,11 +4,11 @@
 use bytes::Bytes;
 use dynamo::operation::{Increment, Outcome, Reply, value_hash};
 
-/// The most increments with bounds that are combined. If the combined one violates its bounds, each part takes a
-/// separate round, and this many fit well within a timeout.
+/// Maximum number of bounded increments (those with a minimum or maximum result) to combine. If the combined increment
+/// violates its bounds, each part takes a separate round, and this many fit well within a timeout.
 pub(super) const BOUNDED_MAX: usize = 32;
 
-/// An increment that succeeds only if `first` and then `second` would, with the same effect.
+/// Combines two increments into one with the same effect, which succeeds only if `first` and then `second` would.
 pub(super) fn combine(first: Increment, second: Increment) -> Option<Increment> {
     let bounds = match (first.bounds, second.bounds) {
         (None, None) => None,
@@ -31,7 +31,7 @@ pub(super) fn combine(first: Increment, second: Increment) -> Option<Increment> 
     })
 }
 
-/// The reply to a part of a combined increment whose later parts have added `later`.
+/// Derives the reply for one part of a combined increment, where the parts after it have added `later`.
 pub(super) fn reply_before(mut reply: Reply, later: i64) -> Reply {
     if let Outcome::Found { siblings, context } = &mut reply.outcome
         && let [sum] = &mut siblings[..]

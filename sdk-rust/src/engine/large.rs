@@ -12,8 +12,8 @@ use super::table::Entry;
 /// Operations of this size or more are large.
 const LARGE_BYTES: usize = 64 * 1024;
 
-/// Most bytes of large operations in flight from one queue: two values of the default maximum length with their
-/// overhead. That keeps a connection within a data centre busy, and no attempt has to wait for more.
+/// Maximum bytes of large operations in flight per send queue: two values of the default maximum length, plus overhead.
+/// That keeps a connection within a data centre busy, and no attempt has to wait behind more data.
 pub(super) const IN_FLIGHT_MAX: usize = 2 * 1024 * 1024 + LARGE_BYTES;
 
 /// The lowest throughput to expect, in bytes per millisecond: 2 MiB per second, which even a busy disk sustains.
@@ -23,7 +23,8 @@ const BYTES_PER_MS: usize = 2 * 1024;
 /// default maximum length.
 const ANSWER_BYTES: usize = 1024 * 1024;
 
-/// Weight of one reply in a connection's average: a single value of 1 MiB among small ones does not make reads large.
+/// The weight of one reply in a connection's average reply size. It is low enough that a single 1 MiB value among small
+/// ones does not make reads count as large.
 const ANSWER_WEIGHT: f32 = 1.0 / 32.0;
 
 /// The bytes that an operation counts towards [`IN_FLIGHT_MAX`]. `answer_bytes` is the average reply size of reads on
@@ -40,7 +41,7 @@ pub(super) fn large_bytes(entry: &Entry, answer_bytes: f32) -> usize {
     }
 }
 
-/// Adds the replies of a call to the average of its connection.
+/// Returns a connection's average reply size, updated with the replies of one call.
 pub(super) fn average_answer(mut average: f32, replies: &[Reply]) -> f32 {
     for reply in replies {
         if let Outcome::Found { siblings, .. } = &reply.outcome {

@@ -24,7 +24,7 @@ use crate::{
     routing::Kind,
 };
 
-/// Weight of a new measurement in the moving average.
+/// The weight of a new measurement in the moving average of latency.
 const LATENCY_WEIGHT: f32 = 0.2;
 
 /// Identifies a link for the life of the client.
@@ -36,11 +36,11 @@ pub(crate) struct LinkId(pub(crate) usize);
 pub(crate) enum LinkState {
     /// No connection was needed yet, or recently.
     Idle,
-    /// Being opened. `down`: the link was down before, so routing does not use it yet.
+    /// The connection is being opened. `down` is true if the link was down before, so that routing still avoids it.
     Connecting { down: bool },
     /// Connected.
     Up,
-    /// Not connected; reconnected at `until`, or when an operation needs it.
+    /// The connection has failed. It is reopened at `until`, or when an operation needs it.
     Down { until: Instant },
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Link {
     pub(crate) state: LinkState,
     /// Why the last attempt to connect failed.
     pub(crate) problem: String,
-    /// Its node index in the layout; `None` once the node has left.
+    /// The node's index in the layout; `None` once the node has left.
     pub(super) member: Option<NodeIndex>,
     pub(super) queues: SendQueues,
     pub(super) calls_max: u32,
@@ -59,14 +59,15 @@ pub(crate) struct Link {
     pub(super) distance_ms: Option<u32>,
     /// The average size of its replies to reads.
     pub(super) answer_bytes: f32,
-    /// The average latency of its calls with writes, which quick reads hide in the node's overall average.
+    /// The average latency of calls with writes. It is tracked separately, because fast reads dominate the overall
+    /// average.
     pub(super) write_latency_micros: f32,
     /// When its connection was last needed or opened.
     pub(crate) used_at: Instant,
-    /// For how long the node held back the latest writes, for the sake of other clients, and until when that counts.
+    /// How long the node delayed the latest writes in favor of other clients, and when that report expires.
     pub(super) paced: Duration,
     pub(super) paced_until: Instant,
-    /// The node asked for a pause until then.
+    /// The end of a backoff that the node has requested.
     pub(super) avoid_until: Option<Instant>,
     /// When the node last reported its time, and that time in milliseconds since 1970; 0 for an older node.
     pub(super) clock: (Instant, u64),

@@ -11,10 +11,11 @@ use dynamo::layout::NodeIndex;
 use super::{BATCH_WANTED, Effect, Engine, link::LinkId, table::Entry};
 use crate::routing::Kind;
 
-/// Reads of values larger than this cost more than their call, so they are spread over the owners.
+/// The maximum average value size for sending reads to the same owner. Larger reads cost more than their RPC, so they
+/// are spread over the owners.
 const SHARED_READ_BYTES_MAX: f32 = 16_384.0;
 
-/// Round trips between zones that an attempt may take beyond its timeout: a write may read first.
+/// The number of cross-zone round trips added to an attempt's timeout. There are two because a write may read first.
 const EXTRA_ROUND_TRIPS: u32 = 2;
 
 /// After this many attempts, an unconfirmed write is no longer forwarded: its usual coordinator may be frozen, and each

@@ -34,11 +34,11 @@ pub(super) struct KeyQueue {
     /// The number of running operations, and what they have in common.
     pub(super) running: usize,
     class: Option<Class>,
-    /// The calls that continue although their first operation has ended.
+    /// Multi-step calls that still block the key although their first operation has completed.
     holds: VecDeque<Hold>,
     /// The operations of the running pipeline, if any.
     pub(super) pipeline: Vec<OperationTicket>,
-    /// The index of its last put that has been applied, or may have been.
+    /// The index of the pipeline's last put that has been applied, or may have been.
     pub(super) last_applied: usize,
     pub(super) waiting: VecDeque<OperationTicket>,
 }
@@ -46,7 +46,7 @@ pub(super) struct KeyQueue {
 /// An operation's place in its key's queue.
 #[derive(Debug, Default)]
 pub(super) enum Place {
-    /// It is not ordered.
+    /// The operation is not ordered.
     #[default]
     None,
     Queued,
@@ -57,13 +57,13 @@ pub(super) enum Place {
     Stored(Box<Reply>),
 }
 
-/// Operations of the same class need not wait for each other here.
+/// The class of an operation. Operations of the same class need not wait for each other in a key's queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Class {
     Get,
     Delete,
     Touch,
-    /// [`super::updates`] keeps these in order, and combines them.
+    /// A CRDT update. [`super::updates`] keeps these in order, and combines them.
     Update,
 }
 

@@ -14,20 +14,20 @@ use super::{
 };
 use crate::routing::Kind;
 
-/// The smallest window, which still allows full use of batches and group commits.
+/// The minimum window size, which still allows full use of batches and group commits.
 const WINDOW_MIN: usize = 64;
 
-/// The initial window: a client's default limit on operations in flight. Beyond this, a window grows only while it is
-/// used.
+/// The initial window size: a client's default limit on operations in flight. Beyond this, a window grows only while it
+/// is used.
 const WINDOW_FIRST: usize = 1_024;
 
-/// Limits the operations in a queue's unanswered calls.
+/// A congestion window, which limits the number of operations in flight from one send queue.
 #[derive(Debug)]
 pub(super) struct Window {
     pub(super) limit: usize,
     pub(super) used: usize,
-    /// When it last shrank or grew. A slow call shrinks it only if no other call was quick meanwhile: otherwise it waited
-    /// for something other than a queue.
+    /// When the window last shrank or grew. A slow call shrinks it only if no other call was fast meanwhile; otherwise
+    /// the delay was not caused by queueing.
     changed: Instant,
 }
 
@@ -65,7 +65,8 @@ impl Engine {
         }
     }
 
-    /// Whether a node answers such operations, and they wait only for their window. Other nodes would be no quicker.
+    /// Whether the node is responding to this kind of traffic, and operations wait only because their window is full.
+    /// Other nodes would be no faster.
     pub(super) fn is_congested(&self, now: Instant, link: LinkId, traffic: Traffic) -> bool {
         let link = &self.links[link.0];
         let queue = &link.queues[traffic];

@@ -26,8 +26,8 @@ pub(super) fn attempt_timeout(usual: Duration, paced: Duration, rounds: f64, ent
     (usual + paced * PAUSES_TIMES).min(left.mul_f64((1.0 - RESERVE_SHARE) / rounds)).max(usual)
 }
 
-/// Whether a write may share a call with the first one, if the node pauses for a share of the longer time and answers
-/// both together.
+/// Whether a write may join a batch, given its attempt timeout and that of the batch's first write. The two must be
+/// similar, because the node delays the batch by a fraction of the longer time and answers both writes together.
 pub(super) fn may_share(time: Duration, first_time: Duration) -> bool {
     time.abs_diff(first_time) <= first_time.mul_f64(RESERVE_SHARE)
 }

@@ -27,11 +27,12 @@ use super::{
 };
 use crate::{Error, submission::Order};
 
-/// The most puts in a pipeline. A record remembers this many overwritten operations, so it recognizes a retry of any of
-/// them.
+/// Maximum number of puts in a pipeline. A stored record keeps the IDs of this many overwritten writes, so a node
+/// recognizes a retry of any put in the pipeline.
 const PUTS_MAX: usize = SPENT_RECENT_MAX;
 
-/// Beyond this size, the transfer costs more than a flush, and the first put would wait too long for the last.
+/// The maximum size of a pipeline in bytes. Beyond it, the transfer costs more than a flush, and the first put would
+/// wait too long for the last.
 const BYTES_MAX: usize = 1 << 20;
 
 /// How often a put that was not sent in the same call as its predecessor checks whether that call has completed.
@@ -65,7 +66,8 @@ impl Engine {
         !queue.pipeline.is_empty()
     }
 
-    /// Whether a get with this put's consistency promises to see no more than the put replaces.
+    /// Whether a get at this put's consistency may be answered with the put's value. That holds if the get is not
+    /// guaranteed to see any version that the put would not replace.
     fn reads_like_put(&self, put: &Entry) -> bool {
         let operation = &put.submission.operation;
         let bucket = self.layout.bucket(str::from_utf8(&operation.address.bucket).unwrap_or_default());

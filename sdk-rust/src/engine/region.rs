@@ -19,9 +19,10 @@ use crate::{Error, retry::Budget, routing::Kind};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RegionRules {
-    /// The client has failed over, and the application has not allowed operations at `quorum` or above to follow.
+    /// True if the client has failed over, and the application has not allowed operations at `quorum` or above to go to
+    /// the new region.
     pub(crate) refuses_quorum: bool,
-    /// The ring is one of several regions.
+    /// True if the ring is one of several regions.
     pub(crate) is_linked: bool,
 }
 
@@ -30,7 +31,7 @@ impl Engine {
     pub(crate) fn set_region(&mut self, layout: Arc<Layout>, rules: RegionRules, now: Instant) {
         self.region = rules;
         if layout.cluster != self.layout.cluster {
-            // Backoff protected the former region.
+            // Reset the retry budget and backoffs, which only protected the former region.
             self.budget = Budget::full(self.settings.in_flight_max, now);
             for entry in self.table.entries_mut() {
                 (entry.has_moved, entry.prefer, entry.pauses) = (entry.is_doubtful(), None, 0);
@@ -42,8 +43,9 @@ impl Engine {
         self.set_layout(layout, now);
     }
 
-    /// Why an operation must not be sent to the current region. Strong keys are decided in one region wherever they are
-    /// sent, so they always may, as may reads of all regions.
+    /// Returns an error if an operation must not be sent to the current region. Operations on strong (linearizable)
+    /// keys are always allowed, because one region decides them wherever they are sent. Reads of all regions are
+    /// allowed too.
     pub(super) fn region_refusal(&self, entry: &Entry) -> Option<Error> {
         let operation = &entry.submission.operation;
         if !(self.region.refuses_quorum || entry.has_moved)

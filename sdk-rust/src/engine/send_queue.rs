@@ -18,18 +18,18 @@ use super::{
 };
 use crate::routing::Kind;
 
-/// The longest that reads wait for a fuller batch while earlier calls are in flight, so that a slow batch does not hold
-/// up others.
+/// The maximum time that reads wait for a fuller batch while earlier calls are in flight, so that a slow batch does not
+/// hold up others.
 const GATHER_READS_MAX: Duration = Duration::from_millis(1);
 
-/// The same for writes, which would wait for the flushes of the earlier calls anyway.
+/// Like `GATHER_READS_MAX`, for writes, which would wait for the flushes of the earlier calls anyway.
 const GATHER_WRITES_MAX: Duration = Duration::from_millis(5);
 
-/// The most calls in flight on one connection, if its node accepts as many. A queue's share of them is enough that slow
-/// batches do not block quick ones.
+/// Maximum number of calls in flight per connection, if the node accepts as many. Each queue's share is large enough
+/// that slow batches do not block fast ones.
 const CALLS_MAX: u32 = 256;
 
-/// Operations that may share a call, by what their node has to wait for.
+/// A class of operations that may share a batch, because the node has to wait for the same things to answer them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Traffic {
     Reads,
@@ -41,24 +41,25 @@ pub(super) enum Traffic {
     RemoteWrites,
 }
 
-/// A link's queues, one for each kind of traffic.
+/// The send queues for one node, one for each kind of traffic.
 pub(super) struct SendQueues([SendQueue; Traffic::ALL.len()]);
 
 pub(super) struct SendQueue {
     pub(super) gathered: VecDeque<OperationTicket>,
     pub(super) gathered_bytes: usize,
-    /// Its calls in flight, and the bytes of large operations in them.
+    /// The number of this queue's calls in flight, and the bytes of large operations in them.
     pub(super) calls: u32,
     pub(super) large_bytes: usize,
-    /// Remote calls do not count toward it, because their duration does not reflect the node's load.
+    /// The congestion window. Calls that wait for another region do not count toward it, because their duration does
+    /// not reflect the node's load.
     pub(super) window: Window,
     pub(super) last_sent: Instant,
-    /// When one of its calls was last answered, or the connection opened.
+    /// When a call from this queue was last answered, or the connection opened.
     pub(super) last_answered: Instant,
 }
 
 impl Traffic {
-    /// In the order in which they are sent.
+    /// All kinds of traffic, in the order in which they are sent.
     pub(super) const ALL: [Self; 5] =
         [Self::Reads, Self::AtomicReads, Self::Writes, Self::RemoteReads, Self::RemoteWrites];
 

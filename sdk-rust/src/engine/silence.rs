@@ -19,29 +19,33 @@ use crate::{
     routing::{self, Kind, Route},
 };
 
-/// The most hedges of one read. One is not enough: it may go to the very node that the original attempt is waiting for.
+/// Maximum number of hedged attempts per read. One is not enough: it may go to the very node that the original attempt
+/// is waiting for.
 const HEDGES_MAX: u32 = 2;
 
-/// Writes and handshakes wait for at least this fraction of the attempt timeout.
+/// Writes and handshakes wait at least `attempt_timeout / TIMEOUT_DIVISOR` before the node counts as silent.
 const TIMEOUT_DIVISOR: u32 = 10;
 
-/// After this many attempt timeouts, a silent connection is closed. A handshake is expensive for a node that is just busy.
+/// The number of attempt timeouts after which a silent connection is closed. Closing it sooner would force an expensive
+/// handshake on a node that is just busy.
 const ABANDON_TIMEOUTS: u32 = 4;
 
-/// If a check is later than this, the client itself has stalled, and a response may be waiting in its socket.
+/// The maximum lateness of a silence check. If it runs later, the client itself has stalled, and a response may be
+/// waiting in its socket.
 const LAG_MAX: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Silence {
     times: ResponseTimes,
     avoided_by: AvoidedBy,
-    /// When it is checked next; `None` while no response is expected.
+    /// When the node is next checked for silence; `None` while no response is expected.
     due: Option<Instant>,
-    /// When the handshake began that operations wait for.
+    /// The start time of the handshake that operations are waiting for, if any.
     dialed: Option<Instant>,
-    /// Whether an operation has gone elsewhere, so that the circuit breaker sees too few calls to open.
+    /// Whether an operation was rerouted to another node, which leaves the circuit breaker too few calls to trip on.
     has_diverted: bool,
-    /// Whether a ping is unanswered. A node that only waits for its disk or its peers keeps its writes.
+    /// Whether a ping is outstanding. A node that answers pings is only waiting for its disk or its peers, so writes
+    /// are still sent to it.
     is_pinged: bool,
 }
 
@@ -55,7 +59,7 @@ enum AvoidedBy {
 }
 
 impl Engine {
-    /// An operation waits for a link's handshake.
+    /// Records that an operation is waiting for the handshake with a node.
     pub(super) fn await_handshake(&mut self, now: Instant, link: LinkId) {
         if self.links[link.0].silence.dialed.is_none() {
             self.links[link.0].silence.dialed = Some(now);

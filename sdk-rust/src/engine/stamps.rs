@@ -23,17 +23,17 @@ use crate::random::Random;
 const LEAD_MAX: Duration = Duration::from_millis(hlc::AHEAD_MS_MAX * 4 / 5);
 const LEAD_FOR: Duration = Duration::from_secs(1);
 
-/// A clock that is this far behind the last stamp has been corrected.
+/// If the clock falls this far behind the last stamp, it is assumed to have been corrected.
 const BEHIND_MAX: u64 = hlc::clock_of(hlc::AHEAD_MS_MAX);
 
 pub(super) struct Stamps {
-    /// The cluster's clock at an instant.
+    /// A local instant, and the cluster's clock at that instant.
     origin: (Instant, u64),
     lead: (Duration, Instant),
-    /// The number of the first lane, once one was needed.
+    /// The number of the first lane; `None` until a lane is needed.
     first_lane: Option<u64>,
     last: u64,
-    /// By key: which lanes have a write in flight.
+    /// For each key, which lanes have a write in flight.
     busy: HashMap<StoreKey, Vec<bool>>,
 }
 

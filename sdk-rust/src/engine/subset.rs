@@ -14,7 +14,7 @@ use crate::routing::{Kind, Route};
 pub(super) struct Subset {
     size: usize,
     seed: u64,
-    /// The active members, with those in the client's zone first.
+    /// The active nodes in this client's order of preference, with those in its zone first.
     ranked: Vec<NodeIndex>,
 }
 
@@ -36,8 +36,8 @@ impl Engine {
         });
     }
 
-    /// The node for an operation. `None` leaves the choice to the usual routing: there is no limit, or the whole subset
-    /// has failed this operation, perhaps because it is cut off from the owners.
+    /// Chooses the node for an operation. `None` leaves the choice to the usual routing: either there is no limit, or
+    /// the operation has failed on every node of the subset, which may be cut off from the owners.
     pub(super) fn in_subset(&self, route: Route<'_>) -> Option<NodeIndex> {
         let subset = self.subset.as_ref().filter(|subset| subset.size < subset.ranked.len())?;
         let is_usable = |node: &NodeIndex| self.health[usize::from(node.0)].usable;
@@ -48,12 +48,12 @@ impl Engine {
         let cost = |node: &NodeIndex| match (owners.clone().position(|owner| owner == *node), route.kind) {
             (Some(0), _) | (Some(_), Kind::Read) => 0,
             (None, _) => 1,
-            // It might coordinate the write itself, while other clients write through the first owner.
+            // Another owner might coordinate the write itself, while other clients write through the first owner.
             (Some(_), Kind::Write) => 2,
         };
         let least = nodes.clone().map(|node| cost(&node)).min()?;
         let mut best = nodes.filter(|node| cost(node) == least);
-        // By partition, so that the operations on a key keep their order.
+        // Choose by partition, so that the operations on a key keep their order.
         best.nth(partition as usize % best.clone().count())
     }
 }

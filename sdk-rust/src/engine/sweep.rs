@@ -23,8 +23,8 @@ use crate::{retry::AttemptError, routing::Health};
 /// forever.
 const FORGET_LATENCY: Duration = Duration::from_secs(1);
 
-/// Beyond this many operations, each sweep delays the next in proportion, so that sweeps take a small share of the
-/// thread's time.
+/// With more pending operations than this, sweeps (checks of all deadlines) are spaced out in proportion, so that they
+/// take a small share of the thread's time.
 const SWEEP_DELAY_THRESHOLD: usize = 2_048;
 const SWEPT_PER_MS: usize = 512;
 
@@ -52,7 +52,7 @@ impl Engine {
             _ => 0,
         });
         for (ticket, stage, out_of_time, prefer) in due {
-            // A link that went down in this loop has moved its operations already.
+            // Skip operations that were already rerouted because their node was marked down earlier in this loop.
             let Some(entry) = self.table.get(ticket).filter(|entry| entry.stage == stage) else { continue };
             match stage {
                 _ if out_of_time => {
@@ -67,7 +67,7 @@ impl Engine {
                 }
                 Stage::Gathered { .. } => self.attempt_failed(now, ticket, AttemptError::NotSent),
                 Stage::Sent { .. } => {
-                    // The first attempts stay short, to get past a frozen node.
+                    // The first attempts keep a short timeout, to fail over quickly from a frozen node.
                     let sent = self.table.get(ticket).map_or(0, |entry| entry.sent);
                     self.allow_more_time(ticket, self.attempt_timeout().saturating_mul(sent.saturating_sub(1)));
                     self.call_is_late(now, stage);

@@ -38,34 +38,34 @@ pub(crate) struct OperationTicket {
 /// The stage of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// Not in flight: `in_flight_max` others are, or it waits for other operations on its key.
+    /// Not started yet, because `in_flight_max` operations are in flight or earlier operations on its key are pending.
     Waiting,
-    /// Waiting on a link for the next call.
+    /// Queued for the next batch to a node (a *link*).
     Gathered { link: LinkId },
-    /// Sent in a call.
+    /// Sent to a node in a call (an RPC).
     Sent { link: LinkId, call: u64 },
-    /// Between two attempts, until `due`.
+    /// Backing off between two attempts, until `due`.
     Paused,
 }
 
-/// An operation that has not ended.
+/// A pending operation.
 pub(crate) struct Entry {
     pub(super) submission: Submission,
     pub(super) kind: Kind,
     pub(super) stage: Stage,
     /// When the stage times out.
     pub(super) due: Instant,
-    /// How often it was put on a link.
+    /// Number of times that the operation was queued for a node.
     pub(super) attempt: u32,
-    /// How often it was sent to a node that did not reject it because of a drain.
+    /// Number of times that it was sent, not counting rejections by a draining node.
     pub(super) sent: u32,
-    /// How often it was sent to the same node again.
+    /// Number of times that it was resent to the same node.
     pub(super) repeats: u32,
-    /// How many of its attempts were hedges, which do not use up retries.
+    /// Number of hedged (speculative) attempts, which do not use up retries.
     pub(super) hedges: u32,
-    /// How often it has paused.
+    /// Number of backoffs so far.
     pub(super) pauses: u32,
-    /// The price of its last retry, and the one that its next retry still has to pay.
+    /// Retry budget tokens: those charged for the last retry, and those still to be charged for the next.
     pub(super) paid: u32,
     pub(super) owes: u32,
     /// The nodes that answered with an error or not at all, each once.

@@ -51,9 +51,9 @@ struct Bench {
     now: Instant,
     notes: Arc<Notes>,
     submitted: u64,
-    /// The trace of what is submitted.
+    /// The trace context for submitted operations.
     trace: Option<TraceContext>,
-    /// Its consistency.
+    /// The consistency of submitted operations.
     consistency: Consistency,
     /// Calls that were sent and not answered.
     calls: Vec<(u64, LinkId)>,
@@ -64,7 +64,7 @@ struct Bench {
     up: bool,
     /// Every call with its operations.
     sent: Vec<(LinkId, Vec<Operation>)>,
-    /// The time of each of them.
+    /// The time limit of each call in `sent`.
     budgets_ms: Vec<u128>,
     /// The throttling delay that nodes report for writes.
     paced_ms: u32,

@@ -35,7 +35,7 @@ use crate::{
     submission::{NoCompleter, Order, Submission},
 };
 
-/// Updates are combined up to this size: a few thousand increments, but small compared with the state that they are
+/// The maximum size of a combined update: a few thousand increments, but small compared with the state that they are
 /// applied to.
 pub(super) const COMBINED_BYTES_MAX: usize = 32 * 1024;
 
@@ -44,30 +44,30 @@ pub(super) struct Updates {
     lane: Option<u64>,
     sequence: u64,
     carriers: u64,
-    /// By key with an update in flight: the updates that wait for it.
+    /// For each key with an update in flight, the updates queued behind it.
     waiting: HashMap<StoreKey, VecDeque<OperationTicket>>,
-    /// Keys whose update has ended.
+    /// Keys whose in-flight update has completed.
     free: Vec<StoreKey>,
 }
 
 /// An operation's role among the updates of its key.
 #[derive(Debug, Default)]
 pub(super) enum Turn {
-    /// It is not an update, or is still waiting for its turn.
+    /// The operation is not an update, or is still waiting for its turn.
     #[default]
     None,
-    /// It is waiting, and must be sent separately, because a combined update that included it was rejected.
+    /// The update is queued and must be sent separately, because a combined update that included it was rejected.
     Apart,
-    /// It is the key's update in flight.
+    /// The update is in flight, not combined with others.
     Own,
     Carrier {
         riders: Vec<OperationTicket>,
-        /// How many of them have not ended.
+        /// The number of riders that have not completed.
         left: usize,
     },
     Rider {
         carrier: OperationTicket,
-        /// For an increment: what the later riders add.
+        /// For an increment, the total that the later riders add.
         later: i64,
     },
 }

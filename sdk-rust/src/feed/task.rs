@@ -30,22 +30,24 @@ use tokio::{
 use super::{FeedChange, FeedEvent};
 use crate::{Bucket, Error, Lookup, driver::Driver, found::Origin};
 
-/// The most events in a batch. They share one resume token, so a consumer may see them all again after a crash.
+/// Maximum number of events per batch. They share one resume token, so a consumer may see them all again after a crash.
 const BATCH_EVENTS_MAX: usize = 256;
 
 /// A batch ends when its values have this size, because bindings and HTTP copy it as a whole.
 const BATCH_BYTES: usize = 256 << 10;
 
-/// How long nodes must refuse a running feed before it fails. A node that has just started may have old settings.
+/// How long nodes must keep rejecting a running feed before it fails. A node that has just started may have old
+/// settings.
 const REFUSED_MAX: Duration = Duration::from_secs(2);
 
-/// How often an empty batch renews the token while its [`Token::waited_ms`] grows.
+/// While the feed waits for a node, the interval at which an empty batch passes on a token with the updated
+/// [`Token::waited_ms`].
 const WAIT_REPORT_MS: u64 = 100;
 
 /// How often an idle feed checks the client's layout.
 const LAYOUT_POLL: Duration = Duration::from_secs(1);
 
-/// The bounds on the timeout of one call. A node that hangs delays the keys that it reads for this long.
+/// The bounds on the timeout of one call. A hung node delays the keys that it serves for this long.
 const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
@@ -57,14 +59,15 @@ pub(super) struct Plan {
     pub(super) segment: Segment,
     pub(super) token: String,
     pub(super) existing: bool,
-    /// Asks for one more batch. The first one is empty, and comes unasked when the feed has started.
+    /// Notified to request one more batch. The first batch is empty, and is sent without a request once the feed
+    /// starts.
     pub(super) demand: Arc<Notify>,
 }
 
 #[derive(Default)]
 pub(super) struct Batch {
     pub(super) events: std::vec::IntoIter<FeedEvent>,
-    /// Continues after the events.
+    /// The resume token for the position after these events.
     pub(super) token: String,
 }
 

@@ -1,5 +1,6 @@
-//! Fetches and merges the owners' listings for one page of a group. It queries as many owners concurrently as the
-//! consistency level requires, and one more for each that fails, is slow or has unreadable records.
+//! Fetches and merges the owners' listings for one page of a group (keys stored together in sorted order, like a
+//! Cassandra partition). It queries as many owners concurrently as the consistency level requires, and one more for
+//! each that fails, is slow or has unreadable records.
 //!
 //! During a rebalance, owners that are still receiving the partition reject the request, as do nodes whose layout names
 //! different owners. If too few remain, the listing restarts after a pause, with the newest layout.
@@ -32,11 +33,12 @@ use crate::{
 /// After this long without a reply, one more owner is queried. The largest page takes a fraction of this.
 const HEDGE_AFTER: Duration = Duration::from_millis(50);
 
-/// The first and the longest pause between two rounds.
+/// The initial and the maximum backoff before the listing restarts.
 const PAUSE_FIRST: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// Merges the lists of enough owners, or fails by the deadline. For a ranking, also returns the counts of one of them.
+/// Merges the listings of enough owners, or fails by the deadline. For a ranking (a group ordered by score), also
+/// returns the counts that one owner reported.
 pub(super) async fn merge(
     driver: &Rc<Driver>,
     reading: &mut ListingReader,
@@ -57,7 +59,7 @@ pub(super) async fn merge(
             let is_transient = matches!(error, Error::Connection(_) | Error::Timeout(_) | Error::Unavailable(_));
             *reason != ScanPageErrorReason::Other || attempts_left > 0 && is_transient
         };
-        // An error that every attempt would meet explains more than an owner that is down.
+        // Prefer to report a permanent error, which explains more than an owner that is down.
         let telling = failures.iter().min_by_key(|failure| (failure.error.retryable(), may_pass(failure)));
         let Some(ScanPageError { error, .. }) = telling else {
             return Err(Error::internal("a partition without owners was listed; please report this"));

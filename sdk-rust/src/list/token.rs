@@ -1,4 +1,5 @@
-//! Encodes and parses the pagination token of a group listing, which holds the last sort key of a page.
+//! Encodes and parses the pagination token for listing a group (keys stored together in sorted order, like a Cassandra
+//! partition). The token holds the last sort key of a page.
 //!
 //! Format, as base64url: `sort key | the last 4 bytes of the item's store key`. These 4 bytes act as a checksum, which
 //! distinguishes a token from a bare sort key and from another group's token.
@@ -15,7 +16,7 @@ pub(crate) fn to_text(query: &Query, sort_key: Bytes) -> String {
     URL_SAFE_NO_PAD.encode([&sort_key[..], &check_of(query, &sort_key)].concat())
 }
 
-/// `None` for an empty token.
+/// Returns the sort key in a token, or `None` for an empty token.
 pub(crate) fn parse(query: &Query, text: &str) -> Result<Option<Bytes>, Error> {
     let text = text.trim().trim_end_matches('=');
     if text.is_empty() {
@@ -29,7 +30,8 @@ pub(crate) fn parse(query: &Query, text: &str) -> Result<Option<Bytes>, Error> {
     if is_item && check_of(query, &sort_key) == *check { Ok(Some(sort_key)) } else { Err(wrong()) }
 }
 
-/// A ranking's is inverted, so that it differs from its group's.
+/// Returns a token's checksum. It is inverted for a listing by score, so that the two orders reject each other's
+/// tokens.
 fn check_of(query: &Query, sort_key: &Bytes) -> [u8; CHECK_BYTES] {
     let [.., a, b, c, d] = query.address(sort_key.clone()).store_key.0;
     [a, b, c, d].map(|byte| if query.by_score { !byte } else { byte })

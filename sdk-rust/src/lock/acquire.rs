@@ -12,7 +12,7 @@ use crate::{Bucket, Error, PutEntry, Stored, deadline, random::Random};
 /// How many times a lock is renewed per TTL. A renewal then has two thirds of the TTL to succeed.
 pub(super) const RENEWALS_PER_TTL: u32 = 3;
 
-/// The shortest time to live of a lock: that of any value.
+/// The minimum TTL of a lock, which is the same as for any value.
 const TTL_MIN: Duration = Duration::from_millis(1);
 
 /// The delay between attempts if the node suggests none, because it runs an older release or is unavailable. It doubles
@@ -22,13 +22,13 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// The last write that took or renewed a lock.
 pub(super) struct Grant {
-    /// It always has a context.
+    /// The write's result, which always has a causal context.
     pub(super) stored: Stored,
-    /// When the write was submitted; its time to live began no earlier.
+    /// When the write was submitted. The lock's TTL began no earlier.
     pub(super) at: Instant,
 }
 
-/// The time to live of a lock's entry, if it is valid.
+/// Validates and returns the TTL of a lock's entry.
 pub(super) fn ttl_of(entry: &PutEntry) -> Result<Duration, Error> {
     let ttl = entry.ttl.filter(|ttl| *ttl >= TTL_MIN).map(|ttl| ttl.min(deadline::TIMEOUT_MAX));
     ttl.ok_or_else(|| Error::invalid("a lock's TTL must be at least one millisecond; nothing was locked"))
@@ -36,8 +36,9 @@ pub(super) fn ttl_of(entry: &PutEntry) -> Result<Duration, Error> {
 
 /// Tries to take a lock until `until`, and starts no attempt once `is_wanted` is false.
 ///
-/// Give the bucket a timeout that outlasts the wait. An attempt is then one operation through a whole outage, and nodes
-/// recognise its retries. A second operation would conflict with a first one that was applied without an answer.
+/// Give the bucket a timeout that outlasts the wait. An attempt then remains a single operation throughout an outage,
+/// and nodes recognise its retries. A second operation would conflict with the first if that was applied but its reply
+/// was lost.
 pub(super) async fn acquire(
     bucket: &Bucket,
     entry: &PutEntry,

@@ -15,11 +15,11 @@ use tokio::{
 use super::acquire::{self, Grant, RENEWALS_PER_TTL};
 use crate::{Bucket, DeleteEntry, Error, PutEntry, Stored, deadline};
 
-/// How long a write is still retried after it is no longer wanted, to release the lock if it was applied. Long enough
-/// for a restart, and short enough that the attempts of a caller that keeps trying do not pile up.
+/// How long an abandoned write is still retried, so that the lock can be released if the write was applied. It is long
+/// enough for a node restart, and short enough that the attempts of a caller that keeps trying do not pile up.
 const CLEANUP_MAX: Duration = Duration::from_secs(30);
 
-/// An automatic renewal that fails early, as in a client that fails fast, is repeated this often per time to live.
+/// The number of retries per TTL of an automatic renewal that fails quickly, as in a fail-fast client.
 const RETRIES_PER_TTL: u32 = 12;
 
 pub(super) type Reply = oneshot::Sender<Result<(), Error>>;
@@ -29,7 +29,7 @@ pub(super) enum Command {
     Release(Reply),
 }
 
-/// What the task publishes to the handles of its lock.
+/// The lock's state, which the task publishes to the lock's handles.
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) acquired: Option<Result<Stored, Error>>,
@@ -43,7 +43,8 @@ pub(super) enum Phase {
     HeldUntil(Instant),
     /// The release is in flight, and another caller may already have the lock.
     Releasing,
-    /// It has expired, a write was refused, or its release is in doubt. An explicit renewal revives an expired lock that no other caller has taken.
+    /// The lock has expired, a write was rejected, or the outcome of its release is unknown. An explicit renewal
+    /// revives an expired lock that no other caller has taken.
     Lost,
     Released,
 }
@@ -54,7 +55,7 @@ pub(super) struct Task {
     pub(super) auto_renew: bool,
     pub(super) commands: mpsc::UnboundedReceiver<Command>,
     pub(super) state: watch::Sender<State>,
-    /// Becomes true when the client is to be closed, which waits until this receiver is dropped.
+    /// Becomes true when the client is closing. Closing waits until this receiver is dropped.
     pub(super) closing: watch::Receiver<bool>,
 }
 

@@ -15,7 +15,8 @@ use crate::{
     Completer, Error, deadline::Until, handle::Handle, submission::Order, trace::Trace, unsent::UnsentEntries,
 };
 
-/// The most entries in flight, apart from those that later calls wait for. More would only wait inside the client.
+/// Maximum number of entries in flight, not counting those that later calls wait for. More would only queue in the
+/// client.
 const WINDOW: usize = 4096;
 
 /// More entries are submitted when only this many are in flight.
@@ -26,11 +27,11 @@ pub(crate) type Replies = Vec<Result<Reply, Error>>;
 
 pub(crate) trait Receiver: Send + Sync + 'static {
     fn is_wanted(&self) -> bool;
-    /// Called at most once.
+    /// Delivers the results of all entries. Called at most once.
     fn deliver(&self, replies: Replies);
 }
 
-/// What the entries of a batch have in common.
+/// The options that apply to all entries of a batch.
 pub(crate) struct BatchOptions {
     pub(crate) handle: Arc<Handle>,
     pub(crate) until: Until,
@@ -41,28 +42,28 @@ pub(crate) struct BatchOptions {
 pub(crate) struct RunningBatch<R> {
     pub(crate) receiver: R,
     terms: BatchOptions,
-    /// Its place among the client's batches.
+    /// The batch's sequence number within the client.
     number: u64,
-    /// Locked until an entry is submitted, so that two threads can't reorder entries.
+    /// The entries not yet submitted. The lock is held during a submission, so that two threads can't reorder entries.
     unsent: Mutex<Unsent>,
     results: Mutex<Results>,
-    /// Each entry takes a reference as its completer.
+    /// A reference to this batch, which each entry uses as its completion callback.
     this: Weak<Self>,
 }
 
 struct Unsent {
-    /// `None` once an entry is submitted.
+    /// The entries. Each becomes `None` once it is submitted.
     operations: Vec<Option<Result<Operation, Error>>>,
     next: usize,
     /// The hashes of the keys and their positions, sorted. Built when another call first needs it.
     index: Option<Vec<(u64, usize)>>,
-    /// How many were submitted for other calls.
+    /// The number of entries submitted early, because a later call on the same key had to wait for them.
     forced: usize,
     trace: Option<Trace>,
 }
 
 struct Results {
-    /// `None` once they are being delivered.
+    /// The results so far; `None` once they are being delivered.
     replies: Option<Vec<Option<Result<Reply, Error>>>>,
     missing: usize,
     in_flight: usize,

@@ -15,9 +15,9 @@ use crate::{
     list::{Part, token},
 };
 
-/// Scores are read one by one, so two members that trade places can both look high, and displace a third. A page that
-/// lacks a member from all owners' lists is therefore read again, up to this many times. After that, a
-/// member that was in all lists every time keeps its place.
+/// Maximum number of rereads of a page. Scores are read one by one, so two members that swap ranks can both appear high
+/// and displace a third. A page that lacks a member which all owners listed is therefore read again. After the last
+/// reread, a member that all owners listed every time keeps its position.
 const REREADS_MAX: u32 = 8;
 
 /// Consecutive members of a ranking.
@@ -33,7 +33,7 @@ pub struct RankingPage {
 }
 
 impl Ranking {
-    /// Reads the best members. `limit` is from 1 to 1,000.
+    /// Reads the members with the highest scores. `limit` is from 1 to 1,000.
     pub async fn top(&self, limit: usize) -> Result<RankingPage, Error> {
         self.top_after(limit, "").await
     }
@@ -64,7 +64,7 @@ impl Ranking {
         let [above, below] = [&up, &down].map(|query| self.positions(query, member.as_bytes(), deadline));
         let ((mut above, _), (below, has_more), standing) =
             try_join3(above, below, self.standing(own.clone(), deadline)).await?;
-        // A member that passed this one between the two reads is in both.
+        // A member that overtook `member` between the two reads appears in both lists.
         above.retain(|one| below.iter().all(|other| Position::decode(one).member != Position::decode(other).member));
         let first_rank = Some(standing.ahead.saturating_sub(above.len() as u64) + 1);
         let positions: Vec<Bytes> = above.into_iter().rev().chain([own]).chain(below).collect();

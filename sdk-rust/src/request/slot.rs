@@ -46,7 +46,7 @@ impl Slot {
         }
     }
 
-    /// The future was dropped; the result is not wanted any more.
+    /// Records that the future was dropped, so the result is no longer wanted.
     pub(crate) fn leave(&self) {
         *self.lock() = State::Left;
     }

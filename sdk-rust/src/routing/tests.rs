@@ -13,7 +13,7 @@ use crate::random::Random;
 const HEALTHY: Health = Health { usable: true, near: false, in_flight: 0, latency_micros: 100.0, load: 0 };
 const DOWN: Health = Health { usable: false, ..HEALTHY };
 
-/// Five nodes; the owners of partition p are the nodes p, p + 1 and p + 2, modulo 5.
+/// Returns a layout of five nodes, in which partition p is owned by the nodes p, p + 1 and p + 2, modulo 5.
 fn layout() -> Layout {
     Layout::round_robin(5, 4, 3)
 }
@@ -31,7 +31,7 @@ fn choose(health: &[Health], kind: Kind, tried: &[u16], seed: u64) -> Option<u16
     coordinator(&layout(), health, route, &mut Random::new(seed)).map(|node| node.0)
 }
 
-/// How often each node is chosen by a thousand reads.
+/// Counts how often each node is chosen in a thousand reads.
 fn shares(health: &[Health]) -> [usize; 5] {
     let mut shares = [0; 5];
     let mut random = Random::new(7);

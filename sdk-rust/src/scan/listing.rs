@@ -36,9 +36,9 @@ pub(super) struct PartitionListing {
     number: u32,
     bits: u8,
     owners: RangeRead<NodeId>,
-    /// One for each owner that is being asked.
+    /// One key list for each owner that is being queried.
     lists: Vec<OwnerList>,
-    /// Owners that have failed to send a page without gaps. They get no requests ahead of time.
+    /// Owners that have failed to send a page without gaps. No pages are prefetched from them.
     avoided: Vec<NodeId>,
     /// The last key that was returned.
     after: Option<StoreKey>,
@@ -46,15 +46,15 @@ pub(super) struct PartitionListing {
 
 type Reply = Result<ScanPage, ScanPageError>;
 
-/// The list of one owner, as far as it was fetched and not returned.
+/// The keys that have been fetched from one owner but not yet returned.
 struct OwnerList {
     node: NodeId,
     keys: VecDeque<ListedKey>,
-    /// Up to where this list is complete, whichever owner sent it.
+    /// The position up to which this list is complete. Any owner can continue from it.
     cursor: Bytes,
     finished: bool,
     pages: usize,
-    /// The request to `node` for the page after `cursor`.
+    /// The in-flight request to `node` for the page after `cursor`.
     request: Option<BoxFuture<'static, Reply>>,
 }
 
@@ -62,9 +62,9 @@ struct OwnerList {
 struct NoOwner {
     /// Owners that answered, but with unreadable records.
     with_gaps: Vec<NodeId>,
-    /// Why the others could not answer.
+    /// Why the remaining owners could not answer.
     reasons: Vec<ScanPageErrorReason>,
-    /// The last error of the others.
+    /// The last error from those remaining owners.
     error: Option<Error>,
 }
 
@@ -92,7 +92,7 @@ impl PartitionListing {
         Self { number, bits: layout.partition_bits, owners, lists, avoided, after }
     }
 
-    /// The same listing after the last key that was returned, with the plan's current layout.
+    /// Returns a new listing that resumes after the last returned key, with the plan's current layout.
     pub(super) fn again(&self, plan: &Plan) -> Self {
         let first = View { prefix: self.number, bits: self.bits, lo: 0, hi: 0 }.first_key();
         let layout = &plan.reading.layout;

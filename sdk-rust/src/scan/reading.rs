@@ -1,5 +1,5 @@
-//! Consistency logic shared by scans and group listings: how many owners must list their keys, and how the listed keys
-//! are then read.
+//! Consistency logic shared by scans and by listings of groups (keys stored together in sorted order, like a Cassandra
+//! partition): how many owners must list their keys, and how the listed keys are then read.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::{Bucket, Error, Found, Lookup, found::Origin};
 
 pub(crate) struct ListingReader {
     pub(crate) bucket: Bucket,
-    /// `None` for all buckets.
+    /// The bucket to list; `None` for all buckets.
     pub(super) only: Option<String>,
     pub(super) values: bool,
     consistency: Consistency,
@@ -27,7 +27,7 @@ pub(crate) struct ListedKey {
     pub(crate) address: Address,
     pub(crate) siblings: u16,
     pub(crate) value_bytes: u64,
-    /// What a get would return, if the lists have shown it.
+    /// The result of a get of this key, if the owners' lists already determine it.
     pub(crate) result: Option<Box<Reply>>,
 }
 
@@ -52,7 +52,8 @@ impl ListingReader {
         Ok(reading)
     }
 
-    /// Takes the client's newest layout. Fails after a failover that this level must not follow.
+    /// Switches to the client's newest layout. Fails if the client has failed over to another region, and this
+    /// consistency level is not allowed there.
     pub(crate) fn follow_layout(&mut self) -> Result<(), Error> {
         let (layout, rules) = self.bucket.handle().shared.layout_and_rules();
         self.layout = layout;
@@ -104,7 +105,7 @@ impl ListingReader {
         self.read_each(keys).await.into_iter().collect()
     }
 
-    /// The same with the keys before the first error, followed by that error.
+    /// Like `read`, but returns the keys before the first error, followed by that error.
     pub(super) async fn read_each(&self, keys: Vec<ListedKey>) -> Vec<Result<Scanned, Error>> {
         let trusts_lists = !self.values
             && self.level() == Level::One

@@ -11,7 +11,7 @@ use schema::convert::SCAN_LIMIT_MAX;
 
 use super::{Interrupted, ListedKey, Plan, listing::PartitionListing};
 
-/// Most keys that are read together.
+/// Maximum number of keys that are read in one batch.
 const BATCH_KEYS_MAX: usize = 256;
 
 /// A batch also ends once its values have this size, which is enough to fill a connection.
@@ -20,31 +20,32 @@ const BATCH_BYTES_MAX: u64 = 4 << 20;
 /// Each finished partition widens the window by this many, so it quadruples with every round trip.
 const GROWTH: usize = 3;
 
-/// Most open partitions per node while each fits into a page. A node then has a few dozen short calls waiting.
+/// Maximum number of open partitions per node, if each fits into one page. A node then has a few dozen short calls
+/// waiting.
 const SMALL_PARTITIONS_PER_NODE: usize = 16;
 
-/// The same for larger partitions, each page of which may occupy a worker for milliseconds.
+/// Maximum number of open partitions per node for larger partitions, whose pages may each take a worker milliseconds.
 const LARGE_PARTITIONS_PER_NODE: usize = 2;
 
-/// Most open partitions, however large the ring is.
+/// Maximum number of open partitions in total, however large the ring is.
 const WIDTH_MAX: usize = 1_024;
 
 /// How many keys the window is sized for: enough for the next few batches.
 const KEYS_AHEAD: usize = 8 * BATCH_KEYS_MAX;
 
-/// The n-th open partition is asked for an n-th of this many keys. That bounds memory, at under 50,000 keys per replica,
-/// when partitions turn out to be much fuller than those before.
+/// Limits prefetching: the n-th open partition requests 1/n of this many keys. That bounds memory to under 50,000 keys
+/// per replica, even if partitions turn out to be much fuller than the earlier ones.
 const PAGE_KEYS_AHEAD: usize = 4 * KEYS_AHEAD;
 
 pub(super) struct Window {
-    /// Consecutive partitions; empty at the end of the scan.
+    /// The consecutive partitions that are being listed; empty at the end of the scan.
     open: VecDeque<PartitionListing>,
     /// The first partition that has not been opened.
     next: u32,
     sizing: Sizing,
 }
 
-/// What the width of the window depends on.
+/// The measurements that determine the window's width.
 #[derive(Clone, Copy, Default)]
 struct Sizing {
     nodes: usize,
@@ -67,7 +68,7 @@ impl Window {
         }
     }
 
-    /// The next batch of keys; none at the end of the scan. It waits only for the first of them.
+    /// Returns the next batch of keys, which is empty at the end of the scan. It waits only for the batch's first key.
     pub(super) async fn next(&mut self, plan: &mut Plan) -> Result<Vec<ListedKey>, Interrupted> {
         loop {
             self.open.iter_mut().for_each(|listing| listing.collect_replies(plan));

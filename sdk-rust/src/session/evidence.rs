@@ -16,14 +16,15 @@ pub(super) struct Evidence {
     pub(super) is_remote: bool,
     /// None of the versions is live.
     pub(super) is_absent: bool,
-    /// The context is that of a stored record, not a union of several. A union may mix dots from before and after a reap.
+    /// The context is that of a single stored record, not a union of several. A union may mix version IDs (dots) from
+    /// before and after a reap.
     pub(super) is_one_record: bool,
 }
 
 /// The nodes that are known to have stored each of the versions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Holders {
-    /// Possibly only fallbacks.
+    /// No owner is known to have the versions; possibly only fallback nodes store them, as hints.
     #[default]
     Unknown = 0,
     Owner = 1,
@@ -34,7 +35,7 @@ impl Evidence {
     /// The size of [`Self::to_bits`] without its highest bit, which tokens store separately.
     pub(super) const BITS: usize = 4;
 
-    /// What holds for the versions of both.
+    /// Returns the evidence that holds for the versions of both `self` and `other`.
     pub(super) fn union(self, other: Self) -> Self {
         let holders = self.holders.min(other.holders);
         let is_absent = self.is_absent && other.is_absent;
@@ -46,7 +47,8 @@ impl Evidence {
         self.is_remote && self.holders != Holders::Unknown
     }
 
-    /// Remote holders are 3, which 0.2.0 reads as unknown. The highest bit says whether they are a majority.
+    /// Packs the evidence into bits. Remote holders are encoded as 3, which release 0.2.0 reads as unknown. The highest
+    /// bit is set if they are a majority.
     pub(super) fn to_bits(self) -> u64 {
         let holders = match self.has_remote_holders() {
             true => 3 | (u64::from(self.holders == Holders::Majority) << Self::BITS),
@@ -66,7 +68,7 @@ impl Evidence {
 }
 
 impl Holders {
-    /// The nodes that have what an operation wrote or returned.
+    /// Derives the evidence from an operation's receipt (the list of nodes that responded).
     pub(super) fn of(receipt: &Receipt) -> Self {
         let has_fallbacks = receipt.stand_ins > 0;
         // If a read found that the replicas differ, each version may be on just one of them.

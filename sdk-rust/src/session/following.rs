@@ -37,10 +37,11 @@ struct SessionOperation {
     address: Address,
     what: OperationKind,
     reach: Reach,
-    /// The client's region generation when the operation was submitted. `None` if a cached reply may be older than that.
+    /// The client's region generation (which changes with a failover) when the operation was submitted. `None` if a
+    /// cached reply may be older than that.
     generation: Option<u64>,
-    /// For a read of a majority or all owners: the key's entry when the read was sent. The reply can prove a reap only
-    /// of those versions.
+    /// For a read of a majority or all owners: the versions that the session had seen of the key when the read was
+    /// sent. Only these can be proved by the reply to have been reaped (deleted and purged).
     before: Option<SeenKey>,
     order: Order,
     /// Keeps later writes from overtaking a read that has to be repeated.
@@ -49,7 +50,7 @@ struct SessionOperation {
 
 #[derive(Clone, Copy)]
 enum OperationKind {
-    /// `is_behind` if an earlier answer was older than what the session has seen.
+    /// A read. `is_behind` is true if an earlier answer was older than what the session has seen.
     Read {
         without_values: bool,
         asked: Asked,
@@ -61,7 +62,7 @@ enum OperationKind {
     },
 }
 
-/// What becomes of a read.
+/// The next step after a read's reply: deliver it, or read again.
 enum Next {
     Answer(Result<Reply, Error>),
     Again {

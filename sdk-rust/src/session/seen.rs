@@ -15,18 +15,20 @@ const SIZE_MAX: usize = 400;
 /// token has nearly the 4,096 characters that browsers allow in a cookie.
 const SIZE_OF_WRITES_MAX: usize = 488;
 
-/// How long the session waits for versions that no owner has and that it cannot prove were reaped: they may be hints.
+/// How long, in seconds, the session keeps requiring versions that no owner has, unless it can prove that they were
+/// reaped (deleted and purged). Such versions may still be stored as hints.
 const IN_FLIGHT_S: u64 = 600;
 
-/// 48 bits of a key's hashes. Two keys of a session share them once in billions of sessions.
+/// A 48-bit hash that identifies a key. A collision occurs once in billions of sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ShortId(pub(super) u64);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Seen {
-    /// Half of the cluster's identity; 0 before it is known.
+    /// 64 bits of the cluster's ID; 0 until it is known.
     pub(super) cluster: u64,
-    /// Whether other keys were seen as well. A majority of their owners has what was seen, so it is enough to ask one.
+    /// Whether the session has seen keys that it no longer tracks. The versions seen are on a majority of their owners,
+    /// so a quorum read of such a key is recent enough.
     pub(super) has_forgotten: bool,
     pub(super) keys: BTreeMap<ShortId, SeenKey>,
     size: usize,
@@ -34,13 +36,14 @@ pub(super) struct Seen {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct SeenKey {
-    /// Covers every version that was seen.
+    /// A causal context that covers every version that was seen.
     pub(super) context: CausalContext,
-    /// The clocks of writes that left siblings before cluster version 4, when their replies had no context.
+    /// The timestamps of writes that left siblings before cluster version 4, when their replies had no context.
     pub(super) clocks: Vec<u64>,
     /// When the newest version that was seen was written, in seconds since 1970.
     pub(super) newest_s: u64,
-    /// Whether more was seen of it and forgotten before it was written again, or a majority has a write without a context.
+    /// Whether this entry is incomplete: the key was dropped from the session before being written again, or a write
+    /// that returned no context is stored on a majority.
     pub(super) is_partial: bool,
     pub(super) evidence: Evidence,
 }
@@ -49,23 +52,23 @@ pub(super) struct SeenKey {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Answer {
     pub(super) context: CausalContext,
-    /// Of its versions.
+    /// The timestamps of the versions that were returned.
     pub(super) clocks: Vec<u64>,
     /// The time in seconds since 1970.
     pub(super) now_s: u64,
     pub(super) evidence: Evidence,
-    /// Every node of the cluster replied, so there is no fallback that could have more.
+    /// True if every node of the cluster replied, so that no fallback node can hold newer versions as hints.
     pub(super) is_from_every_node: bool,
     pub(super) reach: Reach,
 }
 
-/// In which regions the owners were asked.
+/// The regions whose owners were queried.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Reach {
     #[default]
     Local,
     AllRegions,
-    /// Reading all regions has not helped.
+    /// The local region again, after a read of all regions did not help.
     LocalAgain,
 }
 

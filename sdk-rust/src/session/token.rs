@@ -35,7 +35,7 @@ const EVIDENCE_PER_WORD: usize = WORD_BITS / Evidence::BITS;
 /// The beginning of 2024 in seconds since 1970.
 const EPOCH_S: u64 = 1_704_067_200;
 
-/// The longest text that is read.
+/// The maximum length of a token that is parsed.
 const TEXT_MAX: usize = 256 * 1024;
 
 pub(super) fn to_text(seen: &Seen) -> String {

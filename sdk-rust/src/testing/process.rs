@@ -20,14 +20,14 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long shutdown may take. Nodes with their own directory drain first, which has a shorter timeout.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Interval of the checks whether the process has ended.
+/// How often to check whether the process has exited.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A running testkit process. Dropping it stops the process.
 #[derive(Debug)]
 pub(super) struct Testkit {
     process: Child,
-    /// `None` once the testkit was asked to end.
+    /// The process's standard input; `None` once the testkit was asked to exit.
     commands: Option<ChildStdin>,
     answers: Receiver<String>,
     /// The number of the last command.
@@ -35,9 +35,9 @@ pub(super) struct Testkit {
 }
 
 impl Testkit {
-    /// Starts it and waits for its first line.
+    /// Starts the process and waits for its first line of output.
     pub(super) fn start(mut command: Command) -> Result<(Self, Value), LocalClusterError> {
-        // A group of its own: Ctrl-C is for the test, which may want to use the cluster while it cleans up.
+        // Use a separate process group, so that Ctrl-C reaches only the test, which may need the cluster to clean up.
         let process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0).spawn();
         let mut process = process
             .map_err(|error| LocalClusterError(format!("cannot start {}: {error}", command.get_program().display())))?;

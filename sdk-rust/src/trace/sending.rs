@@ -45,7 +45,7 @@ impl Tracer for Sender {
     }
 
     fn end(&self) {
-        // Dropping it sends what is left.
+        // Dropping the exporter flushes the remaining spans.
         let collector = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         drop(collector);
     }

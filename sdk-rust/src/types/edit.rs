@@ -13,7 +13,7 @@ use dynamo::{
 
 use crate::{Error, request};
 
-/// The type of a value that merges by itself.
+/// The type of a CRDT: a value that merges concurrent changes automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Kind {

@@ -66,7 +66,7 @@ impl Value {
     }
 }
 
-/// The value of one kind in the result of a get.
+/// Decodes the siblings that a get returned as a CRDT of the given kind.
 pub(crate) fn read(siblings: &[Sibling], kind: Kind) -> Result<crdt::Value, Error> {
     let states = siblings.iter().map(|sibling| State::decode(&sibling.value));
     crdt::read(states, kind.stored()).map_err(Error::from_failure)

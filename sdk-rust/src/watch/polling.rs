@@ -1,5 +1,6 @@
-//! The background task of a watch. It long-polls the nodes' logs of recent writes, combines them with [`Merger`], and
-//! sends the resulting changes to the application. It runs on an I/O thread until the application drops the watch.
+//! The background task of a watch (a stream of writes). It long-polls the nodes' logs of recent writes, combines them
+//! with [`Merger`], and sends the resulting changes to the application. It runs on an I/O thread until the application
+//! drops the watch.
 //!
 //! A node holds a poll until it has something to report. As soon as one node reports a change, the others are polled
 //! immediately. A watch that receives changes continuously polls each node a few dozen times per second.
@@ -33,22 +34,22 @@ use super::{
 };
 use crate::{Bucket, Error, Lookup, driver::Driver};
 
-/// How long a node holds a request for which it has no change.
+/// The long-poll timeout: how long a node holds a request while it has no change to report.
 const HOLD: Duration = Duration::from_secs(2);
 
-/// The least time between two requests to a node while there are changes.
+/// The minimum interval between two requests to a node while there are changes.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// The time until a node that failed is asked again; doubled each time.
+/// The initial delay before a failed node is polled again. It doubles each time.
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
-/// How often the application gets a newer token although nothing has changed.
+/// How often the application gets a newer resume token while nothing changes.
 const TOKEN_EVERY: Duration = Duration::from_secs(1);
 
 type Sender = mpsc::Sender<Result<Batch, Error>>;
 
-/// What a watch asks for.
+/// The parameters of a watch.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) bucket: Bucket,
@@ -65,7 +66,7 @@ pub(super) struct Plan {
 #[derive(Debug)]
 pub(super) struct Batch {
     pub(super) changes: Vec<Change>,
-    /// Continues after them.
+    /// The resume token for the position after these changes.
     pub(super) token: Token,
 }
 

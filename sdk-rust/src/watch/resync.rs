@@ -1,5 +1,5 @@
-//! Resynchronizes a watch's consumer after a gap, a point at which writes may have been missed. A new watch is started,
-//! and a scan then delivers all current values.
+//! Resynchronizes the consumer of a watch (a stream of writes) after a gap, a point at which writes may have been
+//! missed. A new watch is started, and a scan then delivers all current values.
 //!
 //! The scan may return a value that is newer than changes still waiting in the nodes' logs. So, of the changes logged
 //! before the scan ended, only the last one for each key is delivered.
@@ -25,14 +25,14 @@ const BATCH_KEYS: usize = 256;
 
 /// The changes that were logged during the scan.
 pub(super) struct Backlog {
-    /// The polling turn in which the scan ended.
+    /// The polling round in which the scan ended.
     scanned: u64,
-    /// The turn in which all logs had been read after that.
+    /// The polling round by which all nodes' logs had been read after the scan ended.
     read: Option<u64>,
     last: BTreeMap<(Bytes, Bytes), StoredChange>,
 }
 
-/// The values of the keys with a prefix, as changes.
+/// Lists the current values of the keys with a prefix, as change events.
 pub(super) fn listing(
     bucket: &Bucket,
     all_buckets: bool,
@@ -49,7 +49,7 @@ pub(super) fn listing(
     batches.map_ok(|keys| keys.iter().flat_map(changes_of).collect()).boxed()
 }
 
-/// All pages of a group.
+/// Streams all pages of a group (keys stored together in sorted order, like a Cassandra partition).
 fn pages(first: List) -> BoxStream<'static, Result<Vec<Scanned>, Error>> {
     let pages = stream::try_unfold(Some(first), |list| async move {
         let Some(list) = list else { return Ok(None) };
@@ -59,7 +59,7 @@ fn pages(first: List) -> BoxStream<'static, Result<Vec<Scanned>, Error>> {
     pages.boxed()
 }
 
-/// One change for each sibling, in the order of their clocks.
+/// Converts a scanned key into one change for each sibling, in timestamp order.
 fn changes_of(scanned: &Scanned) -> Vec<Change> {
     let siblings = scanned.found.iter().flat_map(|found| found.siblings());
     let name = scanned.name();

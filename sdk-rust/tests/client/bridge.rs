@@ -49,7 +49,8 @@ fn ask(client: &Client, question: Ask) -> Result<Answer, Error> {
     waiter.wait(far()).expect("every call ends")
 }
 
-/// The same for a call that times out. A waiter would answer in the place of an I/O thread that is a little late.
+/// Like `ask`, for a call that times out. It uses an `Outbox`, because a `Waiter` would report the timeout itself if
+/// the I/O thread were slightly late.
 pub(crate) fn ask_by_outbox(client: &Client, question: Ask, options: &CallOptions) -> Result<Answer, Error> {
     let (outbox, _) = outbox();
     client.default_bucket().ask(question, options, 7, &outbox)?;
@@ -63,7 +64,7 @@ fn read(client: &Client, key: &str) -> Lookup {
     }
 }
 
-/// An outbox and the number of wakes of its owner.
+/// Returns an outbox and a counter of its wakeups.
 fn outbox() -> (Arc<Outbox>, Arc<AtomicUsize>) {
     let wakes = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&wakes);

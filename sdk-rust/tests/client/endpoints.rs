@@ -13,7 +13,7 @@ use quorate::{Client, Error};
 
 use crate::support::{Cluster, NEVER, free_address, layout, run};
 
-/// A cluster of one node with another identity than that of [`Cluster::start`].
+/// Starts a one-node cluster whose ID differs from that of [`Cluster::start`].
 fn other_cluster() -> Cluster {
     let other = Cluster::start(1);
     other.publish(&Layout { cluster: 78, ..layout(&[other.endpoints()], 9) });

@@ -11,7 +11,7 @@ use quorate::Page;
 
 use crate::support::{Act, Cluster, run};
 
-/// An owner that has the items `a` to `f`. It sends no results, so the client gets each item.
+/// The listing of an owner that has the items `a` to `f`. It includes no values, so the client reads each item.
 fn six_items(query: &Query) -> OwnerList {
     let mut keys = ["a", "b", "c", "d", "e", "f"].into_iter().filter(|key| query.contains(key.as_bytes()));
     let items = keys.by_ref().take(query.limit).map(|key| Item { siblings: 1, ..Item::new(key.into()) }).collect();

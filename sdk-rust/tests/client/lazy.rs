@@ -18,7 +18,8 @@ use quorate::{
 
 use crate::support::{Cluster, NEVER, TEST_TIMEOUT, run};
 
-/// A seed address that accepts connections and stays silent, so that a client is connecting for as long as a test likes.
+/// A seed address that accepts connections but does not respond, which keeps a client connecting as long as a test
+/// needs.
 struct Seed(TcpListener);
 
 impl Seed {
@@ -31,7 +32,7 @@ impl Seed {
         builder.timeout(NEVER).attempt_timeout(NEVER).connect_timeout(NEVER)
     }
 
-    /// Joins the waiting connection to a node.
+    /// Proxies the pending connection to a node.
     fn answer(&self, cluster: &Cluster) {
         let client = self.0.accept().unwrap().0;
         let node = TcpStream::connect(cluster.endpoints().split(',').next().unwrap()).unwrap();

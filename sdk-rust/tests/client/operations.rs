@@ -50,7 +50,7 @@ fn the_longest_times_are_valid_everywhere() {
         db.update("k", |_| "w").await.unwrap();
         let bucket = db.bucket("default").timeout(longest);
         assert!(bucket.scan().next().await.unwrap().is_ok());
-        // Until its timeout a scan may wait for owners; here waiting does not help.
+        // A scan may wait for owners until its timeout, but waiting does not help with this failure.
         cluster.nodes.iter().for_each(|node| *node.control.scan_fails.lock().unwrap() = true);
         assert!(bucket.scan().next().await.unwrap().is_err());
     });

@@ -64,7 +64,7 @@ fn keys_before_an_unreachable_partition_are_returned_before_its_error() {
     let cluster = Cluster::start(8);
     run(async {
         let db = client_with(&cluster, (0..8).flat_map(|partition| keys_in(partition).take(1))).await;
-        // Its first partition is number 5.
+        // Node 7 owns no partition before number 5.
         *cluster.node(7).control.scan_fails.lock().unwrap() = true;
         let results: Vec<bool> = db.scan().level(Level::All).map(|key| key.is_ok()).collect().await;
         assert_eq!(results, [true, true, true, true, true, false]);

@@ -15,7 +15,7 @@ use quorate::{Action, Address, Builder, Client, Completer, Consistency, Error, N
 
 pub(crate) use stage::{Act, layout};
 
-/// Longer than any test runs.
+/// A timeout that is longer than any test runs.
 pub(crate) const NEVER: Duration = Duration::from_secs(3600);
 
 /// How long a test waits for what is expected to happen. It detects hangs and says nothing about speed.
@@ -25,8 +25,8 @@ pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) struct Cluster(stage::Cluster);
 
 impl Cluster {
-    /// `count` nodes, each in a zone of its own, with three owners for each key. Their ports are reserved, so that no other
-    /// test gets that of a killed node.
+    /// Starts `count` nodes, each in its own zone, with three owners for each key. Their ports are reserved, so that no
+    /// other test reuses the port of a killed node.
     pub(crate) fn start(count: u16) -> Self {
         let addresses: Vec<String> = (0..count).map(|_| free_address()).collect();
         let map = Arc::default();
@@ -44,7 +44,8 @@ impl Cluster {
         builder.timeout(TEST_TIMEOUT).attempt_timeout(TEST_TIMEOUT).connect_timeout(TEST_TIMEOUT)
     }
 
-    /// A builder whose own timeouts never pass, for tests of other deadlines: a call that ignores those hangs.
+    /// A builder whose own timeouts never expire, for tests of other deadlines. A call that ignores those deadlines
+    /// hangs.
     pub(crate) fn builder_without_timeouts(&self) -> Builder {
         self.builder().timeout(NEVER).attempt_timeout(NEVER).connect_timeout(NEVER)
     }

@@ -16,7 +16,7 @@ use crate::{
     support::{Act, Cluster, run},
 };
 
-/// The words of all values and one more, sorted.
+/// Returns the words of all `values` plus `word`, sorted.
 fn with(values: &[Bytes], word: &str) -> String {
     let texts: Vec<String> = values.iter().map(|value| String::from_utf8_lossy(value).into_owned()).collect();
     let mut words: Vec<&str> = texts.iter().flat_map(|text| text.split(' ')).chain([word]).collect();

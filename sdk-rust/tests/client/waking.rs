@@ -17,7 +17,7 @@ use quorate::{
 
 use crate::support::{Cluster, run};
 
-/// A wake that takes longer was lost, even on a busy machine.
+/// The time after which a wakeup counts as lost, even on a busy machine.
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Spins for up to `longest_micros` microseconds, without sleeping.

@@ -10,7 +10,7 @@ use dynamo::{
 
 use super::{Action, Arc, Bench, Duration, ErrorCode, Failure, Outcome, Reply, failed, layout, stored};
 
-/// A year behind the client's own clock.
+/// The nodes' clock, in milliseconds since the Unix epoch: a year behind the client's own clock.
 const NODE_MS: u64 = 1_668_000_000_000;
 
 fn bench(nodes: u16) -> Bench {

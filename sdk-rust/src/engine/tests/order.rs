@@ -5,7 +5,7 @@ use dynamo::operation::{Increment, Sibling, value_hash};
 
 use super::*;
 
-/// One key on a node that makes no promise about order.
+/// A model of one key on a node that gives no ordering guarantee.
 #[derive(Default)]
 struct Register {
     value: Option<Bytes>,

@@ -5,7 +5,7 @@ use super::*;
 const SERVED_PER_TICK: usize = 10;
 const TICK_MS: u64 = 10;
 
-/// Offers puts to a node that serves calls in order, timed out or not. Returns how many succeeded.
+/// Submits puts to a node that serves calls in order, even those that have timed out. Returns how many succeeded.
 fn offer(bench: &mut Bench, per_tick: usize, ticks: usize) -> u64 {
     let (before, mut credit) = (bench.engine.counts.succeeded, 0);
     for _ in 0..ticks {

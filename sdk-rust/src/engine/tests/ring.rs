@@ -12,7 +12,8 @@ use schema::convert::ReplyHeader;
 use super::{Bench, LinkId, failed, layout, stored};
 
 impl Bench {
-    /// Switches to a layout with this many nodes; `changed` selects one that has moved and one that may be leaving.
+    /// Switches to a layout with this many nodes. `changed` selects a node whose address has changed, and a node that
+    /// may be leaving.
     pub(super) fn change_ring(&mut self, nodes: u16, changed: u8) {
         let mut layout = Layout { epoch: self.engine.layout().epoch + 1, ..layout(nodes) };
         let count = layout.members.len();

@@ -63,7 +63,7 @@ impl Bench {
         self.reply(result.map(|outcome| Reply { outcome, receipt: Receipt::default() }))
     }
 
-    /// The same with a receipt.
+    /// Like `answer`, with a whole reply, including its receipt (the list of nodes that responded).
     fn reply(&self, result: Result<Reply, Error>) -> Operation {
         let mut contents = Contents::default();
         self.shared.queues[0].take(&mut contents);

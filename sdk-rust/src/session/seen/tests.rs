@@ -7,10 +7,10 @@ use dynamo::version::{Actor, CausalContext, Dot};
 use super::{Answer, Asked, Evidence, Holders, SIZE_MAX, Seen, ShortId, Verdict};
 use crate::random::Random;
 
-/// Enough for the session to forget some.
+/// The number of keys: enough that the session exceeds its size limit and drops some.
 const KEYS: u64 = SIZE_MAX as u64 / 2;
 
-/// What an owner has of a key.
+/// One owner's record of a key.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Record {
     context: CausalContext,
@@ -48,7 +48,7 @@ impl Owners {
         owners.iter().for_each(|owner| self.records.entry((key, *owner)).or_default().merge(record));
     }
 
-    /// A write through the first of these owners, which stores it on all of them.
+    /// Simulates a write that the first of `owners` coordinates and all of them store.
     fn write(&mut self, key: u64, owners: &[u64], beside: bool) -> (Dot, u64, Record) {
         self.clock += 1;
         let dot = Dot { actor: Actor(owners[0] + 1), seq: self.clock };
@@ -63,7 +63,7 @@ impl Owners {
     }
 }
 
-/// An answer that comes much later than anything was written.
+/// Returns a read's answer, dated long after all writes.
 fn answer(context: &CausalContext, clocks: &[u64]) -> Answer {
     Answer { context: context.clone(), clocks: clocks.to_vec(), now_s: 1_000_000, ..Answer::default() }
 }

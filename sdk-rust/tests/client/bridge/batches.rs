@@ -10,10 +10,10 @@ use quorate::{
 use super::{ask, entry, far, within};
 use crate::support::{Cluster, block_io_thread, run};
 
-/// Batches of each kind. Every round is another chance for two threads to end a batch at the same moment.
+/// The number of batches of each kind. Each is another chance for two threads to complete a batch at the same moment.
 const ROUNDS: usize = 1500;
 
-/// Entries of one batch: a few for each thread, so that they end close to each other.
+/// Entries per batch: a few for each thread, so that they complete at about the same time.
 const ENTRIES: usize = 6;
 
 #[test]
@@ -51,7 +51,7 @@ fn a_batch_that_no_io_thread_answers_in_time_has_a_result_for_each_entry() {
     let gate = block_io_thread(&client);
     let waiter = Waiter::new();
     let entries = vec![entry("a", "1"), entry("", "no key"), entry("b", "2")];
-    // Entries are in doubt only if this thread submits them before the deadline.
+    // Entries are reported as `maybe_applied` only if this thread submits them before the deadline.
     client.default_bucket().ask(Ask::PutMany { entries }, &within(3_000), 1, &waiter).unwrap();
     let Some(Ok(Answer::Writes(written))) = waiter.wait(far()) else { panic!("the batch has no results") };
     let [Err(late), Err(wrong), Err(_)] = &written[..] else { panic!("{written:?}") };

@@ -19,7 +19,7 @@ const MAJORITY: Nodes = (2, 0);
 const ALL: Nodes = (3, 0);
 const FALLBACKS: Nodes = (0, 2);
 
-/// In 2100: no test here may depend on a write being old.
+/// The timestamp of writes. It is in the year 2100, so that no test here can depend on a write being old.
 const CLOCK: u64 = 4_102_444_800_000 << 16;
 
 fn context(dots: &[(u64, u64)]) -> bytes::Bytes {
